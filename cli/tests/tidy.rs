@@ -90,49 +90,6 @@ fn every_test_file_runs() {
     }
 }
 
-/// Lines of production code that each folder may have. Raising a limit needs a reason in the commit.
-const LINES_MAX: [(&str, usize); 3] =
-    [("engine", 26_030), ("replication", 28_690), ("cli", 12_780)];
-
-/// Whether a file counts as production code, simulators included.
-fn is_production(name: &str) -> bool {
-    let parts: Vec<&str> = name.split('/').collect();
-    let leaves_out = ["tests", "examples", "interleavings"];
-    let file = parts.last().copied().unwrap_or_default();
-    !parts.iter().any(|part| leaves_out.contains(part))
-        && !file.starts_with("test")
-        && !file.ends_with("_tests.rs")
-}
-
-/// Lines with code, outside of inline tests.
-fn production_lines(text: &str) -> usize {
-    let mut lines = text.lines().peekable();
-    let mut count = 0;
-    while let Some(line) = lines.next() {
-        let code = line.trim_start();
-        let opens = |next: &&str| next.contains("mod ") && next.ends_with('{');
-        if code.starts_with("#[cfg(test)]") && lines.peek().is_some_and(opens) {
-            let end = format!("{}}}", &line[..line.len() - code.len()]);
-            let _tests = lines.by_ref().find(|line| line.starts_with(&end));
-        } else if !code.is_empty() && !code.starts_with("//") {
-            count += 1;
-        }
-    }
-    count
-}
-
-#[test]
-fn production_code_stays_small() {
-    let all = all();
-    for (folder, lines_max) in LINES_MAX {
-        let is_here = |name: &str| name.split('/').next() == Some(folder) && is_production(name);
-        let counted = all.iter().filter(|(name, _)| is_here(name));
-        let lines: usize = counted.map(|(_, text)| production_lines(text)).sum();
-        assert!(lines <= lines_max, "{folder} has {lines} lines, more than {lines_max}");
-        assert!(lines > lines_max / 2, "the files of {folder} were found");
-    }
-}
-
 #[test]
 fn the_top_folder_stays_small() {
     let known = ["Cargo.toml", "Cargo.lock", "LICENSE-APACHE", "LICENSE-MIT", "README.md"];

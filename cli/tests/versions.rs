@@ -1,7 +1,8 @@
 //! Nodes of the last release and of this version in one cluster, as during an upgrade (row K10).
 //!
-//! `.ci/released FILE` builds the released program, and the variable `RELEASED_CAIRNLOG` names it. Without it, the test is
-//! skipped, and says so.
+//! `.ci/released FILE` builds the released program, and the variable `RELEASED_CAIRNLOG` names it.
+//! `FORMAT_3_CAIRNLOG` names the release before it, which `.ci/deep upgrade` builds. A test whose
+//! program is missing is skipped, and says so.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -93,18 +94,27 @@ fn send(node: &str, method: &str, headers: &str, body: &str) -> Result<(), Strin
 }
 
 /// The program of the last release.
-fn released() -> Option<PathBuf> {
-    let released = std::env::var_os("RELEASED_CAIRNLOG").map(PathBuf::from);
-    if released.is_none() {
-        eprintln!("skipped: RELEASED_CAIRNLOG names no program made by .ci/released");
+pub(crate) fn released() -> Option<PathBuf> {
+    program_in("RELEASED_CAIRNLOG")
+}
+
+/// The program of the release that has streams, but only one log.
+fn release_of_format_3() -> Option<PathBuf> {
+    program_in("FORMAT_3_CAIRNLOG")
+}
+
+fn program_in(variable: &str) -> Option<PathBuf> {
+    let program = std::env::var_os(variable).map(PathBuf::from);
+    if program.is_none() {
+        eprintln!("skipped: {variable} names no program made by .ci/released");
     }
-    released
+    program
 }
 
 /// It does not tell how long a line may be, and lacks newer parts of requests.
 #[test]
 fn an_old_server_takes_what_it_can() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_3() else { return };
     let scratch = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
     serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]).args(SEGMENT);
@@ -142,7 +152,7 @@ fn an_old_server_takes_what_it_can() {
 /// The old node keeps records that the new ones have dropped. Each kind leads once, and fills the other.
 #[test]
 fn only_new_nodes_drop_dead_records() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_3() else { return };
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     cluster.programs.insert(1, released);
     cluster.start(1);
@@ -212,7 +222,7 @@ fn only_new_nodes_drop_dead_records() {
 /// The old node knows no lists of logs, so the cluster keeps one log until it is upgraded.
 #[test]
 fn an_old_node_refuses_further_logs() {
-    let Some(released) = released() else { return };
+    let Some(released) = release_of_format_3() else { return };
     let mut cluster = Cluster::prepared(Loopback, &SEGMENT);
     cluster.programs.insert(3, released);
     cluster.start_all();
