@@ -49,6 +49,9 @@ impl S3Store {
         prefix: &str,
         patience: Duration,
     ) -> Result<S3Store, StoreError> {
+        // reqwest takes its TLS from the default provider of the process. A provider that the
+        // program has installed stays.
+        let _ = rustls::crypto::ring::default_provider().install_default();
         let url = format!("s3://{bucket}/{prefix}");
         let failed = |error: &dyn std::fmt::Display| StoreError::new("open", &url, error);
         let is_set = |name: &&str| std::env::var_os(name).is_some();
