@@ -20,6 +20,7 @@
 mod address;
 pub(crate) mod append;
 pub(crate) mod appender;
+mod claims;
 mod cluster;
 mod cursor;
 pub(crate) mod error;
