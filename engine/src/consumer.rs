@@ -1,6 +1,6 @@
 //! Consumers: readers with a name, whose positions are kept in the log's directory.
 //!
-//! Owns the meaning of a position. Its file is in `positions`.
+//! Owns the meaning of a position. Its file is in `reader_files`.
 //!
 //! Invariants
 //!  P1. A trim keeps every record that a consumer has not committed. Retention by bytes and age does not wait.
@@ -8,17 +8,24 @@
 //!  P2. A consumer gets every record at least once, or learns which ones were dropped. After a truncation it starts
 //!      again at the cut.                             tests `a_late_consumer_learns_what_is_missing`,
 //!                                                          `a_truncation_moves_consumers_back`
+//!  P3. A commit never covers records that did not exist when the consumer could have read them.
+//!      tests `a_commit_past_the_end_is_refused`, `a_commit_of_removed_records_is_refused`
 //!
-//! Crash: a commit that has returned survives a power cut.
+//! Crash: a commit that has returned survives a power cut. A consumer that was being created
+//! exists at the oldest record, or does not exist.
+
+mod log_end;
 
 use std::sync::Arc;
 
+use log_end::{LogEnd, LogState};
+
 use crate::disk::Disk;
-use crate::format::COUNT_MAX;
 use crate::format::consumer::{NAME_BYTES_MAX, is_name};
 use crate::read::View;
-use crate::reader_files::{self, PositionFile};
+use crate::reader_files::{self, Opened, PositionFile};
 use crate::recovery::superblock_of;
+use crate::sync::plain::Mutex;
 use crate::{ConsumerPosition, Fault, IoFailure, Log, LogReader, Lsn, LsnRange};
 
 /// Why a consumer was not opened, or its position not stored.
@@ -41,6 +48,27 @@ pub enum ConsumerError {
         name: String,
         /// What is wrong.
         fault: Fault,
+    },
+    /// The commit is past the durable end of the log. Nothing was stored. Commit only records
+    /// that were read.
+    #[error("cannot commit LSN {lsn}: it is past the durable end {durable_lsn}")]
+    OutOfRange {
+        /// The requested LSN.
+        lsn: Lsn,
+        /// The limit.
+        durable_lsn: Lsn,
+    },
+    /// The log was truncated, and the commit may refer to the removed records. Other records have
+    /// their LSNs now, and would be skipped. Nothing was stored. Read again from
+    /// [`Consumer::next_lsn`].
+    #[error(
+        "cannot commit LSN {lsn}: the log was truncated to LSN {cut_lsn}; read again from the consumer's `next_lsn`"
+    )]
+    Truncated {
+        /// The requested LSN.
+        lsn: Lsn,
+        /// The end of the log after the truncation.
+        cut_lsn: Lsn,
     },
     /// The position could not be read or stored.
     #[error(transparent)]
@@ -80,20 +108,29 @@ pub enum ConsumerError {
 /// ```
 #[derive(Debug)]
 pub struct Consumer {
-    disk: Arc<dyn Disk>,
+    log_end: LogEnd,
     file: PositionFile,
-    next_lsn: Lsn,
+    /// Locked because [`Consumer::next_lsn`] moves it back after a truncation.
+    resume: Mutex<Resume>,
     missing: Option<LsnRange>,
 }
 
+/// Where the program was last told, or has last said, that it continues.
+#[derive(Clone, Copy, Debug)]
+struct Resume {
+    next_lsn: Lsn,
+    /// Number of truncations that the program has taken into account.
+    truncations: u64,
+}
+
 impl Consumer {
-    fn open(view: &View, name: &str) -> Result<Consumer, ConsumerError> {
+    fn open(view: &View, log_end: LogEnd, name: &str) -> Result<Consumer, ConsumerError> {
         if !is_name(name) {
             return Err(ConsumerError::Name(name.to_owned()));
         }
-        let disk = Arc::clone(view.shared_disk());
+        let disk = view.disk();
         let superblock =
-            superblock_of(&*disk).map_err(|e| e.into_failure("read", &disk.describe()))?;
+            superblock_of(disk).map_err(|e| e.into_failure("read", &disk.describe()))?;
         let truncations = superblock.truncations;
         let first = ConsumerPosition {
             sequence: 0,
@@ -104,16 +141,19 @@ impl Consumer {
             name: name.to_owned(),
         };
         let failed = |error| IoFailure::new("open", &format!("the position of {name:?}"), error);
-        let opened = PositionFile::open(&*disk, first).map_err(failed)?;
-        let opened =
-            opened.map_err(|fault| ConsumerError::Damaged { name: name.to_owned(), fault })?;
-        let Some(mut file) = opened else { return Err(ConsumerError::InUse(name.to_owned())) };
+        let file = match PositionFile::open(disk, first).map_err(failed)? {
+            Opened::File(file) => file,
+            Opened::InUse => return Err(ConsumerError::InUse(name.to_owned())),
+            Opened::Damaged(fault) => {
+                return Err(ConsumerError::Damaged { name: name.to_owned(), fault });
+            }
+        };
         let range = view.range_now();
         let committed_lsn = file.position.next_lsn;
         let next_lsn = reader_files::resume_lsn(&file.position, &truncations).min(range.end);
-        file.position.truncations = truncations.count;
+        let resume = Resume { next_lsn: next_lsn.max(range.start), truncations: truncations.count };
         let missing = (committed_lsn < range.start).then_some(committed_lsn..range.start);
-        Ok(Consumer { disk, file, next_lsn: next_lsn.max(range.start), missing })
+        Ok(Consumer { log_end, file, resume: Mutex::new(resume), missing })
     }
 
     /// The name.
@@ -123,9 +163,20 @@ impl Consumer {
     }
 
     /// The first record to read: the first one that was not committed and is still in the log.
+    ///
+    /// After a truncation this is at most the cut. Continue reading here: later commits are taken
+    /// to refer to the new records.
     #[must_use]
     pub fn next_lsn(&self) -> Lsn {
-        self.next_lsn
+        let mut resume = self.resume.lock();
+        // If the directory is unreadable, the next commit reports that.
+        if let Ok(log) = self.log_end.state(resume.truncations)
+            && let Some(cut_lsn) = log.cut_lsn
+        {
+            resume.next_lsn = resume.next_lsn.min(cut_lsn).max(log.first_lsn);
+            resume.truncations = log.truncations;
+        }
+        resume.next_lsn
     }
 
     /// Records that were dropped before this consumer had committed them, when it was opened. For a new consumer, all
@@ -138,17 +189,48 @@ impl Consumer {
     /// Stores that every record before `next_lsn` is processed. This waits for the disk: commit once for many records.
     ///
     /// # Errors
-    /// [`ConsumerError::Io`]. The position before it stands.
+    /// [`ConsumerError::OutOfRange`] past the durable end, [`ConsumerError::Truncated`] if the
+    /// records may have been replaced since they were read, or [`ConsumerError::Io`]. The previous
+    /// position stays.
     pub fn commit(&mut self, next_lsn: Lsn) -> Result<(), ConsumerError> {
-        let next_lsn = next_lsn.clamp(Lsn::FIRST, Lsn::new(COUNT_MAX - 1));
-        let time_ms = self.disk.now_ms();
-        let position = ConsumerPosition { next_lsn, time_ms, ..self.file.position.clone() };
-        let stored = self.file.write(position);
-        stored.map_err(|error| {
+        let next_lsn = next_lsn.max(Lsn::FIRST);
+        let known_truncations = self.resume.get_mut().truncations;
+        let log = self.log_end.state(known_truncations)?;
+        let truncations = self.check_truncations(&log, known_truncations, next_lsn)?;
+        let durable_lsn = self.log_end.end_lsn(&log, next_lsn)?;
+        if next_lsn > durable_lsn {
+            return Err(ConsumerError::OutOfRange { lsn: next_lsn, durable_lsn });
+        }
+        let position = ConsumerPosition {
+            next_lsn,
+            time_ms: self.log_end.disk.now_ms(),
+            truncations: log.truncations,
+            ..self.file.position.clone()
+        };
+        self.file.write(position).map_err(|error| {
             IoFailure::new("write", &format!("the position of {:?}", self.name()), error)
         })?;
-        self.next_lsn = next_lsn;
+        *self.resume.get_mut() = Resume { next_lsn, truncations };
         Ok(())
+    }
+
+    /// Refuses a commit that may refer to removed records (P3). Returns the number of truncations
+    /// that the program has taken into account, as far as this commit shows.
+    fn check_truncations(
+        &self,
+        log: &LogState,
+        known_truncations: u64,
+        lsn: Lsn,
+    ) -> Result<u64, ConsumerError> {
+        let Some(cut_lsn) = log.cut_lsn.filter(|cut_lsn| lsn > *cut_lsn) else {
+            // These records were kept. The next commit may still be one of removed records.
+            return Ok(known_truncations);
+        };
+        match self.log_end.removed_end_lsn(cut_lsn, log.truncations - known_truncations) {
+            // The old log never reached this LSN, so the program reads the new one.
+            Some(removed_end_lsn) if lsn > removed_end_lsn => Ok(log.truncations),
+            _ => Err(ConsumerError::Truncated { lsn, cut_lsn }),
+        }
     }
 }
 
@@ -172,7 +254,11 @@ impl Log {
     /// # Errors
     /// See [`ConsumerError`].
     pub fn consumer(&self, name: &str) -> Result<Consumer, ConsumerError> {
-        Consumer::open(&View::Live(Arc::clone(&self.shared)), name)
+        // A trim in progress does not know this consumer yet, and the background work locks the
+        // positions that it moves after a truncation. A poisoned log does neither.
+        let _maintenance = self.shared.lock_maintenance_in_time().ok();
+        let view = View::Live(Arc::clone(&self.shared));
+        Consumer::open(&view, LogEnd::of_open_log(&self.shared), name)
     }
 
     /// The positions of all consumers, by name. [`ConsumerPosition::time_ms`] tells when each last committed.
@@ -203,7 +289,9 @@ impl LogReader {
     /// # Errors
     /// See [`ConsumerError`].
     pub fn consumer(&self, name: &str) -> Result<Consumer, ConsumerError> {
-        Consumer::open(&View::Snapshot(Arc::clone(self.snapshot())), name)
+        let snapshot = self.snapshot();
+        let log_end = LogEnd::of_directory(Arc::clone(&snapshot.disk), self.known_end());
+        Consumer::open(&View::Snapshot(Arc::clone(snapshot)), log_end, name)
     }
 
     /// The positions of all consumers, by name.

@@ -21,10 +21,10 @@ use crate::format::{
     BatchHeader, CheckpointHeader, SegmentHeader, Superblock, Trailer, Watermark, to_usize,
 };
 use crate::parity::open_segment;
+use crate::reader_files::{self, Stored};
 use crate::recovery::{open_existing, read_header};
 use crate::{
-    ConsumerPosition, Corruption, Fault, IoFailure, Lsn, OpenError, reader_files, superblock,
-    watermark,
+    ConsumerPosition, Corruption, Fault, IoFailure, Lsn, OpenError, superblock, watermark,
 };
 
 /// Assumed if both copies of the superblock are damaged.
@@ -195,9 +195,11 @@ fn inspect_entry(disk: &dyn Disk, entry: &Entry, viewer: &mut Viewer<'_>) -> io:
         }
         Name::Parity(_) => Inspected::Parity { content: ParityHeader::decode(&first()?), name },
         Name::Fork(..) => Inspected::Fork { content: ForkHeader::decode(&first()?), name },
-        Name::Consumer(_) => {
-            Inspected::Consumer { content: reader_files::read_file(disk, &name)?, name }
-        }
+        Name::Consumer(_) => match reader_files::read_file(disk, &name)? {
+            Stored::Position(position) => Inspected::Consumer { content: Ok(position), name },
+            Stored::Damaged(fault) => Inspected::Consumer { content: Err(fault), name },
+            Stored::Unfinished => Inspected::Other { name },
+        },
         _ => Inspected::Other { name },
     };
     viewer.show(content);

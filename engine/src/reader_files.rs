@@ -4,15 +4,17 @@
 //! position means is in `consumer`. Layout: FORMAT.md, "Consumers".
 //!
 //! Crash: the block that was being written may be torn; the other one has the position before it.
+//! A file whose first write did not finish is no consumer yet: it is not listed, holds no trim
+//! back, and the next open completes it.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::file_names::{Name, classify, consumer_name};
-use crate::files::{are_blank, remove_if_there};
+use crate::files::{are_blank, read_blocks, remove_if_there};
 use crate::format::Truncations;
-use crate::format::consumer::BLOCK_BYTES;
+use crate::format::consumer::{BLOCK_BYTES, is_torn_first_write};
 use crate::superblock::read_both;
 use crate::{ConsumerPosition, Fault, Lsn};
 
@@ -25,6 +27,24 @@ pub(crate) struct PositionFile {
     pub(crate) position: ConsumerPosition,
 }
 
+/// The result of opening the file of a consumer.
+#[derive(Debug)]
+pub(crate) enum Opened {
+    File(PositionFile),
+    /// Another reader has it open.
+    InUse,
+    Damaged(Fault),
+}
+
+/// The content of the file of a consumer.
+#[derive(Debug)]
+pub(crate) enum Stored {
+    Position(ConsumerPosition),
+    /// The file is being created, or a crash has interrupted that.
+    Unfinished,
+    Damaged(Fault),
+}
+
 /// The file of the consumer with this name: names may have characters that file systems do not take.
 pub(crate) fn file_name(name: &str) -> String {
     let digest = blake3::hash(name.as_bytes()).to_hex();
@@ -32,38 +52,37 @@ pub(crate) fn file_name(name: &str) -> String {
 }
 
 impl PositionFile {
-    /// Opens the file, and creates it with the position `first` if there is none of this log. `None` if it is in use.
-    pub(crate) fn open(
-        disk: &dyn Disk,
-        mut first: ConsumerPosition,
-    ) -> io::Result<Result<Option<PositionFile>, Fault>> {
+    /// Opens the file, and creates it with the position `first` if there is none of this log.
+    pub(crate) fn open(disk: &dyn Disk, mut first: ConsumerPosition) -> io::Result<Opened> {
         let name = file_name(&first.name);
         let file = match disk.create(&name, FILE_BYTES) {
-            Ok(file) => {
-                disk.sync_directory()?;
-                file
-            }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 disk.open(&name, Access::Write)?
             }
-            Err(error) => return Err(error),
+            created => created?,
         };
         // Another process may have removed it before it was locked.
         if !file.try_lock()? || !disk.has_file(&name, &*file) {
-            return Ok(Ok(None));
+            return Ok(Opened::InUse);
         }
         match read(&*file)? {
-            Ok(Some(position)) if position.log_id == first.log_id => {
-                return Ok(Ok(Some(PositionFile { file, position })));
+            Stored::Position(position) if position.log_id == first.log_id => {
+                return Ok(Opened::File(PositionFile { file, position }));
             }
             // A new log has replaced the old one in this directory.
-            Ok(Some(old)) => first.sequence = old.sequence,
-            Ok(None) => {}
-            Err(fault) => return Ok(Err(fault)),
+            Stored::Position(old) => first.sequence = old.sequence,
+            Stored::Unfinished => {
+                // Sectors of an earlier attempt, mixed with those of this one, would look like
+                // damage. The zeros also make the length durable.
+                file.write_durable_at(&Aligned::zeroed(2 * BLOCK_BYTES), 0)?;
+                // Before the first position, so that a file with a position has a durable name.
+                disk.sync_directory()?;
+            }
+            Stored::Damaged(fault) => return Ok(Opened::Damaged(fault)),
         }
         let mut created = PositionFile { file, position: first.clone() };
         created.write(first)?;
-        Ok(Ok(Some(created)))
+        Ok(Opened::File(created))
     }
 
     /// Stores a position. It is durable when this returns.
@@ -77,30 +96,37 @@ impl PositionFile {
     }
 }
 
-/// The newest valid block; `None` if the file was just created.
-fn read(file: &dyn DiskFile) -> io::Result<Result<Option<ConsumerPosition>, Fault>> {
+/// The newest valid block, or why there is none.
+fn read(file: &dyn DiskFile) -> io::Result<Stored> {
     // Nothing was written to a blank block.
     let decode = |block: &[u8]| match block.len() == BLOCK_BYTES && are_blank(block) {
         true => Ok(None),
         false => ConsumerPosition::decode(block).map(Some),
     };
     let blocks = read_both(file, BLOCK_BYTES, decode)?;
+    let is_readable = !blocks.contains(&Err(Fault::Unreadable));
     let fault = blocks.iter().filter_map(|block| block.as_ref().err()).next_back().copied();
     let valid = blocks.into_iter().flatten().flatten();
-    let newest = valid.max_by_key(|position| position.sequence);
-    Ok(match fault {
-        Some(fault) if newest.is_none() => Err(fault),
-        _ => Ok(newest),
-    })
+    if let Some(newest) = valid.max_by_key(|position| position.sequence) {
+        return Ok(Stored::Position(newest));
+    }
+    match fault {
+        Some(fault) if !is_readable || !is_unfinished(file)? => Ok(Stored::Damaged(fault)),
+        _ => Ok(Stored::Unfinished),
+    }
 }
 
-/// The position in a file of the directory.
-pub(crate) fn read_file(
-    disk: &dyn Disk,
-    name: &str,
-) -> io::Result<Result<ConsumerPosition, Fault>> {
-    let position = read(&*disk.open(name, Access::Read)?)?;
-    Ok(position.and_then(|position| position.ok_or(Fault::Short)))
+/// Whether a file without a valid block is what a crash leaves of its creation. The first position
+/// goes to the second block, and the first commit to the first one.
+fn is_unfinished(file: &dyn DiskFile) -> io::Result<bool> {
+    let bytes = read_blocks(file, 0, 2 * BLOCK_BYTES)?;
+    let (first_block, second_block) = bytes.split_at(bytes.len().min(BLOCK_BYTES));
+    Ok(are_blank(first_block) && is_torn_first_write(second_block))
+}
+
+/// The content of a file of the directory.
+pub(crate) fn read_file(disk: &dyn Disk, name: &str) -> io::Result<Stored> {
+    read(&*disk.open(name, Access::Read)?)
 }
 
 /// Every position in the directory, with the name of its file.
@@ -115,7 +141,10 @@ pub(crate) fn read_all(
         match read_file(disk, &name) {
             // It was removed meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            position => found.push((name, position?)),
+            Err(error) => return Err(error),
+            Ok(Stored::Position(position)) => found.push((name, Ok(position))),
+            Ok(Stored::Unfinished) => {}
+            Ok(Stored::Damaged(fault)) => found.push((name, Err(fault))),
         }
     }
     Ok(found)
@@ -152,9 +181,15 @@ pub(crate) fn note_truncation(
     truncations: &Truncations,
 ) -> io::Result<()> {
     for (name, position) in read_all(disk)? {
-        let Ok(position) = position else { continue };
+        if !position.is_ok_and(|position| position.log_id == log_id) {
+            continue;
+        }
         let file = disk.open(&name, Access::Write)?;
-        if position.log_id == log_id && file.try_lock()? {
+        if !file.try_lock()? {
+            continue;
+        }
+        // Read again: a reader may have committed before it released the lock.
+        if let Stored::Position(position) = read(&*file)? {
             let next_lsn = resume_lsn(&position, truncations);
             let mut file = PositionFile { file, position: position.clone() };
             file.write(ConsumerPosition { next_lsn, truncations: truncations.count, ..position })?;

@@ -1,5 +1,8 @@
 //! Consumers: named readers whose positions the log keeps, in the same process and in others.
 
+mod commits;
+mod creation;
+
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -230,10 +233,10 @@ fn damage_is_reported_and_removed() {
     let disk = SimDisk::new(1);
     let log = plain(&disk, 500);
     let mut mailer = log.consumer("mailer").expect("it is new");
-    mailer.commit(Lsn::MAX).expect("there is room");
-    mailer.commit(Lsn::MAX).expect("there is room");
+    mailer.commit(log.durable_lsn()).expect("there is room");
+    mailer.commit(log.durable_lsn()).expect("there is room");
     drop(mailer);
-    let next_lsn = log.consumer("mailer").expect("any position can be read").next_lsn();
+    let next_lsn = log.consumer("mailer").expect("it is free").next_lsn();
     assert_eq!(next_lsn, log.end_lsn());
     let name = disk.files().into_iter().find(|name| name.ends_with(".consumer"));
     let name = name.expect("its position has a file");

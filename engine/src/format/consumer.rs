@@ -12,7 +12,11 @@ pub const BLOCK_BYTES: usize = 4096;
 /// The longest name, in bytes.
 pub const NAME_BYTES_MAX: usize = 1024;
 const CHECKSUM_AT: usize = BLOCK_BYTES - 4;
+const NAME_BYTES_AT: usize = 6;
+const SEQUENCE_AT: usize = 8;
 const NAME_AT: usize = 56;
+/// A disk writes this many bytes completely or not at all.
+const SECTOR_BYTES: usize = 512;
 
 /// One block of the file of a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +39,25 @@ pub struct ConsumerPosition {
 /// Whether a consumer can have this name.
 pub(crate) fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
+}
+
+/// Whether an invalid block is a part of the first write to a blank file: sectors are missing from
+/// it, and it has no later sequence number. A block with all of its sectors is damaged instead.
+pub(crate) fn is_torn_first_write(block: &[u8]) -> bool {
+    let is_blank = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
+    let Some(header) = block.get(..NAME_AT).filter(|header| !is_blank(header)) else {
+        return true;
+    };
+    if header[SEQUENCE_AT..][..8] != 1_u64.to_le_bytes() {
+        return false;
+    }
+    if block.len() < BLOCK_BYTES {
+        return true;
+    }
+    let name_bytes = u16::from_le_bytes([header[NAME_BYTES_AT], header[NAME_BYTES_AT + 1]]);
+    let name_end = NAME_AT + usize::from(name_bytes).min(NAME_BYTES_MAX);
+    // No byte of a name is zero.
+    block[..name_end].chunks(SECTOR_BYTES).any(is_blank) || is_blank(&block[CHECKSUM_AT..])
 }
 
 impl ConsumerPosition {

@@ -383,6 +383,7 @@ impl Opening {
         let config = self.config.clone();
         let current = self.superblock.current();
         let (log_id, epoch) = (current.log_id, current.promised_epoch);
+        let truncations_at_open = current.truncations.count;
         let level = self.superblock.level();
         let (nonce, commit_lsn, front) =
             (self.nonce, self.commit_lsn, LogPosition::in_front_of(current));
@@ -430,6 +431,7 @@ impl Opening {
             dropped: DroppedList::default(),
             dated_ahead: DatedAhead::default(),
             progress: Progress::new(durable.lsn),
+            truncations_at_open,
             counters: Default::default(),
             scrub: Scrub::default(),
             checkpoints: CheckpointTurn::default(),

@@ -146,6 +146,8 @@ pub(crate) struct LogShared {
     pub(crate) dropped: DroppedList,
     pub(crate) dated_ahead: DatedAhead,
     pub(crate) progress: Progress,
+    /// Number of truncations before this open. `progress` counts the later ones.
+    pub(crate) truncations_at_open: u64,
     /// What the log has counted since it was opened.
     pub(crate) counters: Counters,
     pub(crate) scrub: Scrub,

@@ -23,6 +23,7 @@ use crate::recovery::{
     superblock_of, sync_tail,
 };
 use crate::segments::{Segment, Segments};
+use crate::sync::plain::Mutex;
 use crate::watermark::WatermarkStore;
 use crate::{IoFailure, Lsn, LsnRange, OpenError, ReadError, Verdict};
 
@@ -68,10 +69,45 @@ impl Snapshot {
     }
 }
 
+/// The newest end of a log that a reader has seen. Its consumers share it, so that a commit of
+/// records that were just read does not have to scan the log.
+#[derive(Debug, Default)]
+pub(crate) struct KnownEnd(Mutex<SeenEnd>);
+
+/// Later ends compare greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct SeenEnd {
+    truncations: u64,
+    lsn: Lsn,
+}
+
+impl KnownEnd {
+    fn note(&self, snapshot: &Snapshot) {
+        let truncations = snapshot.superblock.truncations.count;
+        let mut seen = self.0.lock();
+        *seen = (*seen).max(SeenEnd { truncations, lsn: snapshot.end_lsn });
+    }
+
+    /// The end, if it was seen after exactly this number of truncations.
+    pub(crate) fn after(&self, truncations: u64) -> Option<Lsn> {
+        let seen = *self.0.lock();
+        (seen.truncations == truncations).then_some(seen.lsn)
+    }
+
+    /// Scans the log for the end of its batches. The writer may have acknowledged all of them,
+    /// although it has not proven that to other processes yet.
+    pub(crate) fn find_written(&self, disk: &Arc<dyn Disk>) -> Result<Lsn, OpenError> {
+        let snapshot = snapshot(Arc::clone(disk))?;
+        self.note(&snapshot);
+        Ok(snapshot.written_lsn)
+    }
+}
+
 /// A log opened for reading. Any number of processes can read beside one writer.
 #[derive(Clone, Debug)]
 pub struct LogReader {
     pub(super) snapshot: Arc<Snapshot>,
+    known_end: Arc<KnownEnd>,
 }
 
 impl LogReader {
@@ -103,7 +139,13 @@ impl LogReader {
             let error = io::Error::other("the writer of this log has not made them durable yet");
             snapshot.unproven = Some(IoFailure::new("read", "the newest records", error));
         }
-        Ok(LogReader { snapshot: Arc::new(snapshot) })
+        let known_end = Arc::new(KnownEnd::default());
+        known_end.note(&snapshot);
+        Ok(LogReader { snapshot: Arc::new(snapshot), known_end })
+    }
+
+    pub(crate) fn known_end(&self) -> Arc<KnownEnd> {
+        Arc::clone(&self.known_end)
     }
 
     pub(crate) fn snapshot(&self) -> &Arc<Snapshot> {
@@ -116,6 +158,7 @@ impl LogReader {
     /// As for [`LogReader::open`].
     pub fn refresh(&mut self) -> Result<(), OpenError> {
         self.snapshot = Arc::new(snapshot(Arc::clone(&self.snapshot.disk))?);
+        self.known_end.note(&self.snapshot);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ mod truncation_plan;
 
 pub use log_methods::Tail;
 pub(crate) use log_methods::Waiter;
+pub(crate) use log_reader::KnownEnd;
 pub use log_reader::LogReader;
 pub use records::Records;
 pub(crate) use records::View;

@@ -1,0 +1,121 @@
+//! What a consumer learns about the end of its log: where it is, and whether it was truncated.
+//!
+//! While the log is open in this process, the answers come from memory. Otherwise they come from
+//! the directory.
+
+use std::sync::{Arc, Weak};
+
+use crate::disk::Disk;
+use crate::log::shared::LogShared;
+use crate::read::KnownEnd;
+use crate::recovery::superblock_of;
+use crate::{ForkReader, IoFailure, Lsn};
+
+/// Finds the end of a consumer's log.
+#[derive(Debug)]
+pub(super) struct LogEnd {
+    pub(super) disk: Arc<dyn Disk>,
+    /// Weak, because a consumer must not keep the memory or the lock of a closed log.
+    open_log: Weak<LogShared>,
+    known_end: Arc<KnownEnd>,
+}
+
+/// The log at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogState {
+    /// Number of truncations since the log was created.
+    pub(super) truncations: u64,
+    /// The lowest cut of the truncations that the consumer does not know yet.
+    pub(super) cut_lsn: Option<Lsn>,
+    pub(super) first_lsn: Lsn,
+    /// The durable end, if the log is open in this process.
+    durable_lsn: Option<Lsn>,
+}
+
+impl LogEnd {
+    pub(super) fn of_open_log(log: &Arc<LogShared>) -> LogEnd {
+        LogEnd {
+            disk: Arc::clone(&log.disk),
+            open_log: Arc::downgrade(log),
+            known_end: Arc::default(),
+        }
+    }
+
+    pub(super) fn of_directory(disk: Arc<dyn Disk>, known_end: Arc<KnownEnd>) -> LogEnd {
+        LogEnd { disk, open_log: Weak::new(), known_end }
+    }
+
+    /// The state of the log, for a consumer that knows the first `known_truncations`.
+    pub(super) fn state(&self, known_truncations: u64) -> Result<LogState, IoFailure> {
+        match self.open_log.upgrade() {
+            Some(log) if !log.lock_state().closed => Ok(state_in_memory(&log, known_truncations)),
+            // Another writer may have opened the directory since.
+            _ => self.state_on_disk(known_truncations),
+        }
+    }
+
+    fn state_on_disk(&self, known_truncations: u64) -> Result<LogState, IoFailure> {
+        let superblock = superblock_of(&*self.disk)
+            .map_err(|error| error.into_failure("read", &self.disk.describe()))?;
+        let cut_lsn = match superblock.truncations.count.saturating_sub(known_truncations) {
+            0 => None,
+            1 => Some(superblock.truncations.last_lsn),
+            // The superblock has only the last cut, and an earlier one may be lower.
+            _ => Some(Lsn::FIRST),
+        };
+        Ok(LogState {
+            truncations: superblock.truncations.count.max(known_truncations),
+            cut_lsn,
+            first_lsn: superblock.first_lsn,
+            durable_lsn: None,
+        })
+    }
+
+    /// The end of the log. An earlier end may be returned if it is at least `wanted_lsn`: finding
+    /// the current one in a directory means scanning the newest segment.
+    pub(super) fn end_lsn(&self, state: &LogState, wanted_lsn: Lsn) -> Result<Lsn, IoFailure> {
+        if let Some(durable_lsn) = state.durable_lsn {
+            return Ok(durable_lsn);
+        }
+        match self.known_end.after(state.truncations) {
+            Some(end_lsn) if end_lsn >= wanted_lsn => Ok(end_lsn),
+            _ => self
+                .known_end
+                .find_written(&self.disk)
+                .map_err(|error| error.into_failure("read", &self.disk.describe())),
+        }
+    }
+
+    /// The end of the records that the last `truncations` removed, the lowest at `cut_lsn`.
+    /// Their forks record it. `None` if a fork is missing or unreadable.
+    pub(super) fn removed_end_lsn(&self, cut_lsn: Lsn, truncations: u64) -> Option<Lsn> {
+        let mut forks = ForkReader::list_on(&*self.disk).ok()?;
+        forks.retain(|(lsn, _)| *lsn >= cut_lsn);
+        let (lowest_lsn, _) = *forks.first()?;
+        if lowest_lsn != cut_lsn || (forks.len() as u64) < truncations {
+            return None;
+        }
+        let mut end_lsn = cut_lsn;
+        for (lsn, epoch) in forks {
+            let fork = ForkReader::open_on(&*self.disk, lsn, epoch).ok()?;
+            end_lsn = end_lsn.max(fork.header().end_lsn);
+        }
+        Some(end_lsn)
+    }
+}
+
+fn state_in_memory(log: &LogShared, known_truncations: u64) -> LogState {
+    let known_since_open = known_truncations.saturating_sub(log.truncations_at_open);
+    loop {
+        let since_open = log.progress.finished_truncations();
+        let state = LogState {
+            truncations: (log.truncations_at_open + since_open).max(known_truncations),
+            cut_lsn: log.progress.truncated_below(known_since_open),
+            first_lsn: log.front().lsn,
+            durable_lsn: Some(log.progress.durable_lsn()),
+        };
+        if log.progress.finished_truncations() == since_open {
+            return state;
+        }
+    }
+}
