@@ -276,7 +276,7 @@ pub enum ReadError {
 #[non_exhaustive]
 pub enum ChangeError {
     /// The LSN is past the durable end, or a checkpoint was requested at LSN 0. Use at most `durable_lsn`.
-    #[error("LSN {lsn} is past the durable end {durable_lsn}")]
+    #[error("LSN {lsn} {}", outside_of_log(*.lsn, *.durable_lsn))]
     OutOfRange {
         /// The requested LSN.
         lsn: Lsn,
@@ -362,6 +362,14 @@ pub enum ChangeError {
     /// A write or sync failed; see [`AppendError::Poisoned`].
     #[error("the log is poisoned: {0}")]
     Poisoned(IoFailure),
+}
+
+fn outside_of_log(lsn: Lsn, durable_lsn: Lsn) -> String {
+    if lsn < Lsn::FIRST {
+        format!("is not valid: use an LSN from 1 to the durable end {durable_lsn}")
+    } else {
+        format!("is past the durable end {durable_lsn}")
+    }
 }
 
 /// The error for a directory that could not be opened, and is not created.

@@ -43,6 +43,7 @@ use crate::{
     OpenError, RecoveryReport, Stats,
 };
 
+pub(crate) use checkpoints::Placement;
 pub(crate) use create::{first_superblock, take_lock};
 pub use ordered_appender::OrderedAppender;
 pub use retention::{DropReason, Dropped};
@@ -351,8 +352,10 @@ impl Log {
     /// Takes a checkpoint: a state of the embedder that covers exactly the records below `lsn`. `save` writes the
     /// state, while appends continue. The checkpoint is checksummed and survives a power cut when this returns; a
     /// crash before that leaves the earlier ones. [`Config::checkpoints_kept`] of them are kept, and trimming and
-    /// retention never pass the oldest one. At the LSN of the newest checkpoint nothing is written, unless
-    /// [`Log::newest_checkpoint`] found that one damaged.
+    /// retention never pass the oldest one.
+    ///
+    /// At the LSN of the newest checkpoint, the new one replaces it atomically. Readers that have
+    /// the old one open continue to read it. [`Log::checkpoint_unless_taken`] keeps it instead.
     ///
     /// ```
     /// # use cairnlog_engine::Log;
@@ -370,7 +373,7 @@ impl Log {
         lsn: Lsn,
         mut save: impl FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), ChangeError> {
-        self.shared.checkpoint(lsn, false, &mut save)
+        self.shared.checkpoint(lsn, Placement::Replacing, &mut save)
     }
 
     /// LSNs of the checkpoints, newest first.

@@ -25,6 +25,7 @@ use std::path::Path;
 
 use crate::disk::Disk;
 use crate::format::{EpochStart, Superblock};
+use crate::log::Placement;
 use crate::log::maintenance::check_cell;
 use crate::log::shared::{LogShared, Maintenance};
 use crate::sync::Arc;
@@ -523,7 +524,7 @@ impl Replica {
         lsn: Lsn,
         mut save: impl FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), ChangeError> {
-        self.shared().checkpoint(lsn, true, &mut save)
+        self.shared().checkpoint(lsn, Placement::Earlier, &mut save)
     }
 }
 

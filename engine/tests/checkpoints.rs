@@ -3,6 +3,7 @@
 //!  and an open does not read the segments that the engine's own checkpoint lists.
 //! Module `state` tests `StateLog`.
 
+mod replacing;
 mod state;
 
 use std::io::{self, Read, Write};
@@ -247,7 +248,9 @@ fn a_refused_checkpoint_changes_nothing() {
     let beyond = log.checkpoint(log.end_lsn(), save_text("")).expect_err("the record may be lost");
     assert!(matches!(beyond, ChangeError::OutOfRange { .. }), "{beyond:?}");
     log.checkpoint(Lsn::new(4), save_text("four")).expect("the records are durable");
-    log.checkpoint(Lsn::new(4), save_text("again")).expect("the same state exists");
+    log.checkpoint_unless_taken(Lsn::new(4), save_text("again")).expect("the same state exists");
+    let zero = log.checkpoint(Lsn::NONE, save_text("")).expect_err("LSNs begin at 1");
+    assert_eq!(zero.to_string(), "LSN 0 is not valid: use an LSN from 1 to the durable end 5");
     let older =
         log.checkpoint(Lsn::new(3), save_text("three")).expect_err("the checkpoint is older");
     assert!(matches!(older, ChangeError::Outdated { .. }), "{older:?}");

@@ -237,6 +237,35 @@ fn another_log_is_refused() {
 }
 
 #[test]
+fn a_replaced_checkpoint_is_copied_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
+    // The third one has the object name of the first, which is listed for deletion by then.
+    for (round, tables) in ["tables 1 2", "table 3", "tables 1 2"].into_iter().enumerate() {
+        let (log, _) = Log::open(&directory, small()).unwrap();
+        if round == 0 {
+            log.append(b"put").unwrap();
+        }
+        log.checkpoint(log.durable_lsn(), |out| out.write_all(tables.as_bytes())).unwrap();
+        log.close().unwrap();
+        copy(&store, &directory).unwrap();
+
+        let manifest = read_manifest(&*store).unwrap();
+        assert_eq!(manifest.spans[0].checkpoints.len(), 1);
+        for (name, ..) in manifest.all() {
+            assert!(manifest.removed.iter().all(|(removed, _)| *removed != name), "{name}");
+        }
+        let restored = folder.path().join(format!("restored-{round}"));
+        restore(&*store, &restored, RestoreOptions::default(), &mut |_| ()).unwrap();
+        let (log, _) = Log::open(&restored, small()).unwrap();
+        let mut state = String::new();
+        log.newest_checkpoint().unwrap().unwrap().read_to_string(&mut state).unwrap();
+        assert_eq!(state, tables);
+    }
+}
+
+#[test]
 fn a_trimmed_log_is_restored_from_its_checkpoints() {
     let folder = tempfile::tempdir().unwrap();
     let (directory, store) = (folder.path().join("log"), store_in(folder.path()));

@@ -36,6 +36,9 @@ use crate::{EpochEntry, Fault, IoFailure, Lsn};
 
 pub use schedule::CheckpointSchedule;
 
+/// Attempts to open a checkpoint that is being replaced again and again.
+const OPEN_ATTEMPTS_MAX: u32 = 4;
+
 /// Writes a checkpoint, and makes it durable. Fills in `content_bytes` of the header. Returns the length of the
 /// file.
 ///
@@ -174,7 +177,16 @@ impl CheckpointReader {
         lsn: Lsn,
         log_id: u128,
     ) -> io::Result<CheckpointReader> {
-        let file = disk.open(&file_name(kind, lsn), Access::Read)?;
+        let name = file_name(kind, lsn);
+        let mut file = disk.open(&name, Access::Read)?;
+        for _ in 1..OPEN_ATTEMPTS_MAX {
+            // A file is opened through two descriptors. If a checkpoint replaced it in between,
+            // its length would not match its header.
+            if disk.has_file(&name, &*file) {
+                break;
+            }
+            file = disk.open(&name, Access::Read)?;
+        }
         let header = CheckpointHeader::decode(&read_blocks(&*file, 0, HEADER_BYTES)?)?;
         if header.log_id != log_id {
             return Err(Fault::ForeignLog.into());

@@ -50,6 +50,17 @@ impl Maintenance {
     }
 }
 
+/// How a new checkpoint relates to the newest one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Placement {
+    /// At a later LSN, or in its place.
+    Replacing,
+    /// At a later LSN. At the same LSN, nothing is written unless the newest one is damaged.
+    UnlessTaken,
+    /// At any LSN. No other checkpoint is removed.
+    Earlier,
+}
+
 /// Keeps the records that the new checkpoint needs, until it is listed or has failed.
 struct Taking<'a>(&'a LogShared);
 
@@ -60,6 +71,19 @@ impl Drop for Taking<'_> {
 }
 
 impl Log {
+    /// Like [`Log::checkpoint`], but keeps an undamaged checkpoint at the same LSN, and does not
+    /// call `save` then. For a state that follows from the records alone.
+    ///
+    /// # Errors
+    /// As for [`Log::checkpoint`].
+    pub fn checkpoint_unless_taken(
+        &self,
+        lsn: Lsn,
+        mut save: impl FnMut(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), ChangeError> {
+        self.shared.checkpoint(lsn, Placement::UnlessTaken, &mut save)
+    }
+
     /// The newest undamaged checkpoint. To restore a state, read it, then apply the records from
     /// [`CheckpointReader::lsn`] on. Without a checkpoint this returns `None`: apply all records.
     ///
@@ -118,12 +142,11 @@ impl LogShared {
         }
     }
 
-    /// Takes a checkpoint of the embedder's state, which covers every record below `lsn`. Does nothing if an
-    /// undamaged one exists there. With `is_earlier`, it may come before the newest one, and none is removed.
+    /// Takes a checkpoint of the embedder's state, which covers every record below `lsn`.
     pub(crate) fn checkpoint(
         &self,
         lsn: Lsn,
-        is_earlier: bool,
+        placement: Placement,
         save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), ChangeError> {
         let _one_at_a_time = self.checkpoints.turn.lock();
@@ -133,14 +156,15 @@ impl LogShared {
         }
         let maintenance = self.lock_to_change()?;
         match maintenance.checkpoints.first() {
-            _ if is_earlier => {}
+            _ if placement == Placement::Earlier => {}
             // A checkpoint of another replica may be ahead of this log.
             Some(newest_lsn) if lsn < *newest_lsn && *newest_lsn <= durable_lsn => {
                 return Err(ChangeError::Outdated { lsn, newest_lsn: *newest_lsn });
             }
-            // The same checkpoint exists.
             Some(newest_lsn)
-                if lsn == *newest_lsn && !maintenance.damaged_checkpoints.contains(&lsn) =>
+                if placement == Placement::UnlessTaken
+                    && lsn == *newest_lsn
+                    && !maintenance.damaged_checkpoints.contains(&lsn) =>
             {
                 return Ok(());
             }
@@ -152,24 +176,16 @@ impl LogShared {
         }
         let _taking = Taking(self);
         self.checkpoints.pending_lsn.store(lsn.get(), Ordering::SeqCst);
+        let replaces = maintenance.checkpoints.contains(&lsn);
         drop(maintenance);
-        let written =
-            checkpoint::write(&*self.disk, self.checkpoint_header(Kind::State, lsn), save);
+        let mut header = self.checkpoint_header(Kind::State, lsn);
+        if replaces {
+            header.time_ms = header.time_ms.max(self.time_after_checkpoint_ms(lsn));
+        }
+        let written = checkpoint::write(&*self.disk, header, save);
         written.map_err(|error| self.not_taken(&file_name(Kind::State, lsn), error))?;
         let mut maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
-        if is_earlier {
-            maintenance.checkpoints.retain(|known| *known != lsn);
-            let at = maintenance.checkpoints.partition_point(|known| *known > lsn);
-            maintenance.checkpoints.insert(at, lsn);
-            return Ok(());
-        }
-        // Damaged checkpoints do not count.
-        let kept = self.config.checkpoints_kept + maintenance.damaged_checkpoints.len();
-        let has_undo = self.config.undo_seconds.is_some() && self.has_streams();
-        let undo_lsn =
-            if has_undo { self.checkpoints.undo_lsn.load(Ordering::SeqCst) } else { u64::MAX };
-        let for_undo = maintenance.for_undo(undo_lsn.into());
         // A failed one may have taken the reserve.
         maintenance.reserve_pending = self.config.fork_reserve_bytes > 0;
         let _ = self.scrub.reserve_taken_until_ms.fetch_update(
@@ -178,6 +194,20 @@ impl LogShared {
             // Not that of a segment that is being packed.
             |until_ms| (until_ms < u64::MAX).then_some(0),
         );
+        if placement == Placement::Earlier {
+            maintenance.checkpoints.retain(|known| *known != lsn);
+            let at = maintenance.checkpoints.partition_point(|known| *known > lsn);
+            maintenance.checkpoints.insert(at, lsn);
+            drop(maintenance);
+            self.threads.background.raise();
+            return Ok(());
+        }
+        // Damaged checkpoints do not count.
+        let kept = self.config.checkpoints_kept + maintenance.damaged_checkpoints.len();
+        let has_undo = self.config.undo_seconds.is_some() && self.has_streams();
+        let undo_lsn =
+            if has_undo { self.checkpoints.undo_lsn.load(Ordering::SeqCst) } else { u64::MAX };
+        let for_undo = maintenance.for_undo(undo_lsn.into());
         match checkpoint::prune(&*self.disk, Kind::State, kept, self.certain_lsn(), &for_undo) {
             Ok(kept) => {
                 maintenance.damaged_checkpoints.retain(|damaged| kept.contains(damaged));
@@ -191,6 +221,13 @@ impl LogShared {
         // Segments that older checkpoints needed can be dropped now.
         self.threads.background.raise();
         Ok(())
+    }
+
+    /// The earliest time for a checkpoint that replaces the one at `lsn`. Backups tell the two
+    /// apart by their times.
+    fn time_after_checkpoint_ms(&self, lsn: Lsn) -> u64 {
+        let replaced = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id);
+        replaced.map_or(0, |replaced| replaced.time_ms().saturating_add(1))
     }
 
     pub(crate) fn checkpoint_header(&self, kind: Kind, lsn: Lsn) -> CheckpointHeader {

@@ -155,7 +155,7 @@ impl Work {
         let saved = self.streams.begin_saving();
         // A checkpoint covers durable records only.
         let taken = log.shared().sync(Some(refusals)).map_err(StreamError::from).and_then(|_| {
-            match log.checkpoint(saved.lsn(), |out| saved.write(out)) {
+            match log.checkpoint_unless_taken(saved.lsn(), |out| saved.write(out)) {
                 // Nothing has changed since the last one.
                 Err(ChangeError::Outdated { .. }) => Ok(()),
                 taken => Ok(taken?),

@@ -428,8 +428,10 @@ impl Copier {
         state: &SourceState,
     ) -> Result<(), BackupError> {
         let span = self.manifest().spans.last().expect("`find_start` has added one");
-        let last_lsn = span.checkpoints.last().map_or(0, |last| last.lsn);
-        if found.lsn.get() <= last_lsn || found.lsn > span.end_place().lsn {
+        // A checkpoint that has replaced another one at the same LSN has a later time.
+        let is_newer =
+            |last: &Checkpoint| (found.lsn.get(), found.time_ms) > (last.lsn, last.time_ms);
+        if !span.checkpoints.last().is_none_or(is_newer) || found.lsn > span.end_place().lsn {
             return Ok(());
         }
         let mut checkpoint = Checkpoint {
@@ -449,7 +451,15 @@ impl Copier {
             let name = checkpoint.names().last().expect("a part was added");
             self.store.put(&name, stored(content, self.packs))?;
         }
-        let span = self.manifest().spans.last_mut().expect("as above");
+        let manifest = self.manifest();
+        let span = manifest.spans.last_mut().expect("as above");
+        if let Some(replaced) = span.checkpoints.pop_if(|last| last.lsn == checkpoint.lsn) {
+            let removed_ms = now_ms();
+            manifest.removed.extend(replaced.names().map(|name| (name, removed_ms)));
+            // Parts with the same content have the same name.
+            let names: Vec<String> = checkpoint.names().collect();
+            manifest.removed.retain(|(name, _)| !names.contains(name));
+        }
         span.checkpoints.push(checkpoint);
         Ok(())
     }

@@ -316,7 +316,7 @@ fn save(log: &Log, streams: Option<&SavedStreams<'_>>, producers: Option<&Produc
         return true;
     }
     let bytes = encode(table);
-    let taken = log.storage.replica().log().checkpoint(lsn, |out| {
+    let taken = log.storage.replica().log().checkpoint_unless_taken(lsn, |out| {
         streams.map_or(Ok(()), |streams| streams.write(out))?;
         out.write_all(&bytes)
     });

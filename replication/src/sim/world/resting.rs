@@ -185,7 +185,7 @@ impl Live {
             }
             self.state_segment = segment;
             // Ignore errors: the disk may be full, and the newest checkpoint remains valid.
-            let _ = log.checkpoint(self.state.lsn, |out| {
+            let _ = log.checkpoint_unless_taken(self.state.lsn, |out| {
                 saved.as_ref().map_or(Ok(()), |saved| saved.write(out))?;
                 out.write_all(&bytes)
             });
