@@ -6,6 +6,8 @@
 //! For measurements, `CAIRNLOG_ROUNDS` sets how often the leader is killed, with segments of the default size. Each
 //! test prints the longest times without an acknowledgement.
 
+mod starved;
+
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 

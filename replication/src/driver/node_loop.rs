@@ -326,6 +326,7 @@ impl NodeLoop {
         if message == Message::HandOver && !self.storage.replica().has_room() {
             return Ok(());
         }
+        self.failover.note_message(now_ms, &message);
         if message.is_of_failover() {
             self.failover.handle_message(now_ms, peer, &message, &self.node);
             return Ok(());

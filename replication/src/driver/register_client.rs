@@ -1,6 +1,7 @@
 //! Asks the register that the nodes share, and reports when it stops or resumes answering.
 //!
-//! Limits: one pending request of each kind, for at most [`ANSWER_MS_MAX`]. Times are milliseconds of the loop's clock.
+//! Limits: one pending request of each kind, with a time limit. Times are milliseconds of the
+//! loop's clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -14,13 +15,10 @@ use super::{Event, RegisterState, Setup};
 use crate::coordination::{ConfigStore, StoreError, acquire, activate, check_register};
 use crate::events::queue::EventSink;
 use crate::events::{self, EventKind};
+use crate::protocol::timeouts::{REGISTER_MS_MIN, REGISTER_ROUND_TRIPS};
 use crate::protocol::{
-    ActivationResult, EpochGrant, EpochRequest, Members, Node, NodeId, REGISTER_ROUND_TRIPS,
-    RoleKind,
+    ActivationResult, EpochGrant, EpochRequest, Members, Node, NodeId, RoleKind,
 };
-
-/// Time limit of a request to the register, or [`REGISTER_ROUND_TRIPS`]. The node then tries again later.
-const ANSWER_MS_MAX: u64 = 2000;
 
 /// Milliseconds between two checks of the register, and the same after a request to it has failed.
 const CHECK_MS: u64 = 10_000;
@@ -37,10 +35,10 @@ pub(crate) trait RegisterClient: Send {
     fn note_node(&mut self, node: &Node, now_ms: u64) -> bool;
 
     /// Requests an epoch. Result: [`Event::Taken`](super::handle::Event::Taken).
-    fn acquire_epoch(&self, number: u64, claim: EpochRequest, promised: Promise);
+    fn acquire_epoch(&self, number: u64, claim: EpochRequest, promised: Promise, limit: Duration);
 
     /// Marks an epoch as active. Result: [`Event::Activated`](super::handle::Event::Activated).
-    fn activate(&self, epoch: Epoch);
+    fn activate(&self, epoch: Epoch, limit: Duration);
 
     /// What the register said last, and how long it took to mark an epoch as active the last time, in milliseconds.
     /// `None` if it has not done so yet, or does not answer.
@@ -56,6 +54,8 @@ pub(super) struct StoreClient {
     health: Arc<RegisterHealth>,
     /// Time of the next check of the register.
     check_ms: u64,
+    /// Time limit of a check. It does not back off, so that operators learn of an outage early.
+    check_limit: Duration,
     /// Whether the node leads, as the store was told last.
     leads: bool,
     members: Members,
@@ -63,8 +63,6 @@ pub(super) struct StoreClient {
 /// Counts failures of the register, and reports when it stops or resumes answering.
 struct RegisterHealth {
     event_sink: Arc<EventSink>,
-    /// Time limit of a request.
-    answer_max: Duration,
     /// Failures in a row.
     failures: AtomicU32,
     /// How long the register took to mark an epoch as active, in milliseconds. [`u64::MAX`] if unknown.
@@ -79,11 +77,11 @@ impl RegisterHealth {
     /// resumes answering.
     async fn wait<T>(
         &self,
+        limit: Duration,
         asked: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let answer_max = self.answer_max;
-        let late = |_| Err(StoreError(format!("no answer within {answer_max:?}")));
-        let answered = tokio::time::timeout(answer_max, asked).await.unwrap_or_else(late);
+        let late = |_| Err(StoreError(format!("no answer within {limit:?}")));
+        let answered = tokio::time::timeout(limit, asked).await.unwrap_or_else(late);
         match &answered {
             Ok(_) => {
                 self.state.lock().failure = None;
@@ -109,7 +107,8 @@ impl StoreClient {
         setup: &Setup,
         events: &UnboundedSender<Event>,
     ) -> Option<Box<dyn RegisterClient>> {
-        let answer_ms = setup.round_trip_ms.saturating_mul(REGISTER_ROUND_TRIPS).max(ANSWER_MS_MAX);
+        let limit_ms =
+            setup.round_trip_ms.saturating_mul(REGISTER_ROUND_TRIPS).max(REGISTER_MS_MIN);
         let client = StoreClient {
             store: Arc::clone(setup.store.as_ref()?),
             lineage_id: setup.storage.identity().lineage_id,
@@ -117,13 +116,13 @@ impl StoreClient {
             events: events.clone(),
             health: Arc::new(RegisterHealth {
                 event_sink: Arc::clone(&setup.teller),
-                answer_max: Duration::from_millis(answer_ms),
                 failures: AtomicU32::new(0),
                 change_ms: AtomicU64::new(u64::MAX),
                 is_checking: AtomicBool::new(false),
                 state: Mutex::default(),
             }),
             check_ms: 0,
+            check_limit: Duration::from_millis(limit_ms),
             leads: false,
             members: Members::default(),
         };
@@ -144,8 +143,9 @@ impl StoreClient {
             (Arc::clone(&self.store), self.lineage_id, Arc::clone(&self.health));
         let (promised, led, events) = (node.promised(), node.led_epoch(), self.events.clone());
         let (known, leader) = (node.settings.members.since, self.leader);
+        let limit = self.check_limit;
         tokio::spawn(async move {
-            let checked = health.wait(check_register(&*store, lineage_id, promised)).await;
+            let checked = health.wait(limit, check_register(&*store, lineage_id, promised)).await;
             health.is_checking.store(false, Ordering::Relaxed);
             if let Ok(members) = &checked {
                 let own = NodeId::new(leader.node);
@@ -177,22 +177,23 @@ impl RegisterClient for StoreClient {
         self.store.is_kept_here()
     }
 
-    fn acquire_epoch(&self, number: u64, claim: EpochRequest, promised: Promise) {
+    fn acquire_epoch(&self, number: u64, claim: EpochRequest, promised: Promise, limit: Duration) {
         let (store, lineage_id, leader) = (Arc::clone(&self.store), self.lineage_id, self.leader);
         let (events, health) = (self.events.clone(), Arc::clone(&self.health));
         tokio::spawn(async move {
-            let taken = health.wait(acquire(&*store, lineage_id, &claim, leader, promised)).await;
+            let taken =
+                health.wait(limit, acquire(&*store, lineage_id, &claim, leader, promised)).await;
             // The send fails only if the loop has ended.
             let _ = events.send(Event::Taken(number, taken.unwrap_or(EpochGrant::Nothing)));
         });
     }
 
-    fn activate(&self, epoch: Epoch) {
+    fn activate(&self, epoch: Epoch, limit: Duration) {
         let (store, lineage_id, leader) = (Arc::clone(&self.store), self.lineage_id, self.leader);
         let (events, health) = (self.events.clone(), Arc::clone(&self.health));
         tokio::spawn(async move {
             let asked = Instant::now();
-            let active = health.wait(activate(&*store, lineage_id, epoch, leader)).await;
+            let active = health.wait(limit, activate(&*store, lineage_id, epoch, leader)).await;
             let active = active.unwrap_or(ActivationResult::Unknown);
             if active == ActivationResult::Noted {
                 let ms = u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX);

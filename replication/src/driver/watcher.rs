@@ -90,6 +90,7 @@ pub(super) struct Watcher {
     promised: Option<(u64, u64)>,
     /// The last time at which this leader asked another node to take over because of its disk.
     handed_over_ms: Option<u64>,
+    is_backed_off: bool,
     /// Since when no node leads, or when that was reported; and the reported reason.
     leaderless_ms: u64,
     leaderless_because: String,
@@ -126,6 +127,7 @@ impl Watcher {
             led_ms: None,
             promised: None,
             handed_over_ms: None,
+            is_backed_off: false,
             leaderless_ms: now_ms,
             leaderless_because: String::new(),
             absent: Vec::new(),
@@ -195,6 +197,19 @@ impl Watcher {
         if !self.handed_over_ms.replace(now_ms).is_some_and(is_again) {
             self.emit(Event::new(EventKind::HandsOver).node(to));
         }
+    }
+
+    /// Reports when the election timeouts start to back off, and when they stop.
+    pub(super) fn handle_backoff(&mut self, backoff_ms: u64) {
+        let is_backed_off = backoff_ms > 0;
+        if is_backed_off == self.is_backed_off {
+            return;
+        }
+        self.is_backed_off = is_backed_off;
+        self.emit(match is_backed_off {
+            true => Event::new(EventKind::TimeoutsExtended).number("backoff_ms", backoff_ms),
+            false => Event::new(EventKind::TimeoutsRestored),
+        });
     }
 
     /// A sealed segment differs between replicas, or it became known which replica is wrong.

@@ -4,8 +4,8 @@
 //! agree, it requests the next epoch from the register, and campaigns for it. A leader steps down
 //! when no quorum answers its heartbeats. It requests a new epoch to change the members.
 //!
-//! `election` collects the votes, `coordination` stores the register, and `handover` replaces a
-//! leader whose disk is full or slow.
+//! `election` collects the votes, `coordination` stores the register, `handover` replaces a leader
+//! whose disk is full or slow, and `timeouts` says how long each step may take.
 //!
 //! Invariants
 //!
@@ -28,27 +28,23 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairnlog_engine::{Epoch, LogPosition, Promise};
 
-use super::{Handover, ManualElection, Members, Message, Node, NodeId, RoleKind, Sets};
+use super::timeouts::Timeouts;
+use super::{Handover, ManualElection, Members, Message, Node, NodeId, Role, RoleKind, Sets};
 
 /// How many heartbeats a replica waits if another one has more records. That one may miss the
 /// leader one heartbeat later, and then needs time to ask the others.
 const BEHIND_HEARTBEATS: u64 = 3;
 /// A replica that lacks at most this much catches up quickly enough to campaign.
 const CLOSE_BYTES: u64 = 1 << 20;
-/// How long to wait for the register: this time, or this many round trips.
-const REGISTER_MS_MAX: u64 = 2000;
-pub(crate) const REGISTER_ROUND_TRIPS: u64 = 10;
 /// Pause before the next attempt to mark an epoch as active.
 const ACTIVATE_AGAIN_MS: u64 = 1000;
 /// Pause before the next change of members, and after an epoch became active.
 const CHANGE_AGAIN_MS: u64 = 1000;
 /// Pauses after failed attempts are random, and last up to 2^`FAILURES_MAX` heartbeats.
 const FAILURES_MAX: u32 = 4;
-/// On a slow network, a node that was asked to lead needs about this many PreVote rounds.
-const STOP_CONSENTS: u64 = 4;
 /// After each promise that produced no leader, the next node gets twice the time, up to
 /// 2^`PROMISES_MAX` times. Promises and epoch starts may be slow because disks are.
-const PROMISES_MAX: u32 = 2;
+const PROMISES_MAX: u32 = 4;
 
 /// A task for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,13 +123,7 @@ pub(crate) struct Failover {
     /// Set if an operator chooses the leader. Then no register is asked: the promises alone make an epoch exclusive.
     pub(crate) manual: Option<ManualElection>,
     interval_ms: u64,
-    /// How long to wait for PreVote responses.
-    consent_ms: u64,
-    round_trip_ms: u64,
-    /// How long to wait for the register.
-    register_ms_max: u64,
-    /// How long a node that was promised or granted an epoch may take to become leader.
-    lead_time_ms: u64,
+    timeouts: Timeouts,
     step: Step,
     /// Whether another node should lead if possible, and this one waits one heartbeat longer. The node that keeps the
     /// register should not also lead the log, because both would fail together.
@@ -169,28 +159,39 @@ impl Failover {
     pub(crate) fn new(heartbeat_interval_ms: u64, lease_ms: u64, now_ms: u64) -> Failover {
         Failover {
             interval_ms: heartbeat_interval_ms,
-            lead_time_ms: 2 * lease_ms + heartbeat_interval_ms,
-            consent_ms: 2 * heartbeat_interval_ms,
-            register_ms_max: REGISTER_MS_MAX,
+            timeouts: Timeouts::new(heartbeat_interval_ms, lease_ms),
             quiet_ms: now_ms,
             again_ms: now_ms,
             ..Failover::default()
         }
     }
 
-    /// Sets the round trip time of the network. The node waits 1.5 times as long for PreVote responses, but at least
-    /// two heartbeats. Other limits grow with long round trips. A smaller value than before has no effect.
+    /// Sets the round trip time of the network, with which the timeouts grow.
     pub(crate) fn set_round_trip_ms(&mut self, round_trip_ms: u64) {
-        let times = |times| round_trip_ms.saturating_mul(times);
-        self.round_trip_ms = self.round_trip_ms.max(round_trip_ms);
-        self.consent_ms = self.consent_ms.max(times(3) / 2);
-        self.lead_time_ms = self.lead_time_ms.max(times(4));
-        self.register_ms_max = self.register_ms_max.max(times(REGISTER_ROUND_TRIPS));
+        self.timeouts.set_round_trip_ms(round_trip_ms);
+    }
+
+    /// The time limit of the next request to the register.
+    pub(crate) fn register_ms_max(&self) -> u64 {
+        self.timeouts.register_ms()
+    }
+
+    /// By how much the election timeout is extended because messages are late.
+    pub(crate) fn backoff_ms(&self) -> u64 {
+        self.timeouts.backoff_ms()
+    }
+
+    /// Measures whether a message from a peer is late. Call it for each message, before the node
+    /// handles the message.
+    pub(crate) fn note_message(&mut self, now_ms: u64, message: &Message) {
+        self.timeouts.note_message(message, now_ms);
     }
 
     /// When this leader steps down because no quorum answers.
     fn quorum_until_ms(&self, node: &Node) -> u64 {
-        node.quorum_until_ms().saturating_add(self.round_trip_ms)
+        // A heartbeat can wait for a stalled follower, and its response for the stalled leader.
+        let delays_ms = self.timeouts.round_trip_ms().saturating_add(self.timeouts.backoff_ms());
+        node.quorum_until_ms().saturating_add(delays_ms)
     }
 
     /// The next task for the driver.
@@ -219,7 +220,8 @@ impl Failover {
 
     /// When this node starts to miss the leader.
     fn missed_from_ms(&self, node: &Node) -> u64 {
-        node.heard.map_or(0, |heard| heard.lease_ms).max(self.quiet_ms)
+        let backoff_ms = self.timeouts.backoff_ms();
+        node.heard.map_or(0, |heard| heard.lease_ms + backoff_ms).max(self.quiet_ms)
     }
 
     /// When this node starts to ask the others. It may agree to the attempts of others before.
@@ -250,10 +252,11 @@ impl Failover {
             }
             return;
         }
+        self.update_timeouts(now_ms, node);
         if self.promised != node.promised() {
             let is_first = self.promised == Promise::default();
             self.promised = node.promised();
-            self.quiet_ms = self.quiet_ms.max(now_ms + (self.lead_time_ms << self.promises));
+            self.quiet_ms = self.quiet_ms.max(now_ms + self.timeouts.lead_time_ms(self.promises));
             self.promises = if is_first { 0 } else { (self.promises + 1).min(PROMISES_MAX) };
         }
         if node.leader().is_some() {
@@ -277,7 +280,7 @@ impl Failover {
         }
         match &self.step {
             Step::Idle | Step::AcquiringEpoch { .. } if now_ms >= self.quorum_until_ms(node) => {
-                self.again_ms = now_ms + self.lead_time_ms;
+                self.again_ms = now_ms + self.timeouts.lead_time_ms(0);
                 self.step = Step::Idle;
                 self.tasks.push_back(ElectionTask::StepDown);
             }
@@ -295,13 +298,27 @@ impl Failover {
                 self.acquire_epoch(now_ms, node, false, None)
             }
             Step::AcquiringEpoch { until_ms, .. } if now_ms >= *until_ms => {
-                self.back_off(now_ms, random())
+                self.timeouts.note_register_timeout();
+                self.back_off(now_ms, random());
             }
             Step::Campaigning(epoch) if node.led_epoch() == Some(*epoch) => self.step = Step::Idle,
             Step::Campaigning(_) if node.role() != RoleKind::Candidate => {
                 self.back_off(now_ms, random());
             }
             _ => {}
+        }
+    }
+
+    fn update_timeouts(&mut self, now_ms: u64, node: &Node) {
+        self.timeouts.expire(now_ms);
+        match &node.role {
+            Role::Leader(leader) => {
+                self.timeouts.note_leading(leader.promise.epoch, leader.heard_ms());
+            }
+            Role::Follower { leader: Some(_) } if !self.misses(now_ms, node) => {
+                self.timeouts.reset_register_timeout();
+            }
+            Role::Follower { .. } | Role::Candidate(_) => {}
         }
     }
 
@@ -356,7 +373,8 @@ impl Failover {
         }
         let number = self.next_number();
         let consents = BTreeSet::from([node.own()]);
-        let until_ms = now_ms + self.consent_ms;
+        let until_ms = now_ms + self.timeouts.prevote_ms();
+        self.timeouts.note_prevote_sent(number, now_ms);
         self.step = Step::PreVoting { number, until_ms, consents, is_behind: false };
         for peer in node.peers().into_iter().filter(|peer| peer.counts == Some(true)) {
             self.tasks.push_back(ElectionTask::Send(peer.node, Message::PreVote { number }));
@@ -391,8 +409,8 @@ impl Failover {
             return;
         }
         let number = self.next_number();
-        self.step =
-            Step::AcquiringEpoch { number, until_ms: now_ms + self.register_ms_max, is_forced };
+        let until_ms = now_ms + self.timeouts.register_ms();
+        self.step = Step::AcquiringEpoch { number, until_ms, is_forced };
         let above = node.max_known_epoch.max(node.promised().epoch).max(self.max_granted);
         let members = node.settings.members.clone();
         let claim = EpochRequest { above, insists: is_forced, members, wanted };
@@ -421,7 +439,7 @@ impl Failover {
     /// This node is about to stop. If it leads, it asks other replicas to take over.
     pub(crate) fn prepare_stop(&mut self, now_ms: u64, node: &Node) {
         if self.manual.is_none() {
-            let lead_time_ms = self.lead_time_ms.max(STOP_CONSENTS * self.consent_ms);
+            let lead_time_ms = self.timeouts.handover_ms();
             self.handover.prepare_stop(now_ms, lead_time_ms, node);
         }
     }
@@ -468,7 +486,7 @@ impl Failover {
         given: EpochGrant,
         node: &Node,
     ) {
-        let Step::AcquiringEpoch { number: asked, is_forced, .. } = self.step else { return };
+        let Step::AcquiringEpoch { number: asked, until_ms, is_forced } = self.step else { return };
         if asked != number {
             return;
         }
@@ -481,10 +499,15 @@ impl Failover {
             EpochGrant::Yours(..) => self.step = Step::Idle,
             EpochGrant::Anothers(epoch) => {
                 self.max_granted = self.max_granted.max(epoch);
-                self.quiet_ms = self.quiet_ms.max(now_ms + self.lead_time_ms);
+                self.quiet_ms = self.quiet_ms.max(now_ms + self.timeouts.lead_time_ms(0));
                 self.step = Step::Idle;
             }
-            EpochGrant::Nothing => self.back_off(now_ms, random),
+            EpochGrant::Nothing => {
+                if now_ms >= until_ms {
+                    self.timeouts.note_register_timeout();
+                }
+                self.back_off(now_ms, random);
+            }
         }
     }
 
@@ -502,11 +525,15 @@ impl Failover {
             return;
         }
         if active == ActivationResult::Noted {
+            self.timeouts.reset_register_timeout();
             (self.active, self.change_ms) = (epoch, now_ms + CHANGE_AGAIN_MS);
             return;
         }
         self.activated = Epoch::NONE;
         self.activate_ms = now_ms + ACTIVATE_AGAIN_MS;
+        if active == ActivationResult::Unknown {
+            self.timeouts.note_register_timeout();
+        }
         if active == ActivationResult::Passed {
             let is_alone = std::mem::replace(&mut self.passed, epoch) == epoch;
             if is_alone && self.step == Step::Idle && node.led_epoch() == Some(epoch) {

@@ -192,7 +192,7 @@ fn the_next_candidate_gets_more_time() {
     let (mut node, mut failover, mine) = second(promise(1));
     failover.check_node(0, || 0, &node);
     let mut now_ms = 0;
-    for (epoch, times) in [(2, 1), (3, 2), (4, 4), (5, 4)] {
+    for (epoch, times) in [(2, 1), (3, 2), (4, 4), (5, 8), (6, 16), (7, 16)] {
         node.handle_message(now_ms, node_id(1), Message::RequestVote(promise(epoch)), &mine);
         failover.check_node(now_ms, || 0, &node);
         assert_eq!(failover.poll_timeout(&node), now_ms + times * PATIENCE_MS, "epoch {epoch}");
@@ -400,4 +400,104 @@ fn a_replaced_directory_becomes_a_member() {
     assert_eq!(tasks(&mut failover), [ElectionTask::Stand(Epoch::new(2), sets.clone())]);
     node.campaign_for(2100, Epoch::new(2), sets);
     assert_eq!((node.role(), &node.settings.members), (RoleKind::Candidate, &members));
+}
+
+/// Passes a message to both state machines, as the event loop does.
+fn receive(failover: &mut Failover, node: &mut Node, now_ms: u64, from: u64, message: Message) {
+    failover.note_message(now_ms, &message);
+    if message.is_of_failover() {
+        failover.handle_message(now_ms, node_id(from), &message, node);
+    } else {
+        let mine = Summary { promised: node.promised(), ..Summary::empty(12) };
+        node.handle_message(now_ms, node_id(from), message, &mine);
+    }
+    failover.check_node(now_ms, || 0, node);
+}
+
+fn heartbeat_of_epoch_4(sequence: u64) -> Message {
+    Message::Heartbeat { promised: promise(4), commit_lsn: Lsn::NONE, sequence, acked: Vec::new() }
+}
+
+#[test]
+fn late_prevote_responses_extend_the_wait() {
+    const DELAY_MS: u64 = 700;
+    let (mut node, mut failover, _) = second(promise(4));
+    let mut responses = VecDeque::new();
+    for now_ms in (0..10_000).step_by(10) {
+        failover.check_node(now_ms, || 0, &node);
+        if responses.front().is_some_and(|(due_ms, _)| *due_ms <= now_ms) {
+            let (_, number) = responses.pop_front().unwrap();
+            receive(&mut failover, &mut node, now_ms, 3, consent(number, true));
+        }
+        match &tasks(&mut failover)[..] {
+            [] => {}
+            [ElectionTask::Take { .. }] => {
+                assert!(failover.register_ms_max() > 10 * DELAY_MS);
+                return;
+            }
+            sent => responses.push_back((now_ms + DELAY_MS, prevote_number(sent))),
+        }
+    }
+    panic!("the node never accepts a response");
+}
+
+#[test]
+fn followers_wait_longer_for_a_leader_that_stalls() {
+    let (mut node, mut failover, _) = second(promise(4));
+    for sequence in 1..=3 {
+        receive(&mut failover, &mut node, 600 * sequence, 1, heartbeat_of_epoch_4(sequence));
+    }
+    let lease_ends_ms = node.heard.unwrap().lease_ms;
+    assert_eq!(failover.poll_timeout(&node), lease_ends_ms + 900);
+    // The stalls end.
+    for sequence in 4..700 {
+        let now_ms = 1800 + (sequence - 3) * INTERVAL_MS;
+        receive(&mut failover, &mut node, now_ms, 1, heartbeat_of_epoch_4(sequence));
+    }
+    assert_eq!(failover.poll_timeout(&node), node.heard.unwrap().lease_ms);
+}
+
+#[test]
+fn lost_heartbeats_cause_no_backoff() {
+    let (mut node, mut failover, _) = second(promise(4));
+    for round in 1..=5 {
+        receive(&mut failover, &mut node, 600 * round, 1, heartbeat_of_epoch_4(12 * round));
+    }
+    assert_eq!(failover.poll_timeout(&node), node.heard.unwrap().lease_ms);
+}
+
+#[test]
+fn a_leader_waits_longer_for_slow_followers() {
+    let (mut node, mut failover) = first_leads();
+    let mine = Summary { promised: promise(1), ..Summary::empty(LEADERS) };
+    // Each heartbeat is answered 18 intervals later, just within four leases.
+    for sequence in 1..=61 {
+        let now_ms = 1000 + (sequence - 1) * INTERVAL_MS;
+        node.handle_timeout(now_ms);
+        if sequence > 18 {
+            let heard = Message::Heard { epoch: Epoch::new(1), sequence: sequence - 18 };
+            failover.note_message(now_ms, &heard);
+            node.handle_message(now_ms, node_id(3), heard, &mine);
+        }
+        failover.check_node(now_ms, || 0, &node);
+    }
+    failover.check_node(4000 + 2 * LEASE_MS, || 0, &node);
+    assert_eq!(tasks(&mut failover), [], "the last answered heartbeat is older than four leases");
+    failover.check_node(9000, || 0, &node);
+    assert_eq!(tasks(&mut failover), [ElectionTask::StepDown]);
+}
+
+#[test]
+fn the_wait_for_a_slow_register_doubles() {
+    let (mut node, mut failover, _) = second(promise(4));
+    let mut now_ms = 0;
+    for wait_ms in [2000, 4000, 8000, 16_000, 16_000] {
+        failover.campaign(now_ms, &node);
+        assert!(matches!(tasks(&mut failover)[..], [ElectionTask::Take { .. }]));
+        assert_eq!(failover.poll_timeout(&node), now_ms + wait_ms);
+        now_ms += wait_ms;
+        failover.check_node(now_ms, || 0, &node);
+    }
+    receive(&mut failover, &mut node, now_ms, 1, heartbeat_of_epoch_4(1));
+    assert_eq!(failover.register_ms_max(), 2000, "a leader is known");
 }

@@ -13,6 +13,7 @@ pub(crate) mod anti_entropy;
 pub(crate) mod bootstrap;
 #[cfg(test)]
 mod common_tests;
+pub(crate) mod delays;
 pub mod divergence;
 mod election;
 pub mod failover;
@@ -29,6 +30,7 @@ pub mod node_id;
 pub mod register;
 pub mod rollback_detection;
 pub mod snapshot_install;
+pub(crate) mod timeouts;
 pub mod view;
 
 pub(crate) use self::{

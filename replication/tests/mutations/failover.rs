@@ -40,7 +40,7 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "failover: a candidate gets no time to lead after a vote",
         edits: &[(
             "protocol/failover.rs",
-            "self.quiet_ms = self.quiet_ms.max(now_ms + (self.lead_time_ms << self.promises));",
+            "self.quiet_ms = self.quiet_ms.max(now_ms + self.timeouts.lead_time_ms(self.promises));",
             "",
         )],
         test: "unit::failover::tests::a_candidate_gets_time_to_lead",
@@ -49,7 +49,7 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "failover: another node gets no time to lead after it was granted an epoch",
         edits: &[(
             "protocol/failover.rs",
-            "self.quiet_ms = self.quiet_ms.max(now_ms + self.lead_time_ms);\n                self.step",
+            "self.quiet_ms = self.quiet_ms.max(now_ms + self.timeouts.lead_time_ms(0));\n                self.step",
             "self.step",
         )],
         test: "unit::failover::tests::another_grantee_gets_time_to_lead",
@@ -80,6 +80,16 @@ pub(super) const FAILOVER: &[Mutation] = &[
             "self.rounds.confirmed_ms.unwrap_or(u64::MAX / 2)",
         )],
         test: "unit::failover::tests::a_leader_without_a_quorum_steps_down",
+    },
+    Mutation {
+        what: "failover: followers do not wait longer for a leader that stalls",
+        edits: &[("protocol/failover.rs", "heard.lease_ms + backoff_ms", "heard.lease_ms")],
+        test: "unit::failover::tests::followers_wait_longer_for_a_leader_that_stalls",
+    },
+    Mutation {
+        what: "failover: lost heartbeats slow down the next election",
+        edits: &[("protocol/timeouts.rs", "if is_next && ", "if ")],
+        test: "unit::failover::tests::lost_heartbeats_cause_no_backoff",
     },
     Mutation {
         what: "members: the set changes before the last change is active",

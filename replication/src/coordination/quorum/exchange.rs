@@ -1,5 +1,6 @@
 //! Sends requests to other nodes over the existing connections, and matches the responses to them.
 //! The caller sets the time limit, because a node may never respond. `types` defines the messages.
+//! Late responses are measured, also those that arrive after their time limit.
 //!
 //! # Messages of openraft
 //!
@@ -20,9 +21,15 @@ use openraft::raft::{
 };
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::types::{Answer, Question, Types};
+use super::voter_config::HEARTBEAT_MIN;
+use crate::protocol::delays::Delays;
 use crate::protocol::{Message, NodeId};
+
+/// The number of unanswered requests whose late responses are recognized.
+const UNANSWERED_MAX: usize = 256;
 
 /// Sends a message to a node. False if it is not connected.
 type Send = Box<dyn Fn(NodeId, Message) -> bool + std::marker::Send + Sync>;
@@ -48,12 +55,17 @@ pub(super) enum RequestError {
 pub struct Exchange {
     send: Send,
     waiting: Mutex<Waiting>,
+    /// Time 0 of `Waiting::delays`.
+    started: Instant,
 }
 
 #[derive(Default)]
 struct Waiting {
     last_number: u64,
     answers: BTreeMap<u64, (NodeId, oneshot::Sender<Vec<u8>>)>,
+    /// When each unanswered request was sent, by its number.
+    sent_ms: BTreeMap<u64, u64>,
+    delays: Delays,
 }
 
 impl fmt::Debug for Exchange {
@@ -82,7 +94,18 @@ impl Exchange {
         // one.
         let first = getrandom::u64().expect("the system has random numbers") >> 1;
         let waiting = Waiting { last_number: first, ..Waiting::default() };
-        Exchange { send: Box::new(send), waiting: Mutex::new(waiting) }
+        Exchange { send: Box::new(send), waiting: Mutex::new(waiting), started: Instant::now() }
+    }
+
+    fn now_ms(&self) -> u64 {
+        u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// How long recent responses took, if they were late. Zero otherwise.
+    pub(super) fn delay(&self) -> Duration {
+        let mut waiting = self.waiting.lock();
+        waiting.delays.expire(self.now_ms());
+        Duration::from_millis(waiting.delays.estimate_ms())
     }
 
     pub(super) async fn ask(
@@ -98,6 +121,10 @@ impl Exchange {
             waiting.last_number += 1;
             let number = waiting.last_number;
             waiting.answers.insert(number, (node, sender));
+            waiting.sent_ms.insert(number, self.now_ms());
+            if waiting.sent_ms.len() > UNANSWERED_MAX {
+                waiting.sent_ms.pop_first();
+            }
             number
         };
         let _pending = PendingRequest(self, number);
@@ -112,6 +139,12 @@ impl Exchange {
     /// Handles a response. Ignores it if no request waits for it.
     pub(super) fn handle_answer(&self, from: NodeId, number: u64, bytes: Vec<u8>) {
         let mut waiting = self.waiting.lock();
+        let now_ms = self.now_ms();
+        if let Some(sent_ms) = waiting.sent_ms.remove(&number)
+            && Duration::from_millis(now_ms - sent_ms) > HEARTBEAT_MIN
+        {
+            waiting.delays.note_late(sent_ms, now_ms);
+        }
         if waiting.answers.get(&number).is_some_and(|(asked, _)| *asked == from)
             && let Some((_, sender)) = waiting.answers.remove(&number)
         {

@@ -22,9 +22,10 @@
 //!   copies. They continue without that history, so this voter is retired too. Test:
 //!   `a_voter_with_an_abandoned_history_is_replaced`.
 //!
-//! `voter_config` limits the time of requests to other nodes. The caller limits the time of
-//! requests to the register.
+//! `voter_config` limits the time of requests to other nodes, and `timing` lets these limits back
+//! off. The caller limits the time of requests to the register.
 
+mod timing;
 mod voter;
 
 use std::collections::BTreeSet;
@@ -32,14 +33,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cairnlog_engine::raft_log::RaftLog;
 use openraft::{Raft, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use self::timing::{Intervals, Timing};
 use self::voter::{Candidacy, Voter, hand_over, leader};
 use super::exchange::{Exchange, Voters};
-use super::types::{Answer, Held, Question};
+use super::types::{Answer, Held, Question, Types};
 use super::voter_config::{OpenFailure, VoterConfig, VoterId, first_number, open};
 use crate::coordination::{
     Answer as Answered, ConfigStore, Outcome, Register, StoreError, Versioned,
@@ -207,7 +210,27 @@ impl ConfigStore for QuorumStore {
     }
 }
 
+/// Why the maintenance of a voter ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum VoterEnd {
+    /// The voter could not write, has lost its folder, or was abandoned.
+    Failed,
+    /// The node is a witness whose voter belongs to another lineage.
+    Foreign,
+    /// The voter needs other timeouts.
+    Retime,
+}
+
 impl Shared {
+    /// The configuration whose time limits fit the measured delays.
+    fn measured_config(&self) -> VoterConfig {
+        self.voter_config.with_delay(self.exchange.delay())
+    }
+
+    fn request_max(&self) -> Duration {
+        self.measured_config().request_max()
+    }
+
     /// Sends a request to the leader of the voters, until it is answered or the caller drops the future. Fails if
     /// this node is shutting down, or still knows no voters after `VOTELESS_MAX`.
     async fn ask(&self, question: &Question) -> Result<Answer, StoreError> {
@@ -229,7 +252,7 @@ impl Shared {
                     self.answer_as_leader(&voter, node, question).await
                 }
                 Some(node) => tokio::select! {
-                    answer = self.exchange.ask(node, question, self.voter_config.request_max()) => {
+                    answer = self.exchange.ask(node, question, self.request_max()) => {
                         answer.unwrap_or(Answer::NotNow)
                     }
                     // Don't wait for the old leader if it no longer leads.
@@ -314,13 +337,17 @@ impl Shared {
             read_failures =
                 if let Err(OpenFailure::Unreadable) = opened { read_failures + 1 } else { 0 };
             let retires = match opened {
-                Ok(voter) => {
+                Ok((voter, log)) => {
                     self.voter.send_replace(Some(voter.clone()));
-                    let is_foreign = self.maintain(&voter).await || voter.is_abandoned();
-                    // If the voter is not foreign, it ended because it could not write, for example on a full disk.
+                    let end = self.maintain(&voter).await;
                     self.voter.send_replace(None);
                     let _ended = voter.raft.shutdown().await;
-                    is_foreign || self.is_lost(&voter).await
+                    // Closing the log waits for the disk, and the event loop shares this thread.
+                    let _closed = tokio::task::spawn_blocking(move || drop(log)).await;
+                    if end == VoterEnd::Retime {
+                        continue;
+                    }
+                    end == VoterEnd::Foreign || voter.is_abandoned() || self.is_lost(&voter).await
                 }
                 // Retire it only if the others have a leader, because only a leader can accept a
                 // new voter.
@@ -355,9 +382,9 @@ impl Shared {
         true
     }
 
-    /// Maintains the voter until it ends. Returns true if it is a witness whose voter belongs to
-    /// another lineage.
-    async fn maintain(&self, voter: &Voter) -> bool {
+    /// Maintains the voter until it has to end.
+    async fn maintain(&self, voter: &Voter) -> VoterEnd {
+        let mut timing = Timing::new(Instant::now());
         let mut members = self.members.subscribe();
         let (mut hand_over_at, mut candidacy) = (Instant::now(), Candidacy::default());
         while voter.raft.metrics().borrow().running_state.is_ok()
@@ -366,26 +393,44 @@ impl Shared {
         {
             // React to new members at once, and check everything else periodically.
             let _over = timeout(MAINTENANCE_INTERVAL, members.changed()).await;
+            match voter.has_leader() {
+                true => timing.note_led(Instant::now()),
+                false => timing.note_unled(Instant::now()),
+            }
+            let intervals = Intervals {
+                current_ms: voter.heartbeat_ms(),
+                configured_ms: self.voter_config.heartbeat_ms(),
+                measured_ms: self.measured_config().heartbeat_ms(),
+            };
+            if timing.needs_restart(intervals) {
+                return VoterEnd::Retime;
+            }
+            if intervals.is_backed_off() && voter.leads() {
+                // The other voters may run with shorter timeouts. An error ends the loop.
+                let _sent = voter.raft.trigger().heartbeat().await;
+            }
             let known = members.borrow_and_update().clone();
             let VoterConfig { node, incarnation, .. } = self.voter_config;
             let may_vote = self.voter_config.witness.is_some() || known.counts(node, incarnation);
             candidacy.update(self, voter, &known, may_vote).await;
             if may_vote && self.join_voters(voter, &known).await && self.voter_config.is_witness() {
-                return true;
+                return VoterEnd::Foreign;
             }
             if voter.leads() {
                 voter.finish_change().await;
                 self.remove_voters(voter, &known).await;
             }
             let is_both = self.leads_log.load(Ordering::Relaxed) && voter.leads();
+            // An election takes too long while the voters are slow.
             if is_both
+                && !intervals.is_backed_off()
                 && Instant::now() >= hand_over_at
                 && !hand_over(voter, self.voter_config.handover_max()).await
             {
                 hand_over_at = Instant::now() + HANDOVER_PAUSE;
             }
         }
-        false
+        VoterEnd::Failed
     }
 
     /// Removes voters of nodes that should no longer vote.
@@ -414,11 +459,13 @@ impl Shared {
         }
     }
 
-    async fn open(&self) -> Result<Voter, OpenFailure> {
+    /// Starts the voter. Also returns its log, which stays open as long as a clone exists.
+    async fn open(&self) -> Result<(Voter, RaftLog<Types>), OpenFailure> {
         let voter_config = self.voter_config.clone();
         let opened = tokio::task::spawn_blocking(move || open(&voter_config)).await;
         let (voter_id, log, machine) = opened.map_err(|_| OpenFailure::Other)??;
-        let heartbeat_ms = self.voter_config.heartbeat_ms();
+        let measured = self.measured_config();
+        let heartbeat_ms = measured.heartbeat_ms();
         let config = openraft::Config {
             heartbeat_interval: heartbeat_ms,
             // Tolerates a heartbeat that is late by one interval. No voter votes for another leader
@@ -429,17 +476,18 @@ impl Shared {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_KEPT),
             max_in_snapshot_log_to_keep: ENTRIES_KEPT,
             // Long enough for distant nodes and slow connections.
-            install_snapshot_timeout: self.voter_config.snapshot_ms(),
+            install_snapshot_timeout: measured.snapshot_ms(),
             max_payload_entries: PAYLOAD_ENTRIES,
             ..openraft::Config::default()
         };
         let config = config.validate().map_err(|_| OpenFailure::Other)?;
         let voters = Voters(Arc::clone(&self.exchange));
-        let raft = Raft::new(voter_id, Arc::new(config), voters, log, machine.clone()).await;
+        let raft =
+            Raft::new(voter_id, Arc::new(config), voters, log.clone(), machine.clone()).await;
         // This fails, for example, if power failed during the installation of a snapshot, after the log entries
         // before it were purged.
         let raft = raft.map_err(|_| OpenFailure::Unreadable)?;
-        Ok(Voter { raft, machine, voter_id, is_abandoned: Arc::default() })
+        Ok((Voter { raft, machine, voter_id, is_abandoned: Arc::default() }, log))
     }
 
     /// Makes this node's voter one of the voters, if it is not. Returns true if their leader
@@ -462,8 +510,7 @@ impl Shared {
         let question = Question::Sit { seat: voter_id, incarnation, lineage: voter.lineage() };
         let (electors, mut voteless) = (self.voter_config.electors(members), 1);
         for other in electors.iter().filter(|other| **other != node) {
-            let answer =
-                self.exchange.ask(*other, &question, 5 * self.voter_config.request_max()).await;
+            let answer = self.exchange.ask(*other, &question, 5 * self.request_max()).await;
             match answer {
                 Ok(Answer::Changed(true)) => return false,
                 Ok(Answer::Strange) => return true,

@@ -60,16 +60,25 @@ async fn an_unreadable_voter_is_retried() {
 struct Links {
     stores: Mutex<BTreeMap<NodeId, Arc<QuorumStore>>>,
     cut: Mutex<BTreeSet<NodeId>>,
+    /// How long each message takes.
+    delay: Mutex<Duration>,
 }
 
 impl Links {
     fn send(&self, from: NodeId, to: NodeId, message: Message) -> bool {
         let is_cut = self.cut.lock().unwrap().is_superset(&[from, to].into());
         let store = self.stores.lock().unwrap().get(&to).cloned().filter(|_| !is_cut);
-        store.is_some_and(|store| {
+        let Some(store) = store else { return false };
+        let delay = *self.delay.lock().unwrap();
+        if delay.is_zero() {
             store.handle_message(from, message);
-            true
-        })
+        } else {
+            tokio::spawn(async move {
+                sleep(delay).await;
+                store.handle_message(from, message);
+            });
+        }
+        true
     }
 }
 
@@ -128,6 +137,40 @@ async fn a_voter_behind_a_cut_link_stops_campaigning() {
         }
     };
     timeout(Duration::from_secs(60), stops).await.unwrap();
+    for store in stores.values() {
+        store.close().await;
+    }
+}
+
+/// Q8 of `timing`: each response takes four heartbeat intervals.
+#[tokio::test]
+async fn slow_voters_back_off_and_return() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (links, members, stores) = start_three(&scratch);
+    *links.delay.lock().unwrap() = Duration::from_millis(300);
+    let register = Register { sets: Sets { members, ..Sets::default() }, ..Register::default() };
+    let first = &stores[&NodeId::FIRST];
+    let changed =
+        timeout(Duration::from_secs(90), first.compare_and_set(0, register.clone())).await;
+    changed.expect("the slow voters elect a leader").unwrap();
+
+    *links.delay.lock().unwrap() = Duration::ZERO;
+    let configured_ms = first.shared.voter_config.heartbeat_ms();
+    let returned = async {
+        for store in stores.values() {
+            let is_fast = |voter: &Option<Voter>| {
+                voter.as_ref().is_some_and(|voter| voter.heartbeat_ms() == configured_ms)
+            };
+            store.shared.voter.subscribe().wait_for(is_fast).await.unwrap();
+        }
+        first.read().await.unwrap().register
+    };
+    // Skips the time in which the delays are remembered.
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(30)).await;
+    tokio::time::resume();
+    let kept = timeout(Duration::from_secs(240), returned).await;
+    assert_eq!(kept.expect("the voters return to their configured timeouts"), register);
     for store in stores.values() {
         store.close().await;
     }

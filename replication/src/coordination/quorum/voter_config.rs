@@ -42,7 +42,7 @@ use crate::protocol::{Members, NodeId};
 const REQUEST_MIN: Duration = Duration::from_millis(500);
 /// Minimum interval of the heartbeats. It is two round trips if those take longer. A vote, which must be durable, may take
 /// twice this time. Longer intervals delay the next leader if the failed node led both the log and the voters.
-const HEARTBEAT_MIN: Duration = Duration::from_millis(150);
+pub(super) const HEARTBEAT_MIN: Duration = Duration::from_millis(150);
 /// Minimum time limit for a handover to another voter. It is 25 round trips if those take longer.
 const HANDOVER_MIN: Duration = Duration::from_secs(2);
 
@@ -65,6 +65,11 @@ pub struct VoterConfig {
 }
 
 impl VoterConfig {
+    /// This configuration with time limits for responses that take `delay`.
+    pub(super) fn with_delay(&self, delay: Duration) -> VoterConfig {
+        VoterConfig { round_trip: self.round_trip.max(delay), ..self.clone() }
+    }
+
     pub(super) fn request_max(&self) -> Duration {
         REQUEST_MIN.max(4 * self.round_trip)
     }

@@ -1,5 +1,7 @@
 //! What the loop does for elections: campaigns, and answers operators who promote this node.
 
+use std::time::Duration;
+
 use cairnlog_engine::Epoch;
 use tokio::sync::oneshot;
 
@@ -16,6 +18,8 @@ impl NodeLoop {
         }
         let is_stopping = failover.handover.awaits_successor(now_ms, node);
         failover.check_node(now_ms, &mut self.outputs.random, node);
+        self.watcher.handle_backoff(failover.backoff_ms());
+        let limit = Duration::from_millis(failover.register_ms_max());
         while let Some(task) = failover.poll_task() {
             match (task, &register) {
                 (ElectionTask::Send(to, message), _) => {
@@ -28,9 +32,9 @@ impl NodeLoop {
                     }
                 }
                 (ElectionTask::Take { number, claim }, Some(register)) => {
-                    register.acquire_epoch(number, claim, node.promised());
+                    register.acquire_epoch(number, claim, node.promised(), limit);
                 }
-                (ElectionTask::Activate(epoch), Some(register)) => register.activate(epoch),
+                (ElectionTask::Activate(epoch), Some(register)) => register.activate(epoch, limit),
                 (ElectionTask::Stand(epoch, sets), _) => node.campaign_for(now_ms, epoch, sets),
                 (ElectionTask::StepDown, _) => node.stop_leading(),
                 (ElectionTask::Take { .. } | ElectionTask::Activate(_), None) => {}

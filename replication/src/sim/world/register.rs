@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::Sender;
+use std::time::Duration;
 
 use cairnlog_engine::{Epoch, LeaderId, Promise};
 
@@ -55,12 +56,12 @@ impl RegisterClient for SimRegister {
         false
     }
 
-    fn acquire_epoch(&self, number: u64, claim: EpochRequest, _: Promise) {
+    fn acquire_epoch(&self, number: u64, claim: EpochRequest, _: Promise, _: Duration) {
         // The send fails only if the process has ended.
         let _ = self.asked.send(Asked::Read { number, claim, leader: self.leader });
     }
 
-    fn activate(&self, epoch: Epoch) {
+    fn activate(&self, epoch: Epoch, _: Duration) {
         let _ = self.asked.send(Asked::Activate(epoch));
     }
 

@@ -27,7 +27,8 @@ use crate::coordination::quorum::types::{Answer, Held, Question, Types};
 use crate::coordination::quorum::voter_config::first_number;
 use crate::protocol::{Members, NodeId};
 
-/// A leader of the voters that no majority has answered for this time no longer counts as one.
+/// A leader of the voters that no majority has answered for this time, or for three heartbeat
+/// intervals, no longer counts as one.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone)]
@@ -73,10 +74,17 @@ impl Voter {
         let heard_ms = metrics.millis_since_quorum_ack;
         match metrics.state {
             ServerState::Leader => {
-                heard_ms.is_some_and(|ms| u128::from(ms) < LEADER_SILENCE_MAX.as_millis())
+                let interval = Duration::from_millis(self.heartbeat_ms());
+                let silence_max = LEADER_SILENCE_MAX.max(3 * interval);
+                heard_ms.is_some_and(|ms| Duration::from_millis(ms) < silence_max)
             }
             _ => metrics.current_leader.is_some(),
         }
+    }
+
+    /// The heartbeat interval with which this voter runs.
+    pub(super) fn heartbeat_ms(&self) -> u64 {
+        self.raft.config().heartbeat_interval
     }
 
     /// The lineage in which this voter has voted. `None` if its log is empty.
@@ -254,8 +262,7 @@ impl Shared {
         let mut votes = 0;
         for elector in &electors {
             let can_vote = *elector == self.voter_config.node || {
-                let asked =
-                    self.exchange.ask(*elector, &Question::Read, self.voter_config.request_max());
+                let asked = self.exchange.ask(*elector, &Question::Read, self.request_max());
                 // A voter that follows a leader votes for no other.
                 !matches!(
                     asked.await,
@@ -272,8 +279,7 @@ impl Shared {
     pub(super) async fn others_have_a_leader(&self) -> bool {
         let electors = self.voter_config.electors(&self.members.borrow());
         for other in electors.into_iter().filter(|other| *other != self.voter_config.node) {
-            let read =
-                self.exchange.ask(other, &Question::Read, 5 * self.voter_config.request_max());
+            let read = self.exchange.ask(other, &Question::Read, 5 * self.request_max());
             if matches!(read.await, Ok(Answer::Held(_))) {
                 return true;
             }

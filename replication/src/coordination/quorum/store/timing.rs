@@ -1,0 +1,68 @@
+//! Decides when this node's voter restarts with other timeouts.
+//!
+//! openraft drops each response that takes longer than a heartbeat interval, and cannot change the
+//! interval while it runs. On a starved machine, the voters would never elect a leader. So a voter
+//! without a leader restarts with an interval that fits the measured delays. It restarts with the
+//! configured interval when no more responses are late.
+//!
+//! Invariant Q8: the voters elect a leader although every response is later than the configured
+//! timeouts. Test: `slow_voters_back_off_and_return` in `store_tests`.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+/// The timeouts grow only after the voter has had no leader for this time. An ordinary election is
+/// over sooner, and one slow voter does not slow down the others.
+const UNLED_MAX: Duration = Duration::from_millis(1500);
+
+/// The heartbeat intervals that a voter could use.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Intervals {
+    /// The interval with which the voter runs.
+    pub(super) current_ms: u64,
+    /// The interval without backoff.
+    pub(super) configured_ms: u64,
+    /// The interval that fits the measured delays.
+    pub(super) measured_ms: u64,
+}
+
+impl Intervals {
+    pub(super) fn is_backed_off(&self) -> bool {
+        self.current_ms > self.configured_ms
+    }
+}
+
+/// Measures for how long a running voter has had no leader.
+#[derive(Debug)]
+pub(super) struct Timing {
+    checked_at: Instant,
+    /// The time without a leader, less the time with one. A leader that lasts only for a moment
+    /// does not reset it.
+    unled: Duration,
+}
+
+impl Timing {
+    pub(super) fn new(now: Instant) -> Timing {
+        Timing { checked_at: now, unled: Duration::ZERO }
+    }
+
+    pub(super) fn note_led(&mut self, now: Instant) {
+        self.unled = self.unled.saturating_sub(now - self.checked_at);
+        self.checked_at = now;
+    }
+
+    pub(super) fn note_unled(&mut self, now: Instant) {
+        self.unled = UNLED_MAX.min(self.unled + (now - self.checked_at));
+        self.checked_at = now;
+    }
+
+    /// Whether the voter should restart with the measured interval.
+    pub(super) fn needs_restart(&self, intervals: Intervals) -> bool {
+        let Intervals { current_ms, configured_ms, measured_ms } = intervals;
+        // The measured interval is two delays, so the current one is too short for a response.
+        let is_too_short = self.unled >= UNLED_MAX && measured_ms > current_ms.saturating_mul(2);
+        let is_too_long = intervals.is_backed_off() && measured_ms == configured_ms;
+        is_too_short || is_too_long
+    }
+}

@@ -1,0 +1,194 @@
+//! The timeouts of `failover`. They follow from the configured heartbeat and round trip, and back
+//! off while heartbeats and responses arrive late.
+//!
+//! Only liveness depends on them. The length of a lease never changes.
+//!
+//! Invariants
+//!
+//! - T1. A node whose peers repeatedly respond late waits long enough for them. Tests:
+//!   `late_prevote_responses_extend_the_wait`, `a_leader_waits_longer_for_slow_followers`,
+//!   `followers_wait_longer_for_a_leader_that_stalls`, `the_wait_for_a_slow_register_doubles`.
+//! - T2. Lost messages cause no backoff. Test: `lost_heartbeats_cause_no_backoff`.
+//!
+//! Times are milliseconds of the node's clock.
+
+use std::collections::VecDeque;
+
+use cairnlog_engine::Epoch;
+
+use super::delays::Delays;
+use super::message::Message;
+
+/// How long to wait for the register at first: this time, or this many round trips.
+pub(crate) const REGISTER_MS_MIN: u64 = 2000;
+pub(crate) const REGISTER_ROUND_TRIPS: u64 = 10;
+/// The wait for the register doubles after each timeout, at most this many times.
+const REGISTER_DOUBLINGS_MAX: u32 = 3;
+/// No timeout backs off beyond this time.
+const BACKOFF_MS_MAX: u64 = 16_000;
+/// On a slow network, a node that was asked to lead needs about this many PreVote rounds.
+const HANDOVER_PREVOTES: u64 = 4;
+/// The number of PreVote requests whose late responses are recognized.
+const PREVOTES_KEPT: usize = 32;
+
+#[derive(Clone, Copy, Debug)]
+struct SentPreVote {
+    number: u64,
+    sent_ms: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ReceivedHeartbeat {
+    epoch: Epoch,
+    sequence: u64,
+    received_ms: u64,
+}
+
+/// The epoch that this node led last.
+#[derive(Clone, Copy, Debug)]
+struct Leadership {
+    epoch: Epoch,
+    /// When the last heartbeat was sent that a quorum answered.
+    heard_ms: u64,
+}
+
+/// The timeouts of a node, and the measurements from which they back off.
+#[derive(Debug, Default)]
+pub(super) struct Timeouts {
+    heartbeat_interval_ms: u64,
+    lease_ms: u64,
+    configured_round_trip_ms: u64,
+    delays: Delays,
+    /// Requests to the register that have timed out in a row.
+    register_timeouts: u32,
+    prevotes: VecDeque<SentPreVote>,
+    heartbeat: Option<ReceivedHeartbeat>,
+    leadership: Option<Leadership>,
+}
+
+impl Timeouts {
+    pub(super) fn new(heartbeat_interval_ms: u64, lease_ms: u64) -> Timeouts {
+        Timeouts { heartbeat_interval_ms, lease_ms, ..Timeouts::default() }
+    }
+
+    pub(super) fn set_round_trip_ms(&mut self, round_trip_ms: u64) {
+        self.configured_round_trip_ms = round_trip_ms;
+    }
+
+    /// Lets the backoff end when no more messages are late.
+    pub(super) fn expire(&mut self, now_ms: u64) {
+        self.delays.expire(now_ms);
+    }
+
+    pub(super) fn note_prevote_sent(&mut self, number: u64, now_ms: u64) {
+        if self.prevotes.len() == PREVOTES_KEPT {
+            self.prevotes.pop_front();
+        }
+        self.prevotes.push_back(SentPreVote { number, sent_ms: now_ms });
+    }
+
+    /// This node leads `epoch`, and a quorum has answered its heartbeat of `heard_ms`.
+    pub(super) fn note_leading(&mut self, epoch: Epoch, heard_ms: u64) {
+        self.leadership = Some(Leadership { epoch, heard_ms });
+    }
+
+    /// Measures whether a message is late by the timeouts without backoff. So the backoff lasts as
+    /// long as it is needed.
+    pub(super) fn note_message(&mut self, message: &Message, now_ms: u64) {
+        match message {
+            Message::PreVoteAnswer { number, .. } => {
+                if let Some(prevote) = self.prevotes.iter().find(|sent| sent.number == *number)
+                    && now_ms > prevote.sent_ms + self.prevote_ms_for(self.configured_round_trip_ms)
+                {
+                    self.delays.note_late(prevote.sent_ms, now_ms);
+                }
+            }
+            Message::Heartbeat { promised, sequence, .. } => {
+                let epoch = promised.epoch;
+                self.note_heartbeat(ReceivedHeartbeat {
+                    epoch,
+                    sequence: *sequence,
+                    received_ms: now_ms,
+                });
+            }
+            // The response also counts if this node has stepped down meanwhile.
+            Message::Heard { epoch, .. } => {
+                if let Some(led) = self.leadership.filter(|led| led.epoch == *epoch)
+                    && now_ms > led.heard_ms + 2 * self.lease_ms + self.configured_round_trip_ms
+                {
+                    self.delays.note_late(led.heard_ms, now_ms);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_heartbeat(&mut self, heartbeat: ReceivedHeartbeat) {
+        let Some(previous) = self.heartbeat.replace(heartbeat) else { return };
+        // T2: a gap in the sequence numbers is a loss, and no delay.
+        let is_next = heartbeat.epoch == previous.epoch
+            && previous.sequence.checked_add(1) == Some(heartbeat.sequence);
+        if is_next && heartbeat.received_ms > previous.received_ms + self.lease_ms {
+            self.delays.note_late(previous.received_ms, heartbeat.received_ms);
+        }
+    }
+
+    pub(super) fn note_register_timeout(&mut self) {
+        self.register_timeouts = (self.register_timeouts + 1).min(REGISTER_DOUBLINGS_MAX);
+    }
+
+    /// The election is over, so the next request to the register gets the shortest timeout.
+    pub(super) fn reset_register_timeout(&mut self) {
+        self.register_timeouts = 0;
+    }
+
+    /// How much longer than a lease a follower waits for a heartbeat. 0 without backoff.
+    pub(super) fn backoff_ms(&self) -> u64 {
+        // The next stall may be longer than the estimate.
+        self.delays.estimate_ms() * 3 / 2
+    }
+
+    /// The round trip to expect: the configured one, or the backoff if that is longer.
+    pub(super) fn round_trip_ms(&self) -> u64 {
+        self.configured_round_trip_ms.max(self.backoff_ms())
+    }
+
+    /// How long to wait for PreVote responses.
+    pub(super) fn prevote_ms(&self) -> u64 {
+        self.prevote_ms_for(self.round_trip_ms())
+    }
+
+    fn prevote_ms_for(&self, round_trip_ms: u64) -> u64 {
+        (2 * self.heartbeat_interval_ms).max(round_trip_ms.saturating_mul(3) / 2)
+    }
+
+    /// How long a node that was promised or granted an epoch may take to become leader. The time
+    /// doubles with each of the `failed_promises` before it.
+    pub(super) fn lead_time_ms(&self, failed_promises: u32) -> u64 {
+        let first_ms = self.lead_time_ms_for(self.round_trip_ms());
+        let backed_off_ms = first_ms.saturating_mul(1 << failed_promises).min(BACKOFF_MS_MAX);
+        backed_off_ms.max(self.lead_time_ms_for(self.configured_round_trip_ms))
+    }
+
+    fn lead_time_ms_for(&self, round_trip_ms: u64) -> u64 {
+        (2 * self.lease_ms + self.heartbeat_interval_ms).max(round_trip_ms.saturating_mul(4))
+    }
+
+    /// How long a leader that stops gives each successor. This time does not back off: a service
+    /// manager waits for the process.
+    pub(super) fn handover_ms(&self) -> u64 {
+        let round_trip_ms = self.configured_round_trip_ms;
+        let prevotes_ms = self.prevote_ms_for(round_trip_ms).saturating_mul(HANDOVER_PREVOTES);
+        self.lead_time_ms_for(round_trip_ms).max(prevotes_ms)
+    }
+
+    /// How long to wait for the register.
+    pub(super) fn register_ms(&self) -> u64 {
+        let for_round_trip = |round_trip_ms: u64| {
+            REGISTER_MS_MIN.max(round_trip_ms.saturating_mul(REGISTER_ROUND_TRIPS))
+        };
+        let backed_off_ms =
+            for_round_trip(self.round_trip_ms()).saturating_mul(1 << self.register_timeouts);
+        backed_off_ms.min(BACKOFF_MS_MAX).max(for_round_trip(self.configured_round_trip_ms))
+    }
+}
