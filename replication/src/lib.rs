@@ -155,7 +155,9 @@ pub use status::report::{
 pub use transport::https_settings;
 pub use transport::{CertificateStatus, TransportError, certificates_in};
 #[cfg(feature = "server")]
-pub use transport::{make_development_certificates, make_development_certificates_for};
+pub use transport::{
+    development_hosts, make_development_certificates, make_development_certificates_for,
+};
 pub use wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome};
 pub use wire::streams::{Claim, ClaimOptions, LogChange, LogLimits, NewLogs};
 

@@ -127,7 +127,7 @@ pub(crate) enum CertCommand {
         #[arg(long, value_name = "NODES", value_parser = value_parser!(u64).range(1..=64))]
         nodes: u64,
         /// Name or address under which clients reach the nodes over https. Repeat the flag for several. `localhost`,
-        /// 127.0.0.1 and ::1 always work.
+        /// 127.0.0.1 and ::1 always work. [default: the hosts of the node's last certificate]
         #[arg(long = "host", value_name = "HOST")]
         hosts: Vec<String>,
     },

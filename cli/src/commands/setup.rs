@@ -7,7 +7,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use cairnlog_replication::events::now_ms;
-use cairnlog_replication::make_development_certificates_for;
+use cairnlog_replication::{development_hosts, make_development_certificates_for};
 use chrono::{DateTime, SecondsFormat};
 use clap::CommandFactory;
 use clap_complete::Shell;
@@ -23,10 +23,27 @@ const MODE: u32 = 0o600;
 
 pub(crate) fn make_certificates(command: &CertCommand) -> Result<(), Failure> {
     let CertCommand::Dev { out, nodes, hosts } = command;
+    let has_authority = out.join("ca").exists();
     let made = make_development_certificates_for(out, *nodes, hosts).context(out.display())?;
-    let made: Vec<String> = made.iter().map(|node| format!("node-{node}")).collect();
-    let (out, made) = (out.display(), made.join(", "));
-    print_message(format_args!("made certificates in {out}: {made}; for clients: {out}/client"));
+    let names: Vec<String> = made.iter().map(|node| format!("node-{node}")).collect();
+    print_message(format_args!(
+        "made certificates in {0}: {1}; for clients: {0}/client",
+        out.display(),
+        names.join(", ")
+    ));
+    if has_authority && hosts.is_empty() {
+        for node in made {
+            let kept = development_hosts(out, node).context(out.display())?;
+            if kept.is_empty() {
+                print_message(format_args!(
+                    "node-{node}: https works only for localhost. If clients use another name, \
+                     delete this certificate, and make it again with --host"
+                ));
+            } else {
+                print_message(format_args!("node-{node} keeps its hosts: {}", kept.join(", ")));
+            }
+        }
+    }
     Ok(())
 }
 

@@ -13,7 +13,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
@@ -153,6 +153,9 @@ pub fn make_development_certificates(
 
 /// Like [`make_development_certificates`]. Clients of HTTP reach the nodes under these names and addresses, and as `localhost`.
 ///
+/// The folder `ca` keeps the hosts of each node. Without `hosts`, a node gets those of its last
+/// certificate.
+///
 /// # Errors
 /// The same; also if a name is none.
 pub fn make_development_certificates_for(
@@ -175,18 +178,47 @@ pub fn make_development_certificates_for(
         return refuse(&own, format!("{nodes} nodes have certificates already: none is replaced"));
     }
     let authority = if is_there { Authority::from_folder(&own)? } else { Authority::new()? };
+    let unfinished = out.join("ca.unfinished");
     for node in &missing {
-        authority.write_node_for(&folder_of(*node), *node, hosts)?;
+        let folder = folder_of(*node);
+        if hosts.is_empty() {
+            authority.write_node_for(&folder, *node, &development_hosts(out, *node)?)?;
+        } else {
+            authority.write_node_for(&folder, *node, hosts)?;
+            save_hosts(if is_there { &own } else { &unfinished }, *node, hosts)?;
+        }
     }
     if is_there {
         return Ok(missing);
     }
     authority.write_client(&out.join("client"))?;
-    let unfinished = out.join("ca.unfinished");
     authority.write(&unfinished, None, authority.issuer.key())?;
     fs::rename(&unfinished, &own).map_err(|error| wrong(&own, error))?;
     sync_folder(out)?;
     Ok(missing)
+}
+
+/// The hosts that [`make_development_certificates_for`] last gave to a node, besides `localhost`.
+///
+/// # Errors
+/// Their file cannot be read.
+pub fn development_hosts(out: &Path, node: NodeId) -> Result<Vec<String>, TransportError> {
+    let file = hosts_file(&out.join("ca"), node);
+    match fs::read_to_string(&file) {
+        Ok(text) => Ok(text.split_whitespace().map(str::to_owned).collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(wrong(&file, error)),
+    }
+}
+
+/// Keeps the hosts of a node beside the authority, because a renewal deletes the node's folder.
+fn save_hosts(authority: &Path, node: NodeId, hosts: &[String]) -> Result<(), TransportError> {
+    fs::create_dir_all(authority).map_err(|error| wrong(authority, error))?;
+    write_file(&hosts_file(authority, node), &(hosts.join("\n") + "\n"), PUBLIC)
+}
+
+fn hosts_file(authority: &Path, node: NodeId) -> PathBuf {
+    authority.join(format!("node-{node}.hosts"))
 }
 
 fn params(common_name: &str, names: Vec<String>) -> Result<CertificateParams, TransportError> {
@@ -243,6 +275,33 @@ mod tests {
         assert_eq!(fs::read(out.path().join("node-2/cert.pem")).unwrap(), before);
         let ca = |folder: &str| fs::read(out.path().join(folder).join(CA_FILE)).unwrap();
         assert_eq!(ca("node-3"), ca("node-2"), "they trust each other");
+    }
+
+    #[test]
+    fn a_renewed_certificate_keeps_its_hosts() {
+        use rustls::pki_types::pem::PemObject as _;
+        use rustls::pki_types::{CertificateDer, ServerName};
+
+        let out = tempfile::tempdir().unwrap();
+        let folder = out.path().join("node-2");
+        let is_valid_for = |host: &str| {
+            let certificate = CertificateDer::from_pem_file(folder.join(CERTIFICATE_FILE)).unwrap();
+            let parsed = webpki::EndEntityCert::try_from(&certificate).unwrap();
+            parsed.verify_is_valid_for_subject_name(&ServerName::try_from(host).unwrap()).is_ok()
+        };
+        let renew = |hosts: &[String]| {
+            fs::remove_dir_all(&folder).unwrap();
+            make_development_certificates_for(out.path(), 2, hosts).unwrap();
+        };
+        let hosts = ["logs.example.com".to_owned(), "192.0.2.7".to_owned()];
+        make_development_certificates_for(out.path(), 2, &hosts).unwrap();
+        renew(&[]);
+        assert!(is_valid_for("logs.example.com") && is_valid_for("192.0.2.7"));
+
+        renew(&["other.example.com".to_owned()]);
+        renew(&[]);
+        assert!(is_valid_for("other.example.com") && !is_valid_for("logs.example.com"));
+        assert_eq!(development_hosts(out.path(), NodeId::FIRST).unwrap(), hosts);
     }
 
     #[test]

@@ -30,7 +30,7 @@ mod writer;
 
 #[cfg(feature = "server")]
 pub use certificates::{
-    Authority, make_development_certificates, make_development_certificates_for,
+    Authority, development_hosts, make_development_certificates, make_development_certificates_for,
 };
 pub use client::{ClientConnection, Lane, LaneReceiver, LaneSender};
 pub use endpoint::{Accepted, Endpoint};
