@@ -220,6 +220,12 @@ fn take_shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<LogList
 }
 
 impl KnownLogs {
+    /// Whether the list gives this log an age limit. The limits of log 1 are not in the list.
+    pub(super) fn limits_age(&self) -> bool {
+        let own = self.list.logs.iter().find(|entry| entry.number == self.number);
+        own.is_some_and(|entry| entry.retain_seconds.is_some())
+    }
+
     /// Checks that a stream that this log lacks belongs to no other one.
     pub(super) fn check(&self, name: &str) -> Result<(), StreamError> {
         match self.list.log_of(name) {

@@ -16,7 +16,7 @@ use futures_core::Stream;
 use super::chores::look_at_limited;
 use super::error::StreamError;
 use super::index::{Entry, Key};
-use super::logs::LogList;
+use super::logs::{KnownLogs, LogList};
 use super::settings::StreamSettings;
 use super::shared::{Streams, stored_table};
 use super::table::{ConsumerInfo, StreamInfo};
@@ -269,7 +269,8 @@ impl StreamReader {
         StreamReader::over(LogReader::open_on(disk)?)
     }
 
-    /// Whether the log in a directory has streams that expire, or whose records do. Quick for a log without streams.
+    /// Whether the log in a directory has streams that expire, or whose records do, also by an age
+    /// limit in the list of logs. Quick for a log without streams.
     ///
     /// # Errors
     /// As for [`StreamReader::open`].
@@ -282,6 +283,9 @@ impl StreamReader {
         let expires = |s: &StreamSettings| {
             s.retain_seconds.or(s.expire_idle_seconds).or(s.expire_at_ms).is_some()
         };
+        if reader.streams.lock().table.rest.logs.as_ref().is_some_and(KnownLogs::limits_age) {
+            return Ok(true);
+        }
         let mut some_expire = false;
         look_at_limited(&reader.streams, |stream| {
             some_expire = stream.settings().is_some_and(expires);

@@ -284,7 +284,12 @@ impl StreamTable {
 
     /// Whether streams expire while the log is in this line. `None` if that was never decided.
     pub(super) fn expires_in(&self, line: &str) -> Option<bool> {
-        self.rest.expiring.as_ref().map(|expiring| expiring == line)
+        if let Some(expiring) = &self.rest.expiring {
+            return Some(expiring == line);
+        }
+        // An age limit in the list of logs holds in the line in which the list was stored.
+        let logs = self.rest.logs.as_ref()?;
+        (logs.limits_age() && logs.line != line).then_some(false)
     }
 
     /// No stream and no consumer of the log needs a record before this LSN.
@@ -415,11 +420,19 @@ impl StreamTable {
             Operation::Expire { line } => {
                 self.change_rest(lsn, |rest| rest.expiring = Some(line.clone()));
             }
-            Operation::Logs(logs) => {
-                self.change_rest(lsn, |rest| rest.logs = Some(logs.clone()));
-                self.logs_lsn = lsn;
-            }
+            Operation::Logs(logs) => self.replace_logs(lsn, logs),
         }
+    }
+
+    fn replace_logs(&mut self, lsn: Lsn, logs: &KnownLogs) {
+        self.change_rest(lsn, |rest| {
+            let Some(before) = rest.logs.replace(logs.clone()) else { return };
+            // A restored log stores the list again by itself. That must not resume its expiry.
+            if before.line != logs.line && (before.limits_age() || logs.limits_age()) {
+                rest.expiring.get_or_insert(before.line);
+            }
+        });
+        self.logs_lsn = lsn;
     }
 
     fn change(&mut self, lsn: Lsn, name: &str, change: impl FnOnce(&mut Stream)) {

@@ -7,6 +7,8 @@
 //!                                            test `a_log_that_is_missing_stays_closed` in tests/logs.rs
 //!  G2. A log that fails leaves the others running.                                            same test
 //!  G3. Records are removed by the limits only while this node is ready in log 1, which has them.   see `Process::keep`
+//!  G4. The age limit of a restored log removes nothing until an operator resumes expiry.
+//!                test `a_restored_log_keeps_its_old_records` in cli/tests/backup/several_logs.rs
 //!
 //! Bounds: [`LOGS_MAX`](super::changing_logs::LOGS_MAX) logs.
 
@@ -251,7 +253,7 @@ async fn open(
     node.left_bytes.store(found.is_some().into(), Ordering::Relaxed);
     if found.is_none() && config.replicas().count() <= 1 {
         return Err(ServerError::Config(format!(
-            "there is no log in {}, but this server had one there. Mount its disk, or copy the directory back",
+            "there is no log in {}, but this server had one there. Mount its disk, copy the directory back, or restore this log from the backup (`restore --log`)",
             config.directory.display()
         )));
     }
@@ -264,6 +266,17 @@ async fn open(
         Opening { node, failing, task, may_begin }.begin(found)?;
     }
     Ok(failed)
+}
+
+/// Whether the age limit of a log may remove records. After a restore, a rollback or a forced
+/// promotion it may not, until an operator resumes expiry.
+async fn expires(log: &Arc<Log>) -> bool {
+    // Until the table of streams has a current list, it has not reached the end of a restored log.
+    let has_current_list = {
+        let (list, is_newest) = &*log.site.logs.borrow();
+        list.version > 0 && *is_newest
+    };
+    has_current_list && log.with_streams(|streams| Ok(streams.expires().0)).await.unwrap_or(false)
 }
 
 impl Process {
@@ -346,7 +359,10 @@ impl Process {
         let is_member = matches!(first.role, Role::Leader | Role::Follower);
         let is_ready = first.is_ready && is_member && self.logs.known.borrow().1;
         let limits = is_ready.then_some((entry.retain_bytes, entry.retain_seconds));
-        let (bytes, seconds) = limits.unwrap_or_default();
+        let (bytes, mut seconds) = limits.unwrap_or_default();
+        if seconds.is_some() && !expires(log).await {
+            seconds = None;
+        }
         // The list has no impossible limits.
         let _ = log.storage.replica().log().set_retention(bytes, seconds);
         if log.led().is_none() || !log.needs_logs(&list) {
