@@ -39,6 +39,10 @@ pub(crate) const SUPERBLOCK_FILE_NAME: &str = "superblock";
 pub(crate) const WATERMARK_FILE_NAME: &str = "watermark";
 /// The file that reserves space for a fork.
 pub(crate) const RESERVE_FILE_NAME: &str = "fork.reserve";
+/// The file in which a server notes the lineages of the log.
+const LINEAGES_FILE_NAME: &str = "lineages";
+/// The file in which a server notes the addresses of its backups.
+const BACKUPS_FILE_NAME: &str = "backups.json";
 const TRANSFER_SUFFIX: &str = ".transfer";
 const SPARE_SUFFIX: &str = ".spare";
 const CONSUMER_SUFFIX: &str = ".consumer";
@@ -87,6 +91,28 @@ pub(crate) fn classify(name: &str) -> Name {
         RESERVE_FILE_NAME => Name::Reserve,
         _ => numbered(name).or_else(|| derived(name)).unwrap_or(Name::Foreign),
     }
+}
+
+/// Whether a file belongs neither to the log nor to its server. The engine leaves the files of a
+/// server alone, like foreign ones, but does not report them.
+pub(crate) fn is_unknown(name: &str) -> bool {
+    let is_lineages = name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(name) == LINEAGES_FILE_NAME;
+    classify(name) == Name::Foreign && !is_lineages && !is_backup_list(name)
+}
+
+/// Whether a directory with only this file counts as empty.
+///
+/// A server writes the list of its backups again when the file is missing, also while an operator
+/// empties the directory.
+#[must_use]
+pub fn leaves_directory_empty(name: &str) -> bool {
+    name == "lost+found" || is_backup_list(name)
+}
+
+/// Whether this is the list of a server's backups, or an unfinished version of it.
+fn is_backup_list(name: &str) -> bool {
+    name.strip_prefix(BACKUPS_FILE_NAME)
+        .is_some_and(|rest| rest.is_empty() || rest.ends_with(TEMPORARY_SUFFIX))
 }
 
 /// The files that have numbers in their names.

@@ -154,6 +154,8 @@ pub mod answers {
 #[doc(hidden)]
 pub use checkpoint::CheckpointSchedule;
 #[doc(hidden)]
+pub use file_names::leaves_directory_empty;
+#[doc(hidden)]
 pub use wal::scan::LogPosition;
 #[doc(hidden)]
 pub use {answers::*, errors::*, offline::*, replica::*};

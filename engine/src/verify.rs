@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::batches::Window;
 use crate::disk::{Access, Disk, DiskFile, Entry};
 use crate::error::{fault_of, is_of_the_file};
-use crate::file_names::{Name, classify};
+use crate::file_names::{Name, classify, is_unknown};
 use crate::files::LenientFile;
 use crate::format::{BatchHeader, Cut, DigestWriter, Superblock, file_name, to_usize};
 use crate::parity::open_segment;
@@ -106,7 +106,7 @@ pub fn verify_on(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<VerifyReport, OpenError> {
     let DirectoryState { superblock, entries, found, verdict, writer_lives } = observe(disk)?;
-    let foreign = entries.iter().filter(|e| classify(&e.name) == Name::Foreign);
+    let foreign = entries.iter().filter(|entry| is_unknown(&entry.name));
     let mut report = VerifyReport {
         verdict,
         first_lsn: found.segments.first().map_or(found.end.lsn, |s| s.header.base_lsn),

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::disk::{Access, Disk, Entry, EntryKind};
-use crate::file_names::{Name, classify};
+use crate::file_names::{Name, classify, leaves_directory_empty};
 use crate::format::{Superblock, file_name, parse_file_name};
 use crate::superblock::{FILE_NAME, SuperblockStore};
 use crate::sync::thread;
@@ -34,7 +34,7 @@ pub(super) fn check_directory(disk: &dyn Disk, create: bool) -> Result<bool, Ope
         match classify(&entry.name) {
             Name::Superblock if matches!(entry.kind, EntryKind::File(_)) => return Ok(true),
             Name::Temporary if entry.kind != EntryKind::Other => {}
-            Name::Foreign if entry.name == "lost+found" => {}
+            Name::Foreign if leaves_directory_empty(&entry.name) => {}
             Name::Foreign => foreign = Some(entry.name),
             _ if entry.kind == EntryKind::Other => return Err(OpenError::NotAFile(entry.name)),
             _ => ours = true,
