@@ -148,13 +148,16 @@ fn run_verify(args: &BackupVerifyArgs) -> Result<(), Failure> {
     progress.clear();
     let verified = verified.map_err(|error| failed(url, &error))?;
     let damaged = verified.damaged.iter();
-    let answer = json!({
+    let mut answer = json!({
         "whole": verified.damaged.is_empty(),
         "objects": verified.objects,
         "bytes": verified.bytes,
         "read_bytes": verified.read_bytes,
         "damaged": damaged.map(|d| json!({"name": d.name, "fault": d.fault})).collect::<Vec<_>>(),
     });
+    if verified.logs.len() > 1 {
+        answer["verified_logs"] = verified.logs.into();
+    }
     facts::print(&answer, args.format)?;
     Exit::No.unless(verified.damaged.is_empty())
 }

@@ -43,6 +43,10 @@ impl<S: Deref<Target: Store> + Send + Sync + fmt::Debug> Store for LogStore<S> {
         self.store.head(&self.path(name))
     }
 
+    fn check_readable(&self, name: &str) -> Result<(), StoreError> {
+        self.store.check_readable(&self.path(name))
+    }
+
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError> {
         self.store.put(&self.path(name), bytes)
     }
@@ -93,5 +97,10 @@ pub fn directory_of(directory: &Path, log: u32) -> PathBuf {
 #[must_use]
 pub fn directories(directory: &Path) -> Vec<(u32, PathBuf)> {
     let all = (1..=LOG_MAX).map(|log| (log, directory_of(directory, log)));
-    all.filter(|(log, path)| *log == 1 || path.join("superblock").exists()).collect()
+    all.filter(|(log, path)| *log == 1 || has_log(path)).collect()
+}
+
+/// Whether a directory has a log, which may be damaged.
+pub(crate) fn has_log(directory: &Path) -> bool {
+    directory.join("superblock").exists()
 }

@@ -26,12 +26,15 @@ use cairnlog_engine::format::version::Fault;
 
 pub use addresses::BackupPlace;
 pub use copy::{Copied, Copier, Progress};
+pub(crate) use logs::has_log;
 pub use logs::{LogStore, directories, directory_of, logs_in};
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 pub use plan::Restorable;
 pub use prune::{Kept, Pruned, prune};
 pub(crate) use remote::{RemoteSource, part_of};
-pub use restore::{RestoreError, RestoreOptions, Restored, Target, read_manifest, restore};
+pub use restore::{
+    RestoreError, RestoreOptions, Restored, Target, first_record_ms, read_manifest, restore,
+};
 pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
 };

@@ -10,6 +10,8 @@
 //!  Z3. A server gets all its logs or none, as they were at one time.   test `all_logs_are_restored` in tests/backup_server.rs
 //!  Z4. No log names another one that is missing. One that the backup lacks begins again, empty: a server never begins a log
 //!      that has a folder.                                             same test
+//!  Z5. The backup of log 2 alone gives log 2 alone.
+//!                        test `a_lost_log_is_restored_alone` in cli/tests/backup/several_logs.rs
 
 mod build;
 
@@ -19,8 +21,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::format::packed::unpack_object;
-use cairnlog_engine::streams::StreamReader;
-use cairnlog_engine::{LogReader, Lsn, LsnRange};
+use cairnlog_engine::streams::{LogList, StreamReader};
+use cairnlog_engine::{LogReader, Lsn, LsnRange, leaves_directory_empty};
 
 use super::logs::{LogStore, directories, directory_of, logs_in};
 use super::manifest::{MANIFEST, MANIFEST_COPY, Manifest, Span, digest};
@@ -82,6 +84,8 @@ impl RestoreOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Restored {
+    /// Its number among the logs of its server. Above 1 also for the backup of such a log alone.
+    pub log: u32,
     /// Its oldest record.
     pub first_lsn: Lsn,
     /// The LSN of its next record.
@@ -173,7 +177,8 @@ pub fn restore(
     options: RestoreOptions,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Restored, RestoreError> {
-    let is_server = manifest_of(store, options)?.cell.is_none();
+    let Manifest { log_id, cell, .. } = manifest_of(store, options)?;
+    let is_server = cell.is_none();
     let (unfinished, finished) = (directory.join(UNFINISHED), directory.join(FINISHED));
     let mut wanted = Vec::new();
     if !finished.exists() {
@@ -184,7 +189,7 @@ pub fn restore(
             let (store, folder) = (LogStore::new(store, *log), directory_of(&unfinished, *log));
             build(&store, &folder, (*end_lsn, options), progress)?;
         }
-        wanted.extend(begin_others(store, &unfinished, &wanted)?);
+        wanted.extend(begin_others(store, log_id, &unfinished, &wanted)?);
         for Wanted { log, .. } in wanted.iter().filter(|_| is_server) {
             let folder = directory_of(&unfinished, *log);
             go_on_alone(&folder, Some(options.node), false).map_err(log_failed)?;
@@ -195,7 +200,7 @@ pub fn restore(
     move_up(&finished, directory)?;
     let mut all = Vec::new();
     for (log, directory) in directories(directory) {
-        let mut restored = describe(&directory, is_server)?;
+        let mut restored = describe(&directory, log, is_server)?;
         let wanted = wanted.iter().find(|wanted| wanted.log == log);
         restored.complete_ms = wanted.and_then(|wanted| wanted.complete_ms);
         if options.salvages {
@@ -204,7 +209,35 @@ pub fn restore(
         all.push((log, restored));
     }
     let (_, first) = all.remove(0);
-    Ok(Restored { logs: all, ..first })
+    // With other logs below it, this is log 1.
+    let list = all.is_empty().then(|| StreamReader::logs_in(directory).ok()).flatten();
+    let log = list.map_or(1, |list| number_in(&list, log_id));
+    Ok(Restored { log, logs: all, ..first })
+}
+
+/// The number of the log with this id. The list has all logs but log 1.
+fn number_in(list: &LogList, log_id: u128) -> u32 {
+    list.logs.iter().find(|entry| entry.log_id == log_id).map_or(1, |entry| entry.number)
+}
+
+/// The time of the first record of the log, in milliseconds since 1970. `None` if the backup has
+/// no record, or does not reach back to the start of the log.
+///
+/// # Errors
+/// [`RestoreError`]
+pub fn first_record_ms(store: &dyn Store) -> Result<Option<u64>, RestoreError> {
+    let manifest = read_manifest(store)?;
+    let span = manifest.spans.first().filter(|span| span.start.is_none());
+    let mut objects = span.into_iter().flat_map(|span| &span.objects);
+    let Some(object) = objects.find(|object| object.end.lsn > Lsn::FIRST) else { return Ok(None) };
+    let bytes = read(store, &object.name(), (object.bytes, &object.digest))?;
+    let mut walk = Walk::new(&bytes, object.start);
+    while let Some(step) = walk.next().map_err(BackupError::from)? {
+        if let Some(batch) = step.batch.filter(|batch| batch.record_count > 0) {
+            return Ok(Some(batch.time_ms));
+        }
+    }
+    Ok(None)
 }
 
 /// What is restored of a log.
@@ -247,8 +280,10 @@ fn logs_at(store: &dyn Store, options: RestoreOptions) -> Result<Vec<Wanted>, Re
 }
 
 /// Begins the logs that the restored ones name, and of which the backup has no record.
+/// `log_id` is that of the log at the top of the backup.
 fn begin_others(
     store: &dyn Store,
+    log_id: u128,
     folder: &Path,
     restored: &[Wanted],
 ) -> Result<Vec<Wanted>, RestoreError> {
@@ -257,6 +292,10 @@ fn begin_others(
     // Streams that cannot be read are reported when they are used.
     let newest = lists.filter_map(Result::ok).max_by_key(|list| list.version).unwrap_or_default();
     let mut begun = Vec::new();
+    if number_in(&newest, log_id) > 1 {
+        // Every log has the list, but only the directory of log 1 has the other logs.
+        return Ok(begun);
+    }
     for entry in &newest.logs {
         if restored.iter().all(|wanted| wanted.log != entry.number) {
             let manifest =
@@ -316,7 +355,7 @@ fn check_empty(directory: &Path) -> Result<(), RestoreError> {
     };
     for entry in entries {
         let name = entry?.file_name();
-        if name != UNFINISHED && name != "lost+found" {
+        if name != UNFINISHED && !leaves_directory_empty(&name.to_string_lossy()) {
             return Err(RestoreError::NotEmpty(directory.to_owned()));
         }
     }
@@ -347,13 +386,14 @@ fn lost_in(directory: &Path, end_lsn: Lsn) -> Result<Vec<LsnRange>, RestoreError
     Ok(report.lost)
 }
 
-fn describe(directory: &Path, is_server: bool) -> Result<Restored, RestoreError> {
+fn describe(directory: &Path, log: u32, is_server: bool) -> Result<Restored, RestoreError> {
     let reader = LogReader::open(directory).map_err(log_failed)?;
     let Range { start: first_lsn, end: end_lsn } = reader.range();
     let last_lsn = Lsn::new(end_lsn.get().saturating_sub(1)).max(first_lsn);
     let last = reader.iter(last_lsn..end_lsn).map_err(log_failed)?.next();
     let last_ms = last.and_then(Result::ok).map_or(0, |record| record.time_ms);
     Ok(Restored {
+        log,
         first_lsn,
         end_lsn,
         last_ms,

@@ -129,6 +129,15 @@ pub trait Store: Send + Sync + fmt::Debug {
     /// [`StoreError`]
     fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError>;
 
+    /// Checks that an object could be read now, without reading all of it. An object in cold
+    /// storage has a length and a version, but cannot be read. A missing object is no error.
+    ///
+    /// # Errors
+    /// [`StoreError`]
+    fn check_readable(&self, _name: &str) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Writes an object.
     ///
     /// # Errors

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::logs::logs_in;
+use super::manifest::{MANIFEST, ManifestError};
 use super::restore::{content_of, read_manifest};
 use super::store::Store;
 use super::{BackupError, Progress};
@@ -40,6 +41,8 @@ pub struct Verified {
     pub read_bytes: u64,
     /// Damaged objects.
     pub damaged: Vec<DamagedObject>,
+    /// The numbers of the logs that the backup has.
+    pub logs: Vec<u32>,
 }
 
 /// Name of an object, with its version and the time of its verification.
@@ -55,15 +58,30 @@ pub fn verify(
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Verified, BackupError> {
     let mut all = Verified::default();
-    for (_, store) in logs_in(store)? {
-        let Verified { objects, bytes, read_bytes, damaged } =
-            verify_log(&store, reads_all, progress)?;
-        (all.objects, all.bytes) = (all.objects + objects, all.bytes + bytes);
+    for (log, store) in logs_in(store)? {
+        all.logs.push(log);
+        let Verified { objects, bytes, read_bytes, damaged, .. } =
+            match verify_log(&store, reads_all, progress) {
+                // The name tells which log it is, and the later logs are verified nevertheless.
+                Err(BackupError::Manifest(error @ ManifestError::Damaged(_))) if log > 1 => {
+                    without_manifest(error.to_string())
+                }
+                Err(BackupError::Gone) if log > 1 => without_manifest("missing".to_owned()),
+                verified => verified?,
+            };
+        all.objects += objects;
+        all.bytes += bytes;
         all.read_bytes += read_bytes;
         let damaged = damaged.into_iter();
         all.damaged.extend(damaged.map(|d| DamagedObject { name: store.path(&d.name), ..d }));
     }
     Ok(all)
+}
+
+/// The result for a log whose manifest is damaged or missing.
+fn without_manifest(fault: String) -> Verified {
+    let damaged = vec![DamagedObject { name: MANIFEST.to_owned(), fault }];
+    Verified { damaged, ..Verified::default() }
 }
 
 fn verify_log(
@@ -90,6 +108,10 @@ fn verify_log(
                     known == version.as_str() && *at_ms >= since_ms
                 };
                 if let Some(known_before) = before.get(&name).filter(is_known) {
+                    // A move to cold storage does not change the version.
+                    if stored_bytes > 0 {
+                        store.check_readable(&name)?;
+                    }
                     known.insert(name, known_before.clone());
                     continue;
                 }

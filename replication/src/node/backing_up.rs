@@ -22,7 +22,7 @@ use rustix::process::setpriority_process;
 use super::Log;
 use crate::backup::{
     BackupError, BackupPlace, BackupUrl, Copied, Copier, LogStore, Reading, Source,
-    SourceCheckpoint, SourceError, SourceState, open_store, state_of,
+    SourceCheckpoint, SourceError, SourceState, has_log, open_store, state_of,
 };
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind, now_ms};
@@ -80,8 +80,11 @@ fn run(weak: &Weak<Log>, url: &BackupUrl, interval: Duration) {
         let Some(log) = running(weak) else { return };
         if is_told || copier.as_ref().is_some_and(Copier::has_backup) {
             log.site.peers.tell_backup(&place.mark());
-            // After an error, the next step tries again.
-            let _ = place.note_in(&directory);
+            // If the directory was emptied or its disk unmounted, nothing belongs there any more.
+            if has_log(&directory) {
+                // After an error, the next step tries again.
+                let _ = place.note_in(&directory);
+            }
         }
         for note in copier.iter_mut().flat_map(Copier::take_notes) {
             log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));

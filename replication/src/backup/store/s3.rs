@@ -63,6 +63,8 @@ impl S3Store {
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
             .with_checksum_algorithm(Checksum::SHA256)
+            // Objects are deleted one at a time, and not every store has `DeleteObjects`.
+            .with_disable_bulk_delete(true)
             .with_retry(retry);
         if !is_set(&"AWS_TIMEOUT") {
             let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
@@ -90,7 +92,7 @@ impl S3Store {
                 None => {}
             }
         }
-        let store = builder.build().map_err(|error| failed(&error))?;
+        let store = build(builder).map_err(|error| failed(&error))?;
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| failed(&error))?;
         Ok(S3Store { store, prefix: prefix.to_owned(), runtime })
@@ -139,6 +141,16 @@ impl S3Store {
     }
 }
 
+/// Builds the client, also on a machine without CA certificates.
+fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
+    builder.clone().build().or_else(|error| {
+        // The HTTP client refuses to start if the system has no CA certificates, although
+        // `http://` needs none. Without them, it trusts no server over `https://`.
+        let key = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
+        builder.with_config(key, "true").build().map_err(|_| error)
+    })
+}
+
 /// The version of no object.
 const NO_VERSION: &str = "\"00000000000000000000000000000000\"";
 
@@ -162,6 +174,9 @@ fn reason_of(error: &Error) -> String {
         }
         (Some(code), Some(message)) => format!("{code}: {message}"),
         (Some(code), None) => code,
+        _ if text.contains("UnknownIssuer") => format!(
+            "{text}: install the system's CA certificates, or set SSL_CERT_FILE to the store's CA"
+        ),
         _ => text.split_whitespace().collect::<Vec<_>>().join(" "),
     }
 }
@@ -191,6 +206,13 @@ impl Store for S3Store {
                 Ok(Some((found.size, Version(version))))
             }
             Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(self.error("read", name)(error)),
+        }
+    }
+
+    fn check_readable(&self, name: &str) -> Result<(), StoreError> {
+        match self.runtime.block_on(self.store.get_range(&self.path(name), 0..1)) {
+            Ok(_) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.error("read", name)(error)),
         }
     }
