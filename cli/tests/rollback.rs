@@ -1,5 +1,7 @@
 //! `rollback`: a log goes back to an earlier record, alone, behind a server, and in a cluster.
 
+mod digests;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;

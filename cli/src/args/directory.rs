@@ -7,12 +7,14 @@ use cairnlog_replication::backup::BackupUrl;
 use clap::Args as ClapArgs;
 
 use super::{
-    Directory, Format, Moment, Place, RecordFormat, UrlParser, WhichLog, parse_lsn, parse_moment,
+    ChosenLog, Directory, Format, Moment, Place, RecordFormat, UrlParser, WhichLog, parse_lsn,
+    parse_moment,
 };
 
 /// Check every byte of a log for damage.
 ///
-/// Read-only. Exit code 1 if something that was durable is damaged or missing.
+/// Read-only. Exit code 1 if something that was durable is damaged or missing. Without --log, the command checks all
+/// logs of a server's directory.
 ///
 /// A torn tail is not damage: its records were never acknowledged. The next process that opens the log for
 /// writing removes it.
@@ -25,6 +27,8 @@ use super::{
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
     pub(crate) place: Place,
+    #[command(flatten)]
+    pub(crate) log: ChosenLog,
     /// Files of `cairnlog digest` to compare the records with. With --server, the command does nothing else.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub(crate) against: Vec<PathBuf>,
@@ -46,7 +50,9 @@ pub(crate) struct VerifyArgs {
 pub(crate) struct DigestArgs {
     #[command(flatten)]
     pub(crate) place: Place,
-    /// The stream. [default: the records without a stream, only with --dir]
+    #[command(flatten)]
+    pub(crate) log: ChosenLog,
+    /// The stream, in whichever log it is. [default: the records without a stream, only with --dir]
     #[arg(long, value_name = "NAME")]
     pub(crate) stream: Option<String>,
     /// File that gets the line. It is created if it is missing.

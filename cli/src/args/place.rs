@@ -159,6 +159,31 @@ impl WhichLog {
     }
 }
 
+/// The value of `--log` beside a [`Place`], which does not tell `--log 1` from no flag.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChosenLog(pub(crate) Option<u32>);
+
+impl ClapArgs for ChosenLog {
+    fn augment_args(command: Command) -> Command {
+        command
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        command
+    }
+}
+
+impl FromArgMatches for ChosenLog {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<ChosenLog, Error> {
+        WhichLog::from_arg_matches(matches).map(|log| ChosenLog(log.number))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
+        *self = ChosenLog::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
 /// A log, and how to print the answer.
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Target {

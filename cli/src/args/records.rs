@@ -8,8 +8,8 @@ use cairnlog_replication::{Ack, Visibility};
 use clap::{Args as ClapArgs, value_parser};
 
 use super::{
-    ACKS, BackendArgs, Cluster, Limits, Moment, Named, Place, RecordFormat, Target, WhichLog,
-    named, one_of, parse_bytes, parse_duration, parse_lsn, parse_moment, seconds,
+    ACKS, BackendArgs, ChosenLog, Cluster, Limits, Moment, Named, Place, RecordFormat, Target,
+    WhichLog, named, one_of, parse_bytes, parse_duration, parse_lsn, parse_moment, seconds,
 };
 
 /// Append lines to a log, in a directory or on servers.
@@ -128,6 +128,8 @@ const VISIBILITIES: &Named<Visibility> = &[
 pub(crate) struct ReadArgs {
     #[command(flatten)]
     pub(crate) place: Place,
+    #[command(flatten)]
+    pub(crate) log: ChosenLog,
     /// Print the records of this stream. --from, --to and `sequence` in JSON are then numbers in the stream, which
     /// begin with 0.
     #[arg(long, value_name = "NAME",

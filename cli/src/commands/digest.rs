@@ -6,8 +6,8 @@
 //!
 //! Bounds: the file, and the buffers of a reader.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, ErrorKind, Write};
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, Read, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -22,6 +22,7 @@ use super::backup;
 use super::inspect::hex_digest;
 use super::place::{Part, Streams, read};
 use super::read::format::Shown;
+use super::server_logs::{LeftOut, ServerLog, note_left_out, place_of_stream};
 use crate::args::{DigestArgs, Moment, Place};
 use crate::exit::{Context as _, Exit, Failure};
 use crate::output::{self, print_message, without_controls};
@@ -33,63 +34,87 @@ const FIRST_WORDS: &str = "cairnlog-digests 1 ";
 const DIGITS: usize = 64;
 
 pub(crate) fn run(args: &DigestArgs) -> Result<(), Failure> {
-    let (path, stream) = (&*args.file, args.stream.as_deref());
-    let refused = |text: String| Failure::no(format!("{}: {text}", path.display()));
-    Streams::with(&args.place, false, |streams| {
-        let covered = Covered::of(streams, stream)?;
-        let stored = match fs::read(path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            read => read.context(path.display())?,
-        };
-        let mut file = match stored.is_empty() {
-            true => DigestFile::new(covered.log_id, stream),
-            false => DigestFile::parse(&stored).map_err(refused)?,
-        };
-        if file.stream.as_deref() != stream {
-            return Err(refused(format!("this file is for {}", file.subject())));
-        }
-        covered.check(&file).map_err(refused)?;
-        let end = file.lines.last().map_or(0, |last| last.numbers.end);
-        if end > covered.numbers.end {
-            return Err(refused(format!(
-                "it covers record {}, which the log has lost. `cairnlog verify --against` compares the others. Begin a new file \
-                 for later records",
-                end - 1
-            )));
-        }
-        let numbers = end.max(covered.numbers.start)..covered.committed_end()?;
-        let mut new = if stored.is_empty() { file.texts[0].clone() } else { String::new() };
-        if !numbers.is_empty() {
-            let time = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
-            let front = format!("{} {} {time} ", numbers.start, numbers.end);
-            let mut digest = begin(file.texts.last(), &front);
-            let gone =
-                covered.each(numbers, |number, record| count(&mut digest, number, record))?;
-            if !gone.is_empty() {
-                let gone = named(&gone);
-                print_message(format_args!(
-                    "the new line is without records {gone}: they are lost"
-                ));
+    let place = match (&args.stream, &args.place) {
+        (Some(name), place) => place_of_stream(place, args.log, name),
+        (None, place) => {
+            if let (Place::Directory(directory), None) = (place, args.log.0) {
+                note_left_out(directory, LeftOut::UseLogFlag);
             }
-            let line = format!("{front}{}\n", hex(digest));
-            if stored.last().is_some_and(|last| *last != b'\n') {
-                new.push('\n');
-            }
-            new.push_str(&line);
-            file.add(line);
+            place.clone()
         }
-        add(path, &new).context(path.display())?;
-        if let (Some(url), Some(last)) = (&args.copy_to, file.lines.last()) {
-            copy(url, covered.stream_id, last, file.texts.concat())?;
+    };
+    Streams::with(&place, false, |streams| {
+        if !args.file.exists() {
+            // A wrong name of a stream or a log must not leave an empty file.
+            Covered::of(streams, args.stream.as_deref())?;
         }
-        output::print(&file.texts.concat())
+        let mut locked = open_locked(&args.file).context(args.file.display())?;
+        add_line(args, streams, &mut locked)
     })
 }
 
-fn add(path: &Path, text: &str) -> io::Result<()> {
-    let mut file = OpenOptions::new().create(true).append(true).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()
+/// Opens or creates the file, and waits until no other `digest` has it open.
+fn open_locked(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().create(true).read(true).append(true).open(path)?;
+    match file.try_lock() {
+        Ok(()) => {}
+        Err(TryLockError::WouldBlock) => {
+            print_message(format_args!("waiting for another process to unlock {}", path.display()));
+            file.lock()?;
+        }
+        Err(TryLockError::Error(error)) => return Err(error),
+    }
+    Ok(file)
+}
+
+/// Adds the line for the new records to the locked file, and prints the file.
+fn add_line(args: &DigestArgs, streams: &Streams<'_>, locked: &mut File) -> Result<(), Failure> {
+    let path = &*args.file;
+    let stream = args.stream.as_deref();
+    let refused = |text: String| Failure::no(format!("{}: {text}", path.display()));
+    // Under the lock, or the line of an earlier run could cover records that this one has not seen.
+    let covered = Covered::of(streams, stream)?;
+    let mut stored = Vec::new();
+    locked.read_to_end(&mut stored).context(path.display())?;
+    let mut file = match stored.is_empty() {
+        true => DigestFile::new(covered.log_id, stream),
+        false => DigestFile::parse(&stored).map_err(refused)?,
+    };
+    if file.stream.as_deref() != stream {
+        return Err(refused(format!("this file is for {}", file.subject())));
+    }
+    covered.check(&file).map_err(refused)?;
+    let end = file.lines.last().map_or(0, |last| last.numbers.end);
+    if end > covered.numbers.end {
+        return Err(refused(format!(
+            "it covers record {}, which the log has lost. `cairnlog verify --against` compares the others. Begin a new file \
+             for later records",
+            end - 1
+        )));
+    }
+    let numbers = end.max(covered.numbers.start)..covered.committed_end()?;
+    let mut new = if stored.is_empty() { file.texts[0].clone() } else { String::new() };
+    if !numbers.is_empty() {
+        let time = Utc::now().to_rfc3339_opts(SecondsFormat::Secs, true);
+        let front = format!("{} {} {time} ", numbers.start, numbers.end);
+        let mut digest = begin(file.texts.last(), &front);
+        let gone = covered.each(numbers, |number, record| count(&mut digest, number, record))?;
+        if !gone.is_empty() {
+            let gone = named(&gone);
+            print_message(format_args!("the new line is without records {gone}: they are lost"));
+        }
+        let line = format!("{front}{}\n", hex(digest));
+        if stored.last().is_some_and(|last| *last != b'\n') {
+            new.push('\n');
+        }
+        new.push_str(&line);
+        file.add(line);
+    }
+    locked.write_all(new.as_bytes()).and_then(|()| locked.sync_all()).context(path.display())?;
+    if let (Some(url), Some(last)) = (&args.copy_to, file.lines.last()) {
+        copy(url, covered.stream_id, last, file.texts.concat())?;
+    }
+    output::print(&file.texts.concat())
 }
 
 /// Copies the file into a backup, under a name that no other content gets.
@@ -342,9 +367,11 @@ pub(super) fn files(paths: &[PathBuf]) -> Result<Vec<DigestFile>, Failure> {
     paths.iter().map(read).collect()
 }
 
-/// Compares a log with these files.
+/// Compares each file with its log. `logs` are those of the directory `place`; servers find the
+/// log of a stream themselves.
 pub(super) fn compare(
     place: &Place,
+    logs: &[ServerLog],
     files: &[DigestFile],
     since: Option<Moment>,
 ) -> Result<Compared, Failure> {
@@ -352,26 +379,15 @@ pub(super) fn compare(
     if files.is_empty() {
         return Ok(compared);
     }
-    Streams::with(place, false, |streams| {
+    Streams::with(place, false, |given| {
         for file in files {
-            let mut json = json!({ "stream": file.stream });
-            // Retention may have removed records meanwhile.
-            match states(streams, file).or_else(|_| states(streams, file)) {
-                Ok((states, gone)) => {
-                    json["lines"] = compared.add(file, (&states, &gone), since).into();
-                    let gone = gone.iter().map(|r| json!({ "start": r.start, "end": r.end }));
-                    json["lost"] = gone.collect();
+            match logs.iter().find(|log| log.listed_id == Some(file.log_id)) {
+                Some(log) if !log.is_there() => {
+                    compared.add_error(file, format!("log {} is missing", log.number));
                 }
-                // The stream is gone, for example, or its records are damaged.
-                Err(Failure { exit: Exit::No, message, .. }) => {
-                    let reason = message.unwrap_or_default();
-                    compared.has_changed = true;
-                    compared.texts.push(format!("{}: {reason}", file.subject()));
-                    json["error"] = reason.into();
-                }
-                Err(failure) => return Err(failure),
+                Some(log) => compared.add_file(&Streams::Directory(&log.directory), file, since)?,
+                None => compared.add_file(given, file, since)?,
             }
-            compared.json.push(json);
         }
         Ok(())
     })?;
@@ -408,6 +424,36 @@ fn states(
 }
 
 impl Compared {
+    fn add_file(
+        &mut self,
+        streams: &Streams<'_>,
+        file: &DigestFile,
+        since: Option<Moment>,
+    ) -> Result<(), Failure> {
+        // Retention may have removed records meanwhile.
+        match states(streams, file).or_else(|_| states(streams, file)) {
+            Ok((states, gone)) => {
+                let lines = self.add(file, (&states, &gone), since);
+                let lost = gone.iter().map(|r| json!({ "start": r.start, "end": r.end }));
+                let lost: Vec<Value> = lost.collect();
+                self.json.push(json!({ "stream": file.stream, "lines": lines, "lost": lost }));
+            }
+            // The stream is gone, for example, or its records are damaged.
+            Err(Failure { exit: Exit::No, message, .. }) => {
+                self.add_error(file, message.unwrap_or_default());
+            }
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    /// Notes a file that cannot be compared, which counts as a change.
+    fn add_error(&mut self, file: &DigestFile, reason: String) {
+        self.has_changed = true;
+        self.texts.push(format!("{}: {reason}", file.subject()));
+        self.json.push(json!({ "stream": file.stream, "error": reason }));
+    }
+
     /// Returns the lines as JSON.
     fn add(
         &mut self,

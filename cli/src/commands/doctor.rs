@@ -13,13 +13,14 @@ use cairnlog_engine::disk::{
     ALIGNMENT, Aligned, Backend, BackendChoice, DurableWrite, OsDisk, check_locks,
     direct_block_bytes, has_copies,
 };
-use cairnlog_engine::{Config, LogReader, OpenError, Verdict};
+use cairnlog_engine::{Config, LogReader, OpenError, Verdict, leaves_directory_empty};
 use indicatif::BinaryBytes;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::process::{Resource, getrlimit};
 use serde_json::{Map, Value, json};
 
+use super::server_logs::{LeftOut, note_left_out};
 use crate::args::Directory;
 use crate::exit::{Exit, Failure};
 use crate::output;
@@ -37,6 +38,7 @@ const ROUNDS_MIN: u64 = 5;
 const MEASURE_MAX: Duration = Duration::from_millis(1500);
 
 pub(crate) fn run(directory: &Directory) -> Result<(), Failure> {
+    note_left_out(&directory.path, LeftOut::UseDirectory);
     let mut report = Report::default();
     report.examine(&directory.path);
     output::print_as(directory.format, &report.as_text(), &report.as_json())?;
@@ -91,7 +93,7 @@ impl Report {
             (Err(OpenError::NotFound(_)), Ok(mut entries)) => {
                 let foreign = entries.find_map(|entry| {
                     let name = entry.ok()?.file_name().to_string_lossy().into_owned();
-                    (name != "lost+found" && name != "lock").then_some(name)
+                    (!leaves_directory_empty(&name) && name != "lock").then_some(name)
                 });
                 match foreign {
                     Some(name) => {

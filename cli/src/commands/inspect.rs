@@ -13,12 +13,14 @@ use cairnlog_engine::format::watermark::Watermark;
 use cairnlog_engine::{ConsumerPosition, Inspected, Lsn, Missing};
 use serde_json::{Value, json};
 
+use super::server_logs::{LeftOut, note_left_out};
 use super::verify::corruption_as_json;
 use crate::args::{Directory, Format};
 use crate::exit::Failure;
 use crate::output;
 
 pub(crate) fn run(Directory { path: directory, format }: &Directory) -> Result<(), Failure> {
+    note_left_out(directory, LeftOut::UseDirectory);
     let mut output = output::stdout()?;
     let mut written = Ok(());
     let inspected = cairnlog_engine::inspect(directory, &mut |found| {

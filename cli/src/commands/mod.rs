@@ -26,3 +26,4 @@ pub(crate) mod work;
 mod connecting;
 mod facts;
 mod place;
+mod server_logs;

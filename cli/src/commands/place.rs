@@ -2,18 +2,15 @@
 //!
 //! Bounds: [`PAGE`] streams, and the buffers of the readers.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 use std::iter::once;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf, absolute};
+use std::path::{Path, absolute};
 use std::pin::pin;
 use std::time::Duration;
 
-use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::streams::{StreamLog, StreamReader};
 use cairnlog_engine::{Config, Log, RecoveryReport, Verdict};
-use cairnlog_replication::backup::{directories, directory_of};
 use cairnlog_replication::{
     AppendOptions, Client, ClientError, ConsumerInfo, ErrorKind, Outcome, StreamAppend,
     StreamError, StreamInfo, StreamReadOptions,
@@ -28,6 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connecting::{self, REQUEST_MAX};
 use super::read::format::Shown;
+use super::server_logs;
 use crate::args::{Cluster, Place};
 use crate::exit::{Exit, Failure};
 use crate::output::print_message;
@@ -41,14 +39,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(super) fn of_all_logs(place: &Place) -> Result<Vec<(u32, Place)>, Failure> {
     let cluster = match place {
         Place::Directory(directory) => {
-            let mut all: BTreeMap<u32, PathBuf> = directories(directory).into_iter().collect();
-            // Also those whose disk is missing. The others have the list, too.
-            if directory.join(LOGS_DIRECTORY).exists() {
-                for log in &StreamReader::logs_in(directory).unwrap_or_default().logs {
-                    all.entry(log.number).or_insert_with(|| directory_of(directory, log.number));
-                }
-            }
-            return Ok(all.into_iter().map(|(log, path)| (log, Place::Directory(path))).collect());
+            let logs = server_logs::all_in(directory).into_iter();
+            return Ok(logs.map(|log| (log.number, Place::Directory(log.directory))).collect());
         }
         Place::Servers(cluster) if cluster.log.is_some() => return Ok(vec![(1, place.clone())]),
         Place::Servers(cluster) => cluster,

@@ -21,6 +21,7 @@ use tokio::time::timeout;
 
 use super::connecting;
 use super::place::{Part, Streams, failure_of, pass_on};
+use super::server_logs::{LeftOut, note_left_out, place_of_stream};
 use super::stream::{note_missing, note_unknown};
 use crate::args::{Cluster, Place, ReadArgs, RecordFormat};
 use crate::exit::{Exit, Failure};
@@ -51,9 +52,15 @@ pub(crate) fn run(args: &ReadArgs) -> Result<(), Failure> {
     };
     let ended = match (&args.place, &args.stream) {
         (place, Some(name)) => {
-            Streams::with(place, false, |streams| print_stream(args, streams, name, &mut printer))
+            let place = place_of_stream(place, args.log, name);
+            Streams::with(&place, false, |streams| print_stream(args, streams, name, &mut printer))
         }
-        (Place::Directory(directory), None) => print_directory(args, directory, &mut printer),
+        (Place::Directory(directory), None) => {
+            if args.log.0.is_none() {
+                note_left_out(directory, LeftOut::UseLogFlag);
+            }
+            print_directory(args, directory, &mut printer)
+        }
         (Place::Servers(cluster), None) => {
             check_order(args.from.unwrap_or(Lsn::FIRST), args.to.unwrap_or(Lsn::MAX))?;
             connecting::run_apart(print_log(args, cluster, &mut printer))

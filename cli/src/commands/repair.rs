@@ -9,6 +9,7 @@ use cairnlog_replication::lineage::others_of;
 use serde_json::{Value, json};
 
 use super::place::create_for_owner_of;
+use super::server_logs::{LeftOut, note_left_out};
 use super::verify::verdict_as_json;
 use crate::args::RepairArgs;
 use crate::exit::{Context, Exit, Failure, may_be_copy};
@@ -17,6 +18,7 @@ use crate::output;
 pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     let directory = &args.directory.path;
     create_for_owner_of(directory);
+    note_left_out(directory, LeftOut::UseDirectory);
     let repair = |confirmed| {
         let report = match args.copy {
             true => repair_copy(directory, others_of(directory) > 0, confirmed),

@@ -18,6 +18,7 @@ use super::doctor::free_bytes;
 use super::facts;
 use super::place::create_for_owner_of;
 use super::read::format::{Shown, Sink};
+use super::server_logs::{LeftOut, note_left_out};
 use super::stream::print_paused_expiry;
 use crate::args::{ForkArgs, Moment, RecordFormat, RollbackArgs, RollbackTarget};
 use crate::exit::{Exit, Failure};
@@ -26,6 +27,7 @@ use crate::output::{self, print_message};
 pub(crate) fn run(args: &RollbackArgs) -> Result<(), Failure> {
     let directory = &*args.directory.path;
     create_for_owner_of(directory);
+    note_left_out(directory, LeftOut::UseDirectory);
     let reader = LogReader::open(directory).map_err(|error| Failure::open(directory, &error))?;
     // An append to streams stays or goes as a whole.
     let (lsn, fork_bytes) = reader.truncated_at(first_removed(&reader, args.target)?)?;
@@ -181,6 +183,7 @@ fn failure_of(directory: &Path, error: LineageError, fork_bytes: u64) -> Failure
 /// `fork`.
 pub(crate) fn show(args: &ForkArgs) -> Result<(), Failure> {
     let directory = &args.directory;
+    note_left_out(directory, LeftOut::UseDirectory);
     let forks = ForkReader::list(directory);
     if forks.as_ref().map_or(true, Vec::is_empty)
         && let Err(error @ OpenError::NotFound(_)) = LogReader::open(directory)

@@ -11,12 +11,16 @@ use indicatif::BinaryBytes;
 use serde_json::json;
 
 use super::place;
+use super::server_logs::{LeftOut, note_left_out};
 use crate::args::{TrimArgs, config_for};
 use crate::exit::Failure;
 use crate::output::{self, print_message};
 
 pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     let directory = &*args.log.directory(&args.directory.path)?;
+    if args.log.number.is_none() {
+        note_left_out(directory, LeftOut::UseLogFlag);
+    }
     let mut config = config_for(segment_bytes(directory));
     // Create no log, and delete old segments instead of keeping them for recycling: the user wants the space.
     (config.create, config.spare_segments_max) = (false, 0);

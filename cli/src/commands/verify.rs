@@ -1,51 +1,174 @@
-//! `verify`: check every byte of a log, and print the engine's report. `digest` compares the records with earlier digests.
+//! `verify`: check every byte of each log in a directory, and print the engine's reports. `digest`
+//! compares the records with earlier digests.
+//!
+//! Invariant: the verdict and the exit code cover all logs of a server, unless `--log` chooses one.
+//!                     test `verify_covers_all_logs` in tests/backup/several_logs.rs
 
-use std::fmt::Write;
+use std::fmt::{Display, Write};
 
 use cairnlog_engine::{Corruption, OpenError, Verdict, VerifyReport};
 use serde_json::{Value, json};
 
 use super::digest::{self, Compared};
+use super::server_logs::{self, ServerLog};
 use crate::args::{Format, Place, VerifyArgs};
 use crate::exit::{Exit, Failure};
 use crate::output::{self, Progress};
 
 pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
     let files = digest::files(&args.against)?;
-    let compare = || digest::compare(&args.place, &files, args.since);
     let Place::Directory(directory) = &args.place else {
         if args.against.is_empty() {
             return Err("with --server, the command compares digests only: use --against FILE, or --dir DIR".into());
         }
-        return print_compared(args.format, &compare()?);
+        let compared = digest::compare(&args.place, &[], &files, args.since)?;
+        return print_compared(args.format, &compared);
     };
+    let logs = match args.log.0 {
+        Some(_) => vec![ServerLog::alone(directory)],
+        None => server_logs::all_in(directory),
+    };
+    let mut checked = Vec::new();
+    for log in &logs {
+        checked.push(Checked { log, finding: examine(log)? });
+    }
+    if let [only @ Checked { finding: Finding::Unusable { reason, .. }, .. }] = &checked[..] {
+        if args.format == Format::Json {
+            output::print_json(&only.as_json())?;
+        }
+        return Err(Failure::no(reason).and("`cairnlog repair` shows what can be repaired"));
+    }
+    let is_intact = checked.iter().all(Checked::is_whole);
+    let compared = match digest::compare(&args.place, &logs, &files, args.since) {
+        // The damage may be the reason, and its report matters more.
+        Err(failure) if !is_intact => {
+            let reason = failure.message.unwrap_or_default();
+            Compared { texts: vec![format!("not compared: {reason}")], ..Compared::default() }
+        }
+        compared => compared?,
+    };
+    let mut json = all_as_json(&checked, &compared);
+    if !args.against.is_empty() {
+        json["digests"] = compared.json.clone().into();
+    }
+    output::print_as(args.format, &all_as_text(&checked, &compared), &json)?;
+    Exit::No.unless(is_intact && !compared.has_changed)
+}
+
+/// A log, and what was found there.
+struct Checked<'a> {
+    log: &'a ServerLog,
+    finding: Finding,
+}
+
+enum Finding {
+    Report(Box<VerifyReport>),
+    /// The records cannot be checked. `kind` is that of the verdict in JSON.
+    Unusable {
+        kind: &'static str,
+        reason: String,
+    },
+}
+
+/// Reads a log. Fails only if the directory that the user has given has no log, or cannot be read.
+fn examine(log: &ServerLog) -> Result<Finding, Failure> {
+    let unusable = |kind, reason| Ok(Finding::Unusable { kind, reason });
+    if log.is_another_log() {
+        let reason = format!("this is another log than log {}: check the links", log.number);
+        return unusable("another_log", reason);
+    }
     let mut progress = Progress::new(true, true);
     let verified =
-        cairnlog_engine::verify(directory, &mut |done, total| progress.show(done, total));
+        cairnlog_engine::verify(&log.directory, &mut |done, total| progress.show(done, total));
     progress.clear();
-    let report = match verified {
-        Ok(report) => report,
+    match verified {
+        Ok(report) => Ok(Finding::Report(Box::new(report))),
         // Without a superblock the log is damaged: exit code 1, not 2.
-        Err(error @ OpenError::Superblock { .. }) => {
-            if args.format == Format::Json {
-                let verdict = json!({ "kind": "no_superblock", "reason": error.to_string() });
-                output::print_json(&json!({ "whole": false, "verdict": verdict }))?;
-            }
-            let advice = "`cairnlog repair` shows what can be repaired";
-            return Err(Failure::no(error.to_string()).and(advice));
+        Err(error @ OpenError::Superblock { .. }) => unusable("no_superblock", error.to_string()),
+        Err(error) if log.number == 1 => Err(Failure::open(&log.directory, &error)),
+        Err(OpenError::NotFound(_) | OpenError::NotALog { .. }) => {
+            let reason = "the log is missing: mount its disk, or restore it (`restore --log`)";
+            unusable("missing", reason.to_owned())
         }
-        Err(error) => return Err(Failure::open(directory, &error)),
+        Err(error) => unusable("unreadable", error.to_string()),
+    }
+}
+
+impl Checked<'_> {
+    fn is_whole(&self) -> bool {
+        matches!(&self.finding, Finding::Report(report) if report.is_whole())
+    }
+
+    fn as_json(&self) -> Value {
+        match &self.finding {
+            Finding::Report(report) => as_json(report),
+            Finding::Unusable { kind, reason } => {
+                json!({ "whole": false, "verdict": json!({ "kind": kind, "reason": reason }) })
+            }
+        }
+    }
+}
+
+/// The fields of log 1, with the other logs in `logs`. `whole` and `verdict` cover all of them.
+fn all_as_json(checked: &[Checked<'_>], compared: &Compared) -> Value {
+    let mut json = checked[0].as_json();
+    if let Some(damaged) = checked.iter().find(|one| !one.is_whole()) {
+        json["whole"] = false.into();
+        json["verdict"] = damaged.as_json()["verdict"].take();
+        if checked.len() > 1 {
+            json["verdict"]["log"] = damaged.log.number.into();
+        }
+    } else if compared.has_changed {
+        json["whole"] = false.into();
+        json["verdict"] = json!({ "kind": "changed" });
+    }
+    if checked.len() > 1 {
+        let described = checked[1..].iter().map(|other| {
+            let mut json = other.as_json();
+            json["log"] = other.log.number.into();
+            json["directory"] = other.log.directory.display().to_string().into();
+            json
+        });
+        json["logs"] = described.collect();
+    }
+    json
+}
+
+fn all_as_text(checked: &[Checked<'_>], compared: &Compared) -> String {
+    let mut text = String::new();
+    let verdict = if !checked.iter().all(Checked::is_whole) {
+        "damaged"
+    } else if compared.has_changed {
+        "changed"
+    } else {
+        "whole"
     };
-    let compared = compare()?;
-    let (text, mut json) = (as_text(&report, &compared), as_json(&report));
-    if compared.has_changed && report.is_whole() {
-        (json["whole"], json["verdict"]) = (false.into(), json!({ "kind": "changed" }));
+    add_line(&mut text, "verdict", &verdict);
+    for digests in &compared.texts {
+        add_line(&mut text, "digests", digests);
     }
-    if !args.against.is_empty() {
-        json["digests"] = compared.json.into();
+    for one in checked {
+        if checked.len() > 1 {
+            let ServerLog { number, directory, .. } = one.log;
+            let state = if one.is_whole() { "whole" } else { "damaged" };
+            text.push('\n');
+            add_line(
+                &mut text,
+                "log",
+                &format_args!("{number} in {}: {state}", directory.display()),
+            );
+        }
+        match &one.finding {
+            Finding::Report(report) => add_report(&mut text, report),
+            Finding::Unusable { reason, .. } => add_line(&mut text, "damage", reason),
+        }
     }
-    output::print_as(args.format, &text, &json)?;
-    Exit::No.unless(report.is_whole() && !compared.has_changed)
+    text
+}
+
+fn add_line(text: &mut String, name: &str, value: &dyn Display) {
+    // Writing to a string does not fail.
+    let _ = writeln!(text, "{name:<9} {value}");
 }
 
 fn print_compared(format: Format, compared: &Compared) -> Result<(), Failure> {
@@ -60,23 +183,8 @@ fn print_compared(format: Format, compared: &Compared) -> Result<(), Failure> {
     Exit::No.unless(is_whole)
 }
 
-fn as_text(report: &VerifyReport, compared: &Compared) -> String {
-    let mut text = String::new();
-    let mut line = |name: &str, value: &dyn std::fmt::Display| {
-        // Writing to a string does not fail.
-        let _ = writeln!(text, "{name:<9} {value}");
-    };
-    line(
-        "verdict",
-        &match report.is_whole() {
-            true if compared.has_changed => "changed",
-            true => "whole",
-            false => "damaged",
-        },
-    );
-    for text in &compared.texts {
-        line("digests", text);
-    }
+fn add_report(text: &mut String, report: &VerifyReport) {
+    let mut line = |name: &str, value: &dyn Display| add_line(text, name, value);
     line("end", &report.verdict);
     if let (Verdict::TornTail { .. }, true) = (&report.verdict, report.writer_lives) {
         line("", &"another process has the log open: these are writes in flight");
@@ -108,7 +216,6 @@ fn as_text(report: &VerifyReport, compared: &Compared) -> String {
     for name in &report.foreign {
         line("foreign", &name.escape_debug());
     }
-    text
 }
 
 fn as_json(report: &VerifyReport) -> Value {

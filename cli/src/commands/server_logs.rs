@@ -1,0 +1,125 @@
+//! The logs in the directory of a server, for the commands that take `--dir`.
+//!
+//! Invariant: such a command covers all logs, or says which ones it leaves out.
+//!             test `commands_for_one_log_name_the_others` in tests/backup/several_logs.rs
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+
+use cairnlog_engine::Inspected;
+use cairnlog_engine::streams::StreamReader;
+use cairnlog_replication::backup::{directories, directory_of};
+
+use crate::args::{ChosenLog, Place};
+use crate::output::print_message;
+
+/// A log that a directory has, or should have.
+pub(super) struct ServerLog {
+    pub(super) number: u32,
+    pub(super) directory: PathBuf,
+    /// Its id in the list of logs. Log 1 is not in the list.
+    pub(super) listed_id: Option<u128>,
+}
+
+impl ServerLog {
+    /// The log in a directory, without the logs below it.
+    pub(super) fn alone(directory: &Path) -> ServerLog {
+        ServerLog { number: 1, directory: directory.to_owned(), listed_id: None }
+    }
+
+    /// Whether the directory has a log with a superblock that can be read.
+    pub(super) fn is_there(&self) -> bool {
+        id_in(&self.directory).is_some()
+    }
+
+    /// Whether the directory has another log than the list says, as after two links were swapped.
+    pub(super) fn is_another_log(&self) -> bool {
+        let Some(listed) = self.listed_id else { return false };
+        id_in(&self.directory).is_some_and(|found| found != listed)
+    }
+}
+
+/// All logs of a directory by their numbers, also those whose disk is missing. The first one is
+/// that in the directory itself.
+pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
+    // If log 1 is damaged, the directories below it still tell of the other logs.
+    let list = StreamReader::logs_in(directory).unwrap_or_default();
+    // Every log has the list. The directory of log 2 has only log 2.
+    if list.logs.iter().any(|entry| Some(entry.log_id) == id_in(directory)) {
+        return vec![ServerLog::alone(directory)];
+    }
+    let found = directories(directory).into_iter();
+    let mut ids: BTreeMap<u32, Option<u128>> = found.map(|(number, _)| (number, None)).collect();
+    for entry in &list.logs {
+        // A log without a folder may not have been created yet.
+        if entry.folder.is_some() || ids.contains_key(&entry.number) {
+            ids.insert(entry.number, Some(entry.log_id));
+        }
+    }
+    let log = |(number, listed_id)| ServerLog {
+        number,
+        directory: directory_of(directory, number),
+        listed_id,
+    };
+    ids.into_iter().map(log).collect()
+}
+
+/// The id of the log in a directory, also of one that does not open.
+fn id_in(directory: &Path) -> Option<u128> {
+    let mut log_id = None;
+    // Without a superblock that can be read, the id is unknown.
+    let _ = cairnlog_engine::inspect(directory, &mut |found| match found {
+        Inspected::Superblock { content: Ok(superblock), .. } => {
+            log_id = Some(superblock.log_id);
+            ControlFlow::Break(())
+        }
+        Inspected::Superblock { .. } => ControlFlow::Continue(()),
+        _ => ControlFlow::Break(()),
+    });
+    log_id
+}
+
+/// The place of the log that has a stream, or would have it, unless `--log` has chosen one.
+/// Servers find that log themselves.
+pub(super) fn place_of_stream(place: &Place, chosen: ChosenLog, stream: &str) -> Place {
+    let (Place::Directory(directory), None) = (place, chosen.0) else { return place.clone() };
+    if directories(directory).len() == 1 {
+        return place.clone();
+    }
+    // The command reports a log that cannot be read when it opens it.
+    let list = StreamReader::logs_in(directory).unwrap_or_default();
+    let candidates = list.logs_with(stream);
+    if candidates.len() == 1 {
+        return place.clone();
+    }
+    let has_stream = |log: &u32| {
+        let reader = StreamReader::open(directory_of(directory, *log));
+        reader.is_ok_and(|reader| reader.info(stream).is_ok())
+    };
+    let log = candidates.into_iter().find(has_stream).unwrap_or_else(|| list.log_of(stream));
+    Place::Directory(directory_of(directory, log))
+}
+
+/// How the user reaches a log that a command has left out.
+#[derive(Clone, Copy)]
+pub(super) enum LeftOut {
+    UseLogFlag,
+    UseDirectory,
+}
+
+/// Says that the command covers only log 1, if the directory has other logs. Reads no log.
+pub(super) fn note_left_out(directory: &Path, left_out: LeftOut) {
+    let others = directories(directory).split_off(1);
+    let Some((first, first_directory)) = others.first() else { return };
+    let flag = match left_out {
+        LeftOut::UseLogFlag => format!("--log {first}"),
+        LeftOut::UseDirectory => format!("--dir {}", first_directory.display()),
+    };
+    let numbers: Vec<String> = others.iter().map(|(number, _)| number.to_string()).collect();
+    let noun = if numbers.len() == 1 { "log" } else { "logs" };
+    print_message(format_args!(
+        "this covers only log 1, not {noun} {}. For log {first}, use {flag}",
+        numbers.join(", ")
+    ));
+}
