@@ -1,5 +1,9 @@
 //! `backup` and `restore`: a directory, a server and a cluster are copied while they grow, also to a bucket.
 
+mod restoring;
+mod several_logs;
+mod stores;
+
 use std::ffi::OsStr;
 use std::path::Path;
 use std::process::Command;

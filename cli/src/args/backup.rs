@@ -153,6 +153,11 @@ pub(crate) struct RestoreArgs {
     pub(crate) backup: Backup,
     #[command(flatten)]
     pub(crate) directory: Directory,
+    /// Restore only this log, 2 or greater, into the directory of a stopped node that has lost it. --dir is that of the
+    /// node, with log 1. [default: all logs]
+    #[arg(long, value_name = "LOG", value_parser = clap::value_parser!(u32).range(2..),
+          conflicts_with = "stream")]
+    pub(crate) log: Option<u32>,
     /// Restore the records below this LSN. [default: everything]
     #[arg(long, value_name = "LSN", value_parser = parse_lsn)]
     pub(crate) to_lsn: Option<Lsn>,

@@ -4,17 +4,19 @@ mod streams;
 
 use std::iter::once;
 
+use cairnlog_engine::disk::LOGS_DIRECTORY;
 use cairnlog_engine::{LogReader, Lsn};
 use cairnlog_replication::backup::{
-    BackupPlace, Progress as Copying, RestoreError, RestoreOptions, Restored, Target, logs_in,
-    read_manifest, restore,
+    BackupError, BackupPlace, BackupUrl, LogStore, Progress as Copying, RestoreError,
+    RestoreOptions, Restored, Store, Target, directory_of, first_record_ms, logs_in, read_manifest,
+    restore,
 };
 use serde_json::{Value, json};
 
 use super::backup::{failed, open, text_of, with_logs};
-use super::facts;
 use super::place::create_for_owner_of;
 use super::stream::print_paused_expiry;
+use super::{facts, server_logs};
 use crate::args::{Format, RestoreArgs};
 use crate::exit::{Exit, Failure};
 use crate::output::{Progress, print_message};
@@ -65,27 +67,105 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
 
 /// Returns whether the log has everything.
 fn restore_log(args: &RestoreArgs) -> Result<bool, Failure> {
-    let target = match (args.to_lsn, args.to_time) {
-        (Some(lsn), _) => Target::Lsn(lsn),
-        (None, Some(moment)) => {
-            print_message(format_args!("restoring the records before {moment}"));
-            Target::Time(moment.ms())
-        }
-        (None, None) => Target::End,
-    };
-    let directory = &args.directory.path;
     let url = &args.backup.url;
-    let store = open(url)?;
+    let whole_backup = open(url)?;
+    let log = args.log.unwrap_or(1);
+    let store = LogStore::new(&*whole_backup, log);
+    let directory = &directory_of(&args.directory.path, log);
+    if log > 1 {
+        check_lost_log(args, log, &store)?;
+    }
+    let target = target_of(args, &store)?;
     // The restore then uses an older copy of it.
-    let mut logs = logs_in(&*store).map_err(|error| failed(url, &error.into()))?.into_iter();
+    let mut logs = logs_in(&store).map_err(|error| failed(url, &error.into()))?.into_iter();
     let is_outdated = args.salvage && logs.any(|(_, store)| read_manifest(&store).is_err());
     let mut progress = Progress::of_job("restored");
     let mut show = |p: Copying| progress.show(p.done_bytes, p.total_bytes);
     let options = RestoreOptions::default().with_target(target).with_node(args.node_id);
     let options = options.with_salvage(args.salvage);
-    let restored = restore(&*store, directory, options, &mut show);
+    let restored = restore(&store, directory, options, &mut show);
     progress.clear();
-    let restored = restored.map_err(|error| match error {
+    let restored = restored.map_err(|error| failure_of(url, error))?;
+    let noted = BackupPlace::restored_from(url).note_in(directory);
+    noted.map_err(|error| failed(url, &error.into()))?;
+    let all = once(&restored).chain(restored.logs.iter().map(|(_, other)| other));
+    let is_whole = all.clone().all(|one| one.lost.is_empty());
+    let mut answer = with_logs(all.clone().map(|one| (one.log, describe(one))).collect());
+    answer["directory"] = directory.display().to_string().into();
+    if restored.log > 1 {
+        answer["log"] = restored.log.into();
+    }
+    facts::print(&answer, args.directory.format)?;
+    if is_outdated {
+        print_message(
+            "the manifest is damaged: its copy was used, in which the newest records may be missing",
+        );
+    }
+    for Restored { log, complete_ms, .. } in all {
+        let Some(complete_ms) = *complete_ms else { continue };
+        print_message(match text_of(complete_ms) {
+            Some(time) => format!("log {log}: the backup has all its records only up to {time}"),
+            None => format!("log {log} is empty: the backup has no records of it"),
+        });
+    }
+    if args.stream.is_none() {
+        print_paused_expiry(directory);
+    }
+    if restored.is_server && args.directory.format == Format::Text && args.stream.is_none() {
+        print_next_step(args, restored.log);
+    }
+    Ok(is_whole && !is_outdated)
+}
+
+/// The moment to restore. Refuses a time at which the log was still empty: it is a mistake in the
+/// date or the time zone.
+fn target_of(args: &RestoreArgs, store: &dyn Store) -> Result<Target, Failure> {
+    let Some(moment) = args.to_time else {
+        return Ok(args.to_lsn.map_or(Target::End, Target::Lsn));
+    };
+    // The restore itself reports a backup that cannot be read.
+    let first_ms = first_record_ms(store).unwrap_or_default();
+    if let Some(first) = first_ms.filter(|first_ms| moment.ms() <= *first_ms).and_then(text_of) {
+        return Err(Failure::no(format!(
+            "the log has no record before {moment}: its first one is of {first}. Nothing was \
+             restored: give a later --to-time"
+        )));
+    }
+    print_message(format_args!("restoring the records before {moment}"));
+    Ok(Target::Time(moment.ms()))
+}
+
+/// Checks for `--log` that the directory is that of a node which lacks exactly this log.
+fn check_lost_log(args: &RestoreArgs, log: u32, store: &dyn Store) -> Result<(), Failure> {
+    let url = &args.backup.url;
+    let node = args.directory.path.display();
+    let logs = server_logs::all_in(&args.directory.path);
+    let listed = logs.iter().find(|listed| listed.number == log);
+    let Some((lost, log_id)) = listed.and_then(|lost| Some((lost, lost.listed_id?))) else {
+        return Err(format!(
+            "{node} is not the directory of a server that has a log {log}. To restore this log \
+             elsewhere, leave --log out, and use --from {url}/{LOGS_DIRECTORY}/{log}"
+        )
+        .into());
+    };
+    if lost.is_there() {
+        let directory = lost.directory.display();
+        return Err(format!("{directory} has a log: move its files away to replace it").into());
+    }
+    match read_manifest(store) {
+        Ok(manifest) if manifest.log_id != log_id => Err(Failure::no(format!(
+            "log {log} in {url} belongs to another server than {node}: use another --from"
+        ))),
+        Err(BackupError::Missing) => {
+            Err(format!("there is no backup of log {log} at {url}").into())
+        }
+        // The restore reports a damaged manifest, or salvages it.
+        _ => Ok(()),
+    }
+}
+
+fn failure_of(url: &BackupUrl, error: RestoreError) -> Failure {
+    match error {
         RestoreError::Backup(error) => failed(url, &error),
         RestoreError::Damaged { .. } => {
             Failure::no(error.to_string()).and("--salvage restores everything else")
@@ -101,38 +181,24 @@ fn restore_log(args: &RestoreArgs) -> Result<bool, Failure> {
             None => "the backup has no records yet".to_owned(),
         }),
         error => error.to_string().into(),
-    })?;
-    let noted = BackupPlace::restored_from(url).note_in(directory);
-    noted.map_err(|error| failed(url, &error.into()))?;
-    let others = restored.logs.iter().map(|(log, other)| (*log, other));
-    let all = once((1, &restored)).chain(others.clone());
-    let is_whole = all.clone().all(|(_, log)| log.lost.is_empty());
-    let mut answer = with_logs(all.map(|(log, restored)| (log, describe(restored))).collect());
-    answer["directory"] = directory.display().to_string().into();
-    facts::print(&answer, args.directory.format)?;
-    if is_outdated {
-        print_message(
-            "the manifest is damaged: its copy was used, in which the newest records may be missing",
-        );
     }
-    for (log, restored) in once((1, &restored)).chain(others) {
-        let Some(complete_ms) = restored.complete_ms else { continue };
-        print_message(match text_of(complete_ms) {
-            Some(time) => format!("log {log}: the backup has all its records only up to {time}"),
-            None => format!("log {log} is empty: the backup has no records of it"),
-        });
-    }
-    if args.stream.is_none() {
-        print_paused_expiry(directory);
-    }
-    if restored.is_server && args.directory.format == Format::Text && args.stream.is_none() {
+}
+
+/// Says how to serve the restored log, which has the number `log`.
+fn print_next_step(args: &RestoreArgs, log: u32) {
+    let node = args.node_id;
+    if log == 1 {
         print_message(format_args!(
-            "start it with `serve --dir {} --node-id {}`, and other nodes with empty directories",
-            directory.display(),
-            args.node_id
+            "start it with `serve --dir {} --node-id {node}`, and other nodes with empty directories",
+            args.directory.path.display(),
+        ));
+    } else {
+        print_message(format_args!(
+            "this is log {log} alone, for `{LOGS_DIRECTORY}/{log}` in the directory of node {node}. \
+             Start that node, and other nodes with an empty `{LOGS_DIRECTORY}/{log}`. The backup of \
+             log {log} continues only at a new `backup_to`"
         ));
     }
-    Ok(is_whole && !is_outdated)
 }
 
 fn describe(restored: &Restored) -> Value {

@@ -147,7 +147,10 @@ impl Process {
         ] {
             *limit = wanted.or(*limit).filter(|limit| *limit > 0);
         }
-        let bytes = self.node_of(wish.log).status().log_bytes;
+        let status = self.node_of(wish.log).status();
+        let bytes = status.log_bytes;
+        let is_paused = entry.retain_seconds.is_some()
+            && status.streams.is_some_and(|streams| streams.expiry_paused);
         let old = entry.retain_seconds.map(|age| format!("records older than {age} s"));
         let over = entry.retain_bytes.and_then(|limit| bytes.checked_sub(limit));
         let over = over.map(|over| format!("the oldest {} of {} MB", over / MB, bytes / MB));
@@ -157,7 +160,11 @@ impl Process {
         if wish.confirm {
             self.change_list(log, &mut list).await?;
         }
-        let effects = vec![("removes".to_owned(), removed)];
+        let mut effects = vec![("removes".to_owned(), removed)];
+        if is_paused {
+            let text = "the age limit removes nothing until `cairnlog stream resume-expiry`";
+            effects.push(("paused".to_owned(), text.to_owned()));
+        }
         Ok(LogChange { logs: vec![wish.log], is_done: wish.confirm, effects })
     }
 
@@ -210,7 +217,7 @@ impl Process {
                 .collect();
             if let Some((log, error)) = asked.join_all().await.into_iter().find_map(Result::err) {
                 let text = format!(
-                    "log {log} has not changed its members yet, and log 1 keeps its own until then: {error}. Run the command again. If no node has a copy of log {log}, replace it first: `log add --lost {log}`"
+                    "log {log} has not changed its members yet, and log 1 keeps its own until then: {error}. Run the command again. If no node has a copy of log {log}, first restore it from the backup (`restore --log {log}`), or replace it by an empty one (`log add --lost {log}`)"
                 );
                 return Response::Failed(failure(Outcome::Unknown, Reason::Busy, text));
             }
@@ -232,6 +239,10 @@ impl Process {
         check(
             folder.ends_with('/') && folder.len() > 1,
             "a folder is the start of names of streams, and ends with a /",
+        )?;
+        check(
+            !folder.starts_with("__cairnlog/"),
+            "names that begin with __cairnlog/ are reserved: choose another folder",
         )?;
         check(
             wish.confirm.is_none_or(|first| first == next),
@@ -297,6 +308,7 @@ impl Process {
         let free = free_bytes(&own) / MB;
         let more = if inside < COUNTED_MAX { "" } else { "at least " };
         let effects = [
+            ("backup", wish.lost.map(|log| self.restore_advice(log))),
             ("directory", Some(format!("{} ({free} MB are free)", own.display()))),
             ("lost", wish.lost.map(|log| format!("log {log} and all its streams"))),
             ("stay", (inside > 0).then(|| format!("{more}{inside} streams below {folder} stay where they are"))),
@@ -311,6 +323,18 @@ impl Process {
             .into_iter()
             .filter_map(|(about, text)| Some((about.to_owned(), text?)))
             .collect())
+    }
+
+    /// How to get a lost log back, instead of replacing it.
+    fn restore_advice(&self, log: u32) -> String {
+        let config = &self.node.site.config;
+        let url = config.backup.as_ref().map_or("URL".to_owned(), ToString::to_string);
+        format!(
+            "if a backup has log {log}, do not replace the log. Stop this node, and run \
+             `cairnlog restore --from {url} --dir {} --log {log} --node-id {}`",
+            config.directory.display(),
+            config.node
+        )
     }
 
     /// Waits until all members of log 1 have opened these logs.

@@ -5,11 +5,11 @@
 
 use std::path::Path;
 
-use cairnlog_engine::streams::StreamReader;
+use cairnlog_engine::streams::{StreamReader, StreamRecord};
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{
-    AppendOptions, Client, ClientError, StreamAppend, StreamError, StreamInfo,
+    AppendOptions, Client, ClientError, ErrorKind, StreamAppend, StreamError, StreamInfo,
 };
 use serde_json::json;
 
@@ -22,6 +22,8 @@ const PAGE: usize = 1000;
 /// Records and bytes that are appended at once.
 const RECORDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 1 << 20;
+/// A batch stores the length of each record.
+const LENGTH_BYTES: usize = 4;
 
 /// Copies the stream `name`, or without one all streams whose names begin so.
 pub(super) fn copy(
@@ -57,7 +59,11 @@ pub(super) fn copy(
             while let Some(last) = page.last().map(|last| last.name.clone()) {
                 for info in &page {
                     let new_name = format!("{new_name}{}", &info.name[name.len()..]);
-                    records += copy_one(&client, reader, info, &new_name).await?;
+                    let copied = copy_one(&client, reader, info, &new_name).await;
+                    records += copied.map_err(|failure| match streams {
+                        0 => failure,
+                        _ => failure.and(&format!("{streams} streams before it were copied")),
+                    })?;
                     streams += 1;
                 }
                 page =
@@ -97,23 +103,79 @@ async fn copy_one(
         }
         _ => Failure::from(error),
     })?;
-    let (mut batch, mut bytes, mut copied) = (Vec::new(), 0, 0);
-    for record in reader.read(&info.name, info.sequences.start)? {
-        let record = record?;
-        if !batch.is_empty() && (batch.len() >= RECORDS_MAX || bytes + record.len() > BYTES_MAX) {
-            copied += client.append_to_stream(name, &batch).await?.count() as u64;
-            batch.clear();
-            bytes = 0;
+    let mut copy = NewStream { client, name, records: 0, batch_bytes_max: BYTES_MAX };
+    let Err(failure) = copy.fill(reader, info).await else { return Ok(copy.records) };
+    // An incomplete copy would pass for the stream, and would keep the command from being run
+    // again. The condition protects records that others have appended meanwhile.
+    let delete = StreamAppend::to(name).expecting(copy.records).deleting();
+    let left = match client.append_to_streams(&[delete], AppendOptions::default()).await {
+        Ok(_) => format!("{:?} was not copied", info.name),
+        Err(_) => format!("{name:?} is incomplete: delete it before you run the command again"),
+    };
+    Err(failure.and(&left))
+}
+
+/// A stream that gets the records of a restored one.
+struct NewStream<'a> {
+    client: &'a Client,
+    name: &'a str,
+    /// Number of records that the servers have acknowledged.
+    records: u64,
+    /// Shrinks when the servers refuse a batch: a batch must fit into one of their segments.
+    batch_bytes_max: usize,
+}
+
+impl NewStream<'_> {
+    async fn fill(&mut self, reader: &StreamReader, info: &StreamInfo) -> Result<(), Failure> {
+        let mut pending = Vec::new();
+        let mut pending_bytes = 0;
+        for record in reader.read(&info.name, info.sequences.start)? {
+            let record = record?;
+            pending_bytes += record.len();
+            pending.push(record);
+            if pending.len() >= RECORDS_MAX || pending_bytes >= BYTES_MAX {
+                self.append(&pending).await?;
+                pending.clear();
+                pending_bytes = 0;
+            }
         }
-        bytes += record.len();
-        batch.push(record);
+        self.append(&pending).await?;
+        if info.is_closed {
+            let close = StreamAppend::to(self.name).closing();
+            self.client.append_to_streams(&[close], AppendOptions::default()).await?;
+        }
+        Ok(())
     }
-    if !batch.is_empty() {
-        copied += client.append_to_stream(name, &batch).await?.count() as u64;
+
+    /// Appends records, in as many batches as the servers need.
+    async fn append(&mut self, mut records: &[StreamRecord]) -> Result<(), Failure> {
+        while !records.is_empty() {
+            let (batch, rest) = records.split_at(self.fitting(records));
+            match self.client.append_to_stream(self.name, batch).await {
+                Ok(_) => {
+                    self.records += batch.len() as u64;
+                    records = rest;
+                }
+                Err(error) if error.kind() == ErrorKind::Invalid && batch.len() > 1 => {
+                    self.batch_bytes_max = batch.iter().map(bytes_in_batch).sum::<usize>() / 2;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
     }
-    if info.is_closed {
-        let close = StreamAppend::to(name).closing();
-        client.append_to_streams(&[close], AppendOptions::default()).await?;
+
+    /// The number of records at the front that fit into a batch; at least 1.
+    fn fitting(&self, records: &[StreamRecord]) -> usize {
+        let mut bytes = 0;
+        let fitting = records.iter().take_while(|record| {
+            bytes += bytes_in_batch(record);
+            bytes <= self.batch_bytes_max
+        });
+        fitting.count().max(1)
     }
-    Ok(copied)
+}
+
+fn bytes_in_batch(record: &StreamRecord) -> usize {
+    record.len() + LENGTH_BYTES
 }

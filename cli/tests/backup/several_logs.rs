@@ -1,0 +1,263 @@
+//! The commands for directories and backups, on a server with several logs.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use super::{backup, client, object, refusal, restore, serve, text_of};
+use crate::common::serving::{Node, eventually, text};
+use crate::common::{SEGMENT, Scratch, answer, cairnlog, feed, lines_of};
+use crate::replicas::{Cluster, Loopback};
+
+fn start(directory: &Path) -> Node {
+    let node = Node::start(&mut serve(directory));
+    node.wait_until_ready();
+    node
+}
+
+fn add_log(node: &Node, number: &str, folder: &str, flags: &[&str]) {
+    answer(client("log add", node).args(["--folder", folder, "--confirm", number]).args(flags));
+}
+
+fn fill(node: &Node, stream: &str, records: u64) {
+    let mut append = client("append", node);
+    append.args(["--stream", stream, "--create"]);
+    text(feed(&mut append, lines_of(0..records).as_bytes()));
+}
+
+fn records_in(node: &Node, stream: &str) -> usize {
+    text_of(&answer(client("read", node).args(["--stream", stream]))).lines().count()
+}
+
+/// A stopped server with `orders` and `eu/early` in log 1, `eu/a` in log 2 and `us/a` in log 3.
+fn three_logs(directory: &Path) {
+    let node = start(directory);
+    fill(&node, "orders", 10);
+    fill(&node, "eu/early", 5);
+    add_log(&node, "2", "eu/", &[]);
+    add_log(&node, "3", "us/", &[]);
+    fill(&node, "eu/a", 20);
+    fill(&node, "us/a", 30);
+    node.stop();
+}
+
+#[test]
+fn verify_covers_all_logs() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    three_logs(log);
+    let verify = |code| object(&mut cairnlog("verify", log), code);
+    let intact = verify(0);
+    assert_eq!([&intact["logs"][0]["log"], &intact["logs"][1]["log"]], [2, 3], "{intact}");
+    assert!(object(&mut cairnlog("verify", &log.join("logs/2")), 0)["logs"].is_null());
+
+    let swap = || {
+        for (from, to) in [("logs/2", "aside"), ("logs/3", "logs/2"), ("aside", "logs/3")] {
+            fs::rename(log.join(from), log.join(to)).unwrap();
+        }
+    };
+    swap();
+    assert_eq!(verify(1)["verdict"]["kind"], "another_log");
+    swap();
+
+    let segment = log.join("logs/3/00000000000000000001.seg");
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[4096..].fill(0x5a);
+    fs::write(&segment, bytes).unwrap();
+    let damaged = verify(1);
+    assert!(damaged["whole"] == false && damaged["verdict"]["log"] == 3, "{damaged}");
+    assert_eq!([&damaged["logs"][0]["whole"], &damaged["logs"][1]["whole"]], [true, false]);
+    let printed = text_of(&cairnlog("verify", log).output().unwrap().stdout);
+    assert!(printed.starts_with("verdict   damaged\n"), "{printed}");
+    assert!(printed.contains("logs/2: whole\n") && printed.contains("logs/3: damaged\n"));
+    for chosen in ["1", "2"] {
+        assert!(object(cairnlog("verify", log).args(["--log", chosen]), 0)["logs"].is_null());
+    }
+
+    fs::remove_dir_all(log.join("logs")).unwrap();
+    let missing = verify(1);
+    assert!(missing["verdict"]["kind"] == "missing" && missing["verdict"]["log"] == 2, "{missing}");
+    let copied = object(cairnlog("backup", log).arg("--to").arg(scratch.path().join("backup")), 2);
+    assert!(copied["logs"][0]["error"].is_string(), "{copied}");
+}
+
+#[test]
+fn streams_and_digests_are_found_in_any_log() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    three_logs(log);
+    let mut files = Vec::new();
+    for (stream, records) in [("orders", 10), ("eu/early", 5), ("eu/a", 20), ("us/a", 30)] {
+        let read = answer(cairnlog("read", log).args(["--stream", stream]));
+        assert_eq!(text_of(&read), lines_of(0..records));
+        let file = scratch.path().join(stream.replace('/', "-"));
+        let lines = answer(cairnlog("digest", log).args(["--stream", stream, "--file"]).arg(&file));
+        assert!(text_of(&lines).contains(&format!("\n0 {records} ")));
+        files.push(file);
+    }
+    let compare = |code| object(cairnlog("verify", log).arg("--against").args(&files), code);
+    let digests = compare(0)["digests"].take();
+    assert!((0..4).all(|nth| digests[nth]["lines"][0]["state"] == "whole"), "{digests}");
+
+    answer(cairnlog("rollback", &log.join("logs/3")).args(["--to-lsn", "3"]));
+    assert_eq!(compare(1)["verdict"]["kind"], "changed");
+    fs::remove_dir_all(log.join("logs/2")).unwrap();
+    assert_eq!(compare(1)["digests"][2]["error"], "log 2 is missing");
+}
+
+#[test]
+fn commands_for_one_log_name_the_others() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    three_logs(log);
+    let file = scratch.path().join("digests");
+    let commands: [(&str, &[&str]); 8] = [
+        ("inspect", &[]),
+        ("repair", &[]),
+        ("doctor", &[]),
+        ("trim", &["--before", "2"]),
+        ("rollback", &["--to-lsn", "2", "--dry-run"]),
+        ("fork", &[]),
+        ("read", &[]),
+        ("digest", &["--file", file.to_str().unwrap()]),
+    ];
+    for (command, flags) in commands {
+        let messages =
+            |path: &Path| text_of(&cairnlog(command, path).args(flags).output().unwrap().stderr);
+        let said = messages(log);
+        assert!(said.contains("only log 1, not logs 2, 3"), "{command}: {said}");
+        assert!(!messages(&log.join("logs/2")).contains("only log 1"), "{command}");
+    }
+    let chosen = cairnlog("read", log).args(["--log", "1"]).output().unwrap();
+    assert_eq!(text_of(&chosen.stderr), "");
+}
+
+#[test]
+fn backup_verify_names_the_log_whose_manifest_is_damaged() {
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    three_logs(&scratch.log());
+    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
+    fs::write(url.join("logs/2/manifest.json"), "cut off").unwrap();
+    let found = object(&mut backup("verify", url), 1);
+    assert_eq!(found["damaged"][0]["name"], "logs/2/manifest.json", "{found}");
+    assert_eq!(found["verified_logs"], json!([1, 2, 3]));
+}
+
+#[test]
+fn a_restored_log_keeps_its_old_records() {
+    const RECORDS: u64 = 30_000;
+    let scratch = Scratch::new();
+    let url = &*scratch.path().join("backup");
+    let node = start(&scratch.log());
+    add_log(&node, "2", "audit/", &["--retain-seconds", "1d"]);
+    fill(&node, "audit/a", RECORDS);
+    node.stop();
+    answer(cairnlog("backup", &scratch.log()).arg("--to").arg(url));
+
+    let restored = scratch.path().join("restored");
+    let said = text_of(&restore(&restored, url).output().unwrap().stderr);
+    assert!(said.contains("stream resume-expiry"), "{said}");
+    // The pause also survives the checkpoint of a restart.
+    let node = start(&restored);
+    fill(&node, "audit/b", 1);
+    node.stop();
+    let node = start(&restored);
+    answer(client("log set", &node).args(["2", "--retain-seconds", "1", "--confirm"]));
+    let has_deleted = |nth: usize| {
+        let status: Value = serde_json::from_str(&node.status()).unwrap();
+        let log = &status["logs"][nth];
+        if log["first_lsn"].as_u64() > Some(1) { Ok(()) } else { Err(log.to_string()) }
+    };
+    // A new log with the same limit and younger records shows when the limit takes effect.
+    add_log(&node, "3", "fresh/", &["--retain-seconds", "1"]);
+    fill(&node, "fresh/a", RECORDS);
+    eventually("the new log deletes", || has_deleted(1));
+    assert_eq!(records_in(&node, "audit/a") as u64, RECORDS);
+    let plan = answer(client("log set", &node).args(["2", "--retain-seconds", "2"]));
+    assert!(text_of(&plan).contains("stream resume-expiry"));
+
+    answer(&mut client("stream resume-expiry", &node));
+    eventually("the restored log deletes", || has_deleted(0));
+    node.stop();
+}
+
+#[test]
+fn a_lost_log_is_restored_alone() {
+    let scratch = Scratch::new();
+    let log = &*scratch.log();
+    let url = &*scratch.path().join("backup");
+    three_logs(log);
+    answer(cairnlog("backup", log).arg("--to").arg(url));
+    let said = refusal(restore(log, url).args(["--log", "2"]), 2);
+    assert!(said.contains("logs/2 has a log"), "{said}");
+    let said = refusal(restore(log, url).args(["--log", "4"]), 2);
+    assert!(said.contains("a server that has a log 4"), "{said}");
+
+    fs::remove_dir_all(log.join("logs/2")).unwrap();
+    let node = start(log);
+    let plan = answer(client("log add", &node).args(["--folder", "eu/", "--lost", "2"]));
+    assert!(text_of(&plan).contains("--log 2 --node-id 1`"), "{}", text_of(&plan));
+    let said = refusal(client("log add", &node).args(["--folder", "__cairnlog/"]), 2);
+    assert!(said.contains("are reserved"), "{said}");
+    node.stop();
+
+    let other = scratch.path().join("other");
+    fs::create_dir_all(other.join("logs")).unwrap();
+    fs::rename(url.join("logs/3"), other.join("logs/2")).unwrap();
+    let said = refusal(restore(log, &other).args(["--log", "2"]), 1);
+    assert!(said.contains("belongs to another server"), "{said}");
+
+    // The server may have written this file while the directory was emptied.
+    fs::create_dir_all(log.join("logs/2")).unwrap();
+    fs::write(log.join("logs/2/backups.json"), "[]").unwrap();
+    let said = text_of(&restore(log, url).args(["--log", "2"]).output().unwrap().stderr);
+    assert!(said.contains("this is log 2 alone") && !said.contains("is empty"), "{said}");
+    assert!(!log.join("logs/2/logs").exists());
+    let verified = object(&mut cairnlog("verify", log), 0);
+    assert!(log.join("logs/2/lineages").exists());
+    assert_eq!(verified["logs"][0]["foreign"], json!([]));
+
+    let node = start(log);
+    fill(&node, "eu/b", 3);
+    assert_eq!(["eu/a", "eu/b", "us/a"].map(|stream| records_in(&node, stream)), [20, 3, 30]);
+    node.stop();
+}
+
+/// The steps of LOGS.md.
+#[test]
+fn a_cluster_gets_a_lost_log_back_from_the_backup() {
+    let mut cluster = Cluster::automatic(Loopback, &SEGMENT);
+    cluster.leader();
+    cluster.add_log(2, "eu/");
+    let mut append = cluster.client("append", &[1, 2, 3]);
+    text(feed(append.args(["--stream", "eu/a", "--create"]), lines_of(0..50).as_bytes()));
+    let scratch = Scratch::new();
+    let url = scratch.path().join("backup");
+    answer(cluster.client("backup", &[1, 2, 3]).arg("--to").arg(&url));
+    for number in 1..=3 {
+        cluster.kill(number);
+        fs::remove_dir_all(cluster.directory(number).join("logs/2")).unwrap();
+    }
+    // Releases up to 0.1.0 leave this file in an emptied directory.
+    fs::create_dir(cluster.directory(1).join("logs/2")).unwrap();
+    fs::write(cluster.directory(1).join("logs/2/backups.json"), "[]").unwrap();
+    cluster.start_all();
+    cluster.leader();
+
+    cluster.kill(3);
+    answer(restore(&cluster.directory(3), &url).args(["--log", "2", "--node-id", "3"]));
+    cluster.start(3);
+    eventually("all nodes are members of log 2", || match &cluster.status(3)["logs"][0] {
+        log if log["members"] == json!([1, 2, 3]) => Ok(()),
+        log => Err(log.to_string()),
+    });
+    cluster.kill(3);
+    let mut append = cluster.client("append", &[1, 2]);
+    text(feed(append.args(["--stream", "eu/a"]), lines_of(50..60).as_bytes()));
+    eventually("all records", || {
+        let read = cluster.client("read", &[1, 2]).args(["--stream", "eu/a"]).output().unwrap();
+        if text_of(&read.stdout) == lines_of(0..60) { Ok(()) } else { Err(format!("{read:?}")) }
+    });
+}

@@ -1,0 +1,68 @@
+//! Stores that lack a part of S3 or have moved objects away, and machines without CA certificates.
+
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::{back_up, backup, client, object, refusal, serve};
+use crate::common::serving::{Node, text};
+use crate::common::{Scratch, append, cairnlog, feed, lines_of};
+use crate::moto::{BUCKET, Moto};
+
+#[test]
+fn prune_needs_no_bulk_deletion() {
+    let Some(moto) = Moto::start() else { return };
+    let scratch = Scratch::new();
+    let url = format!("s3://{BUCKET}/pruned");
+    let deletions = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&deletions);
+    moto.decide(move |head| {
+        counted.fetch_add(head.starts_with("DELETE").into(), Ordering::Relaxed);
+        head.starts_with("POST").then_some("NotImplemented")
+    });
+    for _ in 0..2 {
+        let node = Node::start(&mut serve(&scratch.log()));
+        node.wait_until_ready();
+        text(feed(&mut client("append", &node), lines_of(0..15_000).as_bytes()));
+        // The server takes a checkpoint when it stops.
+        node.stop();
+        back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
+    }
+    let mut prune = backup("prune", &url);
+    let pruned = object(moto.reached_by(prune.args(["--keep", "1", "--confirm"])), 0);
+    let objects = pruned["names"].as_array().unwrap().len();
+    assert!(objects > 0 && deletions.load(Ordering::Relaxed) >= objects, "{pruned}");
+}
+
+#[test]
+fn verify_notices_a_move_to_cold_storage() {
+    let Some(moto) = Moto::start() else { return };
+    let scratch = Scratch::new();
+    let url = format!("s3://{BUCKET}/cold");
+    append(&scratch.log(), lines_of(1..6));
+    back_up(moto.reached_by(&mut cairnlog("backup", &scratch.log())), &url);
+    object(moto.reached_by(&mut backup("verify", &url)), 0);
+    assert_eq!(object(moto.reached_by(&mut backup("verify", &url)), 0)["read_bytes"], 0);
+    // S3 still answers HEAD for such an object, with the same version.
+    moto.decide(|head| {
+        (head.starts_with("GET") && head.contains("/segments/")).then_some("InvalidObjectState")
+    });
+    let said = refusal(moto.reached_by(&mut backup("verify", &url)), 2);
+    assert!(said.contains("cold/segments/") && said.contains("is in cold storage"), "{said}");
+}
+
+#[test]
+fn plain_http_needs_no_ca_certificates() {
+    let Some(moto) = Moto::start() else { return };
+    let scratch = Scratch::new();
+    let url = format!("s3://{BUCKET}/plain");
+    let empty = Scratch::new();
+    let without_certificates = |mut command: Command| {
+        command.env("SSL_CERT_FILE", "/dev/null").env("SSL_CERT_DIR", empty.path());
+        moto.reached_by(&mut command);
+        command
+    };
+    append(&scratch.log(), lines_of(1..6));
+    assert_eq!(back_up(&mut without_certificates(cairnlog("backup", &scratch.log())), &url), 6);
+    assert_eq!(object(&mut without_certificates(backup("verify", &url)), 0)["whole"], true);
+}
