@@ -188,6 +188,9 @@ pub(crate) struct ReadArgs {
 /// has printed together with that: each record has one result, whatever fails. With another exit code, other runs get the
 /// records after a pause, from then on one by one. So the command may see a record several times.
 ///
+/// A run has also failed if its process group gets a signal, or if it uses the terminal. If the worker dies, the process
+/// group is killed. A record with a newline gets a run of its own, unless --format is json.
+///
 /// The command finds the name of the stream in the variable WORK_STREAM, and in WORK_ATTEMPT how often the first record
 /// was given to a run.
 ///
@@ -219,10 +222,11 @@ pub(crate) struct WorkArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) results: Option<String>,
     /// Stream for records that have failed as often as --attempts says. Without it, they are tried again and again, and
-    /// later records of their stream wait.
+    /// later records of their stream wait. The stream NAME.origins tells the stream and number of each.
     #[arg(long, value_name = "NAME")]
     pub(crate) failed: Option<String>,
-    /// Number of runs that may fail with a record before it goes to the stream of --failed.
+    /// Number of runs that may fail with a record before it goes to the stream of --failed. In at least one of them, the
+    /// record is alone.
     #[arg(long, value_name = "RUNS", default_value_t = 3, requires = "failed",
           value_parser = value_parser!(u32).range(1..))]
     pub(crate) attempts: u32,
@@ -230,7 +234,7 @@ pub(crate) struct WorkArgs {
     #[arg(long, value_name = "SECONDS", default_value = "3600",
           value_parser = seconds(1..=u64::MAX / 1000))]
     pub(crate) timeout: u64,
-    /// End when there is no work.
+    /// End when there is no work, or with an error after 30 s without a server.
     #[arg(long)]
     pub(crate) once: bool,
     /// Format of the records.
