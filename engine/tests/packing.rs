@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::offline::{inspect_on, repair_copy_on};
-use cairnlog_engine::{Config, Inspected, Log, LogReader, Lsn, OpenError, Records, verify_on};
+use cairnlog_engine::{
+    ChangeError, Config, Inspected, Log, LogReader, Lsn, OpenError, Records, verify_on,
+};
 
-use crate::common::{Model, config};
+use crate::common::{Model, config, config_of};
 
 fn packing() -> Config {
     let mut config = config();
@@ -230,6 +232,66 @@ fn a_truncation_into_a_packed_segment() {
         log.close().expect("nothing fails");
         let log = open(&disk, packing());
         check(log.iter(..).expect("in range"), end);
+    }
+}
+
+/// A closed log whose packed first segment is damaged beyond parity, in its second half. Also the
+/// first LSN that cannot be read.
+fn damaged_in_the_middle() -> (SimDisk, Config, Lsn) {
+    let disk = SimDisk::new(1);
+    let mut config = config_of(512 << 10);
+    config.pack = true;
+    let log = open(&disk, config.clone());
+    let mut seed = 1_u64;
+    while log.stats().segments < 4 {
+        // Letters of 4 bits, so that the packed file has many blocks.
+        let letters = std::iter::repeat_with(|| {
+            seed = seed.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(9);
+            b'a' + seed.to_le_bytes()[7] % 16
+        });
+        log.append(&letters.take(15_000).collect::<Vec<_>>()).expect("nothing fails");
+    }
+    log.close().expect("nothing fails");
+    assert_eq!(packed(&disk)[0], file_name(1));
+    for block in 36..56 {
+        disk.flip_bit(&file_name(1), (block * 4096 + 900) * 8);
+    }
+    let reader = LogReader::open_on(Arc::new(disk.clone())).expect("there is a log");
+    let readable = reader.iter(..).expect("in range").take_while(Result::is_ok).count() as u64;
+    assert!((10..30).contains(&readable), "{readable}");
+    (disk, config, Lsn::new(readable + 1))
+}
+
+#[test]
+fn a_truncation_removes_the_damage_of_a_packed_segment() {
+    let (damaged, config, damaged_lsn) = damaged_in_the_middle();
+    let records = |log: &Log, end: Lsn| -> Vec<Vec<u8>> {
+        let all = log.iter(Lsn::FIRST..end).expect("in range");
+        all.map(|record| record.expect("it is intact").bytes().to_vec()).collect()
+    };
+    let log = open(&copy(&damaged), config.clone());
+    let (end_lsn, kept) = (log.end_lsn(), records(&log, damaged_lsn));
+    let refused = log.truncate(damaged_lsn.next());
+    assert!(matches!(refused, Err(ChangeError::Unreadable(_))), "{refused:?}");
+    assert_eq!(log.end_lsn(), end_lsn);
+    for cut in 1.. {
+        let disk = copy(&damaged);
+        let log = open(&disk, config.clone());
+        let cut_at = disk.operations() + cut * 3;
+        disk.cut_at(cut_at);
+        let truncated = log.truncate(damaged_lsn);
+        assert!(truncated.is_ok() || disk.operations() + 1 >= cut_at, "{truncated:?}");
+        drop(log);
+        disk.restart(cut);
+        let log = open(&disk, config.clone());
+        assert!(log.end_lsn() == damaged_lsn || truncated.is_err() && log.end_lsn() == end_lsn);
+        assert!(records(&log, damaged_lsn) == kept, "cut {cut}");
+        if truncated.is_ok() {
+            assert_eq!(log.append(b"next").expect("nothing fails"), damaged_lsn);
+            log.close().expect("nothing fails");
+            assert!(verify_on(&disk, &mut |_, _| {}).expect("there is a log").is_whole());
+            break;
+        }
     }
 }
 

@@ -238,7 +238,17 @@ impl LogShared {
         }
         // The log continues in this segment. If that has to wait for room, nothing has changed yet.
         let packed = self.segments.find(before).filter(|segment| segment.packed_bytes().is_some());
-        packed.map_or(Ok(()), |segment| self.unpack(&segment)).map_err(ChangeError::NotTruncated)
+        let Some(segment) = packed else { return Ok(()) };
+        let Err(failure) = self.unpack(&segment) else { return Ok(()) };
+        if !failure.is_full() {
+            self.scrub_segment(&segment);
+            if self.scrub.fault_of(segment.number()).is_some() {
+                // The damage may be in the part that is removed. The following check shows that,
+                // and recovery then writes only the kept part to a plain file.
+                return Ok(());
+            }
+        }
+        Err(ChangeError::NotTruncated(failure))
     }
 
     /// Checks that recovery will find the kept part of the segment: up to the cut, and to the end of the batch that
