@@ -51,20 +51,37 @@ pub(crate) fn is_of_streams(run: &ProducerRun) -> bool {
 
 const STREAM_KEY: &[u8] = br#"","stream":"#;
 
-/// Whether an append has only operations that lead to free space: deletions, trims and settings of streams, limits of logs,
-/// and positions in the whole log.
-pub(crate) fn frees_space<R: AsRef<[u8]>>(records: &[R], runs: &[ProducerRun]) -> bool {
+/// What an append does for the free space of a disk, the least helpful kind first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SpaceUse {
+    /// It has records, or operations of no other kind.
+    Takes,
+    /// Positions of consumers in streams. They tell an operator what may be trimmed.
+    Positions,
+    /// Deletions, trims and settings of streams, limits of logs, and positions in the whole log.
+    Frees,
+}
+
+/// The kind of the least helpful record of an append.
+pub(crate) fn space_use<R: AsRef<[u8]>>(records: &[R], runs: &[ProducerRun]) -> SpaceUse {
     let operations = runs.iter().filter(|run| StreamRun::of(run) == Some(StreamRun::Operations));
-    let frees = |record: &R| {
-        let operation = record.as_ref().strip_prefix(br#"{"operation":""#).unwrap_or_default();
-        let is = |kind: &&[u8]| operation.starts_with(kind);
-        // No text in JSON contains these bytes.
-        let is_of_stream = || operation.windows(STREAM_KEY.len()).any(|part| part == STREAM_KEY);
-        [&b"delete\""[..], b"trim\"", b"set\"", b"logs\""].iter().any(is)
-            || (is(&&b"commit\""[..]) && !is_of_stream())
-    };
-    operations.map(|run| run.record_count as usize).sum::<usize>() == records.len()
-        && records.iter().all(frees)
+    if operations.map(|run| run.record_count as usize).sum::<usize>() != records.len() {
+        return SpaceUse::Takes;
+    }
+    let uses = records.iter().map(|record| space_use_of_operation(record.as_ref()));
+    uses.min().unwrap_or(SpaceUse::Frees)
+}
+
+fn space_use_of_operation(record: &[u8]) -> SpaceUse {
+    let operation = record.strip_prefix(br#"{"operation":""#).unwrap_or_default();
+    let kind = operation.split(|byte| *byte == b'"').next().unwrap_or_default();
+    // No text in JSON contains these bytes.
+    let is_of_stream = || operation.windows(STREAM_KEY.len()).any(|part| part == STREAM_KEY);
+    match kind {
+        b"commit" if is_of_stream() => SpaceUse::Positions,
+        b"commit" | b"delete" | b"trim" | b"set" | b"logs" => SpaceUse::Frees,
+        _ => SpaceUse::Takes,
+    }
 }
 
 impl StreamRun {

@@ -22,7 +22,7 @@ use std::time::Duration;
 use super::commit_thread::{PIPELINE_BYTES, awaits_commit_thread};
 use super::shared::{LogShared, State, StateGuard, WritingThread};
 use crate::disk::{Completion, WriteQueue};
-use crate::format::stream_runs::{StreamRun, frees_space};
+use crate::format::stream_runs::{StreamRun, space_use};
 use crate::format::{BatchHeader, ProducerRun};
 use crate::segments::{Extent, Index, Segment};
 use crate::sync::atomic::Ordering;
@@ -203,7 +203,7 @@ impl LogShared {
     }
 
     /// Whether these records have to wait for the next segment: the rest of this one is left to operations on streams that
-    /// free space.
+    /// lead to free space.
     fn lacks_segment_for<R: AsRef<[u8]>>(
         &self,
         state: &State,
@@ -213,8 +213,7 @@ impl LogShared {
         self.has_streams()
             // Records that a truncation keeps fitted here before.
             && self.restored_ms.load(Ordering::Relaxed) == 0
-            && state.writer.lacks_segment_for(payload_bytes(records))
-            && !frees_space(records, runs)
+            && state.writer.lacks_segment_for(payload_bytes(records), space_use(records, runs))
     }
 
     /// Adds records to the open batch, and waits until there is room.

@@ -87,10 +87,19 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "dead front: records take the room of deletions on a full disk",
         edits: &[(
-            "log/committer.rs",
-            "&& !frees_space(records, runs)",
-            "&& !frees_space(records, runs) && records.is_empty()",
+            "wal/writer/room.rs",
+            "SpaceUse::Takes => self.config.segment_bytes / POSITION_PARTS,",
+            "SpaceUse::Takes => POSITION_PARTS,",
         )],
         test: "all::streams::dead_front::a_full_disk_takes_deletions",
+    },
+    Mutation {
+        what: "dead front: positions take the room of a trim on a full disk",
+        edits: &[(
+            "format/stream_runs.rs",
+            "if is_of_stream() => SpaceUse::Positions,",
+            "if is_of_stream() => SpaceUse::Positions.max(SpaceUse::Frees),",
+        )],
+        test: "all::streams::dead_front::a_backlog_is_worked_off_on_a_full_disk",
     },
 ];

@@ -14,12 +14,15 @@
 //!                                    test `a_header_is_written_alone`
 //!  N3. If the disk has no space for the next segment, the end of this one is left to operations that free space.
 //!                                    test `a_full_disk_takes_deletions` in tests/streams/dead_front.rs
+//!      The part before it is left to positions of consumers, which never take the room of a trim.
+//!                                    test `a_backlog_is_worked_off_on_a_full_disk` in the same file
 //!
 //! Crash: the disk has at most a part of a write that found no room, so recovery finds a torn batch there.
 
 use std::sync::Arc;
 
 use super::{Placed, Writer};
+use crate::format::stream_runs::SpaceUse;
 use crate::format::{EpochStart, to_u64};
 use crate::wal::commit::Commit;
 use crate::wal::steps::{ActiveSegment, Content, Poll, PreparedSegment, Refused, Start};
@@ -28,6 +31,10 @@ use crate::{AppendError, IoFailure};
 /// Length of the part of a segment that is left to operations that free space. Shorter in segments below 16 MiB.
 const KEPT_BYTES: u64 = 256 << 10;
 const KEPT_PARTS: u64 = 64;
+/// Records leave one part in so many of the segment to positions and those operations. No space
+/// comes back before a whole segment is processed, and each position takes a block: an eighth is
+/// enough if a consumer commits once for each 9 blocks of records.
+const POSITION_PARTS: u64 = 8;
 
 /// What is needed to return to the durable end of the log.
 #[derive(Debug)]
@@ -72,9 +79,13 @@ impl Writer {
         self.room.lacking.is_some()
     }
 
-    /// Whether records of this length would take room that is left to operations that free space (N3).
-    pub(crate) fn lacks_segment_for(&self, payload_bytes: usize) -> bool {
-        let kept = KEPT_BYTES.min(self.config.segment_bytes / KEPT_PARTS);
+    /// Whether records of this length would take room that is left to more helpful ones (N3).
+    pub(crate) fn lacks_segment_for(&self, payload_bytes: usize, space_use: SpaceUse) -> bool {
+        let kept = match space_use {
+            SpaceUse::Takes => self.config.segment_bytes / POSITION_PARTS,
+            SpaceUse::Positions => KEPT_BYTES.min(self.config.segment_bytes / KEPT_PARTS),
+            SpaceUse::Frees => return false,
+        };
         let taken = to_u64(self.buffer.open_bytes() + payload_bytes) + kept;
         !self.has_next_segment(self.config.segment_bytes)
             && self.segment.as_ref().is_some_and(|active| active.offset + taken > active.data_end)
