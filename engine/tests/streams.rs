@@ -13,8 +13,10 @@ mod branches;
 mod consumers;
 mod crashes;
 mod dead_front;
+mod deadlines;
 mod logs;
 mod model;
+mod quiet;
 mod settings;
 mod truncating;
 
@@ -339,14 +341,19 @@ fn dropped_segments_shorten_streams() {
     let disk = SimDisk::new(1);
     let mut config = config();
     config.retain_bytes = Some(4 * config.segment_bytes);
+    // Otherwise readers still find dropped records in memory.
+    config.hot_bytes_max = 64 << 10;
     let log = StreamLog::open_on(sim(&disk), config.clone()).unwrap();
     create(&log, &["old", "busy"]);
     log.append("old", &["early"]).unwrap();
     let text = "x".repeat(500);
     let mut reader = log.read("busy", 0).unwrap();
+    let mut of_old = log.read("old", 0).unwrap();
     while log.log().first_lsn() < Lsn::new(20) {
         log.append("busy", &[&text]).unwrap();
     }
+    assert!(log.log().checkpoints().len() >= 2, "only checkpoints have the streams now");
+    assert!(matches!(of_old.next_record(), Err(StreamError::OutOfRange { .. })));
     assert_eq!(log.info("old").unwrap().sequences, 1..1);
     let busy = log.info("busy").unwrap().sequences;
     assert!(busy.start > 0 && log.list("", None, 9).unwrap()[0].sequences == busy);
@@ -357,7 +364,7 @@ fn dropped_segments_shorten_streams() {
     let late = reader.find_map(Result::err).expect("its records are gone");
     assert!(matches!(late, StreamError::OutOfRange { .. }), "{late}");
     assert_eq!(log.append("old", &["late"]).unwrap(), 1..2);
-    drop((log, reader));
+    drop((log, reader, of_old));
     let log = StreamLog::open_on(sim(&disk), config).unwrap();
     assert_eq!(read_all(&log, "old"), ["late"]);
 }

@@ -8,6 +8,7 @@ mod callers;
 mod client;
 mod common;
 mod compat;
+mod deleting;
 #[cfg(feature = "etcd")]
 mod etcd;
 mod failover;

@@ -16,6 +16,8 @@
 //!
 //! Threads: the holder of `maintenance`.
 
+mod needed_checkpoints;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
@@ -153,12 +155,22 @@ pub(crate) struct CheckpointTurn {
     pub(crate) pending_lsn: AtomicU64,
     /// A rollback reaches back to this LSN at least. 0 until that is known.
     pub(crate) undo_lsn: AtomicU64,
+    /// The end of a segment that was due, but could not be dropped.
+    due_lsn: AtomicU64,
+    /// What was removed from streams below this LSN may be dropped as soon as a checkpoint covers
+    /// it. 0 if the newest checkpoint does.
+    pub(crate) unsaved_lsn: AtomicU64,
 }
 
 impl Default for CheckpointTurn {
     fn default() -> CheckpointTurn {
-        let (pending_lsn, undo_lsn) = (AtomicU64::new(u64::MAX), AtomicU64::new(0));
-        CheckpointTurn { turn: Mutex::new(()), pending_lsn, undo_lsn }
+        CheckpointTurn {
+            turn: Mutex::new(()),
+            pending_lsn: AtomicU64::new(u64::MAX),
+            undo_lsn: AtomicU64::new(0),
+            due_lsn: AtomicU64::new(0),
+            unsaved_lsn: AtomicU64::new(0),
+        }
     }
 }
 
@@ -219,7 +231,11 @@ impl LogShared {
         while let Some(segment) = self.segments.first() {
             let needed = segment.extent().end_lsn > self.trim_limit(maintenance);
             let is_retained = self.retention.keeps(segment.number(), due_bytes);
-            if due_bytes == 0 || needed || is_retained || !segment.is_sealed() {
+            if due_bytes == 0 || is_retained || !segment.is_sealed() {
+                break;
+            }
+            if needed {
+                self.note_due_segment(segment.extent().end_lsn);
                 break;
             }
             due_bytes = due_bytes.saturating_sub(segment.header.segment_bytes);

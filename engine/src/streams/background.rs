@@ -13,6 +13,7 @@ use super::error::StreamError;
 use super::replica_streams::ReplicaStreams;
 use crate::checkpoint::CheckpointSchedule;
 use crate::error::{ChangeError, IoFailure};
+use crate::log::Placement;
 use crate::log::shared::Signal;
 use crate::sync::plain::Mutex;
 use crate::sync::thread::{self, JoinHandle};
@@ -20,6 +21,8 @@ use crate::sync::thread::{self, JoinHandle};
 /// Bytes of batches after which a checkpoint is due. An open reads at most as much.
 const DUE_BYTES: u64 = 16 << 20;
 const SHARE: u64 = 20;
+/// Shortest time from a checkpoint to one that old segments wait for.
+const NEEDED_PAUSE_MS: u64 = 1000;
 /// Time between two rounds. The newest batches are then still in memory.
 const ROUND: Duration = Duration::from_millis(20);
 
@@ -34,6 +37,8 @@ pub(super) struct Background {
 struct Work {
     streams: Arc<ReplicaStreams>,
     schedule: Mutex<CheckpointSchedule>,
+    /// Paces the checkpoints before the newest one. Locked while `schedule` is.
+    earlier_schedule: Mutex<CheckpointSchedule>,
     signal: Signal,
     is_stopping: AtomicBool,
 }
@@ -43,6 +48,7 @@ impl Background {
         let work = Arc::new(Work {
             streams: Arc::clone(streams),
             schedule: Mutex::new(CheckpointSchedule::by_bytes(DUE_BYTES, SHARE)),
+            earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(u64::MAX, SHARE)),
             signal: Signal::default(),
             is_stopping: AtomicBool::new(false),
         });
@@ -119,9 +125,32 @@ impl Work {
         schedule.set_interval(self.streams.drop_dead());
         if schedule.due_in_ms(bytes, now_ms) == Some(0) {
             let _ = self.checkpoint(&mut schedule);
+        } else if schedule.pause_ms(NEEDED_PAUSE_MS, now_ms) == 0 {
+            let _ = self.take_needed_checkpoint(&mut schedule);
         }
         drop(schedule);
         let _ = self.remove_due();
+    }
+
+    /// Takes a checkpoint that old segments wait for, if there is one.
+    fn take_needed_checkpoint(&self, schedule: &mut CheckpointSchedule) -> Result<(), StreamError> {
+        if self.streams.log.needs_checkpoint() {
+            // The newest records may belong to no stream.
+            self.streams.follow()?;
+            return self.checkpoint(schedule);
+        }
+        let shared = self.streams.log.shared();
+        let begun_ms = shared.disk.elapsed_ms();
+        let mut earlier_schedule = self.earlier_schedule.lock();
+        if earlier_schedule.pause_ms(NEEDED_PAUSE_MS, begun_ms) > 0 {
+            return Ok(());
+        }
+        let Some(lsn) = self.streams.needs_earlier_checkpoint() else { return Ok(()) };
+        let taken = self.streams.table_at(lsn).and_then(|table| {
+            Ok(shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
+        });
+        earlier_schedule.note(0, begun_ms, shared.disk.elapsed_ms(), taken.is_ok());
+        taken
     }
 
     /// Removes what the settings of streams say.

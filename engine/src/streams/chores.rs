@@ -6,6 +6,8 @@
 //! Invariants
 //!  E1. If the clock jumps while the log is open, no record gets too old more than an hour early.
 //!                                                                       test `a_clock_that_jumps_empties_no_stream`
+//!      The same holds for deadlines, but what begins after the jump ends on time (`clock`).
+//!                                      tests in tests/streams/deadlines.rs
 //!  E2. A log that was restored or cut back removes nothing by age before an operator says so.
 //!                                                                   test `a_restored_log_keeps_expired_streams`
 //!  E3. After an outage, no stream is deleted because nothing was appended meanwhile.     test `an_outage_is_not_idleness`
@@ -16,6 +18,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use serde::{Deserialize, Serialize};
 
+use super::clock::{ClockReading, TrustedClock};
 use super::error::StreamError;
 use super::operation::Operation;
 use super::replica_streams::{ReplicaStreams, place_operation};
@@ -23,10 +26,8 @@ use super::settings::StreamSettings;
 use super::shared::{LiveTable, Streams};
 use super::table::Stream;
 use crate::log::shared::LogShared;
-use crate::{Epoch, Lsn};
+use crate::{Epoch, Lsn, LsnRange};
 
-/// A wall clock may jump ahead by this much before it is not trusted.
-const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
 /// After an outage, the clients of idle streams get this long to append, or the limit of the stream if that is shorter.
 const RETURN_MS: u64 = 3600 * 1000;
 /// Time between two looks at the settings of streams.
@@ -64,57 +65,54 @@ pub(super) struct Usage {
 impl Usage {
     /// The log is led from now on. A jump of the clock may be older.
     pub(super) fn begin(&mut self) {
-        let clock = TrustedClock { steady: self.clock.steady, ..TrustedClock::default() };
+        let mut clock = std::mem::take(&mut self.clock);
+        clock.begin_serving();
         *self = Usage { clock, ..Usage::default() };
     }
 
-    /// Notes the dates of the newest record and of the wall clock, and the time that has passed. Also on followers.
-    pub(super) fn note_time(&mut self, times: (u64, u64, u64)) {
-        self.clock.steady_ms(times);
-    }
-
-    /// The current time, and how long the log is served. `None` if the settings were looked at less than a second ago.
-    fn times(&mut self, (newest_ms, wall_ms, elapsed_ms): (u64, u64, u64)) -> Option<(u64, u64)> {
-        if elapsed_ms < self.next_ms {
+    /// The clock for a look at the settings. `None` if the last look was less than a second ago.
+    fn begin_look(&mut self, reading: ClockReading) -> Option<TrustedClock> {
+        self.clock.handle_reading(reading);
+        if reading.elapsed_ms < self.next_ms {
             return None;
         }
-        self.next_ms = elapsed_ms + CHORES_INTERVAL_MS;
-        let now_ms = self.clock.now_ms(newest_ms, wall_ms, elapsed_ms);
-        Some((now_ms, elapsed_ms.saturating_sub(self.clock.begun_ms.unwrap_or(elapsed_ms))))
+        self.next_ms = reading.elapsed_ms + CHORES_INTERVAL_MS;
+        Some(self.clock.clone())
     }
 }
 
-/// The time up to which the wall clock is trusted.
-#[derive(Clone, Copy, Debug, Default)]
-struct TrustedClock {
-    /// The date of the newest record, and when it was first seen.
-    newest: (u64, u64),
-    /// When it was asked first. The log is served since then.
-    begun_ms: Option<u64>,
-    /// The last steady time, and when that was.
-    steady: Option<(u64, u64)>,
-}
+/// For each span of time that a setting names, the records that are older.
+#[derive(Debug, Default)]
+struct OldRecords(BTreeMap<u64, Vec<LsnRange>>);
 
-impl TrustedClock {
-    /// The current time: at most that of the newest record, plus twice the time that has really passed since, plus one hour.
-    fn now_ms(&mut self, newest_ms: u64, wall_ms: u64, elapsed_ms: u64) -> u64 {
-        self.begun_ms.get_or_insert(elapsed_ms);
-        if newest_ms != self.newest.0 {
-            self.newest = (newest_ms, elapsed_ms);
+impl OldRecords {
+    fn find(streams: &Streams, clock: &TrustedClock) -> Result<OldRecords, StreamError> {
+        let mut old = OldRecords::default();
+        look_at_limited(streams, |stream| {
+            let named = spans_of(stream).into_iter().flatten();
+            old.0.extend(named.map(|span_ms| (span_ms, Vec::new())));
+            true
+        });
+        if old.0.is_empty() {
+            return Ok(old);
         }
-        let passed_ms = elapsed_ms.saturating_sub(self.newest.1);
-        let limit_ms = newest_ms.saturating_add(2 * passed_ms).saturating_add(CLOCK_JUMP_MAX_MS);
-        wall_ms.min(limit_ms)
+        let view = streams.view();
+        for period in clock.periods() {
+            // The first period includes the records that the log has dropped.
+            let start_lsn =
+                if period.from_ms == 0 { Lsn::NONE } else { view.lsn_at_time(period.from_ms)? };
+            for (span_ms, ranges) in &mut old.0 {
+                ranges.push(start_lsn..view.lsn_at_time(period.now_ms.saturating_sub(*span_ms))?);
+            }
+        }
+        Ok(old)
     }
 
-    /// The same for the age of records. A record that was appended after a jump does not prove that time: until the log is opened
-    /// again, this clock gains an hour at once, and then twice the time that passes.
-    fn steady_ms(&mut self, (newest_ms, wall_ms, elapsed_ms): (u64, u64, u64)) -> u64 {
-        // A clock that is behind for a moment does not hold this one back.
-        let (last_ms, at_ms) = self.steady.unwrap_or((wall_ms.max(newest_ms), elapsed_ms));
-        let limit_ms = last_ms.saturating_add(2 * elapsed_ms.saturating_sub(at_ms));
-        self.steady = Some((wall_ms.clamp(last_ms, limit_ms), elapsed_ms));
-        wall_ms.min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
+    /// If the record at this LSN is older than the span: the LSN up to which later ones are too.
+    /// `None` also for a span that was set since the search.
+    fn end_lsn(&self, span_ms: u64, lsn: Lsn) -> Option<Lsn> {
+        let ranges = self.0.get(&span_ms)?.iter();
+        ranges.filter(|range| range.contains(&lsn)).map(|range| range.end).max()
     }
 }
 
@@ -136,6 +134,22 @@ pub struct DueOperation {
 }
 
 impl ReplicaStreams {
+    fn read_clocks(&self) -> ClockReading {
+        let shared = self.log.shared();
+        ClockReading {
+            end_lsn: shared.commit_lsn(),
+            newest_ms: self.log.newest_time_ms(),
+            wall_ms: shared.now_ms(),
+            elapsed_ms: shared.disk.elapsed_ms(),
+        }
+    }
+
+    /// Looks for a jump of the clock. Followers do so too, because they may lead later.
+    pub(super) fn note_time(&self) {
+        let reading = self.read_clocks();
+        self.usage.lock().clock.handle_reading(reading);
+    }
+
     /// Notes on a leader that a client uses a stream. Deletes it if it has expired, and renews it in the log if it is read.
     /// Returns whether something was appended for that.
     ///
@@ -161,14 +175,15 @@ impl ReplicaStreams {
         if settings.expire_at_ms.is_none() && settings.expire_idle_seconds.is_none() {
             return Ok(false);
         }
-        let (shared, newest_ms) = (self.log.shared(), self.log.newest_time_ms());
-        let elapsed_ms = shared.disk.elapsed_ms();
+        let shared = self.log.shared();
+        let reading = self.read_clocks();
+        let elapsed_ms = reading.elapsed_ms;
         let mut usage = self.usage.lock();
-        let now_ms = usage.clock.now_ms(newest_ms, shared.now_ms(), elapsed_ms);
+        usage.clock.handle_reading(reading);
         let known = usage.uses.get(&stream.id).copied();
         let idle_ms = known.map(|(last_ms, _)| elapsed_ms.saturating_sub(last_ms));
         let stream_name = name.to_owned();
-        let operation = if usage.expires && is_past_its_end(stream, now_ms, idle_ms) {
+        let operation = if usage.expires && is_past_its_end(stream, &usage.clock, idle_ms) {
             Operation::Delete { stream: stream_name, is_expired: true }
         } else {
             let Some(seconds) = settings.expire_idle_seconds.filter(|_| kind != StreamUse::Look)
@@ -204,21 +219,11 @@ impl ReplicaStreams {
     /// The log cannot be read.
     pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
         let (streams, shared) = (&self.streams, self.log.shared());
-        let elapsed_ms = shared.disk.elapsed_ms();
-        let clocks = (self.log.newest_time_ms(), shared.now_ms(), elapsed_ms);
-        let times = self.usage.lock().times(clocks);
-        let Some((now_ms, served_ms)) = times else { return Ok(Vec::new()) };
-        // The first LSN at or after the start of each span of time that a setting names.
-        let mut spans: BTreeMap<u64, Lsn> = BTreeMap::new();
-        look_at_limited(streams, |stream| {
-            let named = spans_of(stream).into_iter().flatten();
-            spans.extend(named.map(|span_ms| (span_ms, Lsn::NONE)));
-            true
-        });
-        let steady_ms = now_ms.min(self.usage.lock().clock.steady_ms(clocks));
-        for (span_ms, lsn) in &mut spans {
-            *lsn = streams.view().lsn_at_time(steady_ms.saturating_sub(*span_ms))?;
-        }
+        let reading = self.read_clocks();
+        let elapsed_ms = reading.elapsed_ms;
+        let clock = self.usage.lock().begin_look(reading);
+        let Some(clock) = clock else { return Ok(Vec::new()) };
+        let old = OldRecords::find(streams, &clock)?;
         let line = line_of(shared);
         let expires = {
             let (live, mut usage) = (streams.lock(), self.usage.lock());
@@ -229,18 +234,17 @@ impl ReplicaStreams {
         };
         // The LSN below which the records are too old, if there are some.
         let old_lsn = |stream: &Stream| {
-            let lsn = *spans.get(&spans_of(stream)[1]?)?;
-            (stream.first_lsn < lsn && !stream.sequences().is_empty()).then_some(lsn)
+            let lsn = old.end_lsn(spans_of(stream)[1]?, stream.first_lsn)?;
+            (!stream.sequences().is_empty()).then_some(lsn)
         };
         let has_expired = |stream: &Stream| {
             let used_ms = self.usage.lock().uses.get(&stream.id).map(|(last_ms, _)| *last_ms);
             let idle_ms = used_ms.map(|last_ms| elapsed_ms.saturating_sub(last_ms));
-            // A setting may have changed since the spans were collected.
             let is_unused = |span_ms: u64| {
-                served_ms >= span_ms.min(RETURN_MS)
-                    && spans.get(&span_ms).is_some_and(|lsn| stream.used_lsn() < *lsn)
+                clock.served_ms() >= span_ms.min(RETURN_MS)
+                    && old.end_lsn(span_ms, stream.used_lsn()).is_some()
             };
-            is_past_its_end(stream, now_ms, idle_ms)
+            is_past_its_end(stream, &clock, idle_ms)
                 || idle_ms.is_none() && spans_of(stream)[0].is_some_and(is_unused)
         };
         let mut found = Vec::new();
@@ -329,28 +333,9 @@ fn spans_of(stream: &Stream) -> [Option<u64>; 2] {
 }
 
 /// Whether a stream has expired, as far as that is known without the log.
-fn is_past_its_end(stream: &Stream, now_ms: u64, idle_ms: Option<u64>) -> bool {
+fn is_past_its_end(stream: &Stream, clock: &TrustedClock, idle_ms: Option<u64>) -> bool {
     let Some(settings) = stream.settings() else { return false };
     let is_idle = |seconds: u64| idle_ms.is_some_and(|ms| ms >= seconds.saturating_mul(1000));
-    settings.expire_at_ms.is_some_and(|time_ms| time_ms <= now_ms)
+    settings.expire_at_ms.is_some_and(|time_ms| clock.has_passed(time_ms, stream.deadline_lsn))
         || settings.expire_idle_seconds.is_some_and(is_idle)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// E1.
-    #[test]
-    fn a_clock_that_jumps_removes_nothing() {
-        let (hour, day) = (CLOCK_JUMP_MAX_MS, 24 * CLOCK_JUMP_MAX_MS);
-        let mut clock = TrustedClock::default();
-        let newest_ms = 1000 * day;
-        assert_eq!(clock.now_ms(newest_ms, newest_ms + 5, 10), newest_ms + 5);
-        assert_eq!(clock.now_ms(newest_ms, newest_ms + day, 10), newest_ms + hour);
-        // After a weekend without power it catches up.
-        assert_eq!(clock.now_ms(newest_ms, newest_ms + day, 10 + 2 * hour), newest_ms + 5 * hour);
-        assert_eq!(clock.now_ms(newest_ms, newest_ms + day, 10 + day), newest_ms + day);
-        assert_eq!(clock.now_ms(newest_ms + day, newest_ms + day, 10 + day), newest_ms + day);
-    }
 }

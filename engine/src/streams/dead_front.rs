@@ -15,7 +15,7 @@
 //! Bounds: reads [`STEP_BYTES`] of the log at once, in at most 1/[`SHARE`] of the time. A saved table is read without keeping it.
 //! Crash: nothing is stored; the next open looks again.
 
-use std::io::BufReader;
+use std::io::{self, BufReader};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -24,7 +24,7 @@ use super::replica_streams::ReplicaStreams;
 use super::table::StreamTable;
 use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
-use crate::error::ReadError;
+use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::log::DropReason;
@@ -47,10 +47,22 @@ pub(super) struct DeadFront {
     seen: (Lsn, u64),
     /// What was deleted before this LSN is not brought back: the disk was full, or `seen` is old enough.
     given_up_lsn: Lsn,
-    /// The checkpoint that says what is dead, and the first LSN that its streams need.
-    needed: (Lsn, Lsn),
+    needed: Needed,
     /// The records before this LSN belong to streams.
     checked_lsn: Lsn,
+    /// The batch at this LSN has a record that belongs to no stream.
+    pub(super) plain_lsn: Option<Lsn>,
+    /// The checkpoint at this LSN, if there is one, has no names of deleted streams.
+    pub(super) names_checked_lsn: Lsn,
+}
+
+/// The first LSN that the streams of a checkpoint need.
+#[derive(Debug, Default)]
+struct Needed {
+    checkpoint_lsn: Lsn,
+    /// The start of the log when the checkpoint was read.
+    first_lsn: Lsn,
+    lsn: Lsn,
 }
 
 impl ReplicaStreams {
@@ -92,13 +104,21 @@ impl ReplicaStreams {
         let old_lsn = view.lsn_at_time(shared.trusted_ms().saturating_sub(undo_ms))?;
         let undo_lsn = old_lsn.max(front.given_up_lsn);
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
+        // Otherwise only further appends would cause the checkpoint that covers the last deletion.
+        let due_lsn = if is_full { self.streams.end_lsn() } else { undo_lsn };
+        let is_saved = checkpoints.first().is_some_and(|newest_lsn| *newest_lsn >= due_lsn);
+        let unsaved_lsn = if is_saved { Lsn::NONE } else { due_lsn };
+        shared.checkpoints.unsaved_lsn.store(unsaved_lsn.get(), Ordering::Release);
         let says = checkpoints.into_iter().find(|lsn| *lsn <= undo_lsn);
         let (Some(says), Some(first)) = (says, shared.segments.first()) else { return Ok(()) };
-        if front.needed.0 != says {
-            front.needed = (says, needed_lsn(shared, says));
+        let first_lsn = first.header.base_lsn;
+        if front.needed.checkpoint_lsn != says || front.needed.first_lsn != first_lsn {
+            let lsn = needed_lsn(shared, says, first_lsn)
+                .map_err(|error| IoFailure::new("read", "the checkpoint of streams", error))?;
+            front.needed = Needed { checkpoint_lsn: says, first_lsn, lsn };
         }
         // A consumer of the log may have gone back since.
-        let needed_lsn = front.needed.1.min(self.streams.lock().table.consumed_lsn());
+        let needed_lsn = front.needed.lsn.min(self.streams.lock().table.consumed_lsn());
         let all = shared.segments.all();
         let is_dead = |segment: &&Arc<Segment>| {
             segment.is_sealed()
@@ -108,7 +128,13 @@ impl ReplicaStreams {
         let Some(last) = all.iter().take_while(is_dead).last() else { return Ok(()) };
         self.check_until(front, last.extent().end_lsn);
         if front.checked_lsn >= first.extent().end_lsn {
-            shared.trim_for(front.checked_lsn.min(last.extent().end_lsn), DropReason::Dead)?;
+            let dead_lsn = front.checked_lsn.min(last.extent().end_lsn);
+            shared.trim_for(dead_lsn, DropReason::Dead)?;
+            if let Some(kept) = shared.segments.first()
+                && kept.extent().end_lsn <= dead_lsn
+            {
+                shared.note_due_segment(kept.extent().end_lsn);
+            }
         }
         Ok(())
     }
@@ -124,6 +150,7 @@ impl ReplicaStreams {
                     let runs =
                         runs.iter().filter(|run| StreamRun::of(run) != Some(StreamRun::Append));
                     if runs.map(|run| run.record_count).sum::<u32>() < header.record_count {
+                        front.plain_lsn = Some(header.base_lsn);
                         return Err(None);
                     }
                     bytes += u64::from(header.length);
@@ -137,10 +164,9 @@ impl ReplicaStreams {
     }
 }
 
-/// The first LSN that the streams of a checkpoint need. 0 if that is uncertain.
-fn needed_lsn(shared: &LogShared, lsn: Lsn) -> Lsn {
-    let reader = CheckpointReader::open(&*shared.disk, Kind::State, lsn, shared.log_id);
-    let needed =
-        reader.ok().and_then(|reader| StreamTable::needed_lsn(&mut BufReader::new(reader)).ok());
-    needed.unwrap_or(Lsn::NONE)
+/// The first LSN that the streams of a checkpoint need, in a log that begins at `first_lsn`. 0 if
+/// that is uncertain.
+fn needed_lsn(shared: &LogShared, checkpoint_lsn: Lsn, first_lsn: Lsn) -> io::Result<Lsn> {
+    let reader = CheckpointReader::open(&*shared.disk, Kind::State, checkpoint_lsn, shared.log_id)?;
+    StreamTable::needed_lsn(&mut BufReader::new(reader), first_lsn)
 }

@@ -15,6 +15,7 @@
 
 mod file;
 
+use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -22,7 +23,8 @@ use self::file::IndexFile;
 pub(super) use self::file::merge;
 use crate::disk::Disk;
 use crate::file_names::{Name, classify};
-use crate::format::batch::{BatchHeader, ProducerRun};
+use crate::format::batch::{BatchHeader, ProducerRun, RECORD_PREFIX_BYTES};
+use crate::format::bytes::to_u64;
 use crate::format::stream_runs::StreamRun;
 use crate::wal::scan::LogPosition;
 use crate::{Lsn, LsnRange, layout};
@@ -62,6 +64,28 @@ impl Key {
     }
 }
 
+/// Length of the records of streams in a part of the log.
+#[derive(Debug)]
+struct Tally {
+    lsns: LsnRange,
+    /// `None` for the part that a file covered when the index was opened.
+    segment: Option<u64>,
+    bytes: u64,
+}
+
+/// The share of `bytes`, spread evenly over `lsns`, that is at or after `first_lsn`.
+pub(super) fn share_from(first_lsn: Lsn, lsns: &LsnRange, bytes: u64) -> u64 {
+    if first_lsn <= lsns.start {
+        return bytes;
+    }
+    if first_lsn >= lsns.end {
+        return 0;
+    }
+    let all = u128::from(lsns.end.since(lsns.start));
+    let kept = u128::from(lsns.end.since(first_lsn));
+    u64::try_from(u128::from(bytes) * kept / all).unwrap_or(bytes)
+}
+
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct Index {
@@ -71,8 +95,11 @@ pub(super) struct Index {
     recent: Vec<Entry>,
     /// Where they begin.
     recent_lsn: Lsn,
-    /// Length of the records of streams from there on, about.
+    /// Length of the records of streams from there on with their prefixes, about.
     recent_bytes: u64,
+    /// For all batches that the index covers, oldest first. The log drops whole segments, so each
+    /// one has its own tally.
+    tallies: VecDeque<Tally>,
     /// The end of the batches that the index covers; `START` if it is empty.
     end: LogPosition,
     /// Files to remove.
@@ -109,6 +136,11 @@ impl Index {
         {
             let file = found.swap_remove(at);
             (index.end, index.recent_lsn) = (file.end, file.end.lsn);
+            let lsns = file.start_lsn..file.end.lsn;
+            let records = lsns.end.since(lsns.start);
+            let prefix_bytes = records.saturating_mul(to_u64(RECORD_PREFIX_BYTES));
+            let bytes = file.bytes.saturating_sub(prefix_bytes);
+            index.tallies.push_back(Tally { lsns, segment: None, bytes });
             index.files.push(Arc::new(file));
         }
         index.useless.extend(found.into_iter().map(|file| file.name));
@@ -123,13 +155,14 @@ impl Index {
     /// Starts again at an LSN, because the log no longer has what the index ends with.
     pub(super) fn restart(&mut self, lsn: Lsn) {
         self.recent.clear();
+        self.tallies.clear();
         self.recent_bytes = 0;
         (self.end, self.recent_lsn) = (LogPosition { lsn, ..LogPosition::START }, lsn);
         self.useless.extend(self.files.drain(..).map(|file| file.name.clone()));
     }
 
-    /// Adds the next batch.
-    pub(super) fn add(&mut self, header: &BatchHeader, runs: &[ProducerRun]) {
+    /// Adds the next batch, whose records of streams have this length.
+    pub(super) fn add(&mut self, header: &BatchHeader, runs: &[ProducerRun], bytes: u64) {
         let mut records = 0;
         for run in runs {
             let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(run) else {
@@ -140,19 +173,35 @@ impl Index {
             self.recent.push(Entry { stream_id, sequence, lsn, offset });
             records += u64::from(run.record_count);
         }
-        let bytes = u64::from(header.payload_bytes) * records;
-        self.recent_bytes += bytes / u64::from(header.record_count.max(1));
+        let payload_bytes = u64::from(header.payload_bytes) * records;
+        self.recent_bytes += payload_bytes / u64::from(header.record_count.max(1));
+        let segment = Some(header.segment);
+        match self.tallies.back_mut() {
+            Some(tally) if tally.segment == segment => {
+                tally.lsns.end = header.end_lsn();
+                tally.bytes += bytes;
+            }
+            _ => {
+                let lsns = header.base_lsn..header.end_lsn();
+                self.tallies.push_back(Tally { lsns, segment, bytes });
+            }
+        }
         self.end = LogPosition::after(header);
     }
 
-    /// Length of the records of streams that the log has from an LSN on, about, also of deleted streams.
+    /// Length of the records of streams that the log has from an LSN on, also of deleted streams.
+    /// An estimate if a file that was opened covers that LSN.
     pub(super) fn bytes_from(&self, first_lsn: Lsn) -> u64 {
-        let kept = self.files.iter().map(|file| {
-            let all = u128::from(file.end.lsn.since(file.start_lsn).max(1));
-            let kept = u128::from(file.end.lsn.since(file.start_lsn.max(first_lsn)));
-            u64::try_from(u128::from(file.bytes) * kept / all).unwrap_or(file.bytes)
-        });
-        kept.sum::<u64>() + self.recent_bytes
+        let kept = self.tallies.iter().map(|tally| share_from(first_lsn, &tally.lsns, tally.bytes));
+        kept.fold(0, u64::saturating_add)
+    }
+
+    /// Forgets the files and tallies that only have records below an LSN.
+    pub(super) fn drop_before(&mut self, first_lsn: Lsn) {
+        let dropped = self.files.partition_point(|file| file.end.lsn <= first_lsn);
+        self.useless.extend(self.files.drain(..dropped).map(|file| file.name.clone()));
+        let dropped = self.tallies.partition_point(|tally| tally.lsns.end <= first_lsn);
+        self.tallies.drain(..dropped);
     }
 
     /// Passes over records that were lost.
@@ -222,8 +271,7 @@ impl Index {
         self.recent_bytes = self.recent_bytes.saturating_sub(unwritten.bytes);
         self.recent_lsn = file.end.lsn;
         self.files.push(Arc::new(file));
-        let dropped = self.files.partition_point(|file| file.end.lsn <= first_lsn);
-        self.useless.extend(self.files.drain(..dropped).map(|file| file.name.clone()));
+        self.drop_before(first_lsn);
     }
 
     pub(super) fn files(&self) -> usize {

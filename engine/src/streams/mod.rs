@@ -39,7 +39,10 @@
 mod append;
 mod background;
 mod chores;
+mod clock;
 mod dead_front;
+mod deletions;
+mod earlier;
 mod error;
 mod folder;
 mod index;
@@ -56,6 +59,8 @@ mod table;
 pub use append::{StreamAppend, StreamPlace};
 #[doc(hidden)]
 pub use chores::{DueOperation, StreamUse};
+#[doc(hidden)]
+pub use deletions::has_deletion;
 pub use error::StreamError;
 #[doc(hidden)]
 pub use folder::FolderRecord;

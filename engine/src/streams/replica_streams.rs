@@ -465,9 +465,7 @@ impl ReplicaStreams {
     /// # Errors
     /// The log or the index cannot be read or written. Call it again.
     pub fn keep_index(&self) -> Result<(), StreamError> {
-        let shared = self.shared();
-        let times = (self.log.newest_time_ms(), shared.now_ms(), shared.disk.elapsed_ms());
-        self.usage.lock().note_time(times);
+        self.note_time();
         self.write_index(false)?;
         self.summarize();
         Ok(())
@@ -492,8 +490,8 @@ impl ReplicaStreams {
     pub fn begin_saving(&self) -> SavedStreams<'_> {
         let mut live = self.streams.lock();
         self.still_leads(&mut live);
-        let (led, (lsn, head)) = (live.led, live.table.begin_saving());
-        SavedStreams { streams: &self.streams, lsn, head, led }
+        let lsn = live.table.begin_saving();
+        SavedStreams { streams: &self.streams, lsn, led: live.led }
     }
 
     /// Whether the records of the table are those that are committed. Ask after everything below its LSN is: another leader
@@ -510,7 +508,6 @@ impl ReplicaStreams {
 pub struct SavedStreams<'a> {
     streams: &'a Streams,
     lsn: Lsn,
-    head: Vec<u8>,
     /// The epoch in which the last records were appended here; `NONE` if all were committed.
     led: Epoch,
 }
@@ -527,7 +524,7 @@ impl SavedStreams<'_> {
     /// # Errors
     /// Those of `out`, and if the log has lost records of the table.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.streams.save(&self.head, out)
+        self.streams.save(self.lsn, out)
     }
 }
 

@@ -18,7 +18,10 @@ use crate::checkpoint::CheckpointReader;
 use crate::disk::Disk;
 use crate::error::{Corruption, IoFailure, ReadError};
 use crate::files::remove_if_there;
-use crate::format::batch::{BatchHeader, HEADER_BYTES, record_places};
+use crate::format::batch::{
+    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, record_places,
+};
+use crate::format::bytes::to_u64;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::log::shared::LogShared;
 use crate::read::View;
@@ -150,6 +153,28 @@ pub(super) fn places_of(
         let (segment, offset, lsn) = (header.segment, header.offset, header.base_lsn);
         Corruption { segment, offset: offset + HEADER_BYTES as u64, lsn, fault }.into()
     })
+}
+
+/// Length of the records of a batch that belong to streams.
+fn bytes_of_streams(header: &BatchHeader, batch: &[u8], runs: &[ProducerRun]) -> u64 {
+    let is_records =
+        |run: &&ProducerRun| matches!(StreamRun::of(run), Some(StreamRun::Records { .. }));
+    let count: u64 = runs.iter().filter(is_records).map(|run| u64::from(run.record_count)).sum();
+    if count == 0 {
+        return 0;
+    }
+    if count == u64::from(header.record_count) {
+        let prefix_bytes = count * to_u64(RECORD_PREFIX_BYTES);
+        return u64::from(header.payload_bytes).saturating_sub(prefix_bytes);
+    }
+    // Readers of the batch report lengths that do not add up.
+    let places = record_places(header, batch).unwrap_or_default();
+    let mut bytes = 0;
+    for run in runs.iter().filter(is_records) {
+        let of_run = places.iter().skip(run.first_record as usize).take(run.record_count as usize);
+        bytes += to_u64(of_run.map(Range::len).sum());
+    }
+    bytes
 }
 
 /// Passes on the records of a batch whose streams `find` knows by their ids, with what it knows.
@@ -300,7 +325,10 @@ impl Streams {
         let mut can_write = matches!(view, View::Live(_));
         view.each_batch(index.end_lsn()..end_lsn, |found| {
             match found {
-                Ok((header, batch)) => index.add(header, &stream_runs(header, batch)),
+                Ok((header, batch)) => {
+                    let runs = stream_runs(header, batch);
+                    index.add(header, &runs, bytes_of_streams(header, batch, &runs));
+                }
                 Err(lost) => index.skip(lost.end),
             }
             // Without its index, as after a restore, a log has more entries than fit into memory.
@@ -317,7 +345,10 @@ impl Streams {
 
     /// Reads the newest batches into the index while they are in memory.
     pub(super) fn cover(&self) -> Result<(), ReadError> {
-        self.cover_up_to(&mut self.index.lock(), &self.view(), self.end_lsn())
+        let view = self.view();
+        let mut index = self.index.lock();
+        index.drop_before(view.first_lsn());
+        self.cover_up_to(&mut index, &view, self.end_lsn())
     }
 
     /// Writes the entries in memory to a file if there are at least `due`, and merges files. Returns whether it did.
@@ -351,13 +382,17 @@ impl Streams {
         Ok(unwritten.is_some())
     }
 
-    /// Writes the table that is being saved, while appends continue.
-    pub(super) fn save(&self, head: &[u8], out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(head)?;
+    /// Writes the table that is being saved, while appends continue. Its records are durable, and
+    /// end at `lsn`.
+    pub(super) fn save(&self, lsn: Lsn, out: &mut dyn Write) -> io::Result<()> {
+        let refused = || io::Error::other("the log has refused its records");
+        let segment = self.view().segments().find(lsn);
+        let segment_lsn = segment.map_or(lsn, |segment| segment.header.base_lsn);
+        let head = self.lock().table.save_head(segment_lsn).ok_or_else(refused)?;
+        out.write_all(&head)?;
         loop {
             let some = self.lock().table.save_some(STREAMS_AT_ONCE);
-            let (some, is_last) =
-                some.ok_or_else(|| io::Error::other("the log has refused its records"))?;
+            let (some, is_last) = some.ok_or_else(refused)?;
             out.write_all(&some)?;
             if is_last {
                 return Ok(());

@@ -1,5 +1,5 @@
-//! What operators want to know about all streams together, and what they should hear: consumers that lack records, and settings
-//! of the log that overrule those of a stream.
+//! What operators want to know about all streams together, and what they should hear: consumers that lack records, settings
+//! of the log that overrule those of a stream, and what keeps removed records on the disk.
 //!
 //! Bounds: a consumer is named each time it begins to lack records, and up to [`OVERRULED_MAX`] streams when their records begin to
 //! be removed early.
@@ -21,6 +21,11 @@ const SLOWEST: usize = 10;
 const MISSING_MAX: usize = 100;
 /// Streams for which the index is asked how many records the log still has.
 const CUT_MAX: usize = 100;
+/// In a log with fewer segments, removed records are worth no warning: its oldest segment alone
+/// may have half of the records.
+const HELD_SEGMENTS_MIN: usize = 4;
+/// Shortest time between two warnings about removed records that stay on the disk.
+const HELD_WARNING_INTERVAL_MS: u64 = 3600 * 1000;
 
 /// Records that were removed before a consumer had processed them, by stream, or nothing for the log, and consumer.
 type Missing = BTreeMap<(Option<String>, String), Range<u64>>;
@@ -47,7 +52,38 @@ pub struct StreamsSummary {
     pub expiry_paused: bool,
     /// Settings of the log that remove records which a stream would keep, for up to ten streams.
     pub overruled: Vec<String>,
+    /// What keeps the oldest segment, if at least half of the bytes of all records were removed.
+    pub held_back: Option<String>,
+    holder: Option<Holder>,
     missing: Missing,
+}
+
+/// What keeps the oldest segment, and so all newer ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Holder {
+    Stream(String),
+    LogConsumer(String),
+    PlainRecord(Lsn),
+}
+
+impl Holder {
+    fn describe(&self, dead_bytes: u64) -> String {
+        let kept =
+            format!("keeps the oldest segment, and with it {dead_bytes} bytes of removed records");
+        match self {
+            Holder::Stream(name) => {
+                format!("stream {name} {kept}. To free the space, trim or delete the stream")
+            }
+            Holder::LogConsumer(name) => format!(
+                "consumer {name} of the log {kept}. To free the space, commit a later position, \
+                 or remove the consumer"
+            ),
+            Holder::PlainRecord(lsn) => format!(
+                "a record without a stream, in the batch at LSN {lsn}, {kept}. To free the space, \
+                 set retain_seconds or retain_bytes"
+            ),
+        }
+    }
 }
 
 /// The last summary, and what the caller of [`ReplicaStreams::take_warnings`] was told.
@@ -60,6 +96,9 @@ pub(super) struct Looked {
     is_new: bool,
     missing: Missing,
     overruled: Vec<String>,
+    holder: Option<Holder>,
+    /// No other holder is named before this time.
+    next_holder_ms: u64,
 }
 
 impl StreamsSummary {
@@ -108,23 +147,27 @@ impl ReplicaStreams {
         // Retention has dropped segments with the oldest records of some.
         let (mut cut, mut oldest_lsn) = (Vec::new(), Lsn::MAX);
         look_at_all(&self.streams, |stream| {
-            summary.bytes += stream.own_bytes();
+            summary.bytes += stream.own_bytes_from(first_lsn);
             let is_cut = stream.first_lsn < first_lsn && !stream.consumers.is_empty();
             if is_cut && cut.len() < CUT_MAX {
                 cut.push(stream.clone());
             } else {
                 summary.add_consumers(stream);
             }
-            if !stream.sequences().is_empty() && stream.first_lsn < oldest_lsn {
-                (oldest_lsn, summary.oldest) = (stream.first_lsn, Some(stream.name.to_string()));
+            if let Some(lsn) = stream.needed_from(first_lsn).filter(|lsn| *lsn < oldest_lsn) {
+                oldest_lsn = lsn;
+                summary.oldest = Some(stream.name.to_string());
             }
             true
         });
         for stream in cut {
             summary.add_consumers(&self.streams.kept(&stream).unwrap_or(stream));
         }
-        let kept_bytes = self.streams.index.lock().bytes_from(self.log.first_lsn());
-        summary.dead_bytes = kept_bytes.saturating_sub(summary.bytes);
+        summary.dead_bytes = self.stored_bytes().saturating_sub(summary.bytes);
+        if summary.dead_bytes > 0 && summary.dead_bytes >= summary.bytes {
+            summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
+        }
+        summary.held_back = summary.holder.as_ref().map(|by| by.describe(summary.dead_bytes));
         summary.expiry_paused = !self.expires().0;
         look_at_limited(&self.streams, |stream| {
             summary.overruled.extend(self.overruled(stream));
@@ -133,6 +176,32 @@ impl ReplicaStreams {
         let mut looked = self.looked.lock();
         (looked.next_ms, looked.is_new) = (now_ms + SUMMARY_INTERVAL_MS, true);
         looked.summary = summary;
+    }
+
+    /// Length of the records of streams that the log has, removed or not.
+    fn stored_bytes(&self) -> u64 {
+        let segments = self.log.shared().segments.all();
+        let Some(first) = segments.first() else { return 0 };
+        // The figure of the index may be an estimate.
+        let batch_bytes = segments.iter().map(|segment| segment.extent().end_offset).sum();
+        self.streams.index.lock().bytes_from(first.header.base_lsn).min(batch_bytes)
+    }
+
+    /// What keeps the oldest segment, however long ago the other records were removed. `oldest` is
+    /// the stream that needs the lowest LSN.
+    fn holder(&self, oldest: Option<&str>, oldest_lsn: Lsn) -> Option<Holder> {
+        let segments = &self.log.shared().segments;
+        let first = segments.first().filter(|_| segments.len() >= HELD_SEGMENTS_MIN)?;
+        let lsns = first.header.base_lsn..first.extent().end_lsn;
+        if let Some(name) = oldest.filter(|_| oldest_lsn < lsns.end) {
+            return Some(Holder::Stream(name.to_owned()));
+        }
+        let (consumers, _) = self.streams.log_consumers();
+        if let Some(slow) = consumers.into_iter().find(|consumer| consumer.next < lsns.end.get()) {
+            return Some(Holder::LogConsumer(slow.name));
+        }
+        let plain_lsn = self.dead_front.lock().plain_lsn;
+        plain_lsn.filter(|lsn| lsns.contains(lsn)).map(Holder::PlainRecord)
     }
 
     /// Warnings for operators since the last call.
@@ -155,6 +224,14 @@ impl ReplicaStreams {
         let new = overruled.iter().filter(|warning| !looked.overruled.contains(warning));
         warnings.extend(new.cloned());
         looked.overruled = overruled;
+        let now_ms = self.log.shared().disk.elapsed_ms();
+        if looked.summary.holder.is_none() {
+            looked.holder = None;
+        } else if looked.summary.holder != looked.holder && now_ms >= looked.next_holder_ms {
+            warnings.extend(looked.summary.held_back.clone());
+            looked.holder = looked.summary.holder.clone();
+            looked.next_holder_ms = now_ms + HELD_WARNING_INTERVAL_MS;
+        }
         warnings
     }
 

@@ -124,10 +124,10 @@ impl StreamTable {
         {
             return elsewhere;
         }
-        match self.rest.deleted.iter().rev().find(|(deleted, _)| deleted == name) {
+        match self.rest.deleted.iter().rfind(|deleted| deleted.name == name) {
             _ if !is_name(name) => StreamError::Name(name.to_owned()),
-            Some((_, true)) => StreamError::Expired(name.to_owned()),
-            Some((_, false)) => StreamError::Deleted(name.to_owned()),
+            Some(deleted) if deleted.is_expired => StreamError::Expired(name.to_owned()),
+            Some(_) => StreamError::Deleted(name.to_owned()),
             None => StreamError::Unknown(name.to_owned()),
         }
     }
@@ -376,7 +376,7 @@ impl StreamTable {
                 self.undo.push_back((lsn, Undo::Created));
             }
             Operation::Set { stream, settings } => {
-                self.change(lsn, stream, |stream| stream.set(settings));
+                self.change(lsn, stream, |stream| stream.set(lsn, settings));
             }
             Operation::Close { stream } => {
                 self.change(lsn, stream, |stream| {

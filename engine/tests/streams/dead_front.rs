@@ -170,6 +170,53 @@ fn delete_on_a_full_disk(free_bytes: u64) {
     log.append("other", &["x".repeat(9000)]).expect("there is room again");
 }
 
+/// N3 of `room`. No segment goes before a consumer has stored many positions.
+#[test]
+fn a_backlog_is_worked_off_on_a_full_disk() {
+    let disk = SimDisk::new(1);
+    let mut config = config_of(1 << 20);
+    config.undo_seconds = Some(24 * 3600);
+    let log = StreamLog::open_on(sim(&disk), config).unwrap();
+    create(&log, &["clock", "jobs"]);
+    fill(&log, "jobs", 3);
+    disk.set_free_bytes(Some(200_000));
+    for length in [9000, 1] {
+        while log.append("jobs", &["x".repeat(length)]).is_ok() {}
+    }
+    let with_result =
+        [StreamAppend::to("jobs").committing("doer", 1), StreamAppend::to("clock").record("done")];
+    assert!(log.append_all(&with_result).is_err());
+    let mut next = 0;
+    while log.commit("jobs", "doer", next + 1).is_ok() {
+        next += 1;
+    }
+    assert!(next > 200 && next < log.info("jobs").unwrap().sequences.end, "{next}");
+    log.trim("jobs", next).expect("positions leave room for it");
+    for _ in 0..4 {
+        disk.pass_ms(10_000);
+        log.set("clock", StreamSettings::default()).expect("it may free space");
+    }
+    assert!(first_lsn(&log) > Lsn::FIRST, "{:?}", log.log().stats());
+    log.commit("jobs", "doer", next + 1).expect("there is room again");
+}
+
+#[test]
+fn a_stream_that_retention_has_emptied_keeps_nothing() {
+    let disk = SimDisk::new(1);
+    let mut config = config();
+    config.retain_seconds = Some(10 * 24 * 3600);
+    let log = StreamLog::open_on(sim(&disk), config).unwrap();
+    create(&log, &["clock", "old", "chat"]);
+    log.append("old", &["x"]).unwrap();
+    fill(&log, "chat", 2);
+    pass(&disk, &log, 11 * 24);
+    assert!(log.info("old").unwrap().sequences.is_empty());
+    fill(&log, "chat", 4);
+    log.delete("chat").unwrap();
+    pass(&disk, &log, 60);
+    assert!(log.log().stats().segments <= 2, "{:?}", log.log().stats());
+}
+
 /// The clock was wrong when the log began, so the dates of its records say nothing about their age.
 #[test]
 fn a_log_from_1970_frees_its_space() {

@@ -23,19 +23,24 @@
 //! [`CHECKPOINT_BYTES`] of the log, which a start then reads again, and spends at most 1/[`CHECKPOINT_SHARE`]
 //! of its time on them. Trimming stops at the older one of two checkpoints. So that a log without new records can drop
 //! all segments but the newest one, one checkpoint is at or after the start of that segment, and another one follows it.
+//! If segments that are due still wait for one of these two, the engine asks for it. The one at the
+//! start of the segment is then rebuilt from the log (`take_earlier_checkpoint`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::streams::{ReplicaStreams, SavedStreams, StreamError};
 use cairnlog_engine::{AppendError, ChangeError, CheckpointSchedule, Epoch, Lsn};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::Log;
 use crate::driver::event_loop::Clock;
 use crate::driver::storage::{StorageError, is_final};
 use crate::events::{Event, EventKind};
-use crate::producers::{Limits, Numbering, ProducerTable, encode, follow, stored_table};
+use crate::producers::{
+    Limits, Numbering, ProducerTable, encode, follow, replayed_table, stored_table,
+};
 use crate::transport::{LOGS_VERSION, STREAMS_VERSION};
 
 /// Interval between two updates while the log grows. The new records are still in memory.
@@ -55,6 +60,7 @@ pub(super) async fn run(log: Arc<Log>) {
     let (mut progress, mut leads) = (log.handle.ack_progress(), log.handle.ack_progress());
     let mut ending = log.site.ending.subscribe();
     let (mut tables, mut keeping) = (Tables::new(), None::<JoinHandle<_>>);
+    let earlier = Arc::new(Mutex::new(EarlierCheckpoints::new()));
     loop {
         let step = log.in_thread(move |log| {
             let stepped = tables.step(log);
@@ -65,8 +71,12 @@ pub(super) async fn run(log: Arc<Log>) {
         let (led, due_in) = (tables.led, tables.due_in);
         if keeping.as_ref().is_none_or(JoinHandle::is_finished) {
             let log = Arc::clone(&log);
+            let earlier = Arc::clone(&earlier);
             // What fails is tried again after the next step.
-            keeping = Some(tokio::task::spawn_blocking(move || keep_streams(&log)));
+            keeping = Some(tokio::task::spawn_blocking(move || {
+                earlier.lock().take_if_needed(&log);
+                keep_streams(&log)
+            }));
         }
         let pause = if stepped.is_ok() { FOLLOW_INTERVAL } else { RETRY_PAUSE };
         let grown = async {
@@ -102,6 +112,8 @@ struct Tables {
     schedule: CheckpointSchedule,
     /// The LSN of the last checkpoint, if that is the first one since the start of a segment.
     segment_lsn: Option<Lsn>,
+    /// Whether segments that are due wait for a checkpoint of all committed records.
+    is_checkpoint_needed: bool,
     /// When the next step is due if nothing changes.
     due_in: Duration,
 }
@@ -115,6 +127,7 @@ impl Tables {
             clock: Clock::start(),
             schedule: CheckpointSchedule::by_bytes(CHECKPOINT_BYTES, CHECKPOINT_SHARE),
             segment_lsn: None,
+            is_checkpoint_needed: false,
             due_in: Duration::ZERO,
         }
     }
@@ -124,8 +137,10 @@ impl Tables {
         let streams = self.follow_streams(log).err().map(|error| error.to_string());
         log.end.lock().stuck = stepped.as_ref().err().map(StorageError::to_string).or(streams);
         self.checkpoint_if_due(log);
-        if log.has_streams() {
-            // Also if nothing else changes: try again, renew the summary, and remove what has expired.
+        let engine = &log.site.config.engine;
+        if log.has_streams() || engine.retain_seconds.or(engine.retain_bytes).is_some() {
+            // Also if nothing else changes: try again, renew the summary, remove what has expired,
+            // and take the checkpoints that retention waits for.
             self.due_in = self.due_in.min(RETRY_PAUSE);
         }
         stepped
@@ -225,6 +240,7 @@ impl Tables {
         let (place, begun_ms) = (log.storage.replica().durable_place(), self.clock.now_ms());
         self.schedule.set_interval(log.streams.get().and_then(ReplicaStreams::drop_dead));
         let bytes = place.segment * log.site.config.engine.segment_bytes + place.offset;
+        self.is_checkpoint_needed = log.storage.replica().log().needs_checkpoint();
         if self.next_checkpoint(bytes) == Some(Duration::ZERO) {
             let begun = self.at_segment.take();
             let at_segment = begun.as_ref().filter(|_| !log.has_streams());
@@ -266,7 +282,7 @@ impl Tables {
         let (now_ms, end_lsn) =
             (self.clock.now_ms(), self.producers.as_ref().map(ProducerTable::end_lsn));
         let needs_second = self.segment_lsn.is_some() && end_lsn > self.segment_lsn;
-        let is_wanted = self.at_segment.is_some() || needs_second;
+        let is_wanted = self.at_segment.is_some() || needs_second || self.is_checkpoint_needed;
         let pause_ms = || self.schedule.pause_ms(SECOND_CHECKPOINT_MS, now_ms);
         let wanted = is_wanted.then(pause_ms);
         let due_in_ms = self.schedule.due_in_ms(bytes, now_ms).into_iter().chain(wanted).min();
@@ -283,6 +299,53 @@ impl Tables {
             self.save_all(log);
         }
     }
+}
+
+/// Paces the checkpoints before the newest one. They may read much of the log, so the tables do not
+/// wait for them.
+struct EarlierCheckpoints {
+    clock: Clock,
+    schedule: CheckpointSchedule,
+}
+
+impl EarlierCheckpoints {
+    fn new() -> EarlierCheckpoints {
+        let schedule = CheckpointSchedule::by_bytes(u64::MAX, CHECKPOINT_SHARE);
+        EarlierCheckpoints { clock: Clock::start(), schedule }
+    }
+
+    fn take_if_needed(&mut self, log: &Log) {
+        let begun_ms = self.clock.now_ms();
+        if self.schedule.pause_ms(SECOND_CHECKPOINT_MS, begun_ms) > 0 {
+            return;
+        }
+        let needed_lsn = match log.streams.get() {
+            Some(streams) => streams.needs_earlier_checkpoint(),
+            None => log.storage.replica().log().needs_earlier_checkpoint(),
+        };
+        let Some(lsn) = needed_lsn else { return };
+        // The log reports errors of the disk.
+        let is_taken = take_earlier_checkpoint(log, lsn).unwrap_or(false);
+        self.schedule.note(0, begun_ms, self.clock.now_ms(), is_taken);
+    }
+}
+
+/// Takes a checkpoint of both tables as they were at an LSN. Returns false if they are not known.
+fn take_earlier_checkpoint(log: &Log, lsn: Lsn) -> Result<bool, StreamError> {
+    let replica = log.storage.replica();
+    let streams = match log.streams.get() {
+        Some(streams) => streams.table_at(lsn)?,
+        // They cannot be read at the moment. A checkpoint without them would lose them.
+        None if log.has_streams() => return Ok(false),
+        None => Vec::new(),
+    };
+    let Some(producers) = replayed_table(replica, lsn)? else { return Ok(false) };
+    let producers = encode(&producers);
+    replica.checkpoint_earlier(lsn, |out| {
+        out.write_all(&streams)?;
+        out.write_all(&producers)
+    })?;
+    Ok(true)
 }
 
 /// Removes what the settings of streams say, and keeps their index. After a restore, that reads the whole log: the tables do not

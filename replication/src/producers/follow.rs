@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::format::batch::producer_runs;
 use cairnlog_engine::streams::skip_streams;
-use cairnlog_engine::{IoFailure, Lsn, ReadError, Replica};
+use cairnlog_engine::{CheckpointReader, IoFailure, Lsn, ReadError, Replica};
 
 use super::{Limits, ProducerTable, Run, decode};
 
@@ -25,6 +25,14 @@ pub(crate) fn follow(
         let restored = stored_table(replica)?.filter(|table| table.end_lsn() >= first_lsn);
         *table = restored.unwrap_or_else(|| ProducerTable::new(Limits::default(), first_lsn));
     }
+    apply_records(table, replica, end_lsn)
+}
+
+fn apply_records(
+    table: &mut ProducerTable,
+    replica: &Replica,
+    end_lsn: Lsn,
+) -> Result<(), ReadError> {
     replica.log().each_batch(table.end_lsn()..end_lsn, |found| {
         match found {
             Ok((header, batch)) => {
@@ -64,8 +72,37 @@ pub(crate) fn table_at(replica: &Replica, lsn: Lsn) -> Result<Option<ProducerTab
 /// # Errors
 /// The checkpoint exists, but cannot be read. Without its table, a repeated append could be stored twice.
 pub(crate) fn stored_table(replica: &Replica) -> Result<Option<ProducerTable>, ReadError> {
+    let Some(checkpoint) = replica.log().newest_checkpoint()? else { return Ok(None) };
+    table_in(replica, checkpoint)
+}
+
+/// The table of the committed records below an LSN, from the newest checkpoint before them.
+/// `None` if the log has neither such a checkpoint nor its first record.
+///
+/// # Errors
+/// The checkpoint or a segment cannot be read.
+pub(crate) fn replayed_table(
+    replica: &Replica,
+    lsn: Lsn,
+) -> Result<Option<ProducerTable>, ReadError> {
     let log = replica.log();
-    let Some(checkpoint) = log.newest_checkpoint()? else { return Ok(None) };
+    let stored = match log.checkpoint_at_or_before(lsn) {
+        Some(checkpoint) => table_in(replica, checkpoint)?,
+        None => None,
+    };
+    let mut table = stored.unwrap_or_else(|| ProducerTable::new(Limits::default(), Lsn::FIRST));
+    if table.end_lsn() < log.first_lsn() {
+        return Ok(None);
+    }
+    apply_records(&mut table, replica, lsn)?;
+    Ok(Some(table))
+}
+
+fn table_in(
+    replica: &Replica,
+    checkpoint: CheckpointReader,
+) -> Result<Option<ProducerTable>, ReadError> {
+    let log = replica.log();
     let lsn = checkpoint.lsn();
     let (mut bytes, mut checkpoint) = (Vec::new(), BufReader::new(checkpoint));
     // The table of streams comes first, if there are any.

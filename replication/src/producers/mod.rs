@@ -10,6 +10,6 @@ mod follow;
 mod numbering;
 mod table;
 
-pub(crate) use follow::{follow, stored_table, table_at};
+pub(crate) use follow::{follow, replayed_table, stored_table, table_at};
 pub(crate) use numbering::{Admitted, Numbering};
 pub use table::{Limits, Malformed, ProducerTable, Run, Verdict, decode, encode};

@@ -64,7 +64,7 @@ fn every_record_is_found() {
             *next += u64::from(count);
             at += count;
         }
-        index.add(&header(lsn, at), &runs);
+        index.add(&header(lsn, at), &runs, 0);
         lsn += u64::from(at);
         write(&mut index, &disk, 300);
     }
@@ -108,7 +108,7 @@ fn a_damaged_file_is_noticed() {
     index.restart(Lsn::FIRST);
     for lsn in 1..500 {
         let run = StreamRun::Records { stream_id: Lsn::new(1), first_sequence: lsn }.over(0, 1);
-        index.add(&header(lsn, 1), &[run]);
+        index.add(&header(lsn, 1), &[run], 0);
     }
     write(&mut index, &disk, 1);
     let (name, find) = (disk.files().remove(0), |index: &Index| {

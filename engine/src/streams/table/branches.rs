@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::clients::Positions;
+use super::saved::DeletedName;
 use super::stream::{More, Stream};
 use super::{StreamTable, Undo};
 use crate::Lsn;
@@ -139,7 +140,7 @@ impl StreamTable {
         self.by_name.remove(&stream.name);
         self.names.remove(&stream.name);
         let deleted = &mut self.rest.deleted;
-        deleted.push_back((stream.name.to_string(), is_expired));
+        deleted.push_back(DeletedName { name: stream.name.to_string(), is_expired, lsn });
         let is_full = deleted.len() > super::DELETED_NAMES;
         let forgotten = if is_full { deleted.pop_front() } else { None };
         self.undo.push_back((lsn, Undo::Deleted(slot, forgotten)));

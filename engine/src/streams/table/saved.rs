@@ -35,6 +35,7 @@ const JSON_BYTES_MAX: u32 = 8 << 20;
 #[derive(Debug)]
 pub(super) struct Saving {
     pub(super) lsn: Lsn,
+    rest: Rest,
     /// The next slot, and the number of them when saving began.
     next: u32,
     slots: u32,
@@ -51,13 +52,36 @@ impl Saving {
     }
 }
 
+/// The name of a deleted stream, for a better error. Stored as the pair of its first two fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(String, bool)", into = "(String, bool)")]
+pub(super) struct DeletedName {
+    pub(super) name: String,
+    pub(super) is_expired: bool,
+    /// The record that deleted the stream. For a name from a checkpoint: its last record, which
+    /// is in the same segment.
+    pub(super) lsn: Lsn,
+}
+
+impl From<(String, bool)> for DeletedName {
+    fn from((name, is_expired): (String, bool)) -> DeletedName {
+        DeletedName { name, is_expired, lsn: Lsn::NONE }
+    }
+}
+
+impl From<DeletedName> for (String, bool) {
+    fn from(deleted: DeletedName) -> (String, bool) {
+        (deleted.name, deleted.is_expired)
+    }
+}
+
 /// What a table has besides its streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Rest {
-    /// The newest deleted streams, and whether they had expired.
+    /// The newest deleted streams, oldest first.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
-    pub(super) deleted: VecDeque<(String, bool)>,
+    pub(super) deleted: VecDeque<DeletedName>,
     /// The consumers of the whole log.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub(crate) consumers: Positions,
@@ -73,15 +97,36 @@ pub(crate) struct Rest {
 }
 
 impl StreamTable {
-    /// Begins to save the table as it is now. Returns its LSN and the first bytes.
-    pub(crate) fn begin_saving(&mut self) -> (Lsn, Vec<u8>) {
+    /// Begins to save the table as it is now, and returns its LSN.
+    pub(crate) fn begin_saving(&mut self) -> Lsn {
         let lsn = self.end_lsn;
         let slots = u32::try_from(self.streams.len()).unwrap_or(u32::MAX);
-        self.saving = Some(Saving { lsn, next: 0, slots, before: HashMap::new() });
-        let (mut out, rest) = (MAGIC.to_vec(), to_json(&self.rest));
-        put(&(lsn, to_u32(rest.len())), &mut out);
+        let rest = self.rest.clone();
+        self.saving = Some(Saving { lsn, rest, next: 0, slots, before: HashMap::new() });
+        lsn
+    }
+
+    /// The first part of the table that is being saved. `None` if its records have left the log.
+    ///
+    /// `segment_lsn` is the start of the segment with the LSN of the table. Names that were
+    /// deleted before it are left out, because the checkpoint outlives their segments.
+    pub(crate) fn save_head(&mut self, segment_lsn: Lsn) -> Option<Vec<u8>> {
+        let saving = self.saving.as_mut()?;
+        saving.rest.deleted.retain(|deleted| deleted.lsn >= segment_lsn);
+        let rest = to_json(&saving.rest);
+        let mut out = MAGIC.to_vec();
+        put(&(saving.lsn, to_u32(rest.len())), &mut out);
         out.extend_from_slice(&rest);
-        (lsn, out)
+        Some(out)
+    }
+
+    /// Saves the table in one step; see [`StreamTable::save_head`].
+    pub(crate) fn into_saved(mut self, segment_lsn: Lsn) -> Vec<u8> {
+        self.begin_saving();
+        let head = self.save_head(segment_lsn).expect("saving has just begun");
+        let (mut saved, _) = self.save_some(u32::MAX).expect("saving has just begun");
+        saved.splice(..0, head);
+        saved
     }
 
     /// The next part, of up to `streams_max` streams, and whether it is the last one. `None` if the records of the table have
@@ -119,18 +164,28 @@ impl StreamTable {
         StreamTable::read_with(input, StreamTable::restore)
     }
 
-    /// The first LSN that a saved table needs, without keeping its streams. 0 if it lacks operations that were lost.
+    /// The first LSN that a saved table needs in a log that begins at `first_lsn`, without keeping
+    /// its streams. 0 if it lacks operations that were lost.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
-    pub(crate) fn needed_lsn(input: &mut dyn Read) -> io::Result<Lsn> {
+    pub(crate) fn needed_lsn(input: &mut dyn Read, first_lsn: Lsn) -> io::Result<Lsn> {
         let mut needed = Lsn::MAX;
         let table = StreamTable::read_with(input, |_, stream| {
-            needed = needed.min(stream.needed_lsn().unwrap_or(Lsn::MAX));
+            needed = needed.min(stream.needed_from(first_lsn).unwrap_or(Lsn::MAX));
             Ok(())
         })?;
         let table = table.filter(|table| table.check_complete().is_ok());
         Ok(table.map_or(Lsn::NONE, |table| needed.min(table.first_needed_lsn())))
+    }
+
+    /// Whether `input` begins with a table that has names of deleted streams.
+    ///
+    /// # Errors
+    /// As for [`StreamTable::read`].
+    pub(crate) fn has_deleted_names(input: &mut dyn Read) -> io::Result<bool> {
+        let table = StreamTable::read_with(input, |_, _| Ok(()))?;
+        Ok(table.is_some_and(|table| !table.rest.deleted.is_empty()))
     }
 
     /// Reads a table, and passes its streams on.
@@ -153,6 +208,9 @@ impl StreamTable {
         let (end_lsn, rest) = head(input)?;
         let mut table = StreamTable::new(end_lsn);
         table.rest = of_json(&rest)?;
+        for deleted in &mut table.rest.deleted {
+            deleted.lsn = Lsn::new(end_lsn.get() - 1);
+        }
         while let Some((fixed, name, more)) = next_stream(input)? {
             let ((id, first_sequence, next_sequence), (first_lsn, last_lsn), ..) = fixed;
             let (_, _, (bytes, created_ms), is_closed, _) = fixed;
@@ -168,6 +226,7 @@ impl StreamTable {
                 last_lsn,
                 bytes,
                 created_ms,
+                deadline_lsn: id,
                 is_closed,
                 is_deleted: false,
                 consumers: Positions::default(),

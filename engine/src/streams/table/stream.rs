@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::branches::Inherited;
 use super::clients::{ConsumerInfo, Positions, Produced};
 use crate::Lsn;
+use crate::streams::index::share_from;
 use crate::streams::operation::Branch;
 use crate::streams::settings::StreamSettings;
 
@@ -26,6 +27,8 @@ pub(crate) struct Stream {
     /// Length of the records kept. An estimate after a trim.
     pub(crate) bytes: u64,
     pub(crate) created_ms: u64,
+    /// The record that has set `expire_at_ms`, or an earlier one. Checkpoints do not have it.
+    pub(crate) deadline_lsn: Lsn,
     pub(crate) is_closed: bool,
     pub(crate) is_deleted: bool,
     pub(in crate::streams) consumers: Positions,
@@ -74,16 +77,21 @@ impl Stream {
             last_lsn: Lsn::NONE,
             bytes: 0,
             created_ms,
+            deadline_lsn: id,
             is_closed: false,
             is_deleted: false,
             consumers: Positions::default(),
             more: None,
         };
-        stream.set(settings);
+        stream.set(id, settings);
         stream
     }
 
-    pub(super) fn set(&mut self, settings: &StreamSettings) {
+    /// Replaces the settings with those of the record at this LSN.
+    pub(super) fn set(&mut self, lsn: Lsn, settings: &StreamSettings) {
+        if self.settings().and_then(|old| old.expire_at_ms) != settings.expire_at_ms {
+            self.deadline_lsn = lsn;
+        }
         self.change_more(|more| more.settings = settings.clone());
     }
 
@@ -120,6 +128,11 @@ impl Stream {
         (!is_left && !self.sequences().is_empty()).then_some(self.first_lsn)
     }
 
+    /// Like [`Stream::needed_lsn`], in a log that has dropped the records before `first_lsn`.
+    pub(crate) fn needed_from(&self, first_lsn: Lsn) -> Option<Lsn> {
+        self.needed_lsn().filter(|_| self.records_end() > first_lsn)
+    }
+
     pub(crate) fn settings(&self) -> Option<&StreamSettings> {
         self.more.as_ref().map(|more| &more.settings)
     }
@@ -147,6 +160,12 @@ impl Stream {
     /// Length of the records that only this stream has.
     pub(crate) fn own_bytes(&self) -> u64 {
         self.bytes.saturating_sub(self.inherited().map_or(0, |inherited| inherited.bytes))
+    }
+
+    /// Like [`Stream::own_bytes`], without the records before `first_lsn`. An estimate.
+    pub(crate) fn own_bytes_from(&self, first_lsn: Lsn) -> u64 {
+        let own_lsns = self.first_lsn.max(self.id)..self.records_end();
+        share_from(first_lsn, &own_lsns, self.own_bytes())
     }
 
     /// The first record to keep, if the stream is longer than its settings allow.

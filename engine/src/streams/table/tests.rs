@@ -11,9 +11,12 @@ impl PartialEq for StreamTable {
     /// Compares what checkpoints contain.
     fn eq(&self, other: &StreamTable) -> bool {
         let streams = |table: &StreamTable| -> Vec<Stream> {
-            table.streams.iter().filter(|stream| !stream.is_deleted).cloned().collect()
+            let streams = table.streams.iter().filter(|stream| !stream.is_deleted);
+            streams.map(|stream| Stream { deadline_lsn: stream.id, ..stream.clone() }).collect()
         };
-        (self.end_lsn, &self.rest) == (other.end_lsn, &other.rest)
+        let rest = |table: &StreamTable| serde_json::to_string(&table.rest).expect("it is JSON");
+        self.end_lsn == other.end_lsn
+            && rest(self) == rest(other)
             && streams(self) == streams(other)
     }
 }
@@ -74,7 +77,9 @@ fn apply(table: &mut StreamTable, choice: u8) {
 }
 
 fn save(table: &mut StreamTable, mut between: impl FnMut(&mut StreamTable)) -> Vec<u8> {
-    let (_, mut bytes) = table.begin_saving();
+    table.begin_saving();
+    between(table);
+    let mut bytes = table.save_head(Lsn::FIRST).expect("nothing was taken back");
     loop {
         between(table);
         let (some, is_last) = table.save_some(2).expect("nothing was taken back");

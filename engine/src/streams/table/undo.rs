@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::StreamTable;
 use super::clients::{Name, Position};
-use super::saved::Rest;
+use super::saved::{DeletedName, Rest};
 use super::stream::{Marks, Stream};
 use crate::Lsn;
 
@@ -24,7 +24,7 @@ pub(super) enum Undo {
     Created,
     Changed(u32, Box<Stream>),
     /// The stream in this slot was deleted, and an older deleted one was forgotten.
-    Deleted(u32, Option<(String, bool)>),
+    Deleted(u32, Option<DeletedName>),
     /// A consumer of the stream in this slot has committed, or one of the log. It had this position.
     Consumer(Option<u32>, Name, Option<Position>),
     /// Something besides the streams was changed.

@@ -1,0 +1,246 @@
+//! How far the wall clock is trusted when streams and their records expire.
+//!
+//! A state machine without I/O: the caller reads the clocks. A wall clock that jumps ahead may be
+//! wrong, or the machine was suspended, and the two look the same. So the time since a moment
+//! counts as at most one hour plus twice the time for which the process has run since. What began
+//! before a jump is measured by a clock that catches up slowly. What begins after the jump is
+//! measured from there, so that a lease ends on time.
+//!
+//! Bounds: [`JUMPS_MAX`] jumps. What began after an older one is measured as if it began before.
+
+use crate::Lsn;
+
+/// A wall clock may jump ahead by this much before it is not trusted.
+const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
+const JUMPS_MAX: usize = 32;
+/// The two clocks of a reading are read one after the other, and a thread may pause in between.
+const READING_ERROR_MS: u64 = 60_000;
+
+/// The clocks at one moment.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ClockReading {
+    /// Records that are appended after this reading have at least this LSN.
+    pub(super) end_lsn: Lsn,
+    /// The date of the newest record.
+    pub(super) newest_ms: u64,
+    pub(super) wall_ms: u64,
+    /// `Disk::elapsed_ms`, which never jumps.
+    pub(super) elapsed_ms: u64,
+}
+
+/// Follows the wall clock, but never backward, and at most twice as fast as time passes.
+#[derive(Clone, Copy, Debug, Default)]
+struct SteadyClock {
+    time_ms: u64,
+}
+
+impl SteadyClock {
+    fn advance(&mut self, wall_ms: u64, passed_ms: u64) {
+        let limit_ms = self.time_ms.saturating_add(passed_ms.saturating_mul(2));
+        self.time_ms = wall_ms.clamp(self.time_ms, limit_ms);
+    }
+
+    /// The latest time that this clock accepts from the wall clock.
+    fn limit_ms(self) -> u64 {
+        self.time_ms.saturating_add(CLOCK_JUMP_MAX_MS)
+    }
+}
+
+/// A jump ahead that older clocks have not caught up with.
+#[derive(Clone, Copy, Debug)]
+struct Jump {
+    /// No record that was appended after the jump has a lower LSN.
+    from_lsn: Lsn,
+    /// The wall clock has shown no earlier time since the jump.
+    from_ms: u64,
+    /// Began with the wall clock after the jump.
+    clock: SteadyClock,
+}
+
+/// The records with a date from `from_ms` on count as appended before `now_ms`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Period {
+    pub(super) from_ms: u64,
+    pub(super) now_ms: u64,
+}
+
+/// See the module documentation. Its results are those at the last reading.
+#[derive(Clone, Debug, Default)]
+pub(super) struct TrustedClock {
+    last: Option<ClockReading>,
+    /// When the date of the newest record was first seen.
+    newest_seen_ms: u64,
+    /// The log is served since this time.
+    begun_ms: Option<u64>,
+    /// Runs since the log was opened.
+    steady: SteadyClock,
+    /// Oldest first.
+    jumps: Vec<Jump>,
+}
+
+impl TrustedClock {
+    /// The log is served from the next reading on. Earlier jumps still count.
+    pub(super) fn begin_serving(&mut self) {
+        self.begun_ms = None;
+    }
+
+    pub(super) fn handle_reading(&mut self, now: ClockReading) {
+        let last = self.last.unwrap_or(now);
+        // Another thread may have read the clocks later, and got here first.
+        let Some(passed_ms) = now.elapsed_ms.checked_sub(last.elapsed_ms) else { return };
+        if self.last.is_none() {
+            // A wall clock that is behind for a moment does not hold this one back.
+            self.steady.time_ms = now.wall_ms.max(now.newest_ms);
+        }
+        if self.begun_ms.is_none() || now.newest_ms != last.newest_ms {
+            self.newest_seen_ms = now.elapsed_ms;
+        }
+        self.begun_ms.get_or_insert(now.elapsed_ms);
+        self.last = Some(now);
+
+        self.steady.advance(now.wall_ms, passed_ms);
+        for jump in &mut self.jumps {
+            jump.clock.advance(now.wall_ms, passed_ms);
+        }
+        let steady_ms = self.steady.time_ms;
+        self.jumps.retain(|jump| {
+            let is_caught_up = steady_ms >= jump.clock.time_ms;
+            let is_taken_back = now.wall_ms.saturating_add(CLOCK_JUMP_MAX_MS) < jump.clock.time_ms;
+            !is_caught_up && !is_taken_back
+        });
+
+        let newest = self.jumps.last().map_or(self.steady, |jump| jump.clock);
+        if now.wall_ms > newest.limit_ms() {
+            if self.jumps.len() == JUMPS_MAX {
+                self.jumps.remove(0);
+            }
+            self.jumps.push(Jump {
+                from_lsn: last.end_lsn,
+                from_ms: now.wall_ms.saturating_sub(passed_ms.saturating_add(READING_ERROR_MS)),
+                clock: SteadyClock { time_ms: now.wall_ms },
+            });
+        }
+    }
+
+    /// For how long the log has been served.
+    pub(super) fn served_ms(&self) -> u64 {
+        let elapsed_ms = self.last.unwrap_or_default().elapsed_ms;
+        elapsed_ms.saturating_sub(self.begun_ms.unwrap_or(elapsed_ms))
+    }
+
+    /// Whether a deadline has passed that the record with this LSN has set.
+    pub(super) fn has_passed(&self, deadline_ms: u64, set_lsn: Lsn) -> bool {
+        // The LSN of a jump is only a lower bound. But no deadline in the past can be set, so one
+        // that the jump has skipped is older than the jump.
+        let is_before = |jump: &&Jump| jump.from_lsn <= set_lsn && jump.from_ms < deadline_ms;
+        let clock = self.jumps.iter().rfind(is_before).map_or(self.steady, |jump| jump.clock);
+        deadline_ms <= self.now_ms().min(clock.limit_ms())
+    }
+
+    /// The present time for all records, and for those that were appended after each jump.
+    pub(super) fn periods(&self) -> Vec<Period> {
+        let now_ms = self.now_ms();
+        let mut periods = vec![Period { from_ms: 0, now_ms: now_ms.min(self.steady.limit_ms()) }];
+        for jump in &self.jumps {
+            let now_ms = now_ms.min(jump.clock.limit_ms());
+            periods.push(Period { from_ms: jump.from_ms, now_ms });
+        }
+        periods
+    }
+
+    /// The wall clock, but at most the date of the newest record, plus twice the time that has
+    /// passed since, plus one hour. Unlike the steady clocks, this limit outlasts a restart.
+    fn now_ms(&self) -> u64 {
+        let last = self.last.unwrap_or_default();
+        let passed_ms = last.elapsed_ms.saturating_sub(self.newest_seen_ms);
+        let limit_ms = last.newest_ms.saturating_add(passed_ms.saturating_mul(2));
+        last.wall_ms.min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: u64 = CLOCK_JUMP_MAX_MS;
+    const DAY: u64 = 24 * HOUR;
+    const START: u64 = 1000 * DAY;
+
+    /// A machine whose log gets a record before each reading.
+    struct Machine {
+        clock: TrustedClock,
+        now: ClockReading,
+    }
+
+    impl Machine {
+        fn new() -> Machine {
+            let now = ClockReading { end_lsn: Lsn::FIRST, ..ClockReading::default() };
+            let mut machine = Machine { clock: TrustedClock::default(), now };
+            machine.set_wall(START);
+            machine
+        }
+
+        fn set_wall(&mut self, wall_ms: u64) {
+            self.now.wall_ms = wall_ms;
+            self.pass(0);
+        }
+
+        /// Returns the LSN of the new record.
+        fn pass(&mut self, time_ms: u64) -> Lsn {
+            let lsn = self.now.end_lsn;
+            self.now.end_lsn = lsn.next();
+            self.now.wall_ms += time_ms;
+            self.now.elapsed_ms += time_ms;
+            self.now.newest_ms = self.now.newest_ms.max(self.now.wall_ms);
+            self.clock.handle_reading(self.now);
+            lsn
+        }
+    }
+
+    #[test]
+    fn a_clock_that_jumps_removes_nothing() {
+        let mut clock = TrustedClock::default();
+        let mut now_ms = |newest_ms, wall_ms, elapsed_ms| {
+            let end_lsn = Lsn::FIRST;
+            clock.handle_reading(ClockReading { end_lsn, newest_ms, wall_ms, elapsed_ms });
+            clock.now_ms()
+        };
+        assert_eq!(now_ms(START, START + 5, 10), START + 5);
+        assert_eq!(now_ms(START, START + DAY, 10), START + HOUR);
+        // After a weekend without power it catches up.
+        assert_eq!(now_ms(START, START + DAY, 10 + 2 * HOUR), START + 5 * HOUR);
+        assert_eq!(now_ms(START, START + DAY, 10 + DAY), START + DAY);
+        assert_eq!(now_ms(START + DAY, START + DAY, 10 + DAY), START + DAY);
+    }
+
+    #[test]
+    fn each_jump_protects_the_deadlines_before_it() {
+        let mut machine = Machine::new();
+        let first_lsn = machine.pass(1000);
+        machine.set_wall(START + 10 * DAY);
+        let second_lsn = machine.pass(1000);
+        machine.set_wall(START + 20 * DAY);
+        let third_lsn = machine.pass(1000);
+        machine.pass(2 * HOUR);
+        assert!(!machine.clock.has_passed(START + 2 * DAY, first_lsn));
+        assert!(!machine.clock.has_passed(START + 20 * DAY + HOUR, first_lsn));
+        assert!(machine.clock.has_passed(START + 10 * DAY + HOUR, second_lsn));
+        assert!(!machine.clock.has_passed(START + 12 * DAY, second_lsn));
+        assert!(machine.clock.has_passed(START + 20 * DAY + HOUR, third_lsn));
+        assert!(!machine.clock.has_passed(START + 20 * DAY + 3 * HOUR, third_lsn));
+        machine.pass(20 * DAY);
+        assert!(machine.clock.has_passed(START + 40 * DAY, first_lsn));
+        assert_eq!(machine.clock.periods().len(), 1, "the clock has caught up");
+    }
+
+    #[test]
+    fn a_jump_that_was_corrected_does_not_excuse_the_next_one() {
+        let mut machine = Machine::new();
+        machine.set_wall(START + 400 * DAY);
+        machine.set_wall(START);
+        let set_lsn = machine.pass(1000);
+        machine.set_wall(START + 400 * DAY);
+        machine.pass(2 * HOUR);
+        assert!(!machine.clock.has_passed(START + 400 * DAY + HOUR, set_lsn));
+    }
+}
