@@ -240,7 +240,7 @@ fn a_cluster_gets_a_lost_log_back_from_the_backup() {
         cluster.kill(number);
         fs::remove_dir_all(cluster.directory(number).join("logs/2")).unwrap();
     }
-    // Releases up to 0.1.0 leave this file in an emptied directory.
+    // The server may have written this file while the directory was emptied.
     fs::create_dir(cluster.directory(1).join("logs/2")).unwrap();
     fs::write(cluster.directory(1).join("logs/2/backups.json"), "[]").unwrap();
     cluster.start_all();
@@ -253,11 +253,13 @@ fn a_cluster_gets_a_lost_log_back_from_the_backup() {
         log if log["members"] == json!([1, 2, 3]) => Ok(()),
         log => Err(log.to_string()),
     });
-    cluster.kill(3);
     let mut append = cluster.client("append", &[1, 2]);
     text(feed(append.args(["--stream", "eu/a"]), lines_of(50..60).as_bytes()));
-    eventually("all records", || {
-        let read = cluster.client("read", &[1, 2]).args(["--stream", "eu/a"]).output().unwrap();
-        if text_of(&read.stdout) == lines_of(0..60) { Ok(()) } else { Err(format!("{read:?}")) }
-    });
+    for number in 1..=3 {
+        eventually("a copy with all records", || {
+            let mut read = cairnlog("read", &cluster.directory(number));
+            let read = read.args(["--stream", "eu/a"]).output().unwrap();
+            if text_of(&read.stdout) == lines_of(0..60) { Ok(()) } else { Err(format!("{read:?}")) }
+        });
+    }
 }
