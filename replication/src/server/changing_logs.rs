@@ -5,6 +5,7 @@
 //!
 //! Bounds: [`OPEN_MAX`] for the first step.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,10 +34,53 @@ const OPEN_MAX: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(50);
 /// Most streams that an answer counts.
 const COUNTED_MAX: usize = 10_000;
+/// Most consumers that a plan names.
+const NAMED_MAX: usize = 20;
 const MB: u64 = 1_000_000;
 
 fn refused(text: impl Into<String>) -> Failure {
     failure(Outcome::Final, Reason::Invalid, text)
+}
+
+/// What exists below a folder, in the first [`COUNTED_MAX`] streams of each log.
+#[derive(Default)]
+struct Below {
+    streams: usize,
+    /// The first consumers by name: one more than a plan names.
+    consumers: BTreeSet<String>,
+}
+
+impl Below {
+    fn of(streams: &ReplicaStreams, folder: &str) -> Result<Below, StreamError> {
+        let mut below = Below::default();
+        for stream in streams.list(folder, None, COUNTED_MAX)?.0 {
+            let consumers = stream.consumers.into_iter().map(|consumer| consumer.name).collect();
+            below.add(Below { streams: 1, consumers });
+        }
+        Ok(below)
+    }
+
+    fn add(&mut self, more: Below) {
+        self.streams += more.streams;
+        self.consumers.extend(more.consumers);
+        while self.consumers.len() > NAMED_MAX + 1 {
+            self.consumers.pop_last();
+        }
+    }
+
+    /// What a new log for the folder means for the workers of these consumers.
+    fn workers(&self, folder: &str) -> Option<String> {
+        if self.consumers.is_empty() {
+            return None;
+        }
+        let names: Vec<&str> = self.consumers.iter().take(NAMED_MAX).map(String::as_str).collect();
+        let more = if self.consumers.len() > NAMED_MAX { ", and others" } else { "" };
+        Some(format!(
+            "these consumers process streams below {folder}, and can store the results of a new \
+             stream only in its log: {}{more}",
+            names.join(", ")
+        ))
+    }
 }
 
 impl Process {
@@ -289,18 +333,18 @@ impl Process {
     ) -> Result<Vec<(String, String)>, Failure> {
         let prefix = wish.folder.clone();
         let look = move |streams: &ReplicaStreams| {
-            let inside = streams.list(&prefix, None, COUNTED_MAX).map_or(0, |(all, _)| all.len());
+            let below = Below::of(streams, &prefix).unwrap_or_default();
             let readers = streams.log_consumers().0.into_iter().map(|reader| reader.name);
-            ((inside, readers.collect::<Vec<_>>().join(", ")), streams.expires().1)
+            ((below, readers.collect::<Vec<_>>().join(", ")), streams.expires().1)
         };
-        let (mut inside, readers) = log.settled(look).await?.unwrap_or_default();
+        let (mut below, readers) = log.settled(look).await?.unwrap_or_default();
         for (node, _) in self.logs.nodes() {
             let Some(log) = node.log().filter(|log| log.has_streams()) else { continue };
             let prefix = wish.folder.clone();
-            let count = log
-                .with_streams(move |streams| Ok(streams.list(&prefix, None, COUNTED_MAX)?.0.len()));
-            inside += count.await.unwrap_or(0);
+            let found = log.with_streams(move |streams| Below::of(streams, &prefix));
+            below.add(found.await.unwrap_or_default());
         }
+        let inside = below.streams;
         let folder = &wish.folder;
         // A link there leads to another disk.
         let directory = &self.node.site.config.directory;
@@ -313,6 +357,7 @@ impl Process {
             ("lost", wish.lost.map(|log| format!("log {log} and all its streams"))),
             ("stay", (inside > 0).then(|| format!("{more}{inside} streams below {folder} stay where they are"))),
             ("appends", Some(format!("one append cannot name a new stream below {folder} and any stream outside"))),
+            ("workers", below.workers(folder)),
             ("readers", (!readers.is_empty()).then(|| {
                 format!("these consumers read the whole log 1, and do not get the new streams: {readers}")
             })),
