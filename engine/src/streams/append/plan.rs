@@ -9,6 +9,7 @@ use super::{BranchPoint, Change, StreamAppend, StreamPlace};
 use crate::Lsn;
 use crate::format::batch::ProducerRun;
 use crate::format::bytes::to_u32;
+use crate::format::consumer::NAME_BYTES_MAX;
 use crate::format::stream_runs::{StreamRun, of_created};
 use crate::streams::error::StreamError;
 use crate::streams::logs::KnownLogs;
@@ -65,6 +66,7 @@ impl<'a> Plan<'a> {
         if appends.iter().any(|append| append.stream.is_some()) {
             table.check_complete()?;
         }
+        check_name_lengths(appends)?;
         if let Some(logs) = &table.rest.logs {
             let names = appends.iter().flat_map(|append| {
                 let source = append.branch.as_ref().map(|point| &*point.source);
@@ -339,6 +341,28 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// Refuses a name over the limit before another error can quote it.
+fn check_name_lengths(appends: &[StreamAppend<'_>]) -> Result<(), StreamError> {
+    for append in appends {
+        let source = append.branch.as_ref().map(|point| &*point.source);
+        let mut names = append.stream_name().into_iter().chain(source);
+        if let Some(name) = names.find(|name| name.len() > NAME_BYTES_MAX) {
+            return Err(StreamError::Name(name.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the append finds its stream in this log, or may create it here.
+fn reaches_stream(table: &StreamTable, stream: &str, append: &StreamAppend<'_>) -> bool {
+    use StreamError::{Deleted, Expired, Unknown};
+    match table.find(stream) {
+        Ok(_) => true,
+        Err(Unknown(_) | Deleted(_) | Expired(_)) => append.creates().is_some(),
+        Err(_) => false,
+    }
+}
+
 /// Checks that the stream is still the one of a claim.
 fn check_claim(
     table: &StreamTable,
@@ -428,6 +452,10 @@ fn repeated(
             places.push(StreamPlace { sequences: next..next, last_lsn, request: None });
             continue;
         };
+        if append.stream.is_some() && !reaches_stream(table, stream, append) {
+            // The refusal must be about the stream: another log may have it, with this producer.
+            return Ok(None);
+        }
         match table.check_request(stream, request, now_ms)? {
             Some(known) => {
                 let found = table.find(stream).map(|(_, found)| found);
