@@ -1,5 +1,6 @@
 //! Why an operation on streams failed.
 
+use std::fmt;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -7,6 +8,22 @@ use serde::{Deserialize, Serialize};
 use crate::error::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
 use crate::format::consumer::NAME_BYTES_MAX;
 use crate::{Lsn, LsnRange};
+
+/// Characters that a message quotes of a text which is too long for a name.
+const QUOTED_CHARS: usize = 64;
+
+/// A name in a message. It comes from a user, so it can have any length.
+struct Quoted<'a>(&'a str);
+
+impl fmt::Display for Quoted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.0.len() <= NAME_BYTES_MAX {
+            return write!(f, "{:?}", self.0);
+        }
+        let start: String = self.0.chars().take(QUOTED_CHARS).collect();
+        write!(f, "{start:?}... (over {NAME_BYTES_MAX} bytes)")
+    }
+}
 
 /// Why an operation on a stream failed. Each variant says what to do.
 #[derive(Clone, Debug, thiserror::Error, Serialize, Deserialize)]
@@ -16,12 +33,13 @@ pub enum StreamError {
     /// The name is empty, has more than 1024 bytes, or contains control characters. Or it begins with `__cairnlog/`, which new
     /// streams cannot. Choose another one.
     #[error(
-        "{0:?} is no name for a stream: it takes 1 to {NAME_BYTES_MAX} bytes without control characters, and cannot begin with \
-         __cairnlog/"
+        "{} is no name for a stream: it takes 1 to {NAME_BYTES_MAX} bytes without control characters, and cannot begin with \
+         __cairnlog/",
+        Quoted(.0)
     )]
     Name(String),
     /// There is no stream with this name. Create it, or look at the list.
-    #[error("there is no stream {0:?}: create it first")]
+    #[error("there is no stream {}: create it first", Quoted(.0))]
     Unknown(String),
     /// The stream was deleted. Its name can be used for a new one.
     #[error("the stream {0:?} was deleted: create it to use the name again")]
@@ -101,7 +119,8 @@ pub enum StreamError {
     Twice(String),
     /// The name is empty, has more than 1024 bytes, or contains control characters. Choose another one.
     #[error(
-        "{0:?} is no name for a consumer or producer: it takes 1 to {NAME_BYTES_MAX} bytes without control characters"
+        "{} is no name for a consumer or producer: it takes 1 to {NAME_BYTES_MAX} bytes without control characters",
+        Quoted(.0)
     )]
     Client(String),
     /// The consumer is not where the append expects it: another worker was faster. Nothing was written.
@@ -118,7 +137,9 @@ pub enum StreamError {
     },
     /// The records of a claim are those of an earlier stream with this name, or were replaced by a restore. Nothing was written.
     /// Claim again.
-    #[error("the stream {name:?} of the claim {id} is gone, or was replaced: claim again")]
+    #[error(
+        "the stream {name:?} of the claim {id:.QUOTED_CHARS$} is gone, or was replaced: claim again"
+    )]
     Claim {
         /// The stream.
         name: String,
@@ -235,6 +256,21 @@ pub enum StreamError {
 }
 
 impl StreamError {
+    /// The same error, small enough for a response: it keeps only the start of a name that is over
+    /// the limit. Its message stays the same.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shortened(mut self) -> StreamError {
+        use StreamError::{Claim, Client, Name, Unknown};
+        if let Name(text) | Unknown(text) | Client(text) | Claim { id: text, .. } = &mut self {
+            let mut starts = text.char_indices().map(|(start, _)| start);
+            if let Some(end) = starts.find(|start| *start > NAME_BYTES_MAX) {
+                text.truncate(end);
+            }
+        }
+        self
+    }
+
     /// Whether the wish itself was refused, and not because of the state of the log or the disk.
     #[must_use]
     pub fn is_refusal(&self) -> bool {
