@@ -1,7 +1,9 @@
 //! Appends to one stream or several, all or nothing.
 //!
-//! Owns a caller's wishes. `plan` checks them and makes records of them. `table` keeps the streams.
+//! Owns a caller's wishes. `plan` checks them and makes records of them. `outcome` finds what a
+//! stored append did. `table` keeps the streams.
 
+mod outcome;
 mod plan;
 
 use std::borrow::Cow;

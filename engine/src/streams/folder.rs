@@ -8,10 +8,11 @@ use super::reading::StreamRecord;
 use super::replica_streams::ReplicaStreams;
 use super::shared::each_record;
 use super::table::StreamTable;
-use crate::Lsn;
 use crate::error::ReadError;
 use crate::format::consumer::is_name;
 use crate::read::Records;
+use crate::record::{BatchBytes, Record};
+use crate::{Epoch, Lsn};
 
 /// Bytes of batches that one read looks at.
 const LOOKED_BYTES: usize = 64 << 20;
@@ -19,7 +20,24 @@ const LOOKED_BYTES: usize = 64 << 20;
 /// A record, and the name of its stream.
 pub type FolderRecord = (Arc<str>, StreamRecord);
 
+impl StreamRecord {
+    /// A record of a stream that another node has read from the log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copied(sequence: u64, lsn: Lsn, epoch: Epoch, time_ms: u64, bytes: &[u8]) -> Self {
+        let batch = BatchBytes::Read(bytes.into());
+        let record = Record { lsn, epoch, time_ms, batch, place: 0..bytes.len() };
+        StreamRecord { sequence, record }
+    }
+}
+
 impl ReplicaStreams {
+    /// The table has all records below this LSN. On a leader, the last ones may not be committed.
+    #[must_use]
+    pub fn table_lsn(&self) -> Lsn {
+        self.streams.look(|_| ()).1
+    }
+
     /// Those of the next `max` streams by name that have records for a consumer. Returns also the last name that was looked at,
     /// unless there is no further one.
     #[must_use]
@@ -75,7 +93,7 @@ impl ReplicaStreams {
         self.follow()?;
         let view = self.streams.view();
         // The table may not know the streams of later records yet.
-        let end_lsn = self.streams.end_lsn().min(self.streams.look(|_| ()).1);
+        let end_lsn = self.streams.end_lsn().min(self.table_lsn());
         // A new reader begins with the oldest record. Others learn that retention has removed some.
         let from = if from == Lsn::NONE { view.first_lsn() } else { from };
         let (mut found, mut looked, mut length) = (Vec::new(), 0, 0);
