@@ -140,7 +140,8 @@ pub use node::config::{Coordination, ServerConfig};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use node_streams::{
-    FolderPlace, FolderRecord, NodeStreams, StreamPart, StreamRecords, StreamUse, StreamWatch,
+    FolderPlace, FolderReader, FolderRecord, NodeStreams, StreamPart, StreamRecords, StreamUse,
+    StreamWatch,
 };
 pub use protocol::members::MembershipChange;
 pub use protocol::node_id::NodeId;

@@ -8,12 +8,17 @@
 //!                                                        test `every_node_has_what_was_acknowledged` in tests/node_streams.rs
 //!  H2. A reader that waits is woken by records of its own stream only.                                     see `node::watch`
 //!  H3. A node that stops finishes what it has begun, and begins nothing new.       test `a_stopping_node_finishes_appends`
+//!  H4. Whatever takes a `StreamInfo` is about that stream, never about a later one of its name,
+//!      and is refused only because of committed records.
+//!          test `a_description_stays_with_its_stream` in tests/node_streams/responses.rs
 //!
 //! Bounds: one question to the leader at a time, for all reads that wait, and [`READS_MAX`] reads of the log, which have a batch
 //! in memory each. Nothing takes longer than [`LONGEST`].
 
 mod by_name;
 mod folder;
+mod horizon;
+mod times;
 mod work;
 
 use std::collections::{BTreeMap, HashMap};
@@ -21,9 +26,9 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-pub use self::folder::{FolderPlace, FolderRecord};
+pub use self::folder::{FolderPlace, FolderReader, FolderRecord};
 pub use cairnlog_engine::streams::StreamUse;
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamInfo};
+use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError, StreamInfo};
 use cairnlog_engine::{Epoch, Lsn, RecordRef};
 use parking_lot::Mutex;
 use tokio::runtime::{self, Handle};
@@ -42,12 +47,11 @@ use crate::node::append::{Append, Content};
 use crate::node::leader::DEADLINE;
 use crate::node::look::Stopped;
 pub use crate::node::read::Cursor as StreamRecords;
-use crate::node::read::{Reached, Take};
+use crate::node::read::{Reached, Take, check_id};
 pub use crate::node::watch::StreamWatch;
 use crate::node::watch::StreamWatches;
 use crate::node::working::Turns;
 use crate::node::{Log, Node};
-use crate::protocol::lineages::{end_of_common, lineage_digest};
 use crate::protocol::node_id::NodeId;
 use crate::server::Process;
 use crate::wire::request::{Outcome, Sequence, Visibility};
@@ -84,7 +88,7 @@ struct Inner {
     /// One for each runtime with callers, so that one wake-up of its thread answers many appends.
     answers: Mutex<HashMap<runtime::Id, Answers>>,
     lineage: OnceLock<u32>,
-    reads: Semaphore,
+    reads: Arc<Semaphore>,
     turns: Turns,
     /// Of workers that wait.
     questions: Semaphore,
@@ -138,7 +142,7 @@ impl NodeStreams {
             watches,
             answers: Mutex::default(),
             lineage: OnceLock::new(),
-            reads: Semaphore::new(READS_MAX),
+            reads: Arc::new(Semaphore::new(READS_MAX)),
             turns: Turns::default(),
             questions: Semaphore::new(QUESTIONS_MAX),
             room: Semaphore::new(APPENDS_BYTES_MAX),
@@ -159,8 +163,8 @@ impl NodeStreams {
         let Ok(of_log) = self.of(log) else { return 0 };
         let known = of_log.0.lineage.get().copied();
         let look = || {
-            let id = of_log.0.node.upgrade()?.log()?.storage.identity().lineage_id;
-            Some(*of_log.0.lineage.get_or_init(|| lineage_digest(id)))
+            let lineage = of_log.0.node.upgrade()?.log()?.lineage();
+            Some(*of_log.0.lineage.get_or_init(|| lineage))
         };
         known.or_else(look).unwrap_or(0)
     }
@@ -169,12 +173,9 @@ impl NodeStreams {
     #[must_use]
     pub fn has_kept(&self, log: u32, lineage: u32, lsn: Lsn) -> bool {
         let current = self.lineage(log);
-        if lineage == current || lineage == 0 || current == 0 || lsn == Lsn::NONE {
-            return true;
-        }
         let node = self.of(log).ok().and_then(|of_log| of_log.0.node.upgrade());
         let log = node.as_ref().and_then(|node| node.log());
-        log.is_none_or(|log| lsn < end_of_common(&log.storage.replica().log().epochs(), lineage))
+        log.is_none_or(|log| log.has_kept(current, lineage, lsn))
     }
 
     /// Appends to this log.
@@ -247,11 +248,28 @@ impl NodeStreams {
 
     /// Describes a stream of this log.
     async fn look_here(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
-        let late = || {
-            let text = format!("no quorum answers for {} s", LONGEST.as_secs());
-            Err(ClientError::retryable(text))
-        };
-        timeout(LONGEST, self.look_at(stream, kind)).await.unwrap_or_else(|_| late())
+        // Boxed, because a reader that waits would keep the memory of this future.
+        in_time(Box::pin(self.look_at(stream, kind))).await
+    }
+
+    /// Describes the same stream again, with everything that was acknowledged before, and notes
+    /// that it is used.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if it is gone, also if another stream has its name. Or no leader was
+    /// found before the deadline.
+    pub async fn look_again(
+        &self,
+        info: &StreamInfo,
+        kind: StreamUse,
+    ) -> Result<StreamInfo, ClientError> {
+        let looked = self.of(info.log)?.look_here(&info.name, kind).await;
+        let mut now = looked.map_err(missing_as_deleted)?;
+        if now.id != info.id {
+            return Err(ClientError::Stream(StreamError::Deleted(now.name)));
+        }
+        now.log = info.log;
+        Ok(now)
     }
 
     async fn look_at(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
@@ -265,35 +283,32 @@ impl NodeStreams {
                     found => return Ok(found?),
                 }
             }
-            let committed = self.committed(&node, stream, kind).await?;
+            let committed = self.committed(&node, Some((stream, kind))).await?;
             tell_committed(log, committed);
             if log.wait_for(committed.lsn, Visibility::Committed).await {
                 let name = stream.to_owned();
-                let found = log.with_streams(move |streams| {
-                    streams.follow()?;
-                    streams.info(&name).0
-                });
                 let is_sure = log.site.endpoint.log() == 1 && log.site.logs.borrow().1;
-                match found.await {
+                match log.committed_view(move |streams| streams.info(&name).0).await {
+                    Ok(Some(info)) => return Ok(info),
+                    Ok(None) => {}
                     // Another log may have it: the leader knows.
                     Err(Stopped::Refused(_)) if !is_sure => {}
-                    found => return Ok(found?),
+                    Err(stopped) => return Err(stopped.into()),
                 }
             }
         }
         node.client().look_at_stream(stream, kind).await
     }
 
-    /// How far the leader has committed. It also learns how the stream is used. One question serves all reads that wait.
+    /// How far the leader has committed. It also learns how a stream is used. One question serves all reads that wait.
     async fn committed(
         &self,
         node: &Arc<Node>,
-        stream: &str,
-        kind: StreamUse,
+        used: Option<(&str, StreamUse)>,
     ) -> Result<Committed, ClientError> {
         let read = {
             let mut uses = self.0.uses.lock();
-            uses.streams.push((stream.to_owned(), kind));
+            uses.streams.extend(used.map(|(stream, kind)| (stream.to_owned(), kind)));
             uses.reads += 1;
             uses.reads
         };
@@ -343,7 +358,8 @@ impl NodeStreams {
         let node = of_log.node()?;
         let _answering = node.site.lanes.try_acquire().map_err(|_| stopping())?;
         let Some(log) = with_all(&node, info) else {
-            let part = of_log.read_elsewhere(info, from, |record| add(&mut all, record)).await?;
+            let read = of_log.read_elsewhere(info, from, |record| add(&mut all, record));
+            let part = Box::pin(read).await.map_err(missing_as_deleted)?;
             return Ok((all, part, None));
         };
         let cursor = open.unwrap_or_else(|| StreamRecords::of_stream(&info.name, info.id, from));
@@ -356,8 +372,12 @@ impl NodeStreams {
                 ControlFlow::Break(()) => Take::AndStop,
             }
         };
-        let (cursor, (all, mut part), reached) = log.read(cursor, (all, part), take).await?;
-        drop(reading);
+        let read = async {
+            let read = log.read(cursor, (all, part), take).await;
+            drop(reading);
+            read
+        };
+        let (cursor, (all, mut part), reached) = with_committed_refusal(log, read).await?;
         if let Reached::End(ended) = reached {
             part.is_at_end = true;
             if let Some(lsn) = ended {
@@ -382,7 +402,7 @@ impl NodeStreams {
         }
         let mut part = StreamPart { next_sequence: from, ..StreamPart::default() };
         if from < now.sequences.end {
-            let options = StreamReadOptions::default().with_from(from);
+            let options = StreamReadOptions::default().identified(info.id).with_from(from);
             let options = options.with_count(now.sequences.end - from).after(now.last_lsn);
             let mut reader = client.read_stream(&info.name, options).await?;
             while let Some(next) = reader.next_record().await? {
@@ -416,12 +436,11 @@ impl NodeStreams {
         }
         let node = self.of(info.log)?.node()?;
         let Some(log) = with_all(&node, info) else { return Ok(None) };
-        let name = info.name.clone();
-        Ok(log.with_streams(move |streams| streams.lsn_before(&name, sequence)).await?)
+        look_up(log, info, move |streams, name| streams.lsn_before(name, sequence)).await
     }
 
     /// The number of the first record that was appended at or after this time, in milliseconds since 1970. The end of the
-    /// stream if there is none.
+    /// stream in `info` if that has none.
     ///
     /// # Errors
     /// As for [`NodeStreams::read`].
@@ -432,35 +451,21 @@ impl NodeStreams {
     ) -> Result<u64, ClientError> {
         let of_log = self.of(info.log)?;
         let node = of_log.node()?;
-        let Some(log) = with_all(&node, info) else {
-            let options = StreamReadOptions::default().with_since_ms(time_ms).with_count(1);
-            let mut reader = of_log.0.client.read_stream(&info.name, options).await?;
-            let found = reader.next_record().await?;
-            return Ok(found.map_or(info.sequences.end, |record| record.sequence));
+        let sequence = match with_all(&node, info) {
+            Some(log) => {
+                look_up(log, info, move |streams, name| streams.sequence_at_time(name, time_ms))
+                    .await?
+            }
+            None => {
+                let options = StreamReadOptions::default().identified(info.id).after(info.last_lsn);
+                let options = options.with_since_ms(time_ms).with_count(1);
+                let mut reader = of_log.0.client.read_stream(&info.name, options).await?;
+                let found = reader.next_record().await.map_err(missing_as_deleted)?;
+                found.map_or(info.sequences.end, |record| record.sequence)
+            }
         };
-        let name = info.name.clone();
-        Ok(log.with_streams(move |streams| streams.sequence_at_time(&name, time_ms)).await?)
-    }
-
-    /// Lists streams of this log, with every change that was acknowledged so far. Without a leader, this node tells what it knows.
-    async fn list_here(
-        &self,
-        prefix: &str,
-        after: Option<&str>,
-        max: usize,
-    ) -> Result<Vec<StreamInfo>, ClientError> {
-        let node = self.node()?;
-        let Some(log) = node.log().filter(|log| log.has_streams()) else {
-            return self.0.client.list_streams(prefix, after, max).await;
-        };
-        let (prefix, after) = (prefix.to_owned(), after.map(str::to_owned));
-        // Each question about a stream waits for the newest changes.
-        let _ = timeout(5 * PAUSE, self.look_here("", StreamUse::Look)).await;
-        let found = log.with_streams(move |streams| {
-            streams.follow()?;
-            Ok(streams.list(&prefix, after.as_deref(), max)?.0)
-        });
-        Ok(found.await?)
+        // The stream may have grown, on a leader by records that are not committed.
+        Ok(sequence.min(info.sequences.end))
     }
 
     /// Watches a stream. Begin to watch before the read whose end is waited for.
@@ -485,6 +490,61 @@ impl NodeStreams {
 
 fn stopping() -> ClientError {
     ClientError::retryable("this node is shutting down")
+}
+
+/// Ends a request that changes nothing after [`LONGEST`].
+async fn in_time<T>(
+    request: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    timeout(LONGEST, request).await.unwrap_or_else(|_| {
+        let text = format!("no quorum answers for {} s", LONGEST.as_secs());
+        Err(ClientError::retryable(text))
+    })
+}
+
+/// The error for a stream that a log had. If the log lacks it now, it was deleted: a stream of the
+/// same name in another log is another stream.
+fn missing_as_deleted(error: ClientError) -> ClientError {
+    match error {
+        ClientError::Stream(StreamError::Unknown(name) | StreamError::InLog { name, .. }) => {
+            ClientError::Stream(StreamError::Deleted(name))
+        }
+        error => error,
+    }
+}
+
+/// Reads a stream from the copy of this node. A leader knows deletions and trims that are not
+/// committed, so its refusal waits for their commit.
+async fn with_committed_refusal<T>(
+    log: &Arc<Log>,
+    read: impl Future<Output = Result<T, Stopped>>,
+) -> Result<T, ClientError> {
+    let was_leader = log.led().is_some();
+    let stopped = match read.await {
+        Ok(found) => return Ok(found),
+        Err(Stopped::Refused(error)) if was_leader || log.led().is_some() => {
+            Box::pin(log.refuse(error)).await
+        }
+        Err(stopped) => stopped,
+    };
+    Err(missing_as_deleted(stopped.into()))
+}
+
+/// Looks up something by the name of a stream, and checks that it is still the described one.
+async fn look_up<T: Send + 'static>(
+    log: &Arc<Log>,
+    info: &StreamInfo,
+    find: impl FnOnce(&ReplicaStreams, &str) -> Result<T, StreamError> + Send + 'static,
+) -> Result<T, ClientError> {
+    let name = info.name.clone();
+    let id = info.id;
+    let found = log.with_streams(move |streams| {
+        streams.follow()?;
+        let found = find(streams, &name);
+        check_id(streams, &name, id)?;
+        found
+    });
+    with_committed_refusal(log, found).await
 }
 
 /// The log of this node, if it has the records that another one may have told of.

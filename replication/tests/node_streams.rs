@@ -1,5 +1,7 @@
 //! Streams for programs in the processes of the nodes: every node answers, with everything that was acknowledged.
 
+mod responses;
+
 use std::ops::ControlFlow;
 use std::time::Duration;
 

@@ -114,7 +114,8 @@ impl Client {
         let first = appends.iter().find_map(StreamAppend::stream_name).unwrap_or_default();
         let send = |client: Client| async move {
             let encode = |sequence| encode(options.ack, sequence, appends);
-            append(&client.cluster, (options.numbering, 1), encode, appended).await
+            let answer = append(&client.cluster, (options.numbering, 1), encode, appended).await;
+            client.corrected(appends, answer).await
         };
         // Numbers of producers and positions in the log count in each log. So the program chooses it.
         let is_own = matches!(options.numbering, Numbering::From(_))
@@ -139,7 +140,8 @@ impl Client {
         is_in_doubt: bool,
     ) -> Result<AppendedToStreams, ClientError> {
         let encode = |sequence| encode(ack, sequence, appends);
-        send(&self.cluster, encode, sequence, appended, is_in_doubt).await
+        let answer = send(&self.cluster, encode, sequence, appended, is_in_doubt).await;
+        self.corrected(appends, answer).await
     }
 
     /// Asks the leader to tell each commit. Returns when it stops telling.
@@ -235,8 +237,9 @@ impl Client {
         options: StreamReadOptions,
     ) -> Result<StreamReader, ClientError> {
         let lane = ReadLane::start(Arc::clone(&self.cluster)).await?;
-        let StreamReadOptions { start: mut from, consumer, min_lsn, count, follows } = options;
-        let (mut id, mut missing) = (None, None);
+        let StreamReadOptions { start: mut from, mut id, consumer, min_lsn, count, follows } =
+            options;
+        let mut missing = None;
         if let Some(consumer) = consumer {
             // The leader knows the newest position.
             let info = self.stream_info(stream).await?;
@@ -261,19 +264,24 @@ impl Client {
         &self,
         request: &StreamRequest,
     ) -> Result<T, ClientError> {
-        let decode = |answer| match answer {
-            Response::Json(text) => serde_json::from_str(&text)
-                .map_err(|error| ClientError::over(format!("a strange answer: {error}"))),
-            _ => Err(ClientError::unknown("the answer is none about streams")),
-        };
         // A lost claim has locked records.
         let may_repeat = !matches!(request, StreamRequest::Claim { .. });
         let request = Request::Streams(json(request));
-        self.cluster.ask_leader((&request, may_repeat), decode).await
+        self.cluster.ask_leader((&request, may_repeat), decode_json).await
     }
 }
 
-fn json(request: &StreamRequest) -> String {
+pub(super) fn decode_json<T: for<'a> serde::Deserialize<'a>>(
+    answer: Response,
+) -> Result<T, ClientError> {
+    match answer {
+        Response::Json(text) => serde_json::from_str(&text)
+            .map_err(|error| ClientError::over(format!("a strange answer: {error}"))),
+        _ => Err(ClientError::unknown("the answer is none about streams")),
+    }
+}
+
+pub(super) fn json(request: &impl serde::Serialize) -> String {
     serde_json::to_string(request).expect("it has only texts and numbers")
 }
 
@@ -321,6 +329,7 @@ pub(crate) fn appended_of(response: Response) -> Result<AppendedToStreams, Clien
 #[non_exhaustive]
 pub struct StreamReadOptions {
     pub(crate) start: StreamStart,
+    pub(crate) id: Option<Lsn>,
     pub(crate) consumer: Option<String>,
     pub(crate) min_lsn: Option<Lsn>,
     /// Read at most this many records. Default: `None`.
@@ -338,6 +347,12 @@ impl StreamReadOptions {
     /// Reads from a server that has the record with this LSN.
     pub(crate) fn after(mut self, last_lsn: Lsn) -> StreamReadOptions {
         self.min_lsn = Some(last_lsn.next());
+        self
+    }
+
+    /// Reads only the stream with this id, and not a later one of the same name.
+    pub(crate) fn identified(mut self, id: Lsn) -> StreamReadOptions {
+        self.id = Some(id);
         self
     }
 

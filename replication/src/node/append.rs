@@ -142,13 +142,8 @@ impl Log {
         if let (Content::Streams(appends), None) = (append.content, &placed.write) {
             if placed.streams.is_none() {
                 // A duplicate, of which the first record is known.
-                let count = |append: &StreamAppend<'_>| {
-                    u32::try_from(append.record_bytes().len()).unwrap_or(u32::MAX)
-                };
-                let counts: Vec<u32> = appends.iter().map(count).collect();
-                let first = placed.written.lsns.start;
-                let found = self.with_streams(move |streams| streams.places_at(first, &counts));
-                let (lsns, places) = found.await?;
+                let first_lsn = placed.written.lsns.start;
+                let (lsns, places) = Box::pin(self.first_answer(appends, first_lsn)).await?;
                 (placed.written.lsns, placed.streams) = (lsns, Some(Ok(places)));
             } else if append.ack >= Ack::Quorum && !self.handle.ack_progress().borrow().degraded {
                 // Another node may lead, with other streams.

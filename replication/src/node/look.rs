@@ -56,7 +56,9 @@ impl From<Stopped> for Response {
     fn from(stopped: Stopped) -> Response {
         match stopped {
             Stopped::Failed(failure) => Response::Failed(failure),
-            Stopped::Refused(error) => Response::StreamRefused(json(&StreamRefusal::from(error))),
+            Stopped::Refused(error) => {
+                Response::StreamRefused(json(&StreamRefusal::from(error.shortened())))
+            }
         }
     }
 }
@@ -194,6 +196,38 @@ impl Log {
             self.confirm().await?;
         }
         Ok(Some(found))
+    }
+
+    /// On a leader: waits until all records so far are committed, and returns the commit LSN. No
+    /// append that was acknowledged before the call has a record at or after it.
+    pub(crate) async fn commit_point(self: &Arc<Self>) -> Result<Lsn, Failure> {
+        self.settled(|streams| ((), streams.table_lsn())).await?;
+        Ok(self.committed_lsn())
+    }
+
+    /// What the streams of this node show, on a leader or a follower, if all of it is committed.
+    /// `None` if the log has no streams here, or if this node has begun or stopped to lead.
+    pub(crate) async fn committed_view<T: Send + 'static>(
+        self: &Arc<Self>,
+        look: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
+    ) -> Result<Option<T>, Stopped> {
+        let found = if self.led().is_some() {
+            match self.settled(|streams| (look(streams), streams.table_lsn())).await {
+                Err(_) if self.led().is_none() => None,
+                settled => settled?,
+            }
+        } else if self.has_streams() {
+            let looked = self.with_streams(|streams| {
+                streams.follow()?;
+                let found = look(streams);
+                let is_committed = streams.table_lsn() <= streams.committed_lsn();
+                Ok(is_committed.then_some(found))
+            });
+            looked.await?
+        } else {
+            None
+        };
+        found.transpose().map_err(|error| self.stopped(error))
     }
 
     /// How a read ends that cannot go on here.

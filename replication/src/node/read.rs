@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::streams::{StreamError, StreamRecord, StreamRecords};
+use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamRecord, StreamRecords};
 use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
 use tokio::time::timeout;
 
@@ -141,14 +141,21 @@ impl Place {
             Place::Stream(name, id, next) => {
                 let unknown = || StreamError::Unknown(name.clone());
                 let streams = log.streams.get().ok_or_else(unknown)?;
-                if streams.info(name).0?.id != *id {
-                    // Another one has its name.
-                    return Err(StreamError::Deleted(name.clone()));
-                }
-                Ok(Open::Stream(streams.read(name, *next)?))
+                let records = streams.read(name, *next);
+                // Checked last, because another stream can get the name at any moment.
+                check_id(streams, name, *id)?;
+                Ok(Open::Stream(records?))
             }
         }
     }
+}
+
+/// Checks that the stream with this id still has its name.
+pub(crate) fn check_id(streams: &ReplicaStreams, name: &str, id: Lsn) -> Result<(), StreamError> {
+    if streams.info(name).0?.id != id {
+        return Err(StreamError::Deleted(name.to_owned()));
+    }
+    Ok(())
 }
 
 impl Open {

@@ -8,16 +8,19 @@
 
 use std::sync::{Arc, Weak};
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::{StreamAppend, StreamInfo, StreamUse};
 use tokio::time::Instant;
 
-use super::{APPENDS_BYTES_MAX, DEADLINE, NodeStreams, stopping};
+use super::horizon::copy_up_to;
+use super::{APPENDS_BYTES_MAX, DEADLINE, NodeStreams, in_time, stopping};
 use crate::client::error::ClientError;
 use crate::client::logs::{Way, numbers_below};
 use crate::client::options::Ack;
 use crate::client::streams::AppendedToStreams;
 use crate::server::Process;
 use crate::server::handle::Server;
+use crate::wire::streams::StreamRequest;
 
 impl Server {
     /// The streams of the cluster, for a program in this process.
@@ -96,22 +99,27 @@ impl NodeStreams {
         }
     }
 
-    /// Lists streams, as this node knows them at the moment; see [`Client::list_streams`](crate::Client::list_streams).
+    /// Lists streams with everything that was acknowledged before, and with nothing that is not
+    /// committed; see [`Client::list_streams`](crate::Client::list_streams).
     ///
     /// # Errors
-    /// The same. Also if a log is closed that may have such a stream.
+    /// A log that may have such a stream is closed, or has no leader before the deadline.
     pub async fn list(
         &self,
         prefix: &str,
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<StreamInfo>, ClientError> {
-        let mut found = self.list_here(prefix, after, max).await?;
-        let others = self.logs_below(prefix).await?.split_off(1);
-        let has_others = !others.is_empty();
-        for log in others {
-            let mut more = self.of(log)?.list_here(prefix, after, max).await?;
-            more.iter_mut().for_each(|info| info.log = log);
+        let horizon = self.horizon(prefix).await?;
+        let numbers = numbers_below(&horizon.logs, prefix);
+        let has_others = numbers.len() > 1;
+        let mut found = Vec::new();
+        for log in numbers {
+            let of_log = self.of(log)?;
+            let mut more = in_time(of_log.list_here(horizon.of(log), prefix, after, max)).await?;
+            if log > 1 {
+                more.iter_mut().for_each(|info| info.log = log);
+            }
             found.append(&mut more);
         }
         if has_others {
@@ -121,6 +129,28 @@ impl NodeStreams {
             found.truncate(max);
         }
         Ok(found)
+    }
+
+    /// Lists streams of this log, with all records before `lsn`.
+    async fn list_here(
+        &self,
+        lsn: Lsn,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<StreamInfo>, ClientError> {
+        let node = self.node()?;
+        let prefix = prefix.to_owned();
+        let after = after.map(str::to_owned);
+        let request = StreamRequest::List { prefix: prefix.clone(), after: after.clone(), max };
+        if let Some(log) = copy_up_to(&node, lsn) {
+            let listed = log
+                .committed_view(move |streams| Ok(streams.list(&prefix, after.as_deref(), max)?.0));
+            if let Some(found) = listed.await? {
+                return Ok(found);
+            }
+        }
+        node.client().ask_about_streams(&request).await
     }
 
     /// The logs that may have streams whose names begin so. Log 1 is the first.

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 
 use super::memory::{Client, Holds, PART_BYTES, RequestBudget};
 use super::{Process, appending, copying, reading};
+use crate::client::prefix::PrefixRequest;
 use crate::driver::handle;
 use crate::events::{Event, EventKind};
 use crate::node::calling::lifetime;
@@ -220,6 +221,10 @@ async fn answer_about_streams(
     request: &str,
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
+    if let Ok(PrefixRequest::ScanPrefix(scan)) = serde_json::from_str(request) {
+        let located = while_connected(sender, log.locate(scan, client.read_budget())).await?;
+        return Ok(located.map_or_else(Response::from, |located| Response::Json(json(&located))));
+    }
     Ok(match serde_json::from_str(request) {
         Ok(StreamRequest::Read(wanted)) => {
             reading::response(reading::read_stream(log, client, wanted, sender).await)?

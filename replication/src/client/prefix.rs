@@ -1,0 +1,97 @@
+//! The request with which a node reads the records below a prefix through the leader, because it
+//! has no copy of the log or lags. It is JSON in a `Request::Streams`. The answer locates the
+//! records, and the node then gets their content with ordinary reads of the log.
+
+use cairnlog_engine::Lsn;
+use serde::{Deserialize, Serialize};
+
+use super::error::ClientError;
+use super::handle::Client;
+use super::streams::{decode_json, json};
+use crate::wire::request::Request;
+
+/// A request about a prefix. It can be repeated. Leaders before version 9 refuse it as invalid.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PrefixRequest {
+    /// Answered by a [`Scanned`] of [`Located`] records.
+    ScanPrefix(Scan),
+}
+
+/// Which records to search in one log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Scan {
+    /// The start of the names of their streams.
+    pub(crate) prefix: String,
+    /// The first LSN. 0: the oldest one of the log.
+    pub(crate) from: Lsn,
+    /// A mark of the lineage in which the reader got `from`. 0: unknown.
+    pub(crate) lineage: u32,
+    /// 0 only checks whether the log still has the records at `from`.
+    pub(crate) records_max: usize,
+    /// One record may be longer.
+    pub(crate) bytes_max: usize,
+}
+
+/// The result of a [`Scan`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Scanned<R> {
+    /// False if retention, a rollback or a restore has removed records at `from`.
+    pub(crate) is_kept: bool,
+    /// A mark of the lineage of the log.
+    pub(crate) lineage: u32,
+    /// Committed records, in the order of the log.
+    pub(crate) records: Vec<R>,
+    /// Where the next scan begins.
+    pub(crate) next: Lsn,
+    /// Whether the scan has passed all records that were committed when it began.
+    pub(crate) is_at_end: bool,
+}
+
+impl<R> Scanned<R> {
+    /// The same result with other records.
+    pub(crate) fn with<T>(&self, records: Vec<T>) -> Scanned<T> {
+        let Scanned { is_kept, lineage, next, is_at_end, .. } = *self;
+        Scanned { is_kept, lineage, records, next, is_at_end }
+    }
+}
+
+/// A record without its content.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Located {
+    pub(crate) stream: String,
+    pub(crate) sequence: u64,
+    pub(crate) lsn: Lsn,
+}
+
+impl Client {
+    /// Has the leader search its log for the records below a prefix.
+    pub(crate) async fn scan_at_leader(&self, scan: Scan) -> Result<Scanned<Located>, ClientError> {
+        let request = Request::Streams(json(&PrefixRequest::ScanPrefix(scan)));
+        self.cluster.ask_leader((&request, true), decode_json).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of different versions exchange these texts.
+    #[test]
+    fn a_scan_is_json() {
+        let prefix = "a/".to_owned();
+        let scan = Scan { prefix, from: Lsn::new(1), lineage: 2, records_max: 3, bytes_max: 4 };
+        assert_eq!(
+            serde_json::to_string(&PrefixRequest::ScanPrefix(scan)).unwrap(),
+            r#"{"scan_prefix":{"prefix":"a/","from":1,"lineage":2,"records_max":3,"bytes_max":4}}"#
+        );
+        let records = vec![Located { stream: "a/b".to_owned(), sequence: 5, lsn: Lsn::new(6) }];
+        let next = Lsn::new(7);
+        let scanned = Scanned { is_kept: true, lineage: 2, records, next, is_at_end: false };
+        assert_eq!(
+            serde_json::to_string(&scanned).unwrap(),
+            r#"{"is_kept":true,"lineage":2,"records":[{"stream":"a/b","sequence":5,"lsn":6}],"next":7,"is_at_end":false}"#
+        );
+    }
+}
