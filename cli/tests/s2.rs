@@ -1,5 +1,7 @@
 //! The S2 API, and appends to several streams, over HTTP.
 
+mod responses;
+
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 

@@ -49,7 +49,7 @@ const ALLOWED: &str = "authorization, content-type, if-match, if-none-match, las
     producer-seq, cairnlog-ack";
 const EXPOSED: &str = "etag, location, stream-next-offset, stream-cursor, stream-up-to-date, stream-closed, stream-ttl, \
     stream-expires-at, stream-sse-data-encoding, producer-epoch, producer-seq, producer-expected-seq, \
-    producer-received-seq, retry-after, cairnlog-ack";
+    producer-received-seq, retry-after, cairnlog-ack, s2-provision-result";
 
 /// See the module documentation.
 pub(crate) struct Site {

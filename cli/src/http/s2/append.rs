@@ -11,20 +11,18 @@ use axum::body::Body;
 use axum::http::{Request, StatusCode};
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{
-    ClientError, StreamAppend, StreamError, StreamPlace, StreamSettings, StreamUse,
+    AppendedToStreams, ClientError, Lsn, StreamAppend, StreamError, StreamSettings,
 };
 use serde::de::{Error as _, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
-use super::{
-    Answer, BATCH_BYTES_MAX, Call, Format, RECORDS_MAX, body_of, json_answer, position, time_of,
-};
+use super::{Answer, BATCH_BYTES_MAX, Call, Format, RECORDS_MAX, body_of, json_answer, position};
 use crate::http::access::Right;
 use crate::http::streams::{MESSAGES_MAX, NUMBERED_BYTES, Refusal};
 
-/// Looking up the times of stored records takes no longer: the client would send them again.
+/// Looking up the times of tails takes no longer: the client would send its stored append again.
 const TIMES_MAX: Duration = Duration::from_secs(2);
 
 /// A record in a request. What the log cannot store is here to be refused.
@@ -60,6 +58,9 @@ struct Part {
     match_seq_num: Option<u64>,
     /// The id of a claim.
     id: Option<String>,
+    /// The holder of a claim. A commit does not depend on it: the position decides.
+    #[serde(rename = "holder")]
+    _holder: Option<IgnoredAny>,
     /// It has processed the records from `from` up to, not including, `to`.
     consumer: Option<String>,
     from: Option<u64>,
@@ -171,9 +172,8 @@ pub(super) async fn to_one(call: &Call<'_>, name: &str, request: Request<Body>) 
         append = append.expecting(expected);
     }
     let appended = call.streams.append(&[append], Default::default()).await?;
-    let place = appended.places.first().cloned().unwrap_or_default();
-    let told = told(call, name, &place, (&mut None, Instant::now() + TIMES_MAX)).await;
-    json_answer(StatusCode::OK, told.to_string())
+    let described = describe(call, &appended).await.pop().unwrap_or_default();
+    json_answer(StatusCode::OK, described.to_string())
 }
 
 pub(super) async fn to_several(call: &Call<'_>, request: Request<Body>) -> Answer {
@@ -191,12 +191,7 @@ pub(super) async fn to_several(call: &Call<'_>, request: Request<Body>) -> Answe
     let appends = appends.collect::<Result<Vec<_>, _>>()?;
     let appended =
         call.streams.append(&appends, Default::default()).await.map_err(naming_the_stream)?;
-    let (mut time_ms, deadline) = (None, Instant::now() + TIMES_MAX);
-    let mut all = Vec::new();
-    for (part, place) in parts.iter().zip(&appended.places) {
-        all.push(told(call, &part.stream, place, (&mut time_ms, deadline)).await);
-    }
-    json_answer(StatusCode::OK, Value::from(all).to_string())
+    json_answer(StatusCode::OK, Value::from(describe(call, &appended).await).to_string())
 }
 
 fn append_of<'a>(
@@ -247,30 +242,29 @@ fn naming_the_stream(error: ClientError) -> Refusal {
     refusal.telling(told)
 }
 
-/// Where the records of an append are. All of them have one time, which is read from the log. If that is not possible at the
-/// moment, it is that of this node's clock: the records are stored, and an error would make the client send them again.
-async fn told(
-    call: &Call<'_>,
-    name: &str,
-    place: &StreamPlace,
-    (known, deadline): (&mut Option<u64>, Instant),
-) -> Value {
-    let Range { start, end } = place.sequences;
-    let time_ms = match known {
-        Some(time_ms) if start < end => *time_ms,
-        _ if Instant::now() >= deadline => now_ms(),
-        _ => {
-            let time = async {
-                let info = call.streams.look(name, StreamUse::Look).await?;
-                time_of(call.streams, &info, end.checked_sub(1)).await
-            };
-            timeout_at(deadline, time).await.ok().and_then(Result::ok).unwrap_or_else(now_ms)
+/// For each part of an append: where its records are, and the end of its stream at the commit.
+///
+/// The append is stored, and an error would make the client send it again. So if no node tells a
+/// time, new records get that of this node's clock, and an older tail gets 0.
+async fn describe(call: &Call<'_>, appended: &AppendedToStreams) -> Vec<Value> {
+    let deadline = Instant::now() + TIMES_MAX;
+    let time_ms = call.streams.time_of_append(appended).await.unwrap_or_else(now_ms);
+    let mut all = Vec::new();
+    for place in &appended.places {
+        let Range { start, end } = place.sequences;
+        if start < end {
+            let end = position(end, time_ms);
+            all.push(json!({"start": position(start, time_ms), "end": end, "tail": end}));
+            continue;
         }
-    };
-    let end = position(end, time_ms);
-    if start == place.sequences.end {
-        return json!({"tail": end});
+        let mut tail_ms = None;
+        if place.last_lsn > Lsn::NONE && Instant::now() < deadline {
+            let lookup = timeout_at(deadline, call.streams.time_at(appended.log, place.last_lsn));
+            if let Ok(Ok(found)) = lookup.await {
+                tail_ms = found;
+            }
+        }
+        all.push(json!({"tail": position(end, tail_ms.unwrap_or(0))}));
     }
-    *known = Some(time_ms);
-    json!({"start": position(start, time_ms), "end": end, "tail": end})
+    all
 }

@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use cairnlog_replication::events::now_ms;
-use cairnlog_replication::{FolderPlace, FolderRecord, NodeStreams};
+use cairnlog_replication::{FolderPlace, FolderReader, FolderRecord};
 use futures_util::stream;
 use serde_json::json;
 use tokio::time::Instant;
@@ -22,11 +22,10 @@ use crate::http::access::{Right, Rights};
 use crate::http::streams::{Memory, Refusal, events_of, header, write_numbered};
 
 struct Reader {
-    streams: NodeStreams,
+    records: FolderReader,
     rights: Rights,
     answers: Memory,
     prefix: String,
-    place: FolderPlace,
     is_base64: bool,
 }
 
@@ -57,14 +56,14 @@ pub(super) async fn records(call: &Call<'_>, request: Request<Body>) -> Answer {
         known.clone_into(&mut after);
     }
     let place = place_of(&after)?;
-    if !call.streams.find_place(&prefix, &place).await? {
+    let is_base64 = Format::of(headers)? == Format::Base64;
+    let Some(records) = call.streams.open_folder(&prefix, place).await? else {
         let text = "records behind this place were removed, by retention, rollback or restore: read without `after`";
         return Err(Refusal::new(StatusCode::GONE, text));
-    }
-    let is_base64 = Format::of(headers)? == Format::Base64;
-    let (streams, rights) = (call.streams.clone(), call.rights.clone());
+    };
+    let rights = call.rights.clone();
     let answers = call.answers.clone();
-    let mut reader = Reader { streams, rights, answers, prefix, place, is_base64 };
+    let mut reader = Reader { records, rights, answers, prefix, is_base64 };
     if is_events {
         return Ok(events_of(stream::unfold(Some(reader), |reader| async move {
             let mut reader = reader?;
@@ -79,7 +78,8 @@ pub(super) async fn records(call: &Call<'_>, request: Request<Body>) -> Answer {
     }
     let (found, has_more) = reader.next(Duration::from_secs(wait.min(WAIT_MAX))).await?;
     let records: Vec<_> = found.iter().map(|record| reader.show(record)).collect();
-    let (records, place) = (records.join(&b","[..]), text_of(&reader.place));
+    let records = records.join(&b","[..]);
+    let place = text_of(reader.records.place());
     let end = format!("],\"after\":\"{place}\",\"has_more\":{has_more}}}");
     let json = [FRONT.as_bytes(), &records, end.as_bytes()].concat();
     json_answer(StatusCode::OK, reader.answers.keep(json).await?)
@@ -88,9 +88,7 @@ pub(super) async fn records(call: &Call<'_>, request: Request<Body>) -> Answer {
 impl Reader {
     /// The next records, and whether there may be more. Waits for them so long.
     async fn next(&mut self, wait: Duration) -> Result<(Vec<FolderRecord>, bool), Refusal> {
-        let (limits, until) = ((RECORDS_MAX, BATCH_BYTES_MAX), Instant::now() + wait);
-        let read = self.streams.read_folder(&self.prefix, &mut self.place, limits, until);
-        let found = read.await?;
+        let found = self.records.next(RECORDS_MAX, BATCH_BYTES_MAX, Instant::now() + wait).await?;
         self.rights.check(Right::Read, &self.prefix)?;
         Ok(found)
     }
@@ -111,7 +109,8 @@ impl Reader {
             events.extend_from_slice(b"\n\n");
         }
         if events.is_empty() {
-            let (place, now_ms) = (text_of(&self.place), now_ms());
+            let place = text_of(self.records.place());
+            let now_ms = now_ms();
             let ping = format!("id: {place}\nevent: ping\ndata: {{\"timestamp\":{now_ms}}}\n\n");
             return Ok(ping.into());
         }

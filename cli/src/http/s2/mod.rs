@@ -3,23 +3,26 @@
 //! `read` and `append` are for records, `settings` lists and changes streams, `work` and `folder` are for several streams at once.
 //! A folder of names is a basin. What this version cannot store is refused, never left out.
 //!
-//! Invariant
+//! Invariants
 //!  M1. A change obeys each condition of its request, or is refused.   test `changes_refuse_conditions_of_the_other_door`
+//!  M2. A response describes one state of its stream: that at the commit of a change, or at one
+//!      look of a read. Nothing fails after a commit. The tests are in tests/s2/responses.rs.
 
 mod append;
 mod folder;
 mod read;
 mod settings;
+mod texts;
 mod work;
 
 use std::collections::BTreeMap;
 
 use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use cairnlog_replication::{NodeStreams, StreamInfo, StreamUse};
+use cairnlog_replication::{Lsn, NodeStreams, StreamInfo, StreamUse};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -77,6 +80,7 @@ async fn route(call: &Call<'_>, mut request: Request<Body>) -> Answer {
         Method::HEAD => *request.method_mut() = Method::GET,
         _ => check_change(&request)?,
     }
+    check_formats(request.headers())?;
     let path = request.uri().path().to_owned();
     let Some(rest) = path.strip_prefix(STREAMS) else {
         return match &*path {
@@ -136,6 +140,25 @@ fn check_change(request: &Request<Body>) -> Result<(), Refusal> {
     Err(Refusal::invalid(format!(
         "{name}: this route supports no such header or query: use match_seq_num in the body of an append, or /v1/stream/NAME"
     )))
+}
+
+/// Refuses a client that wants protobuf, or a session in frames. It would take JSON for the end
+/// of the stream.
+fn check_formats(headers: &HeaderMap) -> Result<(), Refusal> {
+    let kinds = |name| {
+        let lists = headers.get_all(name).into_iter().filter_map(|list| list.to_str().ok());
+        lists.flat_map(|list| list.split(',')).map(|kind| kind.trim().to_ascii_lowercase())
+    };
+    if let Some(kind) = kinds(CONTENT_TYPE).find(|kind| kind.starts_with("s2s/")) {
+        let text = format!("content-type: sessions in frames ({kind}) are not supported: use JSON");
+        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
+    }
+    if kinds(ACCEPT).next().is_some() && kinds(ACCEPT).all(|kind| kind.contains("proto")) {
+        let text =
+            "accept: protobuf is not supported: accept application/json or text/event-stream";
+        return Err(Refusal::new(StatusCode::NOT_ACCEPTABLE, text));
+    }
+    Ok(())
 }
 
 /// Checks a request for several streams, which has full names.
@@ -218,6 +241,7 @@ async fn body_of<T: DeserializeOwned>(
     if body.bytes.trim_ascii().is_empty() {
         return Ok((None, body));
     }
+    texts::check_lengths(&body.bytes)?;
     let parsed = serde_json::from_slice(&body.bytes);
     parsed.map(|parsed| (Some(parsed), body)).map_err(|error| match error.is_data() {
         true => Refusal::invalid(error.to_string()),
@@ -233,25 +257,16 @@ fn position(seq_num: u64, timestamp: u64) -> Value {
     json!({"seq_num": seq_num, "timestamp": timestamp})
 }
 
-/// The time of a record; 0 if there is none.
-async fn time_of(
-    streams: &NodeStreams,
-    info: &StreamInfo,
-    sequence: Option<u64>,
-) -> Result<u64, Refusal> {
-    let Some(sequence) = sequence.filter(|sequence| info.sequences.contains(sequence)) else {
+/// The time of the last record of a stream as it is described; 0 if it has no records.
+async fn tail_time(streams: &NodeStreams, info: &StreamInfo) -> Result<u64, Refusal> {
+    if info.sequences.is_empty() || info.last_lsn == Lsn::NONE {
         return Ok(0);
-    };
-    let first = |time: &mut u64, (_, _, time_ms, _): (u64, _, u64, &[u8])| {
-        *time = time_ms;
-        std::ops::ControlFlow::Break(())
-    };
-    Ok(streams.read(info, sequence, 0, first).await?.0)
+    }
+    Ok(streams.time_at(info.log, info.last_lsn).await?.unwrap_or(0))
 }
 
 async fn tail_of(streams: &NodeStreams, info: &StreamInfo) -> Result<Value, Refusal> {
-    let end = info.sequences.end;
-    Ok(position(end, time_of(streams, info, end.checked_sub(1)).await?))
+    Ok(position(info.sequences.end, tail_time(streams, info).await?))
 }
 
 async fn look(

@@ -6,6 +6,8 @@
 //!  E2. An answer to a read that finds records has one at least.         test `a_long_record_names_the_other_door`
 //!  E3. An `EventSource` that connects again continues behind a record that is too long, and never in another stream of the same
 //!      name.                        tests `events_continue_behind_a_long_record`, `events_belong_to_one_stream` in tests/s2.rs
+//!  E4. The records and the tail of a response are those of one look at the stream.
+//!          test `a_read_describes_one_state` in tests/s2/responses.rs
 //!
 //! Bounds: [`RECORDS_MAX`] records and [`BATCH_BYTES_MAX`] in an answer or event. While memory is scarce, [`SCARCE_BYTES`] or one
 //! longer record.
@@ -25,12 +27,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     Answer, BATCH_BYTES_MAX, Call, Fields, Format, RECORDS_MAX, json_answer, look, position,
-    tail_of, time_of,
+    tail_of, tail_time,
 };
 use crate::http::access::{Right, Rights};
 use crate::http::streams::{
-    Form, Limits, NUMBERED_BYTES, Offset, Piece, RecordReader, Refusal, SHORT_BYTES, empty,
-    events_of, header,
+    ATTEMPTS_MAX, Form, Limits, NUMBERED_BYTES, Offset, Piece, RecordReader, Refusal, SHORT_BYTES,
+    empty, events_of, header, quiet_max,
 };
 
 /// The longest record in an answer.
@@ -106,7 +108,14 @@ impl Query {
             }
             // If the first ones were removed, the numbers of the others show it.
             Start::Number(number) => number.clamp(range.start, range.end),
-            Start::Time(time_ms) => call.streams.sequence_at_time(info, time_ms).await?,
+            Start::Time(time_ms) => {
+                let number = call.streams.sequence_at_time(info, time_ms).await?;
+                // A reader that waits would get records from before its time.
+                if number == range.end && time_ms > now_ms() && !self.clamp {
+                    return Err(at_end(&tail_of(call.streams, info).await?));
+                }
+                number
+            }
             Start::Tail(records) => range.end.saturating_sub(records).max(range.start),
         })
     }
@@ -200,38 +209,73 @@ async fn read(
 
 async fn once(call: &Call<'_>, mut info: StreamInfo, query: &Query, format: Format) -> Answer {
     let from = query.begin(call, &info).await?;
-    let count = query.count.unwrap_or(u64::MAX).min(RECORDS_MAX as u64);
-    let deadline = Instant::now() + Duration::from_secs(query.wait.unwrap_or(0).min(WAIT_MAX));
-    let watch = call.streams.watch(&info);
-    let mut reader = reader_of(call, &info, from, (format, query.until_ms, query.bytes));
-    loop {
-        let changed = watch.changed();
-        let mut piece = match count {
-            0 => Piece { is_limited: true, bytes: FRONT.into(), ..Piece::default() },
-            _ => read(&mut reader, FRONT, (count, ANSWER_BYTES)).await?,
-        };
-        call.rights.check(Right::Read, &info.name)?;
-        let is_found = piece.records > 0 || piece.is_limited;
-        if !is_found {
-            // Others need the memory while this reader waits.
-            piece.held = Default::default();
+    let wait = Duration::from_secs(query.wait.unwrap_or(0).min(WAIT_MAX));
+    if from == info.sequences.end && query.count != Some(0) {
+        if wait.is_zero() {
+            return Err(at_end(&tail_of(call.streams, &info).await?));
         }
-        if !is_found && !piece.end.is_closed && timeout_at(deadline, changed).await.is_ok() {
-            continue;
-        }
-        let tail = match piece.end.is_at_end && piece.records > 0 {
-            true => position(reader.next.sequence, piece.last_ms),
-            false => {
-                info = call.streams.look(&info.name, StreamUse::Look).await?;
-                tail_of(call.streams, &info).await?
-            }
-        };
-        if !is_found && query.wait.unwrap_or(0) == 0 {
-            return Err(at_end(&tail));
-        }
-        piece.bytes.extend_from_slice(format!("],\"tail\":{tail}}}").as_bytes());
-        return json_answer(StatusCode::OK, piece.into_bytes());
+        info = wait_for_records(call, info, from, wait).await?;
     }
+    for _ in 1..ATTEMPTS_MAX {
+        match answer_from(call, &info, from, query, format).await {
+            // The first records were trimmed since the look.
+            Err(refusal) if refusal.status == StatusCode::GONE => {
+                info = call.streams.look_again(&info, StreamUse::Look).await?;
+            }
+            answer => return answer,
+        }
+    }
+    answer_from(call, &info, from, query, format).await
+}
+
+/// Describes the stream when it has records from this number on or is closed, or after `wait`.
+async fn wait_for_records(
+    call: &Call<'_>,
+    mut info: StreamInfo,
+    from: u64,
+    wait: Duration,
+) -> Result<StreamInfo, Refusal> {
+    let deadline = Instant::now() + wait;
+    let watch = call.streams.watch(&info);
+    loop {
+        // Before the look, so that no record comes between them unnoticed.
+        let changed = watch.changed();
+        info = call.streams.look_again(&info, StreamUse::Read).await?;
+        let has_records = info.sequences.end > from.max(info.sequences.start);
+        let now = Instant::now();
+        if has_records || info.is_closed || now >= deadline {
+            return Ok(info);
+        }
+        let _ = timeout_at(deadline.min(now + quiet_max(&info)), changed).await;
+    }
+}
+
+/// The records from a number on, and the tail, as `info` describes the stream. E4.
+async fn answer_from(
+    call: &Call<'_>,
+    info: &StreamInfo,
+    from: u64,
+    query: &Query,
+    format: Format,
+) -> Answer {
+    let from = from.max(info.sequences.start);
+    let wanted = query.count.unwrap_or(u64::MAX).min(RECORDS_MAX as u64);
+    let count = wanted.min(info.sequences.end.saturating_sub(from));
+    let mut piece = Piece { bytes: FRONT.into(), ..Piece::default() };
+    if count > 0 {
+        let mut reader = reader_of(call, info, from, (format, query.until_ms, query.bytes));
+        piece = read(&mut reader, FRONT, (count, ANSWER_BYTES)).await?;
+        if piece.records == 0 && !piece.is_limited {
+            return Err(Refusal::later("this node does not have the records yet"));
+        }
+    }
+    call.rights.check(Right::Read, &info.name)?;
+    let tail = match piece.records > 0 && piece.next.sequence == info.sequences.end {
+        true => position(info.sequences.end, piece.last_ms),
+        false => tail_of(call.streams, info).await?,
+    };
+    piece.bytes.extend_from_slice(format!("],\"tail\":{tail}}}").as_bytes());
+    json_answer(StatusCode::OK, piece.into_bytes())
 }
 
 /// Sends records as they come.
@@ -245,9 +289,8 @@ struct EventReader {
     wait: Option<Duration>,
     /// When the last records were sent.
     last: Instant,
-    /// The time of the last record of the stream.
+    /// The time of the record before the next one; 0 if that is unknown.
     last_ms: u64,
-    has_begun: bool,
     has_ended: bool,
 }
 
@@ -270,7 +313,6 @@ impl EventReader {
             wait,
             last: Instant::now(),
             last_ms: 0,
-            has_begun: false,
             has_ended: false,
         }
     }
@@ -308,7 +350,7 @@ impl EventReader {
         }
         let ((count, bytes), from) = (self.left(), self.records.next.sequence);
         self.records.limits.bytes = bytes;
-        let ping = Instant::now() + PING;
+        let ping = Instant::now() + PING.min(quiet_max(&self.records.info));
         let ends = self.wait.map(|wait| self.last + wait);
         let until = ends.map_or(ping, |ends| ends.min(ping));
         let is_scarce = self.records.has_all || self.records.memory.is_scarce();
@@ -324,7 +366,8 @@ impl EventReader {
         self.rights.check(Right::Read, &self.records.info.name)?;
         let piece = next.unwrap_or_default();
         if piece.records > 0 {
-            (self.has_begun, self.last, self.last_ms) = (true, Instant::now(), piece.last_ms);
+            self.last = Instant::now();
+            self.last_ms = piece.last_ms;
             self.sent = (self.sent.0 + piece.records as u64, self.sent.1 + piece.counted);
             let id = self.id_before(piece.next.sequence);
             return self.records.join(piece, &format!("{id}\n")).await;
@@ -348,9 +391,10 @@ impl EventReader {
     /// It also keeps the stream from expiring.
     async fn ping(&mut self) -> Result<Bytes, Refusal> {
         let RecordReader { streams, info, next, .. } = &self.records;
-        let now = streams.look(&info.name, StreamUse::Read).await?;
-        if !std::mem::replace(&mut self.has_begun, true) {
-            self.last_ms = time_of(streams, &now, next.sequence.checked_sub(1)).await?;
+        let now = streams.look_again(info, StreamUse::Read).await?;
+        // The tail is that of the last read: a client may continue from it.
+        if self.last_ms == 0 && now.sequences.end == next.sequence {
+            self.last_ms = tail_time(streams, &now).await?;
         }
         let ping = json!({"timestamp": now_ms(), "tail": position(next.sequence, self.last_ms)});
         Ok(format!("event: ping\ndata: {ping}\n\n").into())

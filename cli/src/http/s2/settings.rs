@@ -2,9 +2,14 @@
 //!
 //! Bounds: [`LIST_MAX`] streams in an answer.
 
+use std::ops::Range;
+
 use axum::body::Body;
 use axum::http::{HeaderValue, Request, StatusCode, Uri};
-use cairnlog_replication::{StreamAppend, StreamInfo, StreamSettings, StreamUse};
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::{
+    ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings, StreamUse,
+};
 use chrono::{DateTime, SecondsFormat};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
@@ -12,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{Answer, Call, Fields, body_of, json_answer, look};
 use crate::http::access::Right;
-use crate::http::streams::{Refusal, empty};
+use crate::http::streams::{ATTEMPTS_MAX, Refusal, empty};
 
 const LIST_MAX: usize = 1000;
 /// The longest name of a new stream, without its folder.
@@ -108,18 +113,47 @@ fn to_json(settings: &StreamSettings) -> Value {
     })
 }
 
-fn describe(info: &StreamInfo, folder: &str) -> Value {
-    let created = i64::try_from(info.created_ms).ok().and_then(DateTime::from_timestamp_millis);
-    json!({
-        "name": info.name.strip_prefix(folder).unwrap_or(&info.name),
-        "created_at": created.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true),
-        // S2 has these elsewhere, or not at all.
-        "first_seq_num": info.sequences.start,
-        "next_seq_num": info.sequences.end,
-        "bytes": info.bytes,
-        "closed": info.is_closed,
-        "content_type": info.settings.content_type,
-    })
+/// A stream, as lists and the responses to its creation show it.
+#[derive(Debug, Default)]
+struct Description {
+    name: String,
+    created_ms: u64,
+    sequences: Range<u64>,
+    bytes: u64,
+    is_closed: bool,
+    content_type: Option<String>,
+}
+
+impl Description {
+    fn of(info: StreamInfo) -> Description {
+        let StreamInfo { name, created_ms, sequences, bytes, is_closed, settings, .. } = info;
+        let content_type = settings.content_type;
+        Description { name, created_ms, sequences, bytes, is_closed, content_type }
+    }
+
+    fn to_json(&self, folder: &str) -> Value {
+        let created = i64::try_from(self.created_ms).ok().and_then(DateTime::from_timestamp_millis);
+        json!({
+            "name": self.name.strip_prefix(folder).unwrap_or(&self.name),
+            "created_at": created.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true),
+            // S2 lists a stream until its deletion is complete. Here a deletion takes no time.
+            "deleted_at": null,
+            // S2 has these elsewhere, or not at all.
+            "first_seq_num": self.sequences.start,
+            "next_seq_num": self.sequences.end,
+            "bytes": self.bytes,
+            "closed": self.is_closed,
+            "content_type": self.content_type,
+        })
+    }
+}
+
+/// What a request that creates or configures a stream has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Provision {
+    Created,
+    Updated,
+    Unchanged,
 }
 
 pub(super) async fn list(call: &Call<'_>, folder: &str, uri: &Uri) -> Answer {
@@ -139,8 +173,9 @@ pub(super) async fn list(call: &Call<'_>, folder: &str, uri: &Uri) -> Answer {
             found.extend(call.streams.list(start, after.as_deref(), most).await?);
         }
     }
-    let shown: Vec<Value> = found.iter().take(wanted).map(|info| describe(info, folder)).collect();
-    let json = json!({"streams": shown, "has_more": found.len() > wanted});
+    let has_more = found.len() > wanted;
+    let shown = found.into_iter().take(wanted).map(|info| Description::of(info).to_json(folder));
+    let json = json!({"streams": shown.collect::<Value>(), "has_more": has_more});
     json_answer(StatusCode::OK, json.to_string())
 }
 
@@ -149,15 +184,18 @@ pub(super) async fn create(call: &Call<'_>, folder: &str, request: Request<Body>
         return Err(Refusal::invalid("the body is empty: send {\"stream\": NAME}"));
     };
     let name = format!("{folder}{stream}");
-    create_new(call, (folder, &name), &config.unwrap_or_default()).await?;
-    answer_info(call, &name, folder, StatusCode::CREATED).await
+    let settings = check_new(call, folder, &name, &config.unwrap_or_default())?;
+    let created = create_new(call, &name, settings).await?;
+    provisioned(Provision::Created, &created, folder)
 }
 
-async fn create_new(
+/// Checks a request for a new stream. Returns its settings.
+fn check_new(
     call: &Call<'_>,
-    (folder, name): (&str, &str),
+    folder: &str,
+    name: &str,
     config: &Config,
-) -> Result<(), Refusal> {
+) -> Result<StreamSettings, Refusal> {
     call.rights.check(Right::Manage, name)?;
     if !(1..=NAME_BYTES_MAX).contains(&(name.len() - folder.len())) {
         let text = format!(
@@ -166,49 +204,77 @@ async fn create_new(
         );
         return Err(Refusal::invalid(text));
     }
-    let create = StreamAppend::to(name).creating_new(config.apply(StreamSettings::default())?);
-    call.streams.append(&[create], Default::default()).await?;
-    Ok(())
+    config.apply(StreamSettings::default())
 }
 
-async fn answer_info(call: &Call<'_>, name: &str, folder: &str, status: StatusCode) -> Answer {
-    let info = call.streams.look(name, StreamUse::Look).await?;
-    json_answer(status, describe(&info, folder).to_string())
+/// Creates a stream, and describes it as it is at that commit.
+async fn create_new(
+    call: &Call<'_>,
+    name: &str,
+    settings: StreamSettings,
+) -> Result<Description, ClientError> {
+    let create = StreamAppend::to(name).creating_new(settings);
+    let appended = call.streams.append(&[create], Default::default()).await?;
+    let created_ms = call.streams.time_of_creation(&appended).await.unwrap_or_else(now_ms);
+    Ok(Description { name: name.to_owned(), created_ms, ..Description::default() })
+}
+
+fn provisioned(provision: Provision, stream: &Description, folder: &str) -> Answer {
+    let (status, result) = match provision {
+        Provision::Created => (StatusCode::CREATED, "created"),
+        Provision::Updated => (StatusCode::OK, "updated"),
+        Provision::Unchanged => (StatusCode::OK, "noop"),
+    };
+    let mut response = json_answer(status, stream.to_json(folder).to_string())?;
+    response.headers_mut().insert("s2-provision-result", HeaderValue::from_static(result));
+    Ok(response)
 }
 
 /// Creates the stream, or gives it these settings. Without a body, a stream that exists stays as it is.
 pub(super) async fn ensure(call: &Call<'_>, name: &str, request: Request<Body>) -> Answer {
+    use StreamError::{Deleted, Exists, Expired, Unknown};
     let folder = super::folder(request.headers())?;
     let (config, _): (Option<Config>, _) = body_of(call, request).await?;
-    let status = match create_new(
-        call,
-        (&folder, name),
-        config.as_ref().unwrap_or(&Config::default()),
-    )
-    .await
-    {
-        Ok(()) => StatusCode::CREATED,
-        Err(refusal) if refusal.status == StatusCode::CONFLICT => {
-            if let Some(mut config) = config {
-                // It replaces them.
-                config.retention_policy.get_or_insert(None);
-                set(call, name, &config).await?;
-            }
-            StatusCode::OK
+    let wanted = check_new(call, &folder, name, config.as_ref().unwrap_or(&Config::default()))?;
+    for _ in 0..ATTEMPTS_MAX {
+        match create_new(call, name, wanted.clone()).await {
+            Ok(created) => return provisioned(Provision::Created, &created, &folder),
+            Err(ClientError::Stream(Exists(_))) => {}
+            Err(error) => return Err(error.into()),
         }
-        Err(failure) => return Err(failure),
-    };
-    answer_info(call, name, &folder, status).await
+        let update = async {
+            let info = call.streams.look(name, StreamUse::Look).await?;
+            let mut settings = info.settings.clone();
+            if config.is_some() {
+                // The only setting that S2 knows and the log stores.
+                settings.retain_seconds = wanted.retain_seconds;
+            }
+            Ok::<_, ClientError>((set(call, &info, &settings).await?, info))
+        };
+        match update.await {
+            Ok((provision, info)) => {
+                return provisioned(provision, &Description::of(info), &folder);
+            }
+            // It has gone since the refusal.
+            Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_))) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Refusal::contended(name))
 }
 
-async fn set(call: &Call<'_>, name: &str, config: &Config) -> Result<StreamSettings, Refusal> {
-    let info = look(call, name, Right::Manage, StreamUse::Look).await?;
-    let settings = config.apply(info.settings.clone())?;
-    if settings != info.settings {
-        let set = StreamAppend::to(name).setting(settings.clone());
-        call.streams.append(&[set], Default::default()).await?;
+/// Replaces the settings of the described stream, and not those of a later one with its name.
+async fn set(
+    call: &Call<'_>,
+    info: &StreamInfo,
+    settings: &StreamSettings,
+) -> Result<Provision, ClientError> {
+    if *settings == info.settings {
+        return Ok(Provision::Unchanged);
     }
-    Ok(settings)
+    let set = StreamAppend::to(&info.name).identified(info.id).setting(settings.clone());
+    call.streams.append(&[set], Default::default()).await?;
+    Ok(Provision::Updated)
 }
 
 pub(super) async fn show(call: &Call<'_>, name: &str) -> Answer {
@@ -218,7 +284,9 @@ pub(super) async fn show(call: &Call<'_>, name: &str) -> Answer {
 
 pub(super) async fn change(call: &Call<'_>, name: &str, request: Request<Body>) -> Answer {
     let (config, _): (Option<Config>, _) = body_of(call, request).await?;
-    let settings = set(call, name, &config.unwrap_or_default()).await?;
+    let info = look(call, name, Right::Manage, StreamUse::Look).await?;
+    let settings = config.unwrap_or_default().apply(info.settings.clone())?;
+    set(call, &info, &settings).await?;
     json_answer(StatusCode::OK, to_json(&settings).to_string())
 }
 

@@ -26,6 +26,10 @@ pub(super) const TRUE: HeaderValue = HeaderValue::from_static("true");
 /// their numbers.
 const LASTING: StatusCode = StatusCode::UNPROCESSABLE_ENTITY;
 
+/// A refusal quotes parts of its request. A longer sentence keeps this many bytes of its start and
+/// of its end, which says what is wrong.
+const KEPT_BYTES: usize = 1024;
+
 /// Text as the value of a header. It comes from a stream that was checked, or has only digits.
 pub(super) fn value(text: impl ToString) -> HeaderValue {
     HeaderValue::from_str(&text.to_string()).unwrap_or(HeaderValue::from_static(""))
@@ -84,8 +88,7 @@ pub(crate) struct Refusal {
 
 impl Refusal {
     pub(crate) fn new(status: StatusCode, text: impl Into<String>) -> Refusal {
-        let (text, told) = (text.into(), Value::Null);
-        Refusal { status, text, headers: Vec::new(), told }
+        Refusal { status, text: shortened(text.into()), headers: Vec::new(), told: Value::Null }
     }
 
     /// The content of the request is wrong.
@@ -123,7 +126,12 @@ impl Refusal {
         Refusal::new(StatusCode::PRECONDITION_FAILED, text)
     }
 
-    /// Another attempt may succeed.
+    /// Other requests changed the stream while this one, which has stored nothing, looked at it.
+    pub(crate) fn contended(stream: &str) -> Refusal {
+        Refusal::later(format!("the stream {stream:?} was deleted during this request: try again"))
+    }
+
+    /// Another attempt may succeed. The request must have stored nothing.
     pub(crate) fn later(text: impl Into<String>) -> Refusal {
         Refusal::new(StatusCode::SERVICE_UNAVAILABLE, text).with(RETRY_AFTER.as_str(), 1)
     }
@@ -143,6 +151,17 @@ impl Refusal {
     }
 }
 
+/// A sentence without its middle, if it is too long.
+fn shortened(text: String) -> String {
+    if text.len() <= 2 * KEPT_BYTES {
+        return text;
+    }
+    let is_boundary = |at: &usize| text.is_char_boundary(*at);
+    let cut_from = (0..=KEPT_BYTES).rfind(is_boundary).unwrap_or(0);
+    let cut_to = (text.len() - KEPT_BYTES..text.len()).find(is_boundary).unwrap_or(text.len());
+    format!("{}[{} bytes left out]{}", &text[..cut_from], cut_to - cut_from, &text[cut_to..])
+}
+
 /// The code of S2 that fits a status best.
 fn code_of(status: StatusCode) -> &'static str {
     match status.as_u16() {
@@ -151,7 +170,7 @@ fn code_of(status: StatusCode) -> &'static str {
         403 => "permission_denied",
         404 => "stream_not_found",
         408 => "request_timeout",
-        415 => "bad_header",
+        406 | 415 => "bad_header",
         429 => "rate_limited",
         500 => "storage",
         501 => "not_implemented",
@@ -231,6 +250,13 @@ mod tests {
         let changed =
             StreamError::Unexpected { name: "a".to_owned(), expected: 1, next_sequence: 2 };
         assert_eq!(Refusal::from(changed).status, StatusCode::PRECONDITION_FAILED);
+    }
+
+    #[test]
+    fn a_long_sentence_keeps_its_ends() {
+        let refusal = Refusal::bad(format!("offset: x{} is wrong", "€".repeat(5000)));
+        assert!(refusal.text.len() < 2100, "{}", refusal.text.len());
+        assert!(refusal.text.starts_with("offset: x€") && refusal.text.ends_with("€ is wrong"));
     }
 
     /// A cluster may be in the middle of an upgrade.

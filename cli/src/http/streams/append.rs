@@ -3,7 +3,8 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, Request, Response, StatusCode};
 use cairnlog_replication::{
-    AppendedToStreams, ClientError, Lsn, StreamAppend, StreamError, StreamSettings, StreamUse,
+    AppendedToStreams, ClientError, Lsn, StreamAppend, StreamError, StreamInfo, StreamSettings,
+    StreamUse,
 };
 
 use super::answer::{self, PRODUCER_EPOCH, PRODUCER_SEQ, Refusal, value};
@@ -52,7 +53,10 @@ pub(super) async fn post(
     match call.streams.append(&[append], ack).await {
         Ok(appended) => {
             let is_new = has_records && !appended.lsns.is_empty();
-            let next = next_offset(call, &appended, has_records).await?;
+            let next = match has_records {
+                true => next_offset(call, &appended).await?,
+                false => closed_offset(call, &appended).await?,
+            };
             let status = match producer {
                 Some(_) if is_new => StatusCode::OK,
                 _ => StatusCode::NO_CONTENT,
@@ -65,8 +69,7 @@ pub(super) async fn post(
             Ok(response)
         }
         Err(ClientError::Stream(error @ StreamError::Closed { .. })) => {
-            let info = call.streams.look(&call.name, StreamUse::Look).await?;
-            let end = Offset::end_of(call.streams, &info);
+            let end = end_of_closed(call).await?;
             // A producer learns that it was not the one that closed the stream.
             if closes && !has_records && producer.is_none() {
                 return Ok(answer::at(StatusCode::NO_CONTENT, end, true));
@@ -83,27 +86,66 @@ pub(super) async fn post(
     }
 }
 
-/// The offset behind the records of an append.
+/// The offset after the records of an append. Fails only if the request has stored nothing.
 pub(super) async fn next_offset(
     call: &Call<'_>,
     appended: &AppendedToStreams,
-    has_records: bool,
 ) -> Result<Offset, Refusal> {
     let place = appended.places.first().cloned().unwrap_or_default();
-    let (sequence, last_lsn) = (place.sequences.end, place.last_lsn);
-    if last_lsn > Lsn::NONE || (has_records && sequence == 0) {
-        return Ok(Offset::new(call.streams.lineage(appended.log), sequence, last_lsn));
+    let sequence = place.sequences.end;
+    let offset = |last_lsn| Offset::new(call.streams.lineage(appended.log), sequence, last_lsn);
+    if place.last_lsn > Lsn::NONE || sequence == 0 {
+        return Ok(offset(place.last_lsn));
     }
-    // A repeated request does not tell all.
+    match offset_at(call, appended, sequence).await {
+        Err(_) if !appended.lsns.is_empty() => Ok(offset(Lsn::NONE)),
+        found => found,
+    }
+}
+
+/// The same for an append that has only closed its stream.
+async fn closed_offset(call: &Call<'_>, appended: &AppendedToStreams) -> Result<Offset, Refusal> {
+    let next = next_offset(call, appended).await?;
+    // After a change of leader, version 0.1.0 does not tell where the stream was closed.
+    if next.sequence == 0
+        && let Ok(closed) = stream_of(call, appended).await
+    {
+        return Ok(Offset::end_of(call.streams, &closed));
+    }
+    Ok(next)
+}
+
+/// The end of a stream that has refused an append because it is closed.
+async fn end_of_closed(call: &Call<'_>) -> Result<Offset, Refusal> {
     let info = call.streams.look(&call.name, StreamUse::Look).await?;
-    let known = match sequence {
-        0 => None,
-        _ => call.streams.lsn_before(&info, sequence).await?,
-    };
-    Ok(known.map_or_else(
-        || Offset::end_of(call.streams, &info),
-        |last_lsn| Offset::new(call.streams.lineage(info.log), sequence, last_lsn),
-    ))
+    // A closed stream never opens again, so this is another one.
+    if !info.is_closed {
+        return Err(Refusal::contended(&call.name));
+    }
+    Ok(Offset::end_of(call.streams, &info))
+}
+
+/// The offset before a record. The leader tells a producer that repeats a request only the numbers
+/// of its records if others have appended since.
+async fn offset_at(
+    call: &Call<'_>,
+    appended: &AppendedToStreams,
+    sequence: u64,
+) -> Result<Offset, Refusal> {
+    let info = stream_of(call, appended).await?;
+    Ok(match call.streams.lsn_before(&info, sequence).await? {
+        Some(last_lsn) => Offset::new(call.streams.lineage(info.log), sequence, last_lsn),
+        None => Offset::end_of(call.streams, &info),
+    })
+}
+
+/// Describes the stream that an append went to, and not a later one of its name.
+async fn stream_of(call: &Call<'_>, appended: &AppendedToStreams) -> Result<StreamInfo, Refusal> {
+    let info = call.streams.look(&call.name, StreamUse::Look).await?;
+    if info.log != appended.log || info.id >= appended.lsns.end {
+        return Err(Refusal::contended(&call.name));
+    }
+    Ok(info)
 }
 
 /// Tells a producer the newest of its requests that the stream has.

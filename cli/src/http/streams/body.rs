@@ -1,20 +1,24 @@
 //! Bodies of requests, decompressed and gathered in bounded memory, and the records in them.
 //!
-//! Bounds: [`BODY_BYTES_MAX`] and [`MESSAGES_MAX`] for a request, `memory` for all of them together. A body that takes longer
-//! than [`BODY_TIME_MAX`] is refused.
+//! Bounds: [`BODY_BYTES_MAX`], [`MESSAGES_MAX`] and [`MEMBERS_MAX`] for a request, `memory` for all
+//! of them together. A body that takes longer than [`BODY_TIME_MAX`] is refused.
 
+use std::error::Error;
+use std::fmt;
 use std::io;
 use std::time::Duration;
 
 use async_compression::tokio::bufread::{GzipDecoder, ZlibDecoder};
+use axum::BoxError;
 use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode};
 use bytes::{Bytes, BytesMut};
-use futures_util::{FutureExt, TryStreamExt};
+use futures_util::{FutureExt, Stream, TryStreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::io::{ReaderStream, StreamReader};
 
@@ -27,6 +31,13 @@ pub(in crate::http) const MESSAGES_MAX: usize = 65_536;
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
 /// A body of unknown length gets its memory in steps, this one first.
 const STEP_BYTES: usize = 64 << 10;
+
+/// Members of a gzip body. Each costs a new decoder, also if it has no content.
+const MEMBERS_MAX: usize = MESSAGES_MAX;
+/// Members without content, which only the compression of an empty file makes.
+const EMPTY_MEMBERS_MAX: usize = 1024;
+/// Bytes that are decompressed at once.
+const DECOMPRESSED_BYTES: usize = 4096;
 
 /// A whole body.
 #[derive(Debug)]
@@ -67,8 +78,7 @@ pub(in crate::http) async fn gather(
             }
         };
         let Some(frame) = frame else { break };
-        let frame =
-            frame.map_err(|error| Refusal::bad(format!("the body is incomplete: {error}")))?;
+        let frame = frame.map_err(|error| unreadable(&error))?;
         let Ok(data) = frame.into_data() else { continue };
         let bytes = all.len() + first.as_ref().map_or(0, Bytes::len) + data.len();
         if bytes > BODY_BYTES_MAX {
@@ -104,12 +114,7 @@ fn decompressed(headers: &HeaderMap, body: Body) -> Result<Body, Refusal> {
     let compressed = TryStreamExt::map_err(body.into_data_stream(), io::Error::other);
     let compressed = StreamReader::new(compressed);
     match &*encoding {
-        "gzip" | "x-gzip" => {
-            let mut decoder = GzipDecoder::new(compressed);
-            // Files that were compressed one by one, and joined.
-            decoder.multiple_members(true);
-            Ok(Body::from_stream(ReaderStream::new(decoder)))
-        }
+        "gzip" | "x-gzip" => Ok(Body::from_stream(gunzipped(compressed))),
         "deflate" => Ok(Body::from_stream(ReaderStream::new(ZlibDecoder::new(compressed)))),
         _ => {
             let text =
@@ -118,6 +123,69 @@ fn decompressed(headers: &HeaderMap, body: Body) -> Result<Body, Refusal> {
             Err(refusal.with("accept-encoding", "gzip, deflate"))
         }
     }
+}
+
+/// A gzip body has more members than allowed.
+#[derive(Debug)]
+struct TooManyMembers;
+
+impl fmt::Display for TooManyMembers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the gzip body exceeds the limit of {MEMBERS_MAX} members, or of {EMPTY_MEMBERS_MAX} \
+             empty ones: compress it as a whole"
+        )
+    }
+}
+
+impl Error for TooManyMembers {}
+
+/// The refusal of a body that has failed before its end.
+fn unreadable(error: &axum::Error) -> Refusal {
+    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    if causes.any(|cause| cause.is::<TooManyMembers>()) {
+        return Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, TooManyMembers.to_string());
+    }
+    Refusal::bad(format!("the body is incomplete: {error}"))
+}
+
+/// Decompresses the members of a gzip body: files that were compressed one by one, and joined.
+struct Members<R> {
+    decoder: GzipDecoder<R>,
+    /// Whether the current member has had content.
+    has_content: bool,
+    ended: usize,
+    ended_empty: usize,
+}
+
+fn gunzipped<R: AsyncBufRead + Unpin + Send>(
+    compressed: R,
+) -> impl Stream<Item = Result<Bytes, BoxError>> + Send {
+    let decoder = GzipDecoder::new(compressed);
+    stream::try_unfold(Members { decoder, has_content: false, ended: 0, ended_empty: 0 }, next_part)
+}
+
+/// The next bytes of the content; `None` after the last member.
+async fn next_part<R: AsyncBufRead + Unpin>(
+    mut members: Members<R>,
+) -> Result<Option<(Bytes, Members<R>)>, BoxError> {
+    let mut part = BytesMut::with_capacity(DECOMPRESSED_BYTES);
+    while members.decoder.read_buf(&mut part).await? == 0 {
+        let mut rest = members.decoder.into_inner();
+        if rest.fill_buf().await?.is_empty() {
+            return Ok(None);
+        }
+        let ended = members.ended + 1;
+        let ended_empty = members.ended_empty + usize::from(!members.has_content);
+        if ended >= MEMBERS_MAX || ended_empty > EMPTY_MEMBERS_MAX {
+            return Err(TooManyMembers.into());
+        }
+        members =
+            Members { decoder: GzipDecoder::new(rest), has_content: false, ended, ended_empty };
+    }
+    members.has_content = true;
+    Ok(Some((part.freeze(), members)))
 }
 
 /// The records in a body. A JSON array has one for each element.

@@ -7,14 +7,15 @@ use axum::http::header::{CONTENT_TYPE, HOST, IF_MATCH, LOCATION};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Request, Response, StatusCode};
 use cairnlog_replication::{
-    ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings, StreamUse,
+    Ack, AppendedToStreams, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
+    StreamUse,
 };
 
 use super::answer::{self, Refusal, value};
 use super::append::next_offset;
 use super::offset::{Offset, Start};
 use super::read::type_of;
-use super::{Call, PREFIX, body, condition, request, until};
+use super::{ATTEMPTS_MAX, Call, PREFIX, body, condition, request, until};
 use crate::http::access::Right;
 
 /// Where a fork leaves its source.
@@ -24,6 +25,12 @@ struct Fork {
     sequence: Option<u64>,
     /// The start of the next record of the source, which the fork repeats.
     copied: Vec<u8>,
+}
+
+/// What a PUT has done.
+enum Put {
+    Created(AppendedToStreams),
+    Exists(Box<StreamInfo>),
 }
 
 pub(super) async fn put(
@@ -65,35 +72,19 @@ pub(super) async fn put(
     if closes {
         create = create.closing();
     }
-    // What must be as the client knows it exists, and is not created.
-    let must_exist = condition::are_in(&head.headers)? && head.headers.contains_key(IF_MATCH);
-    let created = match must_exist {
-        true => Err(ClientError::Stream(StreamError::Exists(call.name.clone()))),
-        false => call.streams.append(&[create], ack).await,
-    };
-    let (status, next) = match created {
-        Ok(appended) => {
+    let (status, next) = match create_or_find(call, &head.headers, create, ack).await? {
+        Put::Created(appended) => {
             if let Some(fork) = &fork {
                 // The source was used. The fork exists, whatever the answer is.
                 let _ = call.streams.look(&fork.source.name, StreamUse::Read).await;
             }
-            // Only a fork has an offset without records of its own.
-            let has_records = fork.is_none() || !records.is_empty();
-            (StatusCode::CREATED, next_offset(call, &appended, has_records).await?)
+            (StatusCode::CREATED, next_offset(call, &appended).await?)
         }
-        Err(ClientError::Stream(StreamError::Exists(_))) => {
-            let info = existing(call, &head.headers).await?;
+        Put::Exists(info) => {
+            condition::check(call, &head.headers, &info)?;
             check_same(&info, &settings, closes, fork.as_ref())?;
             (StatusCode::OK, Offset::end_of(call.streams, &info))
         }
-        // The source of the fork, or the name itself.
-        Err(ClientError::Stream(error @ StreamError::LeftToBranches(_))) => {
-            return Err(Refusal::new(StatusCode::CONFLICT, error.to_string()));
-        }
-        Err(ClientError::Stream(error @ StreamError::OutOfRange { .. })) => {
-            return Err(Refusal::bad(error.to_string()));
-        }
-        Err(error) => return Err(error.into()),
     };
     let mut response = answer::at(status, next, closes);
     response.headers_mut().insert(CONTENT_TYPE, value(content_type));
@@ -103,15 +94,44 @@ pub(super) async fn put(
     Ok(response)
 }
 
-/// The stream that is there already, if it is as the conditions of the request say.
-async fn existing(call: &Call<'_>, headers: &HeaderMap) -> Result<StreamInfo, Refusal> {
-    let found = call.streams.look(&call.name, StreamUse::Look).await;
-    let info = found.map_err(|error| match error {
-        ClientError::Stream(_) if headers.contains_key(IF_MATCH) => Refusal::unmet(&call.name),
-        error => error.into(),
-    })?;
-    condition::check(call, headers, &info)?;
-    Ok(info)
+/// Creates the stream, or describes the one that has its name.
+async fn create_or_find(
+    call: &Call<'_>,
+    headers: &HeaderMap,
+    create: StreamAppend<'_>,
+    ack: Ack,
+) -> Result<Put, Refusal> {
+    use StreamError::{Deleted, Exists, Expired, LeftToBranches, OutOfRange, Unknown};
+    // What must be as the client knows it exists, and is not created.
+    if condition::are_in(headers)? && headers.contains_key(IF_MATCH) {
+        return match call.streams.look(&call.name, StreamUse::Look).await {
+            Ok(info) => Ok(Put::Exists(Box::new(info))),
+            Err(ClientError::Stream(_)) => Err(Refusal::unmet(&call.name)),
+            Err(error) => Err(error.into()),
+        };
+    }
+    let create = [create];
+    for _ in 0..ATTEMPTS_MAX {
+        match call.streams.append(&create, ack).await {
+            Ok(appended) => return Ok(Put::Created(appended)),
+            Err(ClientError::Stream(Exists(_))) => {}
+            // The source of the fork, or the name itself.
+            Err(ClientError::Stream(error @ LeftToBranches(_))) => {
+                return Err(Refusal::new(StatusCode::CONFLICT, error.to_string()));
+            }
+            Err(ClientError::Stream(error @ OutOfRange { .. })) => {
+                return Err(Refusal::bad(error.to_string()));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        match call.streams.look(&call.name, StreamUse::Look).await {
+            Ok(info) => return Ok(Put::Exists(Box::new(info))),
+            // It has gone since the refusal.
+            Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_) | LeftToBranches(_))) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Refusal::contended(&call.name))
 }
 
 /// The URL of the stream, as the client wrote it.

@@ -96,7 +96,7 @@ pub(super) async fn long_poll(
                     info.is_closed = piece.end.is_closed;
                     text = Some(reader.join(piece, back).await?);
                 } else {
-                    info = streams.look(&info.name, StreamUse::Look).await?;
+                    info = streams.look_again(&info, StreamUse::Look).await?;
                 }
                 let how = (needs_length, &HeaderMap::new());
                 break (read::once(call, &info, start, how, text).await?, "private, no-cache");
@@ -108,7 +108,7 @@ pub(super) async fn long_poll(
                     response.headers_mut().insert(UP_TO_DATE, TRUE);
                     break (response, "no-store");
                 }
-                streams.look(&info.name, StreamUse::Read).await?;
+                streams.look_again(&info, StreamUse::Read).await?;
             }
         }
     };
@@ -179,10 +179,9 @@ pub(super) async fn events(
     Ok(response)
 }
 
-/// A reader keeps its stream from expiring.
-fn quiet_max(info: &StreamInfo) -> Duration {
-    let idle =
-        info.settings.expire_idle_seconds.map(|seconds| Duration::from_millis(500 * seconds));
+/// A reader that waits uses its stream again after this time, which keeps it from expiring.
+pub(in crate::http) fn quiet_max(info: &StreamInfo) -> Duration {
+    let idle = info.settings.expire_idle_seconds.map(|seconds| Duration::from_secs(seconds) / 2);
     idle.map_or(QUIET_MAX, |idle| idle.min(QUIET_MAX))
 }
 
@@ -228,7 +227,7 @@ impl EventReader {
         if Instant::now() >= self.ends {
             return None;
         }
-        self.records.streams.look(&self.records.info.name, StreamUse::Read).await.ok()?;
+        self.records.streams.look_again(&self.records.info, StreamUse::Read).await.ok()?;
         Some(Bytes::from_static(b":\n\n"))
     }
 

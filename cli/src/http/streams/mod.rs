@@ -24,7 +24,7 @@ use cairnlog_replication::{NodeStreams, StreamAppend};
 
 pub(super) use self::answer::{EVENTS, Refusal, empty, events_of, json_answer};
 pub(super) use self::body::{Gathered, MESSAGES_MAX, gather};
-pub(super) use self::live::CanEnd;
+pub(super) use self::live::{CanEnd, quiet_max};
 pub(super) use self::memory::{Memory, SHORT_BYTES};
 pub(super) use self::offset::Offset;
 pub(super) use self::records::{Form, Limits, NUMBERED_BYTES, Piece, RecordReader, write_numbered};
@@ -33,6 +33,9 @@ use super::access::{Right, Rights};
 
 /// The path of a stream is this, and its name.
 pub(super) const PREFIX: &str = "/v1/stream/";
+
+/// A request that has stored nothing begins again this often, if others change its stream meanwhile.
+pub(super) const ATTEMPTS_MAX: usize = 8;
 
 /// A request, without its body.
 pub(super) struct Call<'a> {
