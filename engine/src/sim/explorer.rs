@@ -43,10 +43,12 @@ pub struct Explorer {
 struct Found {
     report: Report,
     fingerprints: HashSet<u64>,
+    second_cuts: u64,
 }
 
 impl Found {
-    fn add(&mut self, Found { report, fingerprints }: Found) {
+    fn add(&mut self, Found { report, fingerprints, second_cuts }: Found) {
+        self.second_cuts += second_cuts;
         self.report.cuts += report.cuts;
         self.report.states += report.states;
         self.report.cuts_exhausted += report.cuts_exhausted;
@@ -112,6 +114,7 @@ impl Explorer {
     }
 
     /// Sets how many additional power cuts during [`Scenario::recover`] are tried for each cut.
+    /// The exploration fails if that method never uses the disk, as its default.
     #[must_use]
     pub fn second_cuts(mut self, second_cuts: u64) -> Explorer {
         self.second_cuts = second_cuts;
@@ -146,6 +149,11 @@ impl Explorer {
             if to_u64(found.fingerprints.len()) >= self.states_wanted {
                 break;
             }
+        }
+        if self.second_cuts > 0 && found.second_cuts == 0 && !self.seeds.is_empty() {
+            let message = "`second_cuts` has nothing to cut, because `Scenario::recover` never used \
+                           the disk: open the store there";
+            return Err(self.failure(&self.seeds.start.to_string(), message.to_owned()));
         }
         let distinct_states = to_u64(found.fingerprints.len());
         Ok(Report { distinct_states, ..found.report })
@@ -302,6 +310,7 @@ impl<S: Scenario> Attempt<'_, S> {
             let first = Cut { operation, chosen: Chosen::Random(2 + number) };
             let Some((state, cut)) = self.cut_recovery(&disk, first)? else { continue };
             found.report.cuts += 1;
+            found.second_cuts += 1;
             for number in 0..self.explorer.outcomes.clamp(1, 3) {
                 let second = Some(Cut { operation: cut, chosen: Chosen::Random(number) });
                 let replay = Replay { seed: self.seed, cut: first, second };

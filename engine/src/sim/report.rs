@@ -95,7 +95,7 @@ pub trait Scenario: Sync {
     fn run(&self, disk: &SimDisk, seed: u64) -> Self::Evidence;
 
     /// Restarts after a power cut and closes again, without other work. With `Explorer::second_cuts`, the explorer
-    /// also cuts the power during this. The default does nothing.
+    /// also cuts the power during this. The default does nothing, and is an error with second cuts.
     fn recover(&self, disk: &SimDisk) {
         let _ = disk;
     }

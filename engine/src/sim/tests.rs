@@ -101,6 +101,27 @@ fn a_correct_scenario_passes() {
 }
 
 #[test]
+fn second_cuts_need_a_recovery() {
+    struct WithoutRecovery;
+
+    impl Scenario for WithoutRecovery {
+        type Evidence = u8;
+
+        fn run(&self, disk: &SimDisk, seed: u64) -> u8 {
+            CORRECT.run(disk, seed)
+        }
+
+        fn check(&self, disk: &SimDisk, acknowledged: &u8) -> Result<(), String> {
+            CORRECT.check(disk, acknowledged)
+        }
+    }
+
+    explorer().explore(&WithoutRecovery).expect("the scenario is correct");
+    let failure = explorer().second_cuts(2).explore(&WithoutRecovery).expect_err("nothing is cut");
+    assert!(failure.message.contains("Scenario::recover"), "{failure}");
+}
+
+#[test]
 fn a_planted_bug_is_found_and_named() {
     let failure = failed(&explorer(), &TOO_EARLY);
     assert_eq!(failure.message, "1 is missing");

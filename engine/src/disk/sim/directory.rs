@@ -13,6 +13,9 @@ use super::state::{OperationKind, READ_ONLY, Shared, State, Step};
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry, WriteQueue};
 use crate::sync::{Arc, MutexGuard};
 
+/// The limit of Linux file systems.
+const NAME_BYTES_MAX: usize = 255;
+
 /// A handle to a simulated disk with one directory. A clone is another handle to the same disk.
 ///
 /// After a restart or a killed process, all other handles and the files opened before return errors for ever. Only
@@ -65,12 +68,26 @@ impl SimDisk {
         names: &[&str],
         change: impl FnOnce(&mut Names) -> io::Result<()>,
     ) -> io::Result<()> {
+        names.iter().try_for_each(|name| check_name(name))?;
         let (mut state, step) = self.begin(kind)?;
         names.iter().for_each(|name| state.trace.bytes(name.as_bytes()));
         step.started()?;
         let changed = change(&mut state.names);
         step.result().and(changed)
     }
+}
+
+/// Refuses a name that no file in a real directory can have.
+fn check_name(name: &str) -> io::Result<()> {
+    let is_special = ["", ".", ".."].contains(&name);
+    if is_special || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
+        let text = format!(
+            "{name:?} is not a file name: a disk is one flat directory, and a name has 1 to \
+             {NAME_BYTES_MAX} bytes without `/`"
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+    }
+    Ok(())
 }
 
 impl Clone for SimDisk {
@@ -123,6 +140,7 @@ impl Disk for SimDisk {
     }
 
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
+        check_name(name)?;
         let (mut state, step) = self.begin(OperationKind::Create)?;
         state.trace.bytes(name.as_bytes());
         state.trace.number(bytes);

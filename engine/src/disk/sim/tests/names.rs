@@ -85,3 +85,21 @@ fn a_failed_directory_sync_is_not_repaired_by_the_next() {
     disk.restart_losing_all();
     assert_eq!(disk.files(), ["a"]);
 }
+
+#[test]
+fn names_that_a_real_directory_refuses_are_refused() {
+    let disk = SimDisk::new(1);
+    let longest = "n".repeat(255);
+    disk.create(&longest, 512).unwrap();
+    for name in ["tables/1", "", ".", "..", "a\0b", &"n".repeat(256)] {
+        let errors = [
+            disk.create(name, 512).unwrap_err(),
+            disk.rename(&longest, name).unwrap_err(),
+            disk.link(&longest, name).unwrap_err(),
+        ];
+        for error in errors {
+            assert_eq!(error.kind(), std::io::ErrorKind::InvalidInput, "{name:?}");
+        }
+    }
+    assert_eq!(disk.files(), [longest]);
+}
