@@ -1,6 +1,7 @@
 //! One error type for each kind of operation. Each variant says what the caller should do next. Bad bytes from disks
 //! and users become errors, never panics.
 
+use std::error::Error;
 use std::fmt;
 use std::io;
 use std::path::Path;
@@ -9,8 +10,10 @@ use std::sync::Arc;
 use crate::{ConfigError, Epoch, Fault, Lsn, LsnRange};
 
 /// An operation on a file or directory failed.
-#[derive(Clone, Debug, thiserror::Error)]
-#[error("{operation} {target}: {source}")]
+///
+/// The message is complete, as that of every error of this crate: it includes the system's error.
+/// `source()` returns that error as an [`io::Error`], for programs that need its kind or number.
+#[derive(Clone, Debug)]
 pub struct IoFailure {
     /// The operation.
     pub operation: &'static str,
@@ -18,6 +21,19 @@ pub struct IoFailure {
     pub target: String,
     /// The error of the operating system, or of the log's own check.
     pub source: Arc<io::Error>,
+}
+
+impl fmt::Display for IoFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}: {}", self.operation, self.target, self.source)
+    }
+}
+
+impl Error for IoFailure {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        // Not the `Arc`, which no caller would downcast to.
+        Some(&*self.source)
+    }
 }
 
 impl IoFailure {
@@ -150,7 +166,7 @@ pub enum OpenError {
     Replica(String),
     /// The disk is full. Free some space and open again.
     #[error("the disk is full: {0}")]
-    Full(IoFailure),
+    Full(#[source] IoFailure),
     /// A system call failed; see its error.
     #[error(transparent)]
     Io(IoFailure),
@@ -173,11 +189,10 @@ impl OpenError {
 }
 
 /// Why an append was refused or failed.
-#[derive(Clone, Debug, thiserror::Error)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum AppendError {
     /// The record is larger than the limit. Nothing was written. Split it.
-    #[error("a record of {bytes} bytes is over the limit of {bytes_max} bytes")]
     RecordTooLarge {
         /// Length of the record.
         bytes: usize,
@@ -185,7 +200,6 @@ pub enum AppendError {
         bytes_max: usize,
     },
     /// The records do not fit into one batch. Nothing was written. Use several calls.
-    #[error("a batch of {bytes} bytes is over the limit of {bytes_max}")]
     BatchTooLarge {
         /// Length of the records, with four more bytes for each.
         bytes: usize,
@@ -193,37 +207,68 @@ pub enum AppendError {
         bytes_max: usize,
     },
     /// The batch has no records. Nothing was written.
-    #[error("a batch needs at least one record")]
     Empty,
     /// The log itself uses this number. Nothing was written. Choose another one, for example a random one.
-    #[error("no producer can have the number {producer_id:032x}, which the log uses itself")]
     ReservedProducer {
         /// The number.
         producer_id: u128,
     },
     /// The disk is full. The record is not in the log and has no LSN; reads continue. Free some space and append
     /// again, without reopening.
-    #[error("the disk is full: {0}")]
     Full(IoFailure),
     /// No segment could be prepared, though the disk is not full. The record is not in the log and has no LSN; reads
     /// continue. Check the system's error and append again.
-    #[error("no segment could be prepared: {0}")]
     NoSegment(IoFailure),
     /// The disk is full, and this replica no longer leads or is being closed. Another replica may have the record.
     /// Ask the leader before you append it again.
-    #[error("the disk is full, and another replica may have the record: {0}")]
     InDoubt(IoFailure),
     /// A write or sync failed, or the directory was removed, moved or replaced, and nothing more is acknowledged. The
     /// record may or may not be in the log. Close the log, check the disk, and open it again: recovery decides by what is
     /// on the disk.
-    #[error("the log is poisoned: {0}")]
     Poisoned(IoFailure),
     /// Another replica leads. The record is not in the log; append it there.
-    #[error("another replica leads")]
     NotLeading,
     /// The log is closed. The record is not in it.
-    #[error("the log is closed")]
     Closed,
+}
+
+impl fmt::Display for AppendError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            AppendError::RecordTooLarge { bytes, bytes_max } => {
+                write!(f, "a record of {bytes} bytes is over the limit of {bytes_max} bytes")
+            }
+            AppendError::BatchTooLarge { bytes, bytes_max } => {
+                write!(f, "a batch of {bytes} bytes is over the limit of {bytes_max}")
+            }
+            AppendError::Empty => f.write_str("a batch needs at least one record"),
+            AppendError::ReservedProducer { producer_id } => write!(
+                f,
+                "no producer can have the number {producer_id:032x}, which the log uses itself"
+            ),
+            AppendError::Full(failure) => write!(f, "the disk is full: {failure}"),
+            AppendError::NoSegment(failure) => write!(f, "no segment could be prepared: {failure}"),
+            AppendError::InDoubt(failure) => {
+                write!(f, "the disk is full, and another replica may have the record: {failure}")
+            }
+            AppendError::Poisoned(failure) => write!(f, "the log is poisoned: {failure}"),
+            AppendError::NotLeading => f.write_str("another replica leads"),
+            AppendError::Closed => f.write_str("the log is closed"),
+        }
+    }
+}
+
+impl Error for AppendError {
+    /// The system's error. The [`IoFailure`] is left out of the chain: the message has all of it.
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            AppendError::Full(failure)
+            | AppendError::NoSegment(failure)
+            | AppendError::InDoubt(failure)
+            | AppendError::Poisoned(failure) => Error::source(failure),
+            _ => None,
+        }
+    }
 }
 
 /// Why records could not be read.
@@ -269,6 +314,10 @@ pub enum ReadError {
     /// A system call failed. Other ranges may stay readable.
     #[error(transparent)]
     Io(IoFailure),
+    /// A tail has returned the last durable record of a log that has failed, and no more will come;
+    /// see [`AppendError::Poisoned`]. Open the log again, and continue at the tail's position.
+    #[error("the log is poisoned: {0}")]
+    Poisoned(#[source] IoFailure),
 }
 
 /// Why a trim, a truncation, a checkpoint or a change of the durable cell failed.
@@ -302,7 +351,7 @@ pub enum ChangeError {
     /// The checkpoint could not be written. Earlier ones are still there. Free some space or check the system's
     /// error, then take it again.
     #[error("the checkpoint could not be written: {0}")]
-    NotTaken(IoFailure),
+    NotTaken(#[source] IoFailure),
     /// Records from this LSN on were trimmed, so the log cannot end there, and no checkpoint can be taken there.
     #[error("LSN {lsn} is before the first record kept, {first_lsn}")]
     Trimmed {
@@ -348,20 +397,20 @@ pub enum ChangeError {
     },
     /// The records around the LSN cannot be read, so the log cannot be cut there. Repair it.
     #[error("the place of the cut cannot be read: {0}")]
-    Unreadable(ReadError),
+    Unreadable(#[source] ReadError),
     /// The records to remove could not be copied, and nothing was changed. Free some space or check the system's
     /// error, then truncate again.
     #[error("nothing was truncated, because the records could not be copied: {0}")]
-    NotTruncated(IoFailure),
+    NotTruncated(#[source] IoFailure),
     /// The disk is full, and nothing was changed. Free some space, then try again.
     #[error("the disk is full: {0}")]
-    Full(IoFailure),
+    Full(#[source] IoFailure),
     /// The log is closed.
     #[error("the log is closed")]
     Closed,
     /// A write or sync failed; see [`AppendError::Poisoned`].
     #[error("the log is poisoned: {0}")]
-    Poisoned(IoFailure),
+    Poisoned(#[source] IoFailure),
 }
 
 fn outside_of_log(lsn: Lsn, durable_lsn: Lsn) -> String {
