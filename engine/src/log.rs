@@ -6,6 +6,7 @@
 //! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, it has threads of its own that
 //! write for tickets, maintain segments, scrub them and watch the disk. They end when the log is dropped.
 
+mod buffering;
 mod checkpoints;
 pub(crate) mod commit_thread;
 pub(crate) mod committer;
@@ -19,6 +20,7 @@ mod ordered_appender;
 mod owner;
 mod retention;
 pub(crate) mod shared;
+pub(crate) mod tasks;
 pub(crate) mod truncate;
 mod waiting;
 mod watch;
@@ -92,7 +94,8 @@ impl Log {
     /// the log if there is none.
     ///
     /// Open the log in the process that uses it. After a fork without `exec`, the child has none of the log's
-    /// threads, and would overwrite what its parent writes.
+    /// threads, and would overwrite what its parent writes. So the log is poisoned in the child:
+    /// appends and changes fail there, and dropping the log leaves it to the parent.
     ///
     /// ```no_run
     /// # use cairnlog_engine::{Config, Log, Verdict};
@@ -237,10 +240,22 @@ impl Log {
     /// are dropped, and one call of [`Log::sync`] returns the error. If several threads buffer records, or later
     /// records depend on earlier ones, use [`Log::in_order`].
     ///
+    /// Blocks in the same cases as [`Log::submit`]. [`Log::try_append_buffered`] and
+    /// [`Log::append_buffered_async`] do not.
+    ///
     /// # Errors
     /// As for [`Log::append`]. A failed write is reported by the next call.
     pub fn append_buffered(&self, record: &[u8]) -> Result<Buffered, AppendError> {
         self.shared.buffer(record, None).map(Buffered)
+    }
+
+    /// Like [`Log::append_buffered`], but never blocks: returns `None`, and stores nothing, if the
+    /// log has no room at the moment. [`Log::wait_for_room`] tells when to try again.
+    ///
+    /// # Errors
+    /// As for [`Log::append_buffered`].
+    pub fn try_append_buffered(&self, record: &[u8]) -> Result<Option<Buffered>, AppendError> {
+        Ok(self.shared.try_buffer(record, None)?.map(Buffered))
     }
 
     /// Waits until the log accepts records that [`OrderedAppender::try_submit_batch`] did not accept. Try again
@@ -426,10 +441,22 @@ impl Log {
         self.shared.lock_state().writer.time_ms
     }
 
+    /// Checks that the log is open and has not failed. Does not use the disk. A full disk is no
+    /// failure: appends succeed again when there is free space.
+    ///
+    /// # Errors
+    /// [`AppendError::Poisoned`] with the failure, or [`AppendError::Closed`].
+    pub fn health(&self) -> Result<(), AppendError> {
+        self.shared.health()
+    }
+
     /// The current state of the log, and counters since it was opened.
     #[must_use]
     pub fn stats(&self) -> Stats {
+        // Before the lock on the counters, which the writer takes while it holds the state.
+        let is_poisoned = self.shared.check_health().is_err();
         Stats {
+            is_poisoned,
             first_lsn: self.first_lsn(),
             durable_lsn: self.durable_lsn(),
             end_lsn: self.end_lsn(),
@@ -500,6 +527,7 @@ impl Future for Ticket {
     type Output = Result<Lsn, AppendError>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.shared.check_process().map_err(AppendError::Poisoned)?;
         if !self.shared.has_threads {
             // A log without threads: this caller writes.
             return Poll::Ready(self.shared.wait(&self.commit).map(|()| self.lsns.start));

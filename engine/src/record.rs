@@ -1,4 +1,5 @@
 //! Records as readers get them. A record shares the memory that its batch was read into, and keeps it alive.
+//! Records of the newest batches are copied instead: these are in write buffers of several MiB.
 
 use std::fmt;
 use std::ops::{Deref, Range};
@@ -9,7 +10,12 @@ use crate::format::BatchHeader;
 use crate::format::batch::Records as Places;
 use crate::{Corruption, Epoch, Lsn};
 
-/// A record. It keeps its whole batch in memory, and up to 128 KiB around it.
+/// Small records are copied out of a write buffer together, this many bytes at a time.
+const COPY_BYTES: usize = 32 << 10;
+/// A record of this length is copied alone.
+const COPIED_ALONE_BYTES: usize = 4 << 10;
+
+/// A record. It keeps at most its batch in memory, and up to 128 KiB around it.
 #[derive(Clone, Debug)]
 pub struct Record {
     /// The LSN.
@@ -103,6 +109,39 @@ impl Deref for BatchBytes {
     }
 }
 
+/// A part of a batch, in memory that records may keep.
+#[derive(Debug)]
+pub(crate) struct KeptBytes {
+    bytes: BatchBytes,
+    /// Where `bytes` are in the batch.
+    part: Range<usize>,
+}
+
+impl KeptBytes {
+    /// At least this part of a batch.
+    pub(crate) fn of(batch: &BatchBytes, part: Range<usize>) -> KeptBytes {
+        match batch {
+            BatchBytes::Hot(hot) => {
+                KeptBytes { bytes: BatchBytes::Read(hot[part.clone()].into()), part }
+            }
+            BatchBytes::Piece(..) | BatchBytes::Read(_) => {
+                KeptBytes { bytes: batch.clone(), part: 0..batch.len() }
+            }
+        }
+    }
+
+    /// The record at a place of the batch, which is inside this part.
+    pub(crate) fn record(&self, header: &BatchHeader, lsn: Lsn, place: Range<usize>) -> Record {
+        Record {
+            lsn,
+            epoch: header.epoch,
+            time_ms: header.time_ms,
+            batch: self.bytes.clone(),
+            place: place.start - self.part.start..place.end - self.part.start,
+        }
+    }
+}
+
 /// The records of a verified batch, in order.
 #[derive(Debug)]
 pub(crate) struct BatchRecords {
@@ -110,12 +149,14 @@ pub(crate) struct BatchRecords {
     pub(crate) bytes: BatchBytes,
     places: Places,
     next: Lsn,
+    /// What the last owned record shares.
+    kept: Option<KeptBytes>,
 }
 
 impl BatchRecords {
     pub(crate) fn new(header: BatchHeader, bytes: BatchBytes) -> BatchRecords {
         let (places, next) = (Places::new(&header), header.base_lsn);
-        BatchRecords { header, bytes, places, next }
+        BatchRecords { header, bytes, places, next, kept: None }
     }
 
     /// LSN and place of the next record.
@@ -129,10 +170,18 @@ impl BatchRecords {
         Ok(place.map(|place| (lsn, place)))
     }
 
-    /// The record at a place.
-    pub(crate) fn record(&self, (lsn, place): (Lsn, Range<usize>)) -> Record {
-        let BatchHeader { epoch, time_ms, .. } = self.header;
-        Record { lsn, epoch, time_ms, batch: self.bytes.clone(), place }
+    /// The record at the place that `next_place` has just returned. The reader ends at `end_lsn`.
+    pub(crate) fn record(&mut self, lsn: Lsn, place: Range<usize>, end_lsn: Lsn) -> Record {
+        self.kept.take_if(|kept| kept.part.end < place.end);
+        let kept = self.kept.get_or_insert_with(|| {
+            let is_last = lsn.next() >= end_lsn.min(self.header.end_lsn());
+            let end = match is_last || place.len() >= COPIED_ALONE_BYTES {
+                true => place.end,
+                false => self.bytes.len().min(place.start + COPY_BYTES),
+            };
+            KeptBytes::of(&self.bytes, place.start..end)
+        });
+        kept.record(&self.header, lsn, place)
     }
 
     /// The next record at or after `from`.
@@ -140,7 +189,7 @@ impl BatchRecords {
         loop {
             match self.next_place()? {
                 Some((lsn, _)) if lsn < from => {}
-                found => return Ok(found.map(|found| self.record(found))),
+                found => return Ok(found.map(|(lsn, place)| self.record(lsn, place, Lsn::MAX))),
             }
         }
     }
@@ -149,5 +198,51 @@ impl BatchRecords {
 impl fmt::Debug for BatchBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "BatchBytes({} bytes)", self.len())
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::streams::StreamSettings;
+    use crate::{Config, StreamLog};
+
+    /// The memory that a record keeps alive.
+    fn kept_bytes(record: &Record) -> usize {
+        match &record.batch {
+            BatchBytes::Hot(_) => panic!("the record at {} keeps a write buffer", record.lsn),
+            BatchBytes::Piece(piece, _) => piece.len(),
+            BatchBytes::Read(bytes) => bytes.len(),
+        }
+    }
+
+    #[test]
+    fn a_record_keeps_no_write_buffer() {
+        let config = Config::with_segment_bytes(4 << 20);
+        let streams = StreamLog::open_on(Arc::new(SimDisk::new(1)), config).unwrap();
+        let log = streams.log();
+        // Empty records, small ones, and some that are copied alone.
+        let batch: Vec<Vec<u8>> = (0..100).map(|n| vec![n; usize::from(n % 50) * 100]).collect();
+        let lsns = log.append_batch(&batch).unwrap();
+
+        let one = log.read(lsns.start.plus(3)).unwrap();
+        assert_eq!(one.bytes(), batch[3]);
+        assert_eq!(kept_bytes(&one), 300);
+
+        let mut tail = log.tail(lsns.start).unwrap();
+        let mut records = log.iter(lsns).unwrap();
+        for expected in &batch {
+            for record in [records.next().unwrap().unwrap(), tail.next_record().unwrap().unwrap()] {
+                assert_eq!(record.bytes(), expected);
+                assert!(kept_bytes(&record) <= COPY_BYTES);
+            }
+        }
+
+        streams.create("keys", StreamSettings::default()).unwrap();
+        streams.append("keys", &["a", "", "bc"]).unwrap();
+        let found: Vec<_> = streams.read("keys", 0).unwrap().map(Result::unwrap).collect();
+        assert!(found.iter().map(|record| &**record).eq([&b"a"[..], b"", b"bc"]));
+        assert!(found.iter().all(|record| kept_bytes(&record.record) < 100));
     }
 }

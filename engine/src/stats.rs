@@ -18,6 +18,9 @@ pub struct Stats {
     pub end_lsn: Lsn,
     /// The epoch of this open; for a replica, the latest promised one.
     pub epoch: Epoch,
+    /// The log has failed, and accepts no more records. [`Log::health`](crate::Log::health) has
+    /// the reason.
+    pub is_poisoned: bool,
     /// Durable batches.
     pub batches: u64,
     /// Durable records.

@@ -1,5 +1,11 @@
 //! The log in async code: no task blocks its thread, and clones share one log.
 
+mod appending;
+mod failures;
+mod raft;
+mod reading;
+mod watched;
+
 use std::io::{self, Read, Write};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};

@@ -355,7 +355,7 @@ impl LogAndVec {
     fn iterate(&self, bounds: (Bound<Lsn>, Bound<Lsn>)) {
         let range = self.range();
         let start = match bounds.start_bound() {
-            Bound::Included(lsn) => *lsn,
+            Bound::Included(lsn) => Lsn::FIRST.max(*lsn),
             Bound::Excluded(lsn) => lsn.next(),
             Bound::Unbounded => range.start,
         };
@@ -388,7 +388,8 @@ impl LogAndVec {
             Ok(tail) => tail,
             Err(error) => {
                 assert!(matches!(error, ReadError::OutOfRange { .. }), "{error:?}");
-                assert!(from < range.start || from > range.end, "{from} is in {range:?}");
+                let start = from.max(Lsn::FIRST);
+                assert!(start < range.start || start > range.end, "{from} is in {range:?}");
                 return;
             }
         };

@@ -48,7 +48,9 @@ impl LogEnd {
     /// The state of the log, for a consumer that knows the first `known_truncations`.
     pub(super) fn state(&self, known_truncations: u64) -> Result<LogState, IoFailure> {
         match self.open_log.upgrade() {
-            Some(log) if !log.lock_state().closed => Ok(state_in_memory(&log, known_truncations)),
+            Some(log) if log.process.is_current() && !log.lock_state().closed => {
+                Ok(state_in_memory(&log, known_truncations))
+            }
             // Another writer may have opened the directory since.
             _ => self.state_on_disk(known_truncations),
         }

@@ -7,6 +7,7 @@ mod backend;
 mod buffer;
 mod filesystem;
 mod os;
+mod process;
 mod running;
 #[cfg(feature = "sim")]
 pub mod sim;
@@ -20,6 +21,7 @@ pub use backend::{Backend, BackendChoice};
 pub use buffer::{ALIGNMENT, Aligned, Appendable, Pool, Shared};
 pub use filesystem::{check_locks, direct_block_bytes, has_copies};
 pub use os::{CONTROL_DIRECTORY, DurableWrite, LOGS_DIRECTORY, OsDisk, Probe};
+pub(crate) use process::Process;
 pub use traits::{
     Access, Completion, Disk, DiskFile, Entry, EntryKind, Mapping, Waker, Write, WriteQueue,
 };

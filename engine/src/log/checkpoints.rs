@@ -149,6 +149,7 @@ impl LogShared {
         placement: Placement,
         save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
     ) -> Result<(), ChangeError> {
+        self.check_process().map_err(ChangeError::Poisoned)?;
         let _one_at_a_time = self.checkpoints.turn.lock();
         let durable_lsn = self.progress.durable_lsn();
         if lsn > durable_lsn || lsn < Lsn::FIRST {

@@ -19,7 +19,7 @@
 
 use std::time::Duration;
 
-use super::commit_thread::{PIPELINE_BYTES, awaits_commit_thread};
+use super::commit_thread::awaits_commit_thread;
 use super::shared::{LogShared, State, StateGuard, WritingThread};
 use crate::disk::{Completion, WriteQueue};
 use crate::format::stream_runs::{StreamRun, space_use};
@@ -119,7 +119,7 @@ impl LogShared {
     }
 
     /// Adds records to the open batch; `None` if that would have to wait.
-    fn try_push<R: AsRef<[u8]>>(
+    pub(super) fn try_push<R: AsRef<[u8]>>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
@@ -151,32 +151,18 @@ impl LogShared {
         commit
     }
 
-    /// Appends a buffered record. It does not touch the commit, whose cache line many threads would otherwise share.
-    pub(crate) fn buffer(&self, record: &[u8], refusals: Option<u64>) -> Result<Lsn, AppendError> {
-        let _turn = self.begin(&[record], &[])?;
-        let (mut state, first) = self.push(&[record], &[], refusals)?;
-        state.writer.mark_unheard();
-        let waits = state.driver != WritingThread::Appender
-            && state.writer.pending_bytes() >= PIPELINE_BYTES;
-        drop(state);
-        self.replication_buffer.announce();
-        if waits {
-            self.commit_waker.wake_sleeper();
-        }
-        Ok(first)
-    }
-
     /// In a log without threads, one call at a time proceeds.
     pub(crate) fn take_turn(&self) -> Option<MutexGuard<'_, Option<Box<dyn WriteQueue>>>> {
         (!self.has_threads).then(|| self.inline_queue.lock())
     }
 
     /// Takes the turn, and checks the records. A panic until the end of the turn poisons the log.
-    fn begin<R: AsRef<[u8]>>(
+    pub(super) fn begin<R: AsRef<[u8]>>(
         &self,
         records: &[R],
         runs: &[ProducerRun],
     ) -> Result<impl Sized + use<'_, R>, AppendError> {
+        self.check_process().map_err(AppendError::Poisoned)?;
         let guard = self.poison_on_panic();
         let turn = self.take_turn();
         if records.is_empty() {
@@ -217,7 +203,7 @@ impl LogShared {
     }
 
     /// Adds records to the open batch, and waits until there is room.
-    fn push<R: AsRef<[u8]>>(
+    pub(super) fn push<R: AsRef<[u8]>>(
         &self,
         records: &[R],
         runs: &[ProducerRun],

@@ -8,17 +8,17 @@
 use std::any::Any;
 use std::path::Path;
 use std::sync::OnceLock;
-use std::time::Duration;
 
 use super::Log;
 use super::commit_thread::CommitWaker;
 use super::create::{check_directory, check_identity, create, list, names, take_lock};
 use super::owner::Owner;
 use super::retention::{CheckpointTurn, DatedAhead, DroppedList, FollowerRetention};
-use super::shared::{LogShared, Maintenance, Scrub, State, ThreadSignals, WritingThread};
+use super::shared::{LogShared, Maintenance, Scrub, State, ThreadSignals};
+use super::tasks::Tasks;
 use super::watch::DiskWatch;
 use crate::config::BUFFER_BATCHES;
-use crate::disk::{ALIGNMENT, Access, Disk, Entry, EntryKind, OsDisk, Pool};
+use crate::disk::{ALIGNMENT, Access, Disk, Entry, EntryKind, OsDisk, Pool, Process};
 use crate::error::not_found;
 use crate::file_names::{Name, classify};
 use crate::files::remove_if_there;
@@ -394,26 +394,14 @@ impl Opening {
         let epochs = found.epochs.clone();
         let (found, maintenance) = self.maintenance(found, cleaned)?;
         let segments = table_of(found, config.parity);
-        let state = State {
-            writer,
-            driver: WritingThread::None,
-            closed: false,
-            paused_by: None,
-            given_up: None,
-            refusals: 0,
-            refused_lsn: Lsn::MAX,
-            refused: None,
-            expected_waiters: 0,
-            last_write: Duration::ZERO,
-            durable: Vec::new(),
-        };
         Ok(LogShared {
             disk,
             wall_clock: OnceLock::new(),
             log_id,
             epoch: AtomicU64::new(epoch.get()),
             has_threads,
-            state: Mutex::new(state),
+            process: Process::current().map_err(|e| IoFailure::new("watch for", "forks", e))?,
+            state: Mutex::new(State::new(writer)),
             maintenance: Mutex::new(maintenance),
             segments,
             epochs: Mutex::new(epochs),
@@ -438,6 +426,7 @@ impl Opening {
             resumed: Condvar::new(),
             threads: ThreadSignals::default(),
             commit_waker: CommitWaker::default(),
+            tasks: Tasks::default(),
             awaited_room: Mutex::default(),
             defers_writes: AtomicBool::new(false),
             restored_ms: AtomicU64::new(0),

@@ -8,7 +8,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::committer::check_refusals;
+use super::committer::{check_open, check_refusals};
 use super::shared::LogShared;
 use super::{Buffered, Log, Ticket, run_of};
 use crate::format::ProducerRun;
@@ -108,17 +108,39 @@ impl OrderedAppender {
         &self,
         records: &[R],
     ) -> Result<Ticket, AppendError> {
+        self.shared.yield_sometimes().await;
         self.check_ended()?;
         let submitted = self.shared.submit_in_task(records, &[], Some(self.refusals)).await;
         Ok(Ticket::new(&self.shared, self.note_error(submitted)?, records.len()))
     }
 
-    /// Checks that the handle still accepts records: no call has failed, and the log has refused no records since the
-    /// handle was taken.
+    /// Waits until [`OrderedAppender::try_submit_batch`] is worth another try. An error ends the
+    /// handle, as that of a submission does.
+    #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
+    pub(crate) async fn wait_for_room_async(&self) -> Result<(), AppendError> {
+        self.note_error(self.shared.wait_for_room_in_task().await)
+    }
+
+    /// Checks that the handle still accepts records: the log is neither closed nor poisoned, no
+    /// call has failed, and the log has refused no records since the handle was taken.
     ///
     /// # Errors
     /// The error that the next submission would return.
     pub fn check(&self) -> Result<(), AppendError> {
+        self.check_ended()?;
+        self.shared.check_process().map_err(AppendError::Poisoned)?;
+        let state = self.shared.lock_state();
+        check_open(&state)?;
+        check_refusals(&state, self.refusals)
+    }
+
+    /// Like [`OrderedAppender::check`], but a closed or poisoned log is no error: records that
+    /// were durable before that stay in the log.
+    ///
+    /// # Errors
+    /// Why records were refused.
+    #[doc(hidden)]
+    pub fn check_refusals(&self) -> Result<(), AppendError> {
         self.check_ended()?;
         check_refusals(&self.shared.lock_state(), self.refusals)
     }
@@ -133,6 +155,28 @@ impl OrderedAppender {
     /// As for [`OrderedAppender::submit_batch`].
     pub fn append_buffered(&self, record: &[u8]) -> Result<Buffered, AppendError> {
         self.unless_ended(|| self.shared.buffer(record, Some(self.refusals))).map(Buffered)
+    }
+
+    /// Like [`Log::try_append_buffered`].
+    ///
+    /// # Errors
+    /// As for [`OrderedAppender::submit_batch`].
+    pub fn try_append_buffered(&self, record: &[u8]) -> Result<Option<Buffered>, AppendError> {
+        let lsn = self.unless_ended(|| self.shared.try_buffer(record, Some(self.refusals)))?;
+        Ok(lsn.map(Buffered))
+    }
+
+    /// Like [`Log::append_buffered_async`].
+    ///
+    /// # Errors
+    /// As for [`OrderedAppender::submit_batch`].
+    pub async fn append_buffered_async(
+        &self,
+        record: impl AsRef<[u8]>,
+    ) -> Result<Buffered, AppendError> {
+        self.check_ended()?;
+        let buffered = self.shared.buffer_in_task(record.as_ref(), Some(self.refusals)).await;
+        self.note_error(buffered).map(Buffered)
     }
 
     /// Like [`Log::sync`]. All records buffered through this handle are in the log afterwards.

@@ -40,7 +40,22 @@ impl Owner {
 
     /// Ends the log, or returns how it has ended.
     pub(super) fn end(&self) -> Result<(), AppendError> {
+        self.shared.check_process().map_err(AppendError::Poisoned)?;
         self.ended.lock().get_or_insert_with(|| self.finish()).clone()
+    }
+
+    /// Leaves the log to the parent of this forked process: waits for nothing, and writes nothing.
+    fn abandon(&self) {
+        // The threads do not exist here, and the write queue is shared with the parent.
+        if let Some(mut threads) = self.threads.try_lock() {
+            std::mem::forget(std::mem::take(&mut *threads));
+        }
+        std::mem::forget(Arc::clone(&self.shared));
+        // The parent keeps the lock on the directory through its own descriptors. Those of this
+        // process would keep it after the parent has closed the log.
+        if let Some(mut lock) = self.shared.lock.try_lock() {
+            *lock = None;
+        }
     }
 
     fn finish(&self) -> Result<(), AppendError> {
@@ -73,6 +88,9 @@ impl Owner {
 
 impl Drop for Owner {
     fn drop(&mut self) {
+        if !self.shared.process.is_current() {
+            return self.abandon();
+        }
         let here = thread::current().id();
         let is_own = self.threads.lock().iter().any(|thread| thread.thread().id() == here);
         if is_own {
@@ -121,11 +139,5 @@ impl LogShared {
         if driver == WritingThread::None && !self.watch.is_stalled.load(Ordering::SeqCst) {
             *self.lock.lock() = None;
         }
-    }
-
-    /// Whether the log is closed or poisoned, so that it accepts no more records.
-    pub(crate) fn has_ended(&self) -> bool {
-        let state = self.lock_state();
-        state.closed || state.writer.poison.is_some()
     }
 }

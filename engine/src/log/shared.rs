@@ -14,9 +14,11 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::commit_thread::CommitWaker;
+use super::committer::check_open;
 use super::retention::{CheckpointTurn, DatedAhead, DroppedList, FollowerRetention};
+use super::tasks::Tasks;
 use super::watch::DiskWatch;
-use crate::disk::{Disk, WriteQueue};
+use crate::disk::{Disk, Process, WriteQueue};
 use crate::epochs::EpochHistory;
 use crate::format::version::LEVEL_STREAMS;
 use crate::segments::Segments;
@@ -75,6 +77,24 @@ pub(crate) struct State {
     pub(crate) durable: Vec<Placed>,
 }
 
+impl State {
+    pub(super) fn new(writer: Writer) -> State {
+        State {
+            writer,
+            driver: WritingThread::None,
+            closed: false,
+            paused_by: None,
+            given_up: None,
+            refusals: 0,
+            refused_lsn: Lsn::MAX,
+            refused: None,
+            expected_waiters: 0,
+            last_write: Duration::ZERO,
+            durable: Vec::new(),
+        }
+    }
+}
+
 /// State of the background work.
 #[derive(Debug)]
 pub(crate) struct Maintenance {
@@ -120,6 +140,8 @@ pub(crate) struct LogShared {
     pub(crate) epoch: AtomicU64,
     /// False if the log has no threads: then the appending thread does the background work.
     pub(crate) has_threads: bool,
+    /// The process that opened the log.
+    pub(crate) process: Process,
     pub(crate) state: Mutex<State>,
     pub(crate) maintenance: Mutex<Maintenance>,
     pub(crate) segments: Segments,
@@ -156,6 +178,7 @@ pub(crate) struct LogShared {
     pub(crate) resumed: Condvar,
     pub(crate) threads: ThreadSignals,
     pub(crate) commit_waker: CommitWaker,
+    pub(crate) tasks: Tasks,
     /// Ends when there is room, while a thread waits for that on behalf of tasks.
     pub(crate) awaited_room: Mutex<Option<Arc<Commit>>>,
     /// See [`Replica::defer_writes`](crate::Replica::defer_writes).
@@ -224,6 +247,7 @@ impl LogShared {
     pub(crate) fn lock_maintenance_in_time(
         &self,
     ) -> Result<MutexGuard<'_, Maintenance>, IoFailure> {
+        self.check_process()?;
         let maintenance = self.lock_in_time(&self.maintenance, &self.watch.maintained_ms)?;
         // The previous holder may have failed, and then the state in memory may not match the disk.
         self.check_health()?;
@@ -274,8 +298,31 @@ impl LogShared {
         PoisonOnPanic { shared: self, was_panicking: thread::panicking() }
     }
 
+    /// Fails in a forked child of the process that opened the log. Call it before taking any lock:
+    /// the child has none of the threads that may hold one.
+    #[inline]
+    pub(crate) fn check_process(&self) -> Result<(), IoFailure> {
+        if self.process.is_current() { Ok(()) } else { Err(self.forked()) }
+    }
+
+    #[cold]
+    fn forked(&self) -> IoFailure {
+        let text = "this process is a fork of the one that opened the log, and would overwrite its \
+                    records; open the log after the fork";
+        IoFailure::new("use", &self.disk.describe(), io::Error::other(text))
+    }
+
+    /// See [`Log::health`](crate::Log::health).
+    pub(crate) fn health(&self) -> Result<(), AppendError> {
+        self.check_process().map_err(AppendError::Poisoned)?;
+        let state = self.lock_state();
+        // A log stays poisoned when it is closed.
+        state.writer.poison.clone().map_or_else(|| check_open(&state), Err)
+    }
+
     /// Returns the failure that poisoned the log, if any.
     pub(crate) fn check_health(&self) -> Result<(), IoFailure> {
+        self.check_process()?;
         match &self.lock_state().writer.poison {
             Some(AppendError::Poisoned(failure)) => Err(failure.clone()),
             _ => Ok(()),

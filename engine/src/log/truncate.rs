@@ -279,6 +279,7 @@ impl LogShared {
 
     /// Makes appends, checkpoints and other truncations wait until the returned value is dropped.
     pub(crate) fn stop_changes(&self) -> Result<impl Sized, ChangeError> {
+        self.check_process().map_err(ChangeError::Poisoned)?;
         let guard = self.poison_on_panic();
         let no_checkpoint = self.checkpoints.turn.lock();
         let turn = self.take_turn();

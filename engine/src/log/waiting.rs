@@ -6,6 +6,8 @@
 //! Invariants
 //!  A1. No task blocks its thread on the disk or on another thread that does.
 //!                                       test `tasks_wait_for_room_without_blocking` in tests/awaited.rs
+//!  A2. A loop of async calls lets other tasks run, also if each call is ready at once.
+//!                                       test `loops_of_calls_yield` in tests/awaited/appending.rs
 //!
 //! Threads: any. In a log with threads, a thread of its own waits for all tasks that need a new segment or the end of a
 //! truncation, and ends with that.
@@ -15,7 +17,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::committer::{check_refusals, check_taken, is_paused, refused};
 use super::shared::{LogShared, State};
-use super::{Log, Ticket};
+use super::{Buffered, Log, Ticket};
 use crate::format::ProducerRun;
 use crate::sync::{Arc, thread};
 use crate::wal::commit::{Commit, Wake};
@@ -33,6 +35,7 @@ impl LogShared {
     /// Waits until everything pushed so far is durable. If buffered records were dropped, one call returns the error.
     /// With `refusals`, every caller with an older count gets it.
     pub(crate) fn sync(&self, refusals: Option<u64>) -> Result<Lsn, AppendError> {
+        self.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.poison_on_panic();
         let _turn = self.take_turn();
         let state = self.lock_state();
@@ -62,6 +65,7 @@ impl LogShared {
     /// answer delays the caller only until the deadline. Used for closing, where the hop to the commit thread does
     /// not matter.
     pub(crate) fn sync_at_close(&self) -> Result<(), AppendError> {
+        self.check_process().map_err(AppendError::Poisoned)?;
         if !self.has_threads {
             return self.sync(None).map(drop);
         }
@@ -82,6 +86,7 @@ impl LogShared {
 
     /// Waits for the commit of a ticket. In a log without threads, the waiting thread writes.
     pub(crate) fn wait(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
+        self.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.poison_on_panic();
         match commit.ended() {
             Some(ended) => ended,
@@ -105,9 +110,25 @@ impl LogShared {
         }
     }
 
+    /// Like [`LogShared::buffer`], for a task.
+    pub(super) async fn buffer_in_task(
+        self: &Arc<Self>,
+        record: &[u8],
+        refusals: Option<u64>,
+    ) -> Result<Lsn, AppendError> {
+        self.yield_sometimes().await;
+        loop {
+            if let Some(lsn) = self.try_buffer(record, refusals)? {
+                return Ok(lsn);
+            }
+            self.wait_for_room_in_task().await?;
+        }
+    }
+
     /// Waits for what kept [`LogShared::try_submit`] from taking records: the next segment, the disk, or a
     /// truncation.
     pub(crate) fn wait_for_room(&self) -> Result<(), AppendError> {
+        self.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.poison_on_panic();
         let _turn = self.take_turn();
         let mut state = self.lock_state();
@@ -131,6 +152,7 @@ impl LogShared {
         if !self.has_threads {
             return self.wait_for_room();
         }
+        self.check_process().map_err(AppendError::Poisoned)?;
         let awaited = self.oldest_in_flight()?;
         let awaited = awaited.map_or_else(|| self.wait_in_thread(), Ok)?;
         poll_fn(|context| awaited.poll(context)).await
@@ -186,7 +208,7 @@ impl Log {
     /// # Errors
     /// As for [`Log::append`].
     pub async fn append_async(&self, record: impl AsRef<[u8]>) -> Result<Lsn, AppendError> {
-        self.submit_batch_async(&[record]).await?.await
+        Ok(self.append_batch_async(&[record]).await?.start)
     }
 
     /// Like [`Log::append_batch`], for async code: all records are stored, or none.
@@ -197,14 +219,25 @@ impl Log {
         &self,
         records: &[R],
     ) -> Result<LsnRange, AppendError> {
-        let ticket = self.submit_batch_async(records).await?;
+        let ticket = self.submit_in_order_of_polls(records).await?;
         let lsns = ticket.lsns_if_durable();
         ticket.await?;
+        self.shared.yield_sometimes().await;
         Ok(lsns)
     }
 
+    /// Submits without yielding first, so that appends that one task polls in turn keep their
+    /// order while the log has room. The caller yields later.
+    pub(crate) async fn submit_in_order_of_polls<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+    ) -> Result<Ticket, AppendError> {
+        let submitted = self.shared.submit_in_task(records, &[], None).await?;
+        Ok(Ticket::new(&self.shared, submitted, records.len()))
+    }
+
     /// Like [`Log::submit_batch`], for async code: waits only for room, and returns a ticket that can be awaited. For
-    /// several appends in flight from one task.
+    /// several appends in flight from one task. If the future is dropped, nothing is stored.
     ///
     /// # Errors
     /// As for [`Log::submit_batch`].
@@ -212,8 +245,20 @@ impl Log {
         &self,
         records: &[R],
     ) -> Result<Ticket, AppendError> {
-        let submitted = self.shared.submit_in_task(records, &[], None).await?;
-        Ok(Ticket::new(&self.shared, submitted, records.len()))
+        self.shared.yield_sometimes().await;
+        self.submit_in_order_of_polls(records).await
+    }
+
+    /// Like [`Log::append_buffered`], for async code: waits for room without blocking the thread.
+    /// If the future is dropped, nothing is stored.
+    ///
+    /// # Errors
+    /// As for [`Log::append_buffered`].
+    pub async fn append_buffered_async(
+        &self,
+        record: impl AsRef<[u8]>,
+    ) -> Result<Buffered, AppendError> {
+        self.shared.buffer_in_task(record.as_ref(), None).await.map(Buffered)
     }
 
     /// Makes all appended records durable; see [`Log::sync`].
@@ -222,7 +267,7 @@ impl Log {
     /// # use cairnlog_engine::{AppendError, Log};
     /// async fn count_views(log: &Log) -> Result<(), AppendError> {
     ///     for _ in 0..1000 {
-    ///         log.append_buffered(b"one more view")?;
+    ///         log.append_buffered_async(b"one more view").await?;
     ///     }
     ///     log.sync_async().await?;
     ///     Ok(())
@@ -233,6 +278,8 @@ impl Log {
     /// As for [`Log::sync`].
     pub async fn sync_async(&self) -> Result<Lsn, AppendError> {
         let shared = &self.shared;
+        shared.check_process().map_err(AppendError::Poisoned)?;
+        shared.yield_sometimes().await;
         if !shared.has_threads {
             return shared.sync(None);
         }
@@ -252,6 +299,7 @@ impl Log {
     /// # Errors
     /// As for [`Log::wait_for_room`].
     pub async fn wait_for_room_async(&self) -> Result<(), AppendError> {
+        self.shared.yield_sometimes().await;
         self.shared.wait_for_room_in_task().await
     }
 }

@@ -23,18 +23,25 @@
 //!      another node before that snapshot is installed.
 //!                                             test `a_purge_alone_does_not_outlive_a_crash` in tests/raft_log.rs
 //!
+//! Threads: calls of tasks never block. They wait for room without the lock, and the log's workers
+//! read and trim for them.
+//!
 //! Memory: 8 bytes for each entry that is not purged, and the newest entries: [`RECENT_BYTES_MAX`], or more while
 //! they are not durable. A read returns about [`READ_BYTES_MAX`], and at least one entry.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::format::layout::{Decoder, put};
+use crate::log::shared::LogShared;
+use crate::read::View;
 use crate::sync::plain::Mutex;
 use crate::{
-    AppendError, ChangeError, Config, Log, Lsn, OpenError, OrderedAppender, ReadError, Ticket,
-    layout,
+    AppendError, ChangeError, Config, DropReason, Log, Lsn, OpenError, OrderedAppender, ReadError,
+    Records, Ticket, layout,
 };
 
 /// Bytes of the newest entries that are kept in memory.
@@ -283,22 +290,42 @@ impl Journal {
         let Config { record_bytes_max, batch_bytes_max, .. } = *config;
         let (writes, inner) = (log.in_order(), Mutex::new(inner));
         let journal = Journal { log, writes, record_bytes_max, batch_bytes_max, inner };
-        journal.trim()?;
+        if let Some(lsn) = journal.take_due_trim() {
+            journal.log.trim(lsn)?;
+        }
         Ok(journal)
     }
 
-    /// Submits the state, if it is newer than the one in the log, and then the records.
-    fn submit(&self, inner: &mut Inner, records: &[Vec<u8>]) -> Result<Ticket, AppendError> {
-        self.submit_state(inner)?;
-        self.writes.submit_batch(records)
+    /// Repeats an attempt to write until the log has room for it.
+    async fn write(
+        &self,
+        mut attempt: impl FnMut(&mut Inner) -> Result<Option<Ticket>, RaftLogError>,
+    ) -> Result<Ticket, RaftLogError> {
+        loop {
+            let submitted = attempt(&mut self.inner.lock())?;
+            match submitted {
+                Some(ticket) => return Ok(ticket),
+                None => self.writes.wait_for_room_async().await?,
+            }
+        }
     }
 
-    fn submit_state(&self, inner: &mut Inner) -> Result<Option<Ticket>, AppendError> {
-        if !inner.is_dirty {
+    /// Submits the state, if it is newer than the one in the log, and then the records. `None` if
+    /// the log has no room for them.
+    fn try_submit(
+        &self,
+        inner: &mut Inner,
+        records: &[Vec<u8>],
+    ) -> Result<Option<Ticket>, AppendError> {
+        if inner.is_dirty && self.try_submit_state(inner)?.is_none() {
             return Ok(None);
         }
+        self.writes.try_submit_batch(records)
+    }
+
+    fn try_submit_state(&self, inner: &mut Inner) -> Result<Option<Ticket>, AppendError> {
         let state = record(Kind::State, inner.purged_to, &inner.state);
-        let ticket = self.writes.submit_batch(&[state])?;
+        let Some(ticket) = self.writes.try_submit_batch(&[state])? else { return Ok(None) };
         inner.handle_saved(ticket.lsns_if_durable().start);
         inner.is_dirty = false;
         Ok(Some(ticket))
@@ -306,37 +333,50 @@ impl Journal {
 
     /// Appends entries. They can be read at once, and are durable when the ticket completes. `None` if there are
     /// none.
-    pub(super) fn append(
+    pub(super) async fn append(
         &self,
         entries: Vec<(u64, Vec<u8>)>,
     ) -> Result<Option<Ticket>, RaftLogError> {
         let Some(first) = entries.first().map(|(index, _)| *index) else { return Ok(None) };
+        self.log.shared().yield_sometimes().await;
         // Trims what was purged before the previous append.
-        self.trim()?;
-        let mut inner = self.inner.lock();
-        if !inner.is_next(first) {
-            return Err(RaftLogError::Hole { index: first, next: inner.end() });
-        }
+        self.trim().await?;
         for ((index, _), next) in entries.iter().zip(first..) {
             if *index != next {
                 return Err(RaftLogError::Hole { index: *index, next });
             }
         }
         let records = self.records(&entries)?;
-        let (mut last, mut next, mut rest) = (None, first, records.as_slice());
+        let mut last = None;
+        let mut next = first;
+        let mut rest = records.as_slice();
         while !rest.is_empty() {
             let (batch, behind) = rest.split_at(self.batch_len(rest));
-            let ticket = self.submit(&mut inner, batch)?;
-            for (nth, record) in (0..).zip(batch) {
-                let lsn = ticket.lsns_if_durable().start.plus(nth);
-                assert!(inner.add_entry(next + nth, lsn, record.clone()), "J1");
-            }
-            next += batch.len() as u64;
             // This batch becomes durable only after the earlier ones.
-            (last, rest) = (Some(ticket), behind);
+            last = Some(self.write(|inner| self.try_append(inner, next, batch)).await?);
+            next += batch.len() as u64;
+            rest = behind;
+        }
+        Ok(last)
+    }
+
+    /// Appends one batch of entries, from the index `first` on. `None` if the log has no room.
+    fn try_append(
+        &self,
+        inner: &mut Inner,
+        first: u64,
+        batch: &[Vec<u8>],
+    ) -> Result<Option<Ticket>, RaftLogError> {
+        if !inner.is_next(first) {
+            return Err(RaftLogError::Hole { index: first, next: inner.end() });
+        }
+        let Some(ticket) = self.try_submit(inner, batch)? else { return Ok(None) };
+        for (nth, record) in (0..).zip(batch) {
+            let lsn = ticket.lsns_if_durable().start.plus(nth);
+            assert!(inner.add_entry(first + nth, lsn, record.clone()), "J1");
         }
         inner.limit_recent(self.log.durable_lsn());
-        Ok(last)
+        Ok(Some(ticket))
     }
 
     fn records(&self, entries: &[(u64, Vec<u8>)]) -> Result<Vec<Vec<u8>>, AppendError> {
@@ -362,11 +402,15 @@ impl Journal {
     }
 
     /// Truncates the log: removes the entries from `index` on.
-    pub(super) fn truncate(&self, index: u64) -> Result<Ticket, RaftLogError> {
-        let mut inner = self.inner.lock();
-        let ticket = self.submit(&mut inner, &[record(Kind::Cut, index, &[])])?;
-        inner.truncate(index);
-        Ok(ticket)
+    pub(super) async fn truncate(&self, index: u64) -> Result<Ticket, RaftLogError> {
+        let attempt = |inner: &mut Inner| {
+            let ticket = self.try_submit(inner, &[record(Kind::Cut, index, &[])])?;
+            if ticket.is_some() {
+                inner.truncate(index);
+            }
+            Ok(ticket)
+        };
+        self.write(attempt).await
     }
 
     /// The newest state; empty if there is none.
@@ -381,60 +425,96 @@ impl Journal {
     }
 
     /// Replaces the state and writes it. It is durable when the ticket completes.
-    pub(super) fn write_state(&self, state: Vec<u8>) -> Result<Ticket, RaftLogError> {
-        let mut inner = self.inner.lock();
-        (inner.state, inner.is_dirty) = (state, true);
-        let ticket = self.submit_state(&mut inner)?;
-        Ok(ticket.expect("it is newer than the one in the log"))
+    pub(super) async fn write_state(&self, state: Vec<u8>) -> Result<Ticket, RaftLogError> {
+        self.set_state(state);
+        self.write(|inner| Ok(self.try_submit_state(inner)?)).await
     }
 
     /// Replaces the state and removes the entries below `purged_to`. The state is written with the next record (J4).
-    pub(super) fn purge(&self, state: Vec<u8>, purged_to: u64) -> Result<(), RaftLogError> {
-        let mut inner = self.inner.lock();
-        inner.purge(purged_to);
-        (inner.state, inner.is_dirty) = (state, true);
-        drop(inner);
-        self.trim()
+    pub(super) async fn purge(&self, state: Vec<u8>, purged_to: u64) -> Result<(), RaftLogError> {
+        {
+            let mut inner = self.inner.lock();
+            inner.purge(purged_to);
+            inner.state = state;
+            inner.is_dirty = true;
+        }
+        self.trim().await
     }
 
     /// Trims records that the durable state does not need.
-    fn trim(&self) -> Result<(), RaftLogError> {
-        let mut inner = self.inner.lock();
-        let needed_lsn = inner.needed_lsn;
-        if inner.saved_lsn < self.log.durable_lsn() && inner.trimmed_lsn < needed_lsn {
-            inner.trimmed_lsn = needed_lsn;
-            drop(inner);
-            self.log.trim(needed_lsn)?;
+    async fn trim(&self) -> Result<(), RaftLogError> {
+        if let Some(lsn) = self.take_due_trim() {
+            self.in_worker(move |log| log.trim_for(lsn, DropReason::Trim)).await?;
         }
         Ok(())
     }
 
+    /// The LSN up to which the caller trims the log, if that has moved.
+    fn take_due_trim(&self) -> Option<Lsn> {
+        let mut inner = self.inner.lock();
+        let needed_lsn = inner.needed_lsn;
+        if inner.saved_lsn < self.log.durable_lsn() && inner.trimmed_lsn < needed_lsn {
+            inner.trimmed_lsn = needed_lsn;
+            return Some(needed_lsn);
+        }
+        None
+    }
+
+    async fn in_worker<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(Arc<LogShared>) -> T + Send + 'static,
+    ) -> T {
+        let log = Arc::clone(self.log.shared());
+        let offloaded = self.log.shared().offload(move || work(log));
+        poll_fn(|context| offloaded.poll(context)).await
+    }
+
     /// The last entry.
-    pub(super) fn last(&self) -> Result<Option<Vec<u8>>, RaftLogError> {
+    pub(super) async fn last(&self) -> Result<Option<Vec<u8>>, RaftLogError> {
         let end = self.inner.lock().end();
-        Ok(self.read(end.saturating_sub(1)..end)?.pop())
+        Ok(self.read(end.saturating_sub(1)..end).await?.pop())
     }
 
     /// Reads entries of a range, starting with the first that exists. One call returns about [`READ_BYTES_MAX`], and
     /// at most `LOOKED_UP_MAX` entries from the disk.
-    pub(super) fn read(&self, range: Range<u64>) -> Result<Vec<Vec<u8>>, RaftLogError> {
-        let (lsns, recent) = self.inner.lock().look_up(range);
-        let (Some(first), Some(last)) = (lsns.first(), lsns.last()) else { return Ok(recent) };
-        let (mut entries, mut bytes) = (Vec::with_capacity(lsns.len()), 0);
-        let mut wanted = lsns.iter().peekable();
-        let mut records = self.log.iter(*first..=*last)?;
-        while bytes < READ_BYTES_MAX
-            && let Some(record) = records.next_ref()?
-        {
-            // Skips states and truncated entries.
-            if wanted.next_if_eq(&&record.lsn).is_some() {
-                bytes += record.bytes().len();
-                entries.push(record.bytes()[HEAD_BYTES..].to_vec());
+    pub(super) async fn read(&self, range: Range<u64>) -> Result<Vec<Vec<u8>>, RaftLogError> {
+        self.log.shared().yield_sometimes().await;
+        loop {
+            let (lsns, recent) = self.inner.lock().look_up(range.clone());
+            let Some(&first_lsn) = lsns.first() else { return Ok(recent) };
+            let wanted = lsns.len();
+            let mut entries = match self.in_worker(move |log| read_entries(log, &lsns)).await {
+                // The entries were purged and trimmed before the worker got to them.
+                Err(ReadError::OutOfRange { .. }) if self.is_purged(first_lsn) => continue,
+                read => read?,
+            };
+            if entries.len() == wanted {
+                entries.extend(recent);
             }
+            return Ok(entries);
         }
-        if wanted.peek().is_none() {
-            entries.extend(recent);
-        }
-        Ok(entries)
     }
+
+    fn is_purged(&self, lsn: Lsn) -> bool {
+        self.inner.lock().lsns.front().is_none_or(|oldest| lsn < *oldest)
+    }
+}
+
+/// Reads the entries with these LSNs, up to about [`READ_BYTES_MAX`].
+fn read_entries(log: Arc<LogShared>, lsns: &[Lsn]) -> Result<Vec<Vec<u8>>, ReadError> {
+    let mut entries = Vec::with_capacity(lsns.len());
+    let (Some(first), Some(last)) = (lsns.first(), lsns.last()) else { return Ok(entries) };
+    let mut bytes = 0;
+    let mut wanted = lsns.iter().peekable();
+    let mut records = Records::new(View::Live(log), *first..last.next())?;
+    while bytes < READ_BYTES_MAX
+        && let Some(record) = records.next_record()?
+    {
+        // Skips states and truncated entries.
+        if wanted.next_if_eq(&&record.lsn).is_some() {
+            bytes += record.bytes().len();
+            entries.push(record.bytes()[HEAD_BYTES..].to_vec());
+        }
+    }
+    Ok(entries)
 }

@@ -2,7 +2,7 @@
 //!
 //! `v0_9` and `v0_10` implement the traits of openraft with it. They differ in types and in what a restart needs.
 //!
-//! Entries that are not in memory are read from the disk on the calling thread. `save_committed` and `purge` are
+//! Entries that are not in memory are read by a worker thread of the log. `save_committed` and `purge` are
 //! written with the next record, so a restart may return older values.
 //!
 //! The application chooses how values are encoded. A log must be read with the codec that wrote it.
@@ -87,6 +87,18 @@ impl<C, K: Codec> RaftLog<C, K> {
         Ok((RaftLog::new(log, &config)?, report))
     }
 
+    /// Opens the log on any disk, with the threads that [`RaftLog::open`] has.
+    ///
+    /// # Errors
+    /// As for [`RaftLog::open`].
+    pub fn open_with_threads_on(
+        disk: Arc<dyn Disk>,
+        config: Config,
+    ) -> Result<(RaftLog<C, K>, RecoveryReport), RaftLogError> {
+        let (log, report) = Log::open_with_threads_on(disk, config.clone())?;
+        Ok((RaftLog::new(log, &config)?, report))
+    }
+
     fn new(log: Log, config: &Config) -> Result<RaftLog<C, K>, RaftLogError> {
         let journal = Journal::new(log, config)?;
         let shared = Shared { journal, has_new_vote: AtomicBool::new(false) };
@@ -129,7 +141,7 @@ where
     /// Saves a vote. It is durable when this returns.
     pub(super) async fn save_vote(&self, vote: V) -> Result<(), RaftLogError> {
         let state = K::encode(&State { vote: Some(vote), ..self.state()? })?;
-        let ticket = self.shared.journal.write_state(state)?;
+        let ticket = self.shared.journal.write_state(state).await?;
         self.shared.has_new_vote.store(true, Ordering::Release);
         ticket.await?;
         Ok(())
@@ -142,7 +154,7 @@ where
     }
 
     /// Appends entries with their indexes. They are durable when [`durable`] returns.
-    pub(super) fn append(
+    pub(super) async fn append(
         &self,
         entries: impl Iterator<Item = (u64, E)>,
     ) -> Result<Option<Ticket>, RaftLogError> {
@@ -154,35 +166,35 @@ where
             }
             Ok((index, bytes))
         };
-        let entries: Result<Vec<_>, RaftLogError> = entries.map(encode).collect();
-        self.shared.journal.append(entries?)
+        let entries = entries.map(encode).collect::<Result<Vec<_>, RaftLogError>>()?;
+        self.shared.journal.append(entries).await
     }
 
     /// Removes the entries from `index` on. That is durable when this returns.
     pub(super) async fn truncate(&self, index: u64) -> Result<(), RaftLogError> {
-        self.shared.journal.truncate(index)?.await?;
+        self.shared.journal.truncate(index).await?.await?;
         Ok(())
     }
 
     /// Removes the entries up to `index`, which is that of `id`.
-    pub(super) fn purge(&self, index: u64, id: I) -> Result<(), RaftLogError> {
-        let state = State { purged: Some(id), ..self.state()? };
-        self.shared.journal.purge(K::encode(&state)?, index + 1)
+    pub(super) async fn purge(&self, index: u64, id: I) -> Result<(), RaftLogError> {
+        let state = K::encode(&State { purged: Some(id), ..self.state()? })?;
+        self.shared.journal.purge(state, index + 1).await
     }
 
-    pub(super) fn last(&self) -> Result<Option<E>, RaftLogError> {
-        let last = self.shared.journal.last()?;
+    pub(super) async fn last(&self) -> Result<Option<E>, RaftLogError> {
+        let last = self.shared.journal.last().await?;
         Ok(last.map(|bytes| K::decode(&bytes)).transpose()?)
     }
 
     /// Reads the first entries of a range; at least one, if there is any.
-    pub(super) fn first_entries(&self, range: Range<u64>) -> Result<Vec<E>, RaftLogError> {
-        let entries = self.shared.journal.read(range)?;
+    pub(super) async fn first_entries(&self, range: Range<u64>) -> Result<Vec<E>, RaftLogError> {
+        let entries = self.shared.journal.read(range).await?;
         Ok(entries.iter().map(|bytes| K::decode(bytes)).collect::<io::Result<_>>()?)
     }
 
     /// Reads all entries of a range.
-    pub(super) fn entries(
+    pub(super) async fn entries(
         &self,
         range: impl RangeBounds<u64>,
         index: impl Fn(&E) -> u64,
@@ -199,7 +211,7 @@ where
         };
         let mut entries = Vec::new();
         while next < end {
-            let read = self.first_entries(next..end)?;
+            let read = self.first_entries(next..end).await?;
             let Some(last) = read.last() else { break };
             next = index(last) + 1;
             entries.extend(read);

@@ -27,7 +27,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogReader<C> for RaftLog<C, K> {
         &mut self,
         range: RB,
     ) -> io::Result<Vec<EntryOf<C>>> {
-        typed(self).entries(range, |entry| entry.index()).map_err(io::Error::other)
+        typed(self).entries(range, |entry| entry.index()).await.map_err(io::Error::other)
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
@@ -40,7 +40,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogReader<C> for RaftLog<C, K> {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<EntryOf<C>>> {
-        typed(self).first_entries(start..end).map_err(io::Error::other)
+        typed(self).first_entries(start..end).await.map_err(io::Error::other)
     }
 }
 
@@ -49,7 +49,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
 
     async fn get_log_state(&mut self) -> io::Result<LogState<C>> {
         let purged = typed(self).state().map_err(io::Error::other)?.purged;
-        let last = typed(self).last().map_err(io::Error::other)?;
+        let last = typed(self).last().await.map_err(io::Error::other)?;
         let last = last.map(|entry| entry.log_id()).or_else(|| purged.clone());
         Ok(LogState { last_log_id: last, last_purged_log_id: purged })
     }
@@ -76,7 +76,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| (entry.index(), entry));
-        match typed(self).append(entries).map_err(io::Error::other)? {
+        match typed(self).append(entries).await.map_err(io::Error::other)? {
             None => callback.io_completed(Ok(())),
             // The task ends with the write, so its handle is not needed.
             Some(ticket) => drop(C::spawn(async move {
@@ -92,6 +92,6 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
     }
 
     async fn purge(&mut self, log_id: LogIdOf<C>) -> io::Result<()> {
-        typed(self).purge(log_id.index, log_id).map_err(io::Error::other)
+        typed(self).purge(log_id.index, log_id).await.map_err(io::Error::other)
     }
 }

@@ -39,7 +39,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogReader<C> for RaftLog<C, K> {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry<C>>, StorageError<C>> {
-        typed(self).entries(range, |entry| entry.get_log_id().index).map_err(reading::<C>)
+        typed(self).entries(range, |entry| entry.get_log_id().index).await.map_err(reading::<C>)
     }
 
     async fn limited_get_log_entries(
@@ -47,7 +47,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogReader<C> for RaftLog<C, K> {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry<C>>, StorageError<C>> {
-        typed(self).first_entries(start..end).map_err(reading::<C>)
+        typed(self).first_entries(start..end).await.map_err(reading::<C>)
     }
 }
 
@@ -56,7 +56,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, StorageError<C>> {
         let purged = typed(self).state().map_err(reading::<C>)?.purged;
-        let last = typed(self).last().map_err(reading::<C>)?;
+        let last = typed(self).last().await.map_err(reading::<C>)?;
         let last = last.map(|entry| entry.get_log_id().clone()).or_else(|| purged.clone());
         Ok(LogState { last_log_id: last, last_purged_log_id: purged })
     }
@@ -100,7 +100,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| (entry.get_log_id().index, entry));
-        match typed(self).append(entries).map_err(writing::<C>)? {
+        match typed(self).append(entries).await.map_err(writing::<C>)? {
             None => callback.log_io_completed(Ok(())),
             // The task ends with the write, so its handle is not needed.
             Some(ticket) => drop(C::AsyncRuntime::spawn(async move {
@@ -115,6 +115,6 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
     }
 
     async fn purge(&mut self, log_id: LogId<C>) -> Result<(), StorageError<C>> {
-        typed(self).purge(log_id.index, log_id).map_err(writing::<C>)
+        typed(self).purge(log_id.index, log_id).await.map_err(writing::<C>)
     }
 }

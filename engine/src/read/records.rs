@@ -1,8 +1,11 @@
 //! Iterates over records, and finds them by time. Works on an open log or a
 //! [`LogReader`](crate::LogReader), and returns durable records only.
 //!
-//! Bounds: one batch, and the buffers of a cursor.
+//! Bounds: one batch, and the buffers of a cursor. For a task, also the batches that were read ahead.
 
+mod read_ahead;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::log_reader::Snapshot;
@@ -229,6 +232,8 @@ pub struct Records {
     next: Lsn,
     end: Lsn,
     batch: Option<BatchRecords>,
+    /// The batches after `batch` that were read ahead for a task. The cursor is after them.
+    ahead: VecDeque<BatchRecords>,
     cursor: Option<Cursor>,
     /// Number of truncations that the reader knows.
     truncations: u64,
@@ -251,6 +256,7 @@ impl Records {
             next: range.start,
             end: range.end,
             batch: None,
+            ahead: VecDeque::new(),
             cursor: None,
             truncations,
             batch_bytes: 0,
@@ -274,11 +280,6 @@ impl Records {
     /// Whether the log was truncated since the last check.
     pub(crate) fn was_truncated(&self) -> bool {
         self.view.truncations() != self.truncations
-    }
-
-    /// Whether the end of the range is reached, whatever is appended.
-    pub(super) fn is_over(&self) -> bool {
-        self.next >= self.end
     }
 
     /// Continues in a newer state of the same directory.
@@ -425,8 +426,25 @@ impl Records {
             return Err(ReadError::Truncated { lsn, next });
         }
         self.truncations = truncations;
-        self.cursor = None;
+        self.forget_read_ahead();
         Ok(())
+    }
+
+    fn forget_read_ahead(&mut self) {
+        self.ahead.clear();
+        self.cursor = None;
+    }
+
+    /// The batch with the record `next`, if it was read ahead or is among the newest ones.
+    fn take_from_memory(&mut self) -> Option<BatchRecords> {
+        if let Some(batch) = self.ahead.pop_front() {
+            return Some(batch);
+        }
+        let View::Live(shared) = &self.view else { return None };
+        let hot = shared.tail_cache.find(self.next)?;
+        self.cursor = None;
+        let header = BatchHeader::decode(&hot.bytes).expect("it was verified");
+        Some(BatchRecords::new(header, BatchBytes::Hot(hot.bytes)))
     }
 
     /// The batch with the record `next`; `None` if it is not durable yet.
@@ -434,12 +452,8 @@ impl Records {
         if self.next >= self.view.end_lsn() {
             return self.view.check_end().map(|()| None);
         }
-        if let View::Live(shared) = &self.view
-            && let Some(hot) = shared.tail_cache.find(self.next)
-        {
-            self.cursor = None;
-            let header = BatchHeader::decode(&hot.bytes).expect("it was verified");
-            return Ok(Some(BatchRecords::new(header, BatchBytes::Hot(hot.bytes))));
+        if let Some(batch) = self.take_from_memory() {
+            return Ok(Some(batch));
         }
         loop {
             let here = self.cursor.as_ref().map(|cursor| {
@@ -518,7 +532,8 @@ impl Iterator for Records {
 
     fn next(&mut self) -> Option<Self::Item> {
         let found = self.advance().transpose()?;
-        let batch = || self.batch.as_ref().expect("advanced into a batch");
-        Some(found.map(|place| batch().record(place)))
+        Some(found.map(|(lsn, place)| {
+            self.batch.as_mut().expect("advanced into a batch").record(lsn, place, self.end)
+        }))
     }
 }

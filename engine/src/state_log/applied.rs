@@ -15,8 +15,12 @@ use std::time::Duration;
 use super::{CheckpointPolicy, StateError, StateMachine, StateReport};
 use crate::checkpoint::Strict;
 use crate::log::shared::Signal;
+use crate::log::tasks::{READY_IN_A_ROW_MAX, yield_now};
+use crate::read::TaskReader;
 use crate::sync::plain::{Mutex, MutexGuard, RwLock};
-use crate::{CheckpointSchedule, Log, Lsn, LsnRange, RecoveryReport, Ticket};
+use crate::{
+    ChangeError, CheckpointSchedule, Log, Lsn, LsnRange, RecordRef, Records, RecoveryReport, Ticket,
+};
 
 /// Time between two checks whether a checkpoint is due.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
@@ -35,6 +39,8 @@ pub(super) struct Shared<S> {
     turn: Mutex<()>,
     /// Tasks that wait for the turn.
     tasks: Mutex<Vec<Waker>>,
+    /// Where tasks continue to apply records. Locked in the turn.
+    task_reader: Mutex<Option<TaskReader<Records>>>,
     /// The state machine, not the disk, is busy with a checkpoint.
     pub(super) is_at_work: AtomicBool,
     pub(super) applied: RwLock<Applied<S>>,
@@ -148,6 +154,7 @@ impl<S: StateMachine> Shared<S> {
             trims: policy.trims,
             turn: Mutex::new(()),
             tasks: Mutex::default(),
+            task_reader: Mutex::default(),
             is_at_work: AtomicBool::new(false),
             applied: RwLock::new(Applied { state, stuck: None }),
             applied_lsn: AtomicU64::new(next.get()),
@@ -170,7 +177,8 @@ impl<S: StateMachine> Shared<S> {
         self.catch_up_in(&self.take_turn(), end)
     }
 
-    /// Like `catch_up`, for a task, which is woken if another thread has the turn.
+    /// Like `catch_up`, for a task, which is woken if another thread has the turn, or if a
+    /// worker has to read the records.
     pub(super) fn poll_applied(
         &self,
         end: Lsn,
@@ -179,7 +187,7 @@ impl<S: StateMachine> Shared<S> {
         let attempt = || {
             let turn =
                 self.turn.try_lock().map(|turn| Turn { turn: Some(turn), tasks: &self.tasks });
-            turn.map(|turn| self.catch_up_in(&turn, end))
+            turn.map(|turn| self.poll_applied_in(&turn, end, context))
         };
         let applied = attempt().or_else(|| {
             let mut tasks = self.tasks.lock();
@@ -190,7 +198,69 @@ impl<S: StateMachine> Shared<S> {
             // The turn may have ended before the task was in the list.
             attempt()
         });
-        applied.map_or(Poll::Pending, Poll::Ready)
+        applied.unwrap_or(Poll::Pending)
+    }
+
+    /// Applies up to [`READY_IN_A_ROW_MAX`] records that are in memory.
+    fn poll_applied_in(
+        &self,
+        _turn: &Turn<'_>,
+        end: Lsn,
+        context: &Context<'_>,
+    ) -> Poll<Result<(), StateError>> {
+        let mut applied = self.applied.write();
+        self.check(&applied)?;
+        if self.applied_lsn() >= end {
+            return Poll::Ready(Ok(()));
+        }
+        let mut kept = self.task_reader.lock();
+        let mut records = match kept.take() {
+            Some(records) if records.position() == self.applied_lsn().get() => records,
+            // A thread may have applied records since.
+            _ => TaskReader::new(self.log.iter(self.applied_lsn()..)?),
+        };
+        let mut waits_for_disk = false;
+        for _ in 0..READY_IN_A_ROW_MAX {
+            let Poll::Ready(has_next) = records.poll_next(self.log.shared(), context)? else {
+                waits_for_disk = true;
+                break;
+            };
+            if !has_next {
+                assert!(self.applied_lsn() >= end, "what was acknowledged can be read");
+                return Poll::Ready(Ok(()));
+            }
+            let reader = records.reader();
+            if reader.batch_bytes > 0 {
+                let bytes = std::mem::take(&mut reader.batch_bytes);
+                self.applied_bytes.fetch_add(bytes, Ordering::Relaxed);
+            }
+            let record = reader.next_record()?.expect("the record is in memory");
+            self.apply(&mut applied, &record)?;
+        }
+        *kept = Some(records);
+        drop(kept);
+        drop(applied);
+        if self.applied_lsn() >= end {
+            Poll::Ready(Ok(()))
+        } else if waits_for_disk {
+            Poll::Pending
+        } else {
+            yield_now(context)
+        }
+    }
+
+    fn apply(&self, applied: &mut Applied<S>, record: &RecordRef<'_>) -> Result<(), StateError> {
+        assert_eq!(record.lsn, self.applied_lsn(), "records come in LSN order, each once");
+        // Set first, and cleared after `apply`. If `apply` panics, it is unknown how much of the
+        // record the state has.
+        applied.stuck = Some("the state machine panicked".into());
+        if let Err(error) = applied.state.apply(record) {
+            applied.stuck = Some(error.to_string().into());
+            return self.check(applied);
+        }
+        applied.stuck = None;
+        self.applied_lsn.store(record.lsn.next().get(), Ordering::Release);
+        Ok(())
     }
 
     fn catch_up_in(&self, _turn: &Turn<'_>, end: Lsn) -> Result<(), StateError> {
@@ -199,18 +269,10 @@ impl<S: StateMachine> Shared<S> {
         if self.applied_lsn() >= end {
             return Ok(());
         }
+        *self.task_reader.lock() = None;
         let mut records = self.log.iter(self.applied_lsn()..)?;
         while let Some(record) = records.next_record()? {
-            assert_eq!(record.lsn, self.applied_lsn(), "records come in LSN order, each once");
-            // Set first, and cleared after `apply`. If `apply` panics, it is unknown how much of the record the state
-            // has.
-            applied.stuck = Some("the state machine panicked".into());
-            if let Err(error) = applied.state.apply(&record) {
-                applied.stuck = Some(error.to_string().into());
-                return self.check(&applied);
-            }
-            applied.stuck = None;
-            self.applied_lsn.store(record.lsn.next().get(), Ordering::Release);
+            self.apply(&mut applied, &record)?;
         }
         assert!(self.applied_lsn() >= end, "what was acknowledged can be read");
         self.applied_bytes.fetch_add(records.batch_bytes, Ordering::Relaxed);
@@ -246,6 +308,7 @@ impl<S: StateMachine> Shared<S> {
     /// Takes a checkpoint of everything applied. If the policy trims, also drops the segments that are no longer
     /// needed.
     pub(super) fn checkpoint(&self) -> Result<Lsn, StateError> {
+        self.log.shared().check_process().map_err(ChangeError::Poisoned)?;
         let mut schedule = self.schedule.lock();
         let turn = self.take_turn();
         let applied = self.applied.read();

@@ -414,8 +414,10 @@ impl<S: StateMachine + 'static> StateLog<S> {
     /// # Errors
     /// As for [`StateLog::append`].
     pub async fn append_async(&self, record: impl AsRef<[u8]>) -> Result<Lsn, StateError> {
-        let ticket = self.shared.log.submit_batch_async(&[record]).await?;
-        StateTicket::new(Arc::clone(&self.shared), ticket).await
+        let ticket = self.shared.log.submit_in_order_of_polls(&[record]).await?;
+        let lsn = StateTicket::new(Arc::clone(&self.shared), ticket).await?;
+        self.shared.log.shared().yield_sometimes().await;
+        Ok(lsn)
     }
 
     /// Reads the state, with every record applied whose append has returned. After a [`StateError::Apply`] it may
@@ -492,6 +494,10 @@ impl<S> Checkpointer<S> {
     /// Waits until the thread has taken the checkpoint that is due.
     fn stop(&self) {
         let (shared, log) = (&self.shared, self.shared.log.shared());
+        if !log.process.is_current() {
+            // A forked child does not have the thread.
+            return std::mem::forget(self.thread.try_lock().and_then(|mut thread| thread.take()));
+        }
         // Held to the end, so that another clone that is closed waits too.
         let mut thread = self.thread.lock();
         let Some(thread) = thread.take() else { return };

@@ -72,11 +72,16 @@ impl Background {
 
     /// Takes a checkpoint now.
     pub(super) fn checkpoint(&self) -> Result<(), StreamError> {
+        self.work.streams.log.shared().check_process().map_err(ChangeError::Poisoned)?;
         self.work.checkpoint(&mut self.work.schedule.lock())
     }
 
     /// Ends the thread. It writes what makes the next open faster.
     pub(super) fn stop(&self) {
+        if !self.work.streams.log.shared().process.is_current() {
+            // A forked child does not have the thread.
+            return std::mem::forget(self.thread.try_lock().and_then(|mut thread| thread.take()));
+        }
         let mut thread = self.thread.lock();
         let was_stopping = self.work.is_stopping.swap(true, Ordering::SeqCst);
         self.work.signal.raise();

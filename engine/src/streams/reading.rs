@@ -2,16 +2,12 @@
 //!
 //! Bounds: [`PLACES_AT_ONCE`] places, and one batch.
 
+mod tail;
+
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::ops::Deref;
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Duration;
-
-use futures_core::Stream;
 
 use super::chores::look_at_limited;
 use super::error::StreamError;
@@ -25,10 +21,11 @@ use crate::checkpoint::{CheckpointReader, newest};
 use crate::disk::Disk;
 use crate::format::checkpoint::Kind;
 use crate::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
-use crate::read::{LogReader, View, Waiter};
+use crate::read::{LogReader, View};
 use crate::record::Record;
 use crate::superblock::SuperblockStore;
-use crate::sync::Instant;
+
+pub use tail::StreamTail;
 
 /// Places of batches that are looked up together.
 const PLACES_AT_ONCE: usize = 64;
@@ -77,6 +74,8 @@ pub struct StreamRecords {
     from_lsn: Lsn,
     /// The end of the last batch that was read.
     read_lsn: Lsn,
+    /// The end of the log when a task last found no next record.
+    searched_lsn: Lsn,
     places: VecDeque<Entry>,
     batch: VecDeque<StreamRecord>,
     has_failed: bool,
@@ -102,6 +101,7 @@ impl StreamRecords {
             next_sequence: sequence,
             from_lsn: stream.first_lsn,
             read_lsn: Lsn::NONE,
+            searched_lsn: Lsn::NONE,
             places: VecDeque::new(),
             batch: VecDeque::new(),
             has_failed: false,
@@ -216,11 +216,6 @@ impl StreamRecords {
         let stream = live.table.at(live.table.slot_of(self.stream_id)?);
         let is_over = stream.is_closed && stream.next_sequence == self.next_sequence;
         is_over.then_some(live.table.end_lsn())
-    }
-
-    /// Whether no further record will come.
-    fn is_over(&self) -> bool {
-        self.has_failed || self.ended_at().is_some()
     }
 }
 
@@ -393,49 +388,5 @@ impl StreamReader {
     /// [`StreamError::Unknown`], [`StreamError::Deleted`] or [`StreamError::OutOfRange`].
     pub fn read(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
         StreamRecords::new(&self.streams, stream, sequence)
-    }
-}
-
-/// The records of a stream from a sequence number on. Waits for new ones, in a thread or a task.
-#[derive(Debug)]
-pub struct StreamTail(pub(super) Waiter<StreamRecords>);
-
-impl StreamTail {
-    /// The number of the next record.
-    #[must_use]
-    pub fn next_sequence(&self) -> u64 {
-        self.0.records.next_sequence()
-    }
-
-    /// Waits for the next record. `None` if no more will come: the stream or the log was closed, or an error occurred.
-    ///
-    /// # Errors
-    /// As for [`StreamRecords::next_record`].
-    pub fn next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
-        self.0.wait(None, StreamRecords::is_over).transpose()
-    }
-
-    /// Waits for the next record for at most `timeout`. `None` after that time, or if no more will come.
-    ///
-    /// # Errors
-    /// As for [`StreamRecords::next_record`].
-    pub fn next_timeout(&mut self, timeout: Duration) -> Result<Option<StreamRecord>, StreamError> {
-        self.0.wait(Instant::now().checked_add(timeout), StreamRecords::is_over).transpose()
-    }
-
-    /// Like [`StreamTail::next_record`], for async code. A tail is also a `Stream`, of the crate `futures-core`.
-    ///
-    /// # Errors
-    /// As for [`StreamRecords::next_record`].
-    pub async fn next_record_async(&mut self) -> Result<Option<StreamRecord>, StreamError> {
-        poll_fn(|context| self.0.poll(context, StreamRecords::is_over)).await.transpose()
-    }
-}
-
-impl Stream for StreamTail {
-    type Item = Result<StreamRecord, StreamError>;
-
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.get_mut().0.poll(context, StreamRecords::is_over)
     }
 }

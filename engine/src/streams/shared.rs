@@ -25,7 +25,7 @@ use crate::format::bytes::to_u64;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::log::shared::LogShared;
 use crate::read::View;
-use crate::record::{BatchBytes, Record};
+use crate::record::{BatchBytes, KeptBytes};
 use crate::replica::RawReader;
 use crate::sync::plain::{Mutex, MutexGuard};
 use crate::wal::scan::LogPosition;
@@ -193,15 +193,12 @@ pub(super) fn each_record<T: Clone>(
         if places.is_empty() {
             places = places_of(header, batch)?;
         }
+        let of_run = &places[run.first_record as usize..][..run.record_count as usize];
+        let (Some(first), Some(last)) = (of_run.first(), of_run.last()) else { continue };
+        let kept = KeptBytes::of(batch, first.start..last.end);
         let numbers = (first_sequence..).zip(run.first_record..);
-        for (sequence, record) in numbers.take(run.record_count as usize) {
-            let record = Record {
-                lsn: header.base_lsn.plus(record.into()),
-                epoch: header.epoch,
-                time_ms: header.time_ms,
-                batch: batch.clone(),
-                place: places[record as usize].clone(),
-            };
+        for ((sequence, record), place) in numbers.zip(of_run) {
+            let record = kept.record(header, header.base_lsn.plus(record.into()), place.clone());
             take(known.clone(), StreamRecord { sequence, record });
         }
     }

@@ -31,7 +31,7 @@ use crate::log::Ticket;
 use crate::log::shared::LogShared;
 use crate::read::Waiter;
 use crate::wal::commit::Commit;
-use crate::{Config, Log, Lsn, RecoveryReport};
+use crate::{AppendError, Config, Log, Lsn, RecoveryReport};
 
 /// Changes of the table that are settled together.
 const UNSETTLED_MAX: usize = 1024;
@@ -95,6 +95,17 @@ impl StreamLog {
     /// As for [`StreamLog::open`].
     pub fn open_on(disk: Arc<dyn Disk>, config: Config) -> Result<StreamLog, StreamError> {
         StreamLog::start(Log::open_on(disk, of_streams(config))?)
+    }
+
+    /// Opens the streams on any disk, with the threads that [`StreamLog::open`] has.
+    ///
+    /// # Errors
+    /// As for [`StreamLog::open`].
+    pub fn open_with_threads_on(
+        disk: Arc<dyn Disk>,
+        config: Config,
+    ) -> Result<StreamLog, StreamError> {
+        StreamLog::start(Log::open_with_threads_on(disk, of_streams(config))?)
     }
 
     fn start((log, recovery): (Log, RecoveryReport)) -> Result<StreamLog, StreamError> {
@@ -172,6 +183,7 @@ impl StreamLog {
     /// That of the first stream that refuses its records; [`StreamError::Unexpected`] for a number that was not expected.
     pub fn append_all(&self, appends: &[StreamAppend<'_>]) -> Result<Vec<Range<u64>>, StreamError> {
         let shared = self.log().shared();
+        shared.check_process().map_err(AppendError::Poisoned)?;
         if appends.iter().any(StreamAppend::may_begin_streams) {
             shared.raise_level(LEVEL_STREAMS)?;
         }
@@ -410,6 +422,7 @@ impl StreamLog {
         mut attempt: impl FnMut(&mut LiveTable) -> Result<Option<T>, StreamError>,
     ) -> Result<T, StreamError> {
         let shared = self.log().shared();
+        shared.check_process().map_err(AppendError::Poisoned)?;
         loop {
             let mut live = self.streams.streams.lock();
             if live.table.unsettled() >= UNSETTLED_MAX {

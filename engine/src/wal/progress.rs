@@ -92,6 +92,12 @@ impl Progress {
         self.is_truncating.load(Ordering::SeqCst)
     }
 
+    /// Whether no truncation has begun since the first `seen` ones. Does not wait.
+    pub(crate) fn is_untruncated_since(&self, seen: u64) -> bool {
+        // In this order: a truncation that ends in between has already been counted.
+        !self.is_truncating() && self.truncations() == seen
+    }
+
     /// Whether this thread is the one that truncates. It runs wakers, which may read the log, and must not wait for
     /// itself.
     fn truncates_here(&self) -> bool {

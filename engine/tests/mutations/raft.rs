@@ -14,10 +14,9 @@ pub(super) const RAFT: &[Mutation] = &[
         what: "raft log: a purge is written without a later entry",
         edits: &[(
             "raft_log/journal.rs",
-            "        drop(inner);\n        self.trim()\n",
-            "if let Some(state) = self.submit_state(&mut inner)? { state.wait()?; }
-             drop(inner);
-             self.trim()
+            "            inner.state = state;\n",
+            "inner.state = state;
+             if let Some(state) = self.try_submit_state(&mut inner)? { state.wait()?; }
 ",
         )],
         test: "all::raft_log::a_purge_alone",

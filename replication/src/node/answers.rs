@@ -217,7 +217,7 @@ fn answer_if_there(log: &Log, one: &mut Placed, progress: &AckProgress) -> bool 
     if matches!(response, Response::Appended { .. }) {
         log.latencies.note(one.came);
     }
-    let refused = one.unless_refused.as_ref().and_then(|since| since.check().err());
+    let refused = one.unless_refused.as_ref().and_then(|since| since.check_refusals().err());
     let response = match (response, one.streams.take(), refused) {
         (Response::Appended { .. }, _, Some(error)) => {
             Response::Failed(failure(Outcome::Retryable, Reason::Storage, error.to_string()))

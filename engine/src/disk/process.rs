@@ -1,0 +1,59 @@
+//! Tells a process from the children that it forks, without a system call.
+//!
+//! The C library calls a handler in each child of `fork`, which counts the forks. A child that is
+//! made by a raw `clone` system call is not noticed.
+#![allow(unsafe_code)]
+
+use std::ffi::c_int;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+/// Number of forks between the first process that registered the handler and this one.
+static FORKS: AtomicU64 = AtomicU64::new(0);
+/// Not a `Once`: a child would wait forever if it was forked during the registration.
+static IS_REGISTERED: AtomicBool = AtomicBool::new(false);
+
+type Handler = Option<extern "C" fn()>;
+
+unsafe extern "C" {
+    fn pthread_atfork(prepare: Handler, parent: Handler, child: Handler) -> c_int;
+}
+
+extern "C" fn count_fork() {
+    FORKS.fetch_add(1, Ordering::Relaxed);
+}
+
+/// Identifies a process among its descendants.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Process {
+    forks: u64,
+}
+
+impl Process {
+    /// This process.
+    ///
+    /// # Errors
+    /// There is no memory for the handler.
+    pub(crate) fn current() -> io::Result<Process> {
+        if !IS_REGISTERED.load(Ordering::Acquire) {
+            // Two threads may both register it. Counting a fork twice does no harm.
+            // SAFETY: the handler only changes an atomic, which is allowed in the child of a fork.
+            let error = unsafe { pthread_atfork(None, None, Some(count_fork)) };
+            if error != 0 {
+                return Err(io::Error::from_raw_os_error(error));
+            }
+            IS_REGISTERED.store(true, Ordering::Release);
+        }
+        Ok(Process { forks: FORKS.load(Ordering::Relaxed) })
+    }
+
+    /// False in a forked child of the process.
+    #[inline]
+    pub(crate) fn is_current(self) -> bool {
+        self.forks == FORKS.load(Ordering::Relaxed)
+    }
+}
+
+#[cfg(all(test, not(shuttle)))]
+#[path = "process_tests.rs"]
+mod tests;

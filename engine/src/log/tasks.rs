@@ -1,0 +1,164 @@
+//! Keeps async callers from blocking their executor: worker threads use the disk for them, and
+//! calls that are ready at once yield now and then.
+//!
+//! Threads: at most [`WORKERS_MAX`] for each log. They start on demand, and end when they are idle.
+//! A log without threads has none: the caller does the work.
+
+use std::any::Any;
+use std::collections::VecDeque;
+use std::fmt;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use super::shared::LogShared;
+use crate::sync::atomic::{AtomicU32, Ordering};
+use crate::sync::{Arc, Condvar, Mutex, thread};
+use crate::wal::commit::Commit;
+
+/// A task yields after this many results that were ready at once. Tokio has the same budget.
+pub(crate) const READY_IN_A_ROW_MAX: u32 = 128;
+const WORKERS_MAX: usize = 4;
+/// A worker ends after this time without a job.
+const WORKER_IDLE_MAX: Duration = Duration::from_millis(100);
+
+type Panic = Box<dyn Any + Send>;
+type Job = Box<dyn FnOnce() + Send>;
+
+/// What a log keeps for its async callers.
+#[derive(Default)]
+pub(crate) struct Tasks {
+    workers: Arc<Workers>,
+    /// Counted for each log and not for each thread, so that simulations are repeatable.
+    calls: AtomicU32,
+}
+
+#[derive(Default)]
+struct Workers {
+    queue: Mutex<Queue>,
+    has_job: Condvar,
+}
+
+#[derive(Default)]
+struct Queue {
+    jobs: VecDeque<Job>,
+    workers: usize,
+    idle_workers: usize,
+}
+
+impl Workers {
+    fn add(self: &Arc<Self>, job: Job) {
+        let mut queue = self.queue.lock();
+        if queue.jobs.len() >= queue.idle_workers && queue.workers < WORKERS_MAX {
+            let workers = Arc::clone(self);
+            let builder = thread::Builder::new().name("cairnlog-task".to_owned());
+            match builder.spawn(move || workers.work()) {
+                Ok(_) => queue.workers += 1,
+                Err(_) if queue.workers > 0 => {}
+                Err(_) => {
+                    // Blocking the executor is better than failing a read of a healthy log.
+                    drop(queue);
+                    return job();
+                }
+            }
+        }
+        queue.jobs.push_back(job);
+        drop(queue);
+        self.has_job.notify_one();
+    }
+
+    fn work(&self) {
+        while let Some(job) = self.next_job() {
+            // A job reports its own panic. The other jobs must survive one of a waker.
+            let _ = catch_unwind(AssertUnwindSafe(job));
+        }
+    }
+
+    /// Waits for a job. After `None`, the worker no longer counts.
+    fn next_job(&self) -> Option<Job> {
+        let mut queue = self.queue.lock();
+        if queue.jobs.is_empty() {
+            queue.idle_workers += 1;
+            self.has_job.wait_for(&mut queue, WORKER_IDLE_MAX);
+            queue.idle_workers -= 1;
+        }
+        let job = queue.jobs.pop_front();
+        if job.is_none() {
+            queue.workers -= 1;
+        }
+        job
+    }
+}
+
+/// The result of work that a worker does. The work continues if this is dropped.
+pub(crate) struct Offloaded<T> {
+    done: Arc<Commit>,
+    result: Arc<Mutex<Option<Result<T, Panic>>>>,
+}
+
+impl<T> Offloaded<T> {
+    /// Returns the result once. Every task that has polled is woken when it is there.
+    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<T> {
+        self.done.poll(context).map(|_| self.take())
+    }
+
+    /// Blocks until the result is there.
+    pub(crate) fn wait(&self) -> T {
+        self.done.wait();
+        self.take()
+    }
+
+    fn take(&self) -> T {
+        let result = self.result.lock().take().expect("the work is done, and is taken once");
+        result.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+}
+
+impl<T> fmt::Debug for Offloaded<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Offloaded").finish_non_exhaustive()
+    }
+}
+
+impl LogShared {
+    /// Starts work that uses the disk, on behalf of a task. `work` must not own a clone of the
+    /// [`Log`](super::Log): that would keep the directory locked after the program has dropped it.
+    pub(crate) fn offload<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Offloaded<T> {
+        let offloaded = Offloaded { done: Arc::default(), result: Arc::default() };
+        let done = Arc::clone(&offloaded.done);
+        let result = Arc::clone(&offloaded.result);
+        let job = move || {
+            let returned = catch_unwind(AssertUnwindSafe(work));
+            *result.lock() = Some(returned);
+            done.finish(Ok(()));
+        };
+        if self.has_threads && self.process.is_current() {
+            self.tasks.workers.add(Box::new(job));
+        } else {
+            job();
+        }
+        offloaded
+    }
+
+    /// Yields in one of [`READY_IN_A_ROW_MAX`] calls. For async calls that may be ready at once,
+    /// so that a loop of them lets other tasks and timers run.
+    pub(crate) async fn yield_sometimes(&self) {
+        let calls = self.tasks.calls.fetch_add(1, Ordering::Relaxed);
+        let mut yields = calls % READY_IN_A_ROW_MAX == READY_IN_A_ROW_MAX - 1;
+        poll_fn(|context| match std::mem::take(&mut yields) {
+            true => yield_now(context),
+            false => Poll::Ready(()),
+        })
+        .await;
+    }
+}
+
+/// Lets other tasks run before this one is polled again.
+pub(crate) fn yield_now<T>(context: &Context<'_>) -> Poll<T> {
+    context.waker().wake_by_ref();
+    Poll::Pending
+}

@@ -1,0 +1,82 @@
+//! [`Records`] for tasks: finds the next batch in memory, or reads batches ahead in a worker.
+//!
+//! Batches that were read ahead count as unread: a truncation discards them, and an error in them
+//! is reported only when the reader gets there.
+
+use std::collections::VecDeque;
+
+use super::{Records, View};
+use crate::format::to_u64;
+use crate::read::task_reader::{NextRecord, READ_AHEAD_BYTES, Reader};
+use crate::{ReadError, Record};
+
+impl Reader for Records {
+    type Record = Record;
+    type Error = ReadError;
+
+    fn position(&self) -> u64 {
+        self.next.get()
+    }
+
+    fn is_over(&self) -> bool {
+        self.next >= self.end
+    }
+
+    fn read(&mut self) -> Result<Option<Record>, ReadError> {
+        self.next().transpose()
+    }
+
+    fn find_next(&mut self) -> Result<NextRecord, ReadError> {
+        if self.is_over() {
+            return Ok(NextRecord::Absent);
+        }
+        if self.batch.as_ref().is_some_and(|batch| self.next < batch.header.end_lsn()) {
+            return Ok(NextRecord::InMemory);
+        }
+        self.batch = None;
+        let is_durable = self.next < self.view.end_lsn();
+        let batch = if is_durable { self.take_from_memory() } else { None };
+        // Checked last, so that what was found belongs to the log that the reader knows.
+        let is_same_log = match &self.view {
+            View::Live(shared) => shared.progress.is_untruncated_since(self.truncations),
+            View::Snapshot(_) => true,
+        };
+        if !is_same_log {
+            self.forget_read_ahead();
+            return Ok(NextRecord::OnDisk);
+        }
+        match batch {
+            Some(batch) => {
+                self.batch_bytes += to_u64(batch.bytes.len());
+                self.batch = Some(batch);
+                Ok(NextRecord::InMemory)
+            }
+            None if is_durable => Ok(NextRecord::OnDisk),
+            None => Ok(NextRecord::Absent),
+        }
+    }
+
+    fn read_ahead(&mut self) -> Result<(), ReadError> {
+        if !self.enter_batch()? {
+            return Ok(());
+        }
+        let position = self.next;
+        let entered = self.batch.as_ref().expect("entered above");
+        let mut bytes = entered.bytes.len();
+        self.next = entered.header.end_lsn();
+        let mut ahead = VecDeque::new();
+        while bytes < READ_AHEAD_BYTES && !self.is_over() {
+            let Ok(Some(batch)) = self.fetch() else {
+                // After an error, the cursor may be past the next batch.
+                self.cursor = None;
+                break;
+            };
+            bytes += batch.bytes.len();
+            self.next = batch.header.end_lsn();
+            ahead.push_back(batch);
+        }
+        self.next = position;
+        self.ahead = ahead;
+        Ok(())
+    }
+}

@@ -1,0 +1,128 @@
+//! Lets a task use a reader without blocking its thread. The task takes what is in memory, and
+//! lends the reader to a worker thread for everything else.
+//!
+//! Invariant: a dropped future loses no record, because what a worker has read stays in the reader.
+//!                          test `a_tail_changes_between_tasks_and_threads` in tests/awaited/reading.rs
+
+use std::fmt::Debug;
+use std::task::{Context, Poll, ready};
+
+use crate::ReadError;
+use crate::log::shared::LogShared;
+use crate::log::tasks::Offloaded;
+
+/// A worker reads batches of about this many bytes at once.
+pub(crate) const READ_AHEAD_BYTES: usize = 1 << 20;
+
+/// Where the next record of a reader is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextRecord {
+    /// The reader has it, and returns it without using the disk.
+    InMemory,
+    /// [`Reader::read_ahead`] has to look for it.
+    OnDisk,
+    /// There is none at the moment.
+    Absent,
+}
+
+/// The records of a log or of a stream.
+pub(crate) trait Reader: Send + 'static {
+    type Record;
+    type Error: From<ReadError> + Debug + Send;
+
+    /// The LSN or sequence number of the next record.
+    fn position(&self) -> u64;
+
+    /// Whether no further record will come, whatever is appended.
+    fn is_over(&self) -> bool;
+
+    /// The next record. May wait for the disk.
+    fn read(&mut self) -> Result<Option<Self::Record>, Self::Error>;
+
+    /// Looks for the next record in memory. Never waits for the disk.
+    fn find_next(&mut self) -> Result<NextRecord, Self::Error>;
+
+    /// Brings the next record into memory, if there is one, and about [`READ_AHEAD_BYTES`] after
+    /// it. Fails only if the next record cannot be read.
+    fn read_ahead(&mut self) -> Result<(), Self::Error>;
+}
+
+/// A reader that a task uses.
+#[derive(Debug)]
+pub(crate) struct TaskReader<R: Reader> {
+    /// `None` while it is lent.
+    reader: Option<R>,
+    lent: Option<Lent<R>>,
+}
+
+#[derive(Debug)]
+struct Lent<R: Reader> {
+    position: u64,
+    work: Offloaded<Returned<R>>,
+}
+
+#[derive(Debug)]
+struct Returned<R: Reader> {
+    reader: R,
+    result: Result<(), R::Error>,
+}
+
+impl<R: Reader> TaskReader<R> {
+    pub(crate) fn new(reader: R) -> TaskReader<R> {
+        TaskReader { reader: Some(reader), lent: None }
+    }
+
+    pub(crate) fn position(&self) -> u64 {
+        match (&self.reader, &self.lent) {
+            (Some(reader), _) => reader.position(),
+            (None, lent) => lent.as_ref().expect("the reader is here or lent").position,
+        }
+    }
+
+    /// The reader, after [`TaskReader::poll_next`] was ready or [`TaskReader::take_back`] returned.
+    pub(crate) fn reader(&mut self) -> &mut R {
+        self.reader.as_mut().expect("the reader is not lent")
+    }
+
+    /// Ready with true if the next record is in memory, and with false if there is none.
+    pub(crate) fn poll_next(
+        &mut self,
+        log: &LogShared,
+        context: &Context<'_>,
+    ) -> Poll<Result<bool, R::Error>> {
+        loop {
+            if let Some(lent) = &self.lent {
+                let returned = ready!(lent.work.poll(context));
+                self.accept(returned)?;
+            }
+            match self.reader().find_next()? {
+                NextRecord::InMemory => return Poll::Ready(Ok(true)),
+                NextRecord::Absent => return Poll::Ready(Ok(false)),
+                NextRecord::OnDisk => self.lend(log),
+            }
+        }
+    }
+
+    /// Blocks until a worker has returned the reader, if one has it.
+    pub(crate) fn take_back(&mut self) -> Result<(), R::Error> {
+        let Some(lent) = &self.lent else { return Ok(()) };
+        let returned = lent.work.wait();
+        self.accept(returned)
+    }
+
+    fn lend(&mut self, log: &LogShared) {
+        let mut reader = self.reader.take().expect("the reader is not lent");
+        let position = reader.position();
+        let work = log.offload(move || {
+            let result = reader.read_ahead();
+            Returned { reader, result }
+        });
+        self.lent = Some(Lent { position, work });
+    }
+
+    fn accept(&mut self, returned: Returned<R>) -> Result<(), R::Error> {
+        self.lent = None;
+        self.reader = Some(returned.reader);
+        returned.result
+    }
+}

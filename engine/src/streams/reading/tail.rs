@@ -1,0 +1,162 @@
+//! Waits for new records of one stream, in a thread or a task.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_core::Stream;
+
+use super::{StreamRecord, StreamRecords};
+use crate::read::{NextRecord, READ_AHEAD_BYTES, Reader, Waiter};
+use crate::streams::error::StreamError;
+use crate::sync::Instant;
+
+/// A batch from the disk may keep this many bytes around it in memory.
+const AROUND_BATCH_BYTES: usize = 128 << 10;
+
+impl StreamRecords {
+    /// Whether the next record is in memory. Drops the records before it.
+    fn has_next_in_memory(&mut self) -> bool {
+        while self.batch.front().is_some_and(|record| record.sequence < self.next_sequence) {
+            self.batch.pop_front();
+        }
+        self.batch.front().is_some_and(|record| record.sequence == self.next_sequence)
+    }
+
+    /// Reads batches until the next record is in memory. Returns false if there is none.
+    fn enter_next(&mut self) -> Result<bool, StreamError> {
+        while !self.has_next_in_memory() {
+            if let Some(later) = self.batch.front() {
+                return Err(self.gap(later.sequence));
+            }
+            let end_lsn = self.streams.end_lsn();
+            if !self.enter_batch()? {
+                self.searched_lsn = end_lsn;
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Adds the records of further batches whose places are known. An error is left for the read
+    /// that gets there.
+    fn read_known_places(&mut self) {
+        let end_lsn = self.streams.end_lsn();
+        let mut bytes = 0;
+        while bytes < READ_AHEAD_BYTES
+            && let Some(place) = self.places.front().filter(|place| place.lsn < end_lsn.get())
+            && let Ok((read_lsn, records)) = self.streams.records_at(self.part().0, place)
+        {
+            let batch_bytes = records.front().map_or(0, |first| first.record.batch.len());
+            bytes += batch_bytes + AROUND_BATCH_BYTES;
+            self.places.pop_front();
+            self.batch.extend(records);
+            self.read_lsn = read_lsn;
+            self.from_lsn = read_lsn;
+        }
+    }
+}
+
+impl Reader for StreamRecords {
+    type Record = StreamRecord;
+    type Error = StreamError;
+
+    fn position(&self) -> u64 {
+        self.next_sequence
+    }
+
+    fn is_over(&self) -> bool {
+        self.has_failed || self.ended_at().is_some()
+    }
+
+    fn read(&mut self) -> Result<Option<StreamRecord>, StreamError> {
+        self.next_record()
+    }
+
+    fn find_next(&mut self) -> Result<NextRecord, StreamError> {
+        if self.has_failed {
+            return Ok(NextRecord::Absent);
+        }
+        if self.has_next_in_memory() {
+            return Ok(NextRecord::InMemory);
+        }
+        if self.batch.is_empty() && self.places.is_empty() {
+            let records_end = self.records_end().inspect_err(|_| self.has_failed = true)?;
+            if records_end.is_none() {
+                return Ok(NextRecord::Absent);
+            }
+        }
+        // The table also has records that are not durable yet.
+        if self.batch.is_empty() && self.searched_lsn == self.streams.end_lsn() {
+            return Ok(NextRecord::Absent);
+        }
+        // Even for the newest batches: the index is locked while its files are read.
+        Ok(NextRecord::OnDisk)
+    }
+
+    fn read_ahead(&mut self) -> Result<(), StreamError> {
+        if self.enter_next().inspect_err(|_| self.has_failed = true)? {
+            self.read_known_places();
+        }
+        Ok(())
+    }
+}
+
+/// The records of a stream from a sequence number on. Waits for new ones, in a thread or a task.
+///
+/// In async code, a worker thread of the log reads the records, and the tail yields to other tasks
+/// after every 128 of them.
+#[derive(Debug)]
+pub struct StreamTail(pub(in crate::streams) Waiter<StreamRecords>);
+
+impl StreamTail {
+    /// The number of the next record.
+    #[must_use]
+    pub fn next_sequence(&self) -> u64 {
+        self.0.position()
+    }
+
+    /// Whether the tail has reported an error, or that the stream or the log was closed. Tells
+    /// that `None` from the one of a timeout.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        self.0.has_ended()
+    }
+
+    /// Waits for the next record. `None` if the stream or the log was closed, and after an error of
+    /// reading.
+    ///
+    /// # Errors
+    /// As for [`StreamRecords::next_record`]. If the log has failed, every call after the last
+    /// durable record returns [`ReadError::Poisoned`](crate::ReadError::Poisoned).
+    pub fn next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
+        self.0.wait(None)
+    }
+
+    /// Waits for the next record for at most `timeout`. `None` after that time, or if no more will
+    /// come: see [`StreamTail::has_ended`].
+    ///
+    /// # Errors
+    /// As for [`StreamTail::next_record`].
+    pub fn next_timeout(&mut self, timeout: Duration) -> Result<Option<StreamRecord>, StreamError> {
+        self.0.wait(Instant::now().checked_add(timeout))
+    }
+
+    /// Like [`StreamTail::next_record`], for async code. Dropping the future loses no record. A
+    /// tail is also a `Stream`, of the crate `futures-core`.
+    ///
+    /// # Errors
+    /// As for [`StreamTail::next_record`].
+    pub async fn next_record_async(&mut self) -> Result<Option<StreamRecord>, StreamError> {
+        poll_fn(|context| self.0.poll(context)).await
+    }
+}
+
+impl Stream for StreamTail {
+    type Item = Result<StreamRecord, StreamError>;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.get_mut().0.poll_item(context)
+    }
+}
