@@ -9,6 +9,7 @@ mod common;
 mod concurrency;
 mod consumers;
 mod damage;
+mod embedding;
 mod explorer;
 mod forged;
 mod fork;
