@@ -201,7 +201,8 @@ impl fmt::Debug for BatchBytes {
     }
 }
 
-#[cfg(all(test, not(shuttle)))]
+#[cfg(not(shuttle))]
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::disk::sim::SimDisk;

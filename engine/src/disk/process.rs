@@ -54,6 +54,7 @@ impl Process {
     }
 }
 
-#[cfg(all(test, not(shuttle)))]
+#[cfg(not(shuttle))]
+#[cfg(test)]
 #[path = "process_tests.rs"]
 mod tests;
