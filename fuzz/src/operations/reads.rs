@@ -33,7 +33,7 @@ impl World {
         match read {
             Ok(()) => {}
             // I/O errors come from injected faults. Damage is a failure.
-            Err(ReadError::Io(failure)) => {
+            Err(ReadError::Io(failure) | ReadError::Poisoned(failure)) => {
                 if failure.source.kind() == POWER_CUT {
                     self.reopen(Some(&failure));
                 }
