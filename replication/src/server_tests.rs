@@ -84,6 +84,27 @@ async fn a_restarted_node_belongs_to_its_cluster_at_once() {
     assert!(!server.status().is_forming);
 }
 
+/// `log add` derives the next list from this one. An append of a list may be in flight: that of an
+/// earlier attempt, or of the leader before.
+#[tokio::test]
+async fn the_newest_list_of_logs_includes_one_in_flight() {
+    let server = start_on(&SimDisk::new(4));
+    let client = Client::connect(ClientConfig::new([server.local_addr()])).await.expect("it runs");
+    client.create_stream("first", StreamSettings::default()).await.expect("it leads");
+    let log = log(&server);
+    for version in 1..=50 {
+        let list = cairnlog_engine::streams::LogList { version, logs: Vec::new() };
+        let change = [StreamAppend::set_logs(1, &list)];
+        let ack = crate::wire::request::Ack::Buffered;
+        let append = Append { ack, sequence: None, content: Content::Streams(&change), bytes: 100 };
+        let response = log.append(&log.answers, append).await;
+        assert!(matches!(response, Response::AppendedToStreams { .. }), "{response:?}");
+        let (newest, _) = log.newest_logs().await.expect("it leads");
+        assert_eq!(newest.version, version);
+    }
+    server.shutdown().await.expect("the disk works");
+}
+
 /// A client can be faster than the founding of the cluster.
 #[tokio::test]
 async fn a_node_without_members_says_so() {

@@ -69,11 +69,14 @@ impl Log {
 
     /// The same on the leader, and whether this is the newest list that the log had.
     pub(crate) async fn newest_logs(self: &Arc<Self>) -> Result<(LogList, bool), Failure> {
-        let look = |streams: &ReplicaStreams| {
-            let list = LogList::clone(&streams.logs());
-            ((list, streams.has_newest_logs()), streams.expires().1)
+        let look = |streams: &ReplicaStreams| (streams.has_newest_logs(), streams.expires().1);
+        let Some(is_newest) = self.settled(look).await? else {
+            return Ok((LogList::default(), true));
         };
-        Ok(self.settled(look).await?.unwrap_or_else(|| (LogList::default(), true)))
+        // Only after the wait: a list that was in flight, also one of the last leader, is committed
+        // now. A change that is derived from the list before it would be refused.
+        let list = self.logs().unwrap_or_default();
+        Ok((LogList::clone(&list), is_newest))
     }
 
     /// Whether this log must get the list before it begins further streams.
