@@ -124,5 +124,9 @@ fn a_server_that_lacks_a_part_of_a_request_is_named() {
         old("stream_id")
     );
     assert_eq!(told("unknown variant `advance`, expected one of `set`, `trim`"), old("advance"));
+    assert_eq!(
+        told("this version does not know the request: unknown variant `add_logs`, expected `info`"),
+        "cannot be done: the version of n:1 does not support several logs: upgrade it"
+    );
     assert_eq!(told("unknown producer"), "cannot be done: unknown producer");
 }

@@ -168,10 +168,13 @@ impl Cluster {
 /// The error for a server that does not know a part of a request, if that is why it refuses.
 pub(in crate::client) fn name_old(address: &str, error: ClientError) -> ClientError {
     let ClientError::Final(why) = &error else { return error };
+    // A server puts this in front if it cannot parse a request about streams.
+    let text = why.text.trim_start_matches("this version does not know the request: ");
     // So `serde_json` begins.
     let fronts = ["unknown field `", "unknown variant `"];
-    let unknown = fronts.iter().find_map(|front| why.text.strip_prefix(front)?.split('`').next());
+    let unknown = fronts.iter().find_map(|front| text.strip_prefix(front)?.split('`').next());
     match unknown {
+        Some("logs" | "add_logs" | "set_log") => too_old(address, "does not support several logs"),
         Some(part) => too_old(address, &format!("does not know `{part}`")),
         None => error,
     }
