@@ -121,7 +121,7 @@ impl NodeLoop {
         for discarded in self.storage.take_given_up() {
             self.watcher.handle_discarded(&discarded);
         }
-        self.watcher.handle_log(self.durable, end, now_ms);
+        self.watch_log(end, now_ms);
         if self.watcher.is_damage_check_due(now_ms) {
             let replica = self.storage.replica();
             let units_mended = replica.log().stats().units_mended;

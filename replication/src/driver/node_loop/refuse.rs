@@ -46,6 +46,22 @@ impl NodeLoop {
         }
     }
 
+    /// Passes the end of the log to the watcher, which takes progress as the end of a refusal.
+    ///
+    /// Records in front of the refused ones can become durable after the refusal. If the leader is
+    /// held back, it sends nothing that would be refused again, so the reason has to stay.
+    pub(super) fn watch_log(&mut self, end: LogPosition, now_ms: u64) {
+        let holds_back_leader = self.refusal_pause.waiting.as_ref().is_some_and(|(_, refusal)| {
+            self.node.leader() == Some(refusal.peer)
+                && self.is_current(refusal.peer, refusal.connection)
+        });
+        let reason = self.watcher.refused().filter(|_| holds_back_leader).map(str::to_owned);
+        self.watcher.handle_log(self.durable, end, now_ms);
+        if let Some(reason) = reason.filter(|_| self.watcher.refused().is_none()) {
+            self.watcher.handle_refused(reason, now_ms);
+        }
+    }
+
     /// Checks whether a log that refused records can take them now.
     pub(super) fn check_room(&mut self, now_ms: u64) {
         if !self.refusal_pause.is_waiting() && self.watcher.refused().is_none() {
