@@ -1,13 +1,15 @@
 //! The `cairnlog` binary: the log, its server and its clients, for scripts and operators.
 //!
-//! `args` defines the command line, `commands` has one file per command, `exit` the exit codes, and `http`
-//! the HTTP side of the server. Data goes to standard output, messages go to standard error.
+//! `args` defines the command line, `commands` has one file per command, `exit` the exit codes,
+//! `health` the report of what is wrong with a cluster, and `http` the HTTP side of the server.
+//! Data goes to standard output, messages go to standard error.
 
 #![forbid(unsafe_code)]
 
 mod args;
 mod commands;
 mod exit;
+mod health;
 mod http;
 mod output;
 mod signals;
@@ -65,7 +67,7 @@ fn run() -> Result<(), Failure> {
         Command::Doctor(directory) => doctor::run(directory),
         Command::Serve(args) => serve::run(args),
         Command::Status(args) => status::run(args),
-        Command::Ready { http } => status::ready(http),
+        Command::Ready(args) => status::ready::run(args),
         Command::Promote(args) => leading::promote(args),
         Command::Handover(args) => leading::hand_over(args),
         Command::Member(args) => leading::change_members(args),

@@ -16,6 +16,7 @@ mod demo;
 mod etcd;
 mod failover;
 mod filesystems;
+mod health;
 mod http;
 mod install;
 mod kill;

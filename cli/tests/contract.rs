@@ -70,6 +70,7 @@ fn with_mismatches() -> Value {
     status.degraded_because = Some("few".to_owned());
     status.refuses_because = Some("full".to_owned());
     status.not_ready_because = Some("it waits".to_owned());
+    status.build_commit = Some("0badc0de".to_owned());
     status.damaged_segments = vec![3];
     status.mismatches = vec![mismatch(None), mismatch(Some(2))];
     status.missing_lsn = Some(9);
@@ -93,7 +94,8 @@ fn with_mismatches() -> Value {
 fn every_field_and_metric_is_on_the_page() {
     let scratch = Scratch::new();
     let backup = scratch.path().join("backup").display().to_string();
-    let cluster = Cluster::automatic(Loopback, &[&SEGMENT[..], &["--backup-to", &backup]].concat());
+    let flags = [&SEGMENT[..], &["--backup-to", &backup]].concat();
+    let mut cluster = Cluster::automatic(Loopback, &flags);
     let mut append = cluster.client("append", &[1, 2, 3]);
     assert_code(&feed(append.args(["--stream", "orders", "--create"]), b"two apples\n"), 0);
     let mut commit = bare("stream");
@@ -127,6 +129,13 @@ fn every_field_and_metric_is_on_the_page() {
     let mut found = BTreeMap::new();
     fields(&status, "", &mut found);
     assert!(found.contains_key("followers[].retained"), "{found:?}");
+    let follower = *cluster.nodes.keys().find(|number| status["node_id"] != **number).unwrap();
+    cluster.kill(follower);
+    let troubled = eventually("a problem", || match cluster.status(cluster.leader()) {
+        status if status["problems"][0].is_object() => Ok(status),
+        status => Err(status.to_string()),
+    });
+    fields(&troubled, "", &mut found);
     fields(&with_mismatches(), "", &mut found);
     fields(&Status::default().to_json(), "", &mut found);
     for row in rows("Status") {
@@ -170,7 +179,7 @@ fn alerts_ask_for(known: &BTreeSet<&str>) {
             let is_part = |c: char| c.is_ascii_lowercase() || c == '_';
             let end = metric.find(|c| !is_part(c)).unwrap_or(metric.len());
             let (name, rest) = metric.split_at(end);
-            let label = rest.strip_prefix('{').and_then(|rest| rest.split('=').next());
+            let label = rest.strip_prefix('{').and_then(|rest| rest.split(['=', '!']).next());
             let is_there = known.iter().any(|known| match label {
                 Some(label) => *known == format!("{name}{{{label}}}"),
                 None => known.split('{').next() == Some(name),

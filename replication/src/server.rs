@@ -13,6 +13,7 @@ mod group;
 pub(crate) mod handle;
 pub(crate) mod logs;
 mod memory;
+mod peers;
 mod reading;
 mod renewal;
 mod session;
@@ -20,8 +21,10 @@ mod spreading;
 
 use std::sync::Arc;
 
+use cairnlog_engine::streams::LogEntry;
+
 use crate::node::Node;
-use crate::status::report::{Role, Status};
+use crate::status::report::{LogStatus, Role, Status};
 use logs::Logs;
 use memory::ClientMemory;
 
@@ -46,15 +49,56 @@ impl Process {
             status.counters.extend(self.memory.counters());
         }
         if self.node.site.endpoint.log() == 1 {
-            status.logs = self.log_statuses();
-            // A rolling restart must not stop the next node before this one has its copies.
-            let has_streams = self.node.log().is_some_and(|log| log.has_streams());
-            let waits = status.is_ready && status.role != Role::Leader && has_streams;
-            if let Some(log) = self.logs.late.lock().first().filter(|_| waits) {
-                let text = format!("this node has not caught up with log {log} since its start");
-                (status.is_ready, status.not_ready_because) = (false, Some(text));
+            status.logs = match status.role {
+                Role::Witness => self.witnessed_logs(),
+                _ => self.log_statuses(),
+            };
+            if status.is_ready {
+                status.not_ready_because = self.late_log(&status);
+                status.is_ready = status.not_ready_because.is_none();
             }
         }
         status
+    }
+
+    /// Why a node that is ready in log 1 still waits for another log after its start.
+    fn late_log(&self, status: &Status) -> Option<String> {
+        let late = *self.logs.late.lock().first()?;
+        // Until the list of logs is known, a status without them would say that all is well.
+        if status.streams.is_some() && status.logs.is_empty() {
+            return Some("the node still reads the list of logs".to_owned());
+        }
+        // A rolling restart must not stop the next node before this one has its copies.
+        let has_streams = self.node.log().is_some_and(|log| log.has_streams());
+        if status.role == Role::Leader || !has_streams {
+            return None;
+        }
+        let of_log = status.logs.iter().find(|log| log.entry.number == late);
+        let reason = of_log.and_then(|log| log.status.not_ready_because.as_deref());
+        let reason = reason.unwrap_or("it catches up");
+        Some(format!("log {late} has not been ready on this node since its start: {reason}"))
+    }
+
+    /// The logs for which other nodes have called this witness. It has no list of logs, and so it
+    /// knows their numbers only.
+    fn witnessed_logs(&self) -> Vec<LogStatus> {
+        let mut logs = Vec::new();
+        for (node, _) in self.logs.nodes() {
+            if node.site.control.get().is_none() && !node.is_closed() {
+                continue;
+            }
+            let number = node.site.endpoint.log();
+            let entry = LogEntry {
+                number,
+                log_id: 0,
+                folder: None,
+                first: number,
+                count: 1,
+                retain_seconds: None,
+                retain_bytes: None,
+            };
+            logs.push(LogStatus { entry, status: node.status() });
+        }
+        logs
     }
 }

@@ -35,7 +35,7 @@ pub(crate) enum LogCommand {
         #[command(flatten)]
         servers: Servers,
     },
-    /// List all logs.
+    /// List all logs, each with its worst problem on any node.
     #[command(mut_args(here))]
     List {
         #[command(flatten)]
@@ -65,8 +65,16 @@ pub(crate) struct LogLimitArgs {
     #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)))]
     pub(crate) retain_seconds: Option<u64>,
     /// Size above which the oldest records of each log are removed, for example 8GB, or `none`.
-    #[arg(long, value_name = "BYTES", value_parser = or_none(parse_bytes))]
+    #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit))]
     pub(crate) retain_bytes: Option<u64>,
+}
+
+/// Servers read 0 as no limit, which is the opposite of what it says.
+fn parse_size_limit(text: &str) -> Result<u64, String> {
+    match parse_bytes(text)? {
+        0 => Err("the limit must be at least 1 byte; `none` keeps everything".to_owned()),
+        bytes => Ok(bytes),
+    }
 }
 
 /// `none` is 0.

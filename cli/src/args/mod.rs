@@ -9,6 +9,7 @@ mod directory;
 mod logs;
 mod moment;
 mod place;
+mod ready;
 mod records;
 #[cfg(test)]
 mod reference_tests;
@@ -27,6 +28,7 @@ use clap_complete::Shell;
 pub(crate) use self::{backup::*, cluster::*, directory::*, logs::*, moment::*, place::*};
 pub(crate) use self::{records::*, serve::*, settings::*, streams::*, values::*};
 use crate::exit::{Context, Failure};
+pub(crate) use ready::ReadyArgs;
 
 /// Crash-safe replicated log.
 ///
@@ -44,7 +46,7 @@ use crate::exit::{Context, Failure};
 ///   2  the command failed: wrong usage, or an I/O error
 ///   3  the storage failed: the log accepts no records until it is opened again
 #[derive(Debug, Parser)]
-#[command(name = "cairnlog", version, verbatim_doc_comment)]
+#[command(name = "cairnlog", version = env!("BUILD_VERSION"), verbatim_doc_comment)]
 pub(crate) struct Args {
     #[command(subcommand)]
     pub(crate) command: Command,
@@ -97,20 +99,7 @@ pub(crate) enum Command {
     Doctor(Directory),
     Serve(Box<ServeArgs>),
     Status(StatusArgs),
-    /// Ask a server whether it can serve clients.
-    ///
-    /// Needs no certificate, because it asks for /readyz over HTTP. Use it as the health check of a container, or
-    /// to wait until a node is back:
-    ///   until cairnlog ready; do sleep 1; done
-    ///
-    /// Exit code 0 if the server is ready, 1 if it is not, 2 if it does not answer within 5 s.
-    #[command(verbatim_doc_comment)]
-    Ready {
-        /// HTTP address of the server: the --http of `serve`.
-        #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7480",
-              value_parser = parse_address, env = "CAIRNLOG_HTTP")]
-        http: String,
-    },
+    Ready(ReadyArgs),
     Promote(PromoteArgs),
     Handover(HandoverArgs),
     Member(MemberArgs),
@@ -225,6 +214,24 @@ mod tests {
         assert_eq!((args.node_id.get(), args.members().unwrap().len()), (2, 1));
         assert!(args.limits.config().parity);
         assert!(serve("", &[]).unwrap().directory().is_err());
+    }
+
+    #[test]
+    fn a_switch_accepts_the_words_of_a_file() {
+        let args = serve("", &["--pack", "true", "--reuse-files", "false"]).unwrap();
+        assert!(args.pack.is_on() && !args.reuse_files.is_on());
+    }
+
+    #[test]
+    fn a_log_cannot_keep_0_bytes() {
+        for command in [&["add", "--folder", "a/"][..], &["set", "2"]] {
+            let parse = |limit| {
+                let words = [&["cairnlog", "log"], command, &["--retain-bytes", limit]].concat();
+                Args::try_parse_from(words).map(drop).map_err(|error| error.to_string())
+            };
+            assert!(parse("0MB").unwrap_err().contains("`none` keeps everything"));
+            assert_eq!(parse("none").and(parse("1")), Ok(()));
+        }
     }
 
     #[test]

@@ -160,7 +160,8 @@ pub(crate) fn unknown_variables() -> Vec<String> {
 }
 
 fn unknown(variables: impl Iterator<Item = (String, String)>) -> Vec<String> {
-    let mut known = BTreeSet::new();
+    // The build reads this one, and it may still be set when the program runs.
+    let mut known = BTreeSet::from(["CAIRNLOG_BUILD_COMMIT".to_owned()]);
     collect(&Args::command(), &mut known);
     let is_unknown = |(name, value): &(String, String)| {
         name.starts_with("CAIRNLOG_") && !known.contains(name) && !is_of_kubernetes(name, value)

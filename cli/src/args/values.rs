@@ -17,7 +17,10 @@ use clap::{Args as ClapArgs, ValueEnum};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Switch {
+    // A configuration file has `true` and `false`.
+    #[value(alias = "true")]
     On,
+    #[value(alias = "false")]
     Off,
 }
 

@@ -87,6 +87,7 @@ fn line_of(Setting { key, values, is_list, source, .. }: &Setting) -> String {
 fn of(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     let mut config = ServerConfig::new(args.directory()?);
     config.node = args.node_id;
+    config.build_commit = Some(env!("BUILD_COMMIT").to_owned()).filter(|commit| !commit.is_empty());
     config.peers = args.members()?;
     if args.tls_dir.is_none() {
         // Otherwise `choose_address` finds it at the start.

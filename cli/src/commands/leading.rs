@@ -15,6 +15,7 @@ use cairnlog_replication::{ClientError, MembershipChange, Outcome};
 use serde_json::{Value, json};
 
 use super::place::create_for_owner_of;
+use super::status::left_out::{further_logs, further_logs_in, further_logs_of, print_left_out};
 use super::{connecting, facts, status};
 use crate::args::{
     Cluster, Format, HandoverArgs, MemberArgs, MemberChange, Place, PromoteArgs, Servers,
@@ -33,7 +34,11 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
                                     without the other nodes, use --force"
             .into()),
         Place::Servers(cluster) => match &cluster.servers[..] {
-            [server] => ask_to_lead(cluster, server, args.dry_run, args.target.format),
+            [server] => {
+                ask_to_lead(cluster, server, args.dry_run, args.target.format)?;
+                print_left_out(&further_logs_of(cluster));
+                Ok(())
+            }
             _ => Err("only one server can lead: name only that one with --server".into()),
         },
     }
@@ -72,7 +77,9 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         "epoch": left.epoch.get(),
         "warning": warning,
     });
-    facts::print(&answer, args.target.format)
+    facts::print(&answer, args.target.format)?;
+    print_left_out(&further_logs_in(directory));
+    Ok(())
 }
 
 /// Asks this server to lead, and prints its answer. With `dry_run`, the server only reports whether it could.
@@ -122,6 +129,9 @@ pub(crate) fn change_members(args: &MemberArgs) -> Result<(), Failure> {
 pub(crate) fn hand_over(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = Cluster { log: args.log.number, ..args.servers.cluster.clone() };
     let statuses = status::ask_all(&cluster);
+    if cluster.log.is_none() {
+        print_left_out(&further_logs(&statuses));
+    }
     let leads =
         |status: &&Value| status["role"] == "leader" && status["node_id"].as_u64() == args.to;
     if let Some(leader) = statuses.iter().find(leads) {

@@ -2,30 +2,23 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::iter::once;
 
 use cairnlog_replication::{Client, ClientError, LogChange, LogLimits, NewLogs};
 use serde_json::{Value, json};
 
 use super::connecting;
 use super::facts::plain;
-use super::status::table;
+use super::status::{ask_cluster, table};
 use crate::args::{Format, LogCommand, LogLimitArgs, Servers};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
+use crate::health::{ClusterHealth, Kind, Problem};
 use crate::output::{self, without_controls};
 
 const HEAD: [&str; 7] = ["log", "leader", "folders", "streams", "bytes", "keeps", "state"];
 
 pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
     match command {
-        LogCommand::List { servers } => {
-            let status = ask(servers, async |client| client.status().await)?;
-            let status = connecting::parse(&status)?;
-            match servers.format {
-                Format::Json => logs_of(&status).try_for_each(|log| output::print_json(&log)),
-                Format::Text => output::print(&to_text(&status)),
-            }
-        }
+        LogCommand::List { servers } => list(servers),
         LogCommand::Add { folder, logs, limits, lost, confirm, servers } => {
             let LogLimitArgs { retain_seconds, retain_bytes } = *limits;
             let (folder, count, lost, confirm) = (folder.clone(), *logs, *lost, *confirm);
@@ -45,6 +38,18 @@ pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
             let what = format!("keep its records {}", kept(limits).unwrap_or_default());
             show(&change, &what, "", servers.format)
         }
+    }
+}
+
+fn list(servers: &Servers) -> Result<(), Failure> {
+    let nodes = ask_cluster(&servers.cluster)?;
+    Exit::Failed.unless(!nodes.is_empty())?;
+    let health = ClusterHealth::of(&nodes);
+    match servers.format {
+        Format::Json => {
+            health.logs().into_iter().try_for_each(|log| output::print_json(&to_json(&health, log)))
+        }
+        Format::Text => output::print(&to_text(&health)),
     }
 }
 
@@ -109,49 +114,85 @@ fn size(bytes: u64) -> String {
     format!("{} {name}", (bytes / length * 10.0).round() / 10.0)
 }
 
-/// Each log, as a server knows it. The limits of log 1 are in the configuration of each server.
-fn logs_of(status: &Value) -> impl Iterator<Item = Value> {
-    let others = status["logs"].as_array().into_iter().flatten();
-    once(status).chain(others).map(|log| {
-        json!({
-            "log": log["log"].as_u64().unwrap_or(1),
-            "leader": log["leader"],
-            "folder": log["folder"],
-            "streams": log["streams"]["streams"].as_u64().unwrap_or(0),
-            "bytes": log["log_bytes"],
-            "retain_seconds": log["retain_seconds"],
-            "retain_bytes": log["retain_bytes"],
-            "members": log["members"],
-            "ready": log["ready"],
-            "not_ready_because": log["not_ready_because"],
-        })
+/// A problem of a log, and the node that reports it.
+struct NodeProblem<'a> {
+    node_id: &'a Value,
+    problem: Problem,
+}
+
+fn problems_of<'a>(health: &ClusterHealth<'a>, log: u32) -> Vec<NodeProblem<'a>> {
+    let mut found = Vec::new();
+    for node in health.nodes() {
+        for problem in health.problems(node).into_iter().filter(|problem| problem.log == log) {
+            found.push(NodeProblem { node_id: &node["node_id"], problem });
+        }
+    }
+    found.sort_by_key(|one| one.node_id.as_u64());
+    found
+}
+
+/// A log as its leader knows it, with its problems on all nodes. The limits of log 1 are in the
+/// configuration of each server.
+fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
+    let status = health.best(log).unwrap_or(&Value::Null);
+    let with_node = |one: &NodeProblem<'_>| {
+        let mut problem = one.problem.to_json();
+        problem["node_id"] = one.node_id.clone();
+        problem
+    };
+    json!({
+        "log": log,
+        "leader": status["leader"],
+        "folder": status["folder"],
+        "streams": status["streams"]["streams"].as_u64().unwrap_or(0),
+        "bytes": status["log_bytes"],
+        "retain_seconds": status["retain_seconds"],
+        "retain_bytes": status["retain_bytes"],
+        "members": status["members"],
+        "ready": status["ready"],
+        "not_ready_because": status["not_ready_because"],
+        "problems": problems_of(health, log).iter().map(with_node).collect::<Value>(),
     })
 }
 
 /// One line for each log.
-pub(super) fn to_text(status: &Value) -> String {
-    let members = &status["members"];
-    let row = |log: Value| {
-        let limits =
-            [log["retain_seconds"].as_u64().map(time), log["retain_bytes"].as_u64().map(size)];
-        let limits: Vec<String> = limits.into_iter().flatten().collect();
-        let (folder, keeps) = match log["log"] == 1 {
-            true => ("everything else".to_owned(), "as configured".to_owned()),
-            false if limits.is_empty() => (plain(&log["folder"]), "all".to_owned()),
-            false => (plain(&log["folder"]), limits.join(", ")),
-        };
-        let state = match log["not_ready_because"].as_str() {
-            None if log["members"] != *members => {
-                format!("has the members {}, and log 1 {members}: repeat `member`", log["members"])
-            }
-            reason => reason.unwrap_or("ready").to_owned(),
-        };
-        let bytes = size(log["bytes"].as_u64().unwrap_or(0));
-        let [number, leader, streams] = ["log", "leader", "streams"].map(|name| plain(&log[name]));
-        [number, leader, folder, streams, bytes, keeps, state]
-    };
-    let rows: Vec<_> = once(HEAD.map(str::to_owned)).chain(logs_of(status).map(row)).collect();
+pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
+    let mut rows = vec![HEAD.map(str::to_owned)];
+    for log in health.logs() {
+        let status = health.best(log).unwrap_or(&Value::Null);
+        let folder = if log == 1 { "everything else".to_owned() } else { plain(&status["folder"]) };
+        rows.push([
+            log.to_string(),
+            plain(&status["leader"]),
+            folder,
+            status["streams"]["streams"].as_u64().unwrap_or(0).to_string(),
+            size(status["log_bytes"].as_u64().unwrap_or(0)),
+            limits_of(log, status),
+            state_of(&problems_of(health, log)),
+        ]);
+    }
     without_controls(&table(&rows))
+}
+
+fn limits_of(log: u32, status: &Value) -> String {
+    if log == 1 {
+        return "as configured".to_owned();
+    }
+    let age = status["retain_seconds"].as_u64().map(time);
+    let bytes = status["retain_bytes"].as_u64().map(size);
+    let limits: Vec<String> = age.into_iter().chain(bytes).collect();
+    if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }
+}
+
+/// The worst problem of a log. The table of `status` has all of them.
+fn state_of(problems: &[NodeProblem<'_>]) -> String {
+    let not_ready = problems.iter().find(|one| one.problem.kind == Kind::NotReady);
+    let Some(worst) = not_ready.or(problems.first()) else { return "ready".to_owned() };
+    let state = format!("on node {}: {}", worst.node_id, worst.problem.text);
+    match problems.len() {
+        1 => state,
+        count => format!("{count} problems; {state}"),
+    }
 }
 
 #[cfg(test)]
@@ -161,8 +202,9 @@ mod tests {
     #[test]
     fn each_log_has_a_line() {
         let log = |number, folder: &str, age, bytes| {
-            json!({"log": number, "folder": folder, "leader": 3, "log_bytes": 210_000_000, "ready": true,
-                "streams": {"streams": 3120}, "retain_seconds": age, "retain_bytes": bytes})
+            json!({"log": number, "folder": folder, "leader": 3, "log_bytes": 210_000_000,
+                "ready": true, "role": "leader", "streams": {"streams": 3120},
+                "retain_seconds": age, "retain_bytes": bytes})
         };
         let none = || Value::Null;
         let logs = [
@@ -170,18 +212,18 @@ mod tests {
             log(3, "s/", json!(5400), json!(8_000_000_000_u64)),
             log(4, "s/", none(), none()),
         ];
-        let mut status = json!({"leader": null, "log_bytes": 41_234_000_000_u64, "ready": false,
-            "not_ready_because": "there is no leader", "logs": logs});
+        let mut status = json!({"node_id": 3, "leader": null, "log_bytes": 41_234_000_000_u64,
+            "ready": false, "not_ready_because": "there is no leader", "logs": logs});
         let expected = "\
             log  leader  folders          streams  bytes    keeps             state\n\
-            1    -       everything else  0        41.2 GB  as configured     there is no leader\n\
+            1    -       everything else  0        41.2 GB  as configured     on node 3: there is no leader\n\
             2    3       debug/           3120     210 MB   30 days           ready\n\
             3    3       s/               3120     210 MB   90 minutes, 8 GB  ready\n\
             4    3       s/               3120     210 MB   all               ready\n";
-        assert_eq!(to_text(&status), expected);
+        assert_eq!(to_text(&ClusterHealth::of([&status])), expected);
         status["members"] = json!([1, 2, 4]);
         status["logs"][0]["members"] = json!([1, 2, 3]);
-        let text = to_text(&status);
+        let text = to_text(&ClusterHealth::of([&status]));
         assert!(
             text.contains("has the members [1,2,3], and log 1 [1,2,4]: repeat `member`"),
             "{text}"

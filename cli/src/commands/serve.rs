@@ -170,7 +170,7 @@ fn observer(
     let since = Instant::now();
     let without_log = move |reason: &str| Observed::without_log(node.get(), reason);
     move || match started.get().map(Weak::upgrade) {
-        Some(Some(server)) => server.status().into(),
+        Some(Some(server)) => Observed::of(&server),
         Some(None) => without_log("the server is stopping"),
         None => without_log(&format!(
             "the log is being opened, for {} s so far: after a crash, its end is checked first",

@@ -1,5 +1,7 @@
 //! `stream`: create, list, change and delete streams.
 
+mod list;
+
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::streams::StreamReader;
@@ -9,23 +11,66 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::facts;
 use super::place::{Part, Streams, of_all_logs};
-use crate::args::{Format, StreamCommand, StreamSettingArgs};
+use super::status::left_out::{further_logs_in, further_logs_of, print_left_out};
+use super::{connecting, facts};
+use crate::args::{Format, Place, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
+use crate::health::name_logs;
 use crate::output::{print, print_message, without_controls};
 
 /// Consumers that are named if one is unknown.
 const NAMED_MAX: usize = 100;
 
 pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
+    let (target, stream) = command.place();
+    match (command, &target.place) {
+        (StreamCommand::List { prefix, .. }, Place::Servers(cluster)) => {
+            let print = |page: &[StreamInfo]| print_each(page, target.format, list_line);
+            connecting::run_apart(list::list(cluster, prefix, print))
+        }
+        (StreamCommand::ResumeExpiry(_), place) => run_in_all_logs(command, place),
+        (_, place) => {
+            let done = run_at(command, place);
+            let is_about_whole_log = stream.is_none();
+            match place {
+                // Servers find the log of a stream by its name, and a directory does not.
+                Place::Directory(directory) if is_about_whole_log || done.is_err() => {
+                    print_left_out(&further_logs_in(directory));
+                }
+                Place::Servers(cluster) if is_about_whole_log && done.is_ok() => {
+                    print_left_out(&further_logs_of(cluster));
+                }
+                _ => {}
+            }
+            done
+        }
+    }
+}
+
+/// A log that fails does not keep the command from the others.
+fn run_in_all_logs(command: &StreamCommand, place: &Place) -> Result<(), Failure> {
+    let places = of_all_logs(place)?;
+    if let [(_, only)] = &places[..] {
+        return run_at(command, only);
+    }
+    let mut failed = Vec::new();
+    for (log, place) in &places {
+        if let Err(failure) = run_at(command, place) {
+            print_message(format_args!("log {log}: {}", failure.message.unwrap_or_default()));
+            failed.push(*log);
+        }
+    }
+    if failed.is_empty() {
+        return Ok(());
+    }
+    Err(format!("not done in {}: run the command again later", name_logs(&failed)).into())
+}
+
+fn run_at(command: &StreamCommand, place: &Place) -> Result<(), Failure> {
     use StreamCommand::{Info, List, LogConsumers};
     let (target, stream) = command.place();
     let appends = !matches!(command, Info(_) | List { .. } | LogConsumers(_));
-    let places = match command {
-        StreamCommand::ResumeExpiry(_) => of_all_logs(&target.place)?,
-        _ => vec![(1, target.place.clone())],
-    };
     let work = |streams: &Streams<'_>| {
         carry_out(streams, command, stream, target.format)?;
         if let (StreamCommand::Create { .. } | StreamCommand::Set { .. }, Some(name)) =
@@ -46,7 +91,13 @@ pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
         }
         Ok(())
     };
-    places.iter().try_for_each(|(_, place)| Streams::with(place, appends, work))
+    Streams::with(place, appends, work)
+}
+
+fn list_line(info: &StreamInfo) -> String {
+    let closed = if info.is_closed { " closed" } else { "" };
+    let StreamInfo { name, sequences, bytes, .. } = info;
+    format!("{name} {}..{} {bytes}{closed}", sequences.start, sequences.end)
 }
 
 /// Carries out a command on a stream, or on the log if there is no name.
@@ -60,12 +111,7 @@ fn carry_out(
     match command {
         StreamCommand::Info(_) => Ok(()),
         StreamCommand::List { prefix, .. } => {
-            let text = |info: &StreamInfo| {
-                let closed = if info.is_closed { " closed" } else { "" };
-                let StreamInfo { name, sequences, bytes, .. } = info;
-                format!("{name} {}..{} {bytes}{closed}", sequences.start, sequences.end)
-            };
-            streams.list(prefix, |page| print_each(page, format, text))
+            streams.list(prefix, |page| print_each(page, format, list_line))
         }
         StreamCommand::LogConsumers(_) => {
             let text = |one: &ConsumerInfo| format!("{} {} {}", one.name, one.next, one.lag);

@@ -8,16 +8,24 @@ use indicatif::BinaryBytes;
 use serde_json::json;
 
 use super::doctor::free_bytes;
-use super::place::create_for_owner_of;
+use super::place::{create_for_owner_of, of_all_logs};
 use super::trim::segment_bytes;
-use crate::args::{Directory, config_for};
+use crate::args::{Directory, Place, config_for};
 use crate::exit::Failure;
-use crate::output;
+use crate::output::{self, print_message};
 
 pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let directory = &args.path;
     create_for_owner_of(directory);
-    let logs = directories(directory).into_iter().map(|(_, path)| open(&path));
+    let present = directories(directory);
+    let listed = of_all_logs(&Place::Directory(directory.clone()))?;
+    let has_several_logs = listed.len() > 1;
+    for (log, _) in listed {
+        if !present.iter().any(|(number, _)| *number == log) {
+            print_message(format_args!("log {log} is left out: its directory is missing or empty"));
+        }
+    }
+    let logs = present.iter().map(|(_, path)| open(path));
     let logs = logs.collect::<Result<Vec<_>, _>>()?;
     let packed: Vec<_> = logs.iter().map(Log::archive).collect();
     // Each plain segment gets a parity file of a 30th of its length, and is written before the packed one goes.
@@ -38,8 +46,12 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     }
     let segments: u64 = packed.iter().map(|packed| packed.packed).sum();
     let bytes = packed.iter().map(|packed| packed.plain_bytes).sum();
+    let effect = match has_several_logs {
+        true => "The directory has several logs, so versions with only one still refuse it",
+        false => "Versions without packing can open this log, if they support its other features",
+    };
     let text = format!(
-        "unpacked {segments} segments: {}. Older versions can open this log. To keep it so, set `pack = false`\n",
+        "unpacked {segments} segments: {}. {effect}. To keep segments plain, set `pack = false`\n",
         BinaryBytes(bytes)
     );
     output::print_as(args.format, &text, &json!({ "segments": segments, "bytes": bytes }))

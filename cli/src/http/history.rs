@@ -2,7 +2,7 @@
 //!
 //! Bounds: [`SAMPLES_MAX`] samples.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use cairnlog_replication::events::now_ms;
@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::router::Observed;
+use crate::health::{Growth, highest, replicas_of};
 
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLES_MAX: usize = 300;
@@ -22,22 +23,31 @@ pub(crate) struct History(Mutex<State>);
 struct State {
     /// Objects. `to_json` has a list for each of their fields.
     samples: VecDeque<Value>,
-    /// The totals at the last sample: `commit_lsn`, and bytes of batches.
-    last: Option<(u64, f64)>,
+    records: Growth,
+    bytes: Growth,
 }
 
 impl History {
-    pub(super) fn sample(&self, Observed { status, counters, .. }: &Observed) {
-        let bytes = counters.iter().find(|(_, name, ..)| *name == "batch_bytes_total");
-        let total =
-            (status["commit_lsn"].as_u64().unwrap_or(0), bytes.map_or(0.0, |(.., bytes)| *bytes));
+    /// Adds a sample: the sum of the throughput of all logs, and the latency of the slowest one.
+    pub(super) fn sample(&self, observed: &Observed) {
+        let replicas = replicas_of(&observed.status);
+        let mut commit_lsns = BTreeMap::new();
+        for replica in replicas.iter().filter(|replica| replica.is_open()) {
+            commit_lsns.extend(replica.status["commit_lsn"].as_u64().map(|lsn| (replica.log, lsn)));
+        }
+        let batch_bytes = observed.counts.iter().filter_map(|counts| {
+            let (.., bytes) =
+                counts.counters.iter().find(|(name, ..)| *name == "batch_bytes_total")?;
+            #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count")]
+            Some((counts.log, *bytes as u64))
+        });
+        let statuses: Vec<&Value> = replicas.iter().map(|replica| replica.status).collect();
         let mut state = self.0.lock();
-        let last = state.last.replace(total).unwrap_or(total);
         let sample = json!({
-            "records": total.0.saturating_sub(last.0),
-            "bytes": (total.1 - last.1).max(0.0),
-            "append_p50_ms": status["append_p50_ms"],
-            "append_p99_ms": status["append_p99_ms"],
+            "records": state.records.advance(commit_lsns),
+            "bytes": state.bytes.advance(batch_bytes.collect()),
+            "append_p50_ms": highest(&statuses, "append_p50_ms"),
+            "append_p99_ms": highest(&statuses, "append_p99_ms"),
         });
         if state.samples.len() == SAMPLES_MAX {
             state.samples.pop_front();
@@ -69,12 +79,14 @@ mod tests {
     #[test]
     fn samples_have_rates_and_latencies() {
         let (history, mut status) = (History::default(), Status::default());
+        status.log_id = Some(1);
+        status.counters = vec![("batch_bytes_total", "", 0.0)];
         history.sample(&status.clone().into());
         (status.commit_lsn, status.append_p99_ms) = (500, Some(1.5));
         status.counters = vec![("batch_bytes_total", "", 4096.0)];
         history.sample(&status.into());
         let json = history.to_json();
-        assert_eq!((&json["records"], &json["bytes"][1]), (&json!([0, 500]), &json!(4096.0)));
+        assert_eq!((&json["records"], &json["bytes"][1]), (&json!([0, 500]), &json!(4096)));
         assert_eq!(json["append_p99_ms"], json!([null, 1.5]));
     }
 }

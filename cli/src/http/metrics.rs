@@ -2,14 +2,16 @@
 //!
 //! Most are fields of the status. Units: seconds, bytes and LSNs. Yes and no are 1 and 0.
 //!
-//! Bounds: one sample for each follower, role, certificate and kind of event, and for ten consumers.
+//! Bounds: for each log, one sample for each follower, role, kind of problem and kind of event, and
+//! for ten consumers. One for each certificate.
 
 use cairnlog_replication::Role;
 use cairnlog_replication::events::{EventKind, Level};
 use serde_json::Value;
 
 use super::exposition::Page;
-use super::router::Observed;
+use super::router::{Counts, Observed};
+use crate::health::{Kind, NodeHealth, replicas_of};
 
 const ROLES: [Role; 5] =
     [Role::Leader, Role::Follower, Role::Learner, Role::Candidate, Role::Witness];
@@ -78,32 +80,50 @@ const OF_CERTIFICATE: &[Metric] =
 
 /// The page for a scraper. While the log is not open, the numbers of the log are missing: they would drop to 0.
 pub(super) fn to_text(observed: &Observed) -> String {
-    let Observed { status, counters, events, .. } = observed;
+    let status = &observed.status;
     let mut page = Page::default();
     let version = [("version", env!("CARGO_PKG_VERSION"))];
     page.add("build_info", "Version of the server, as a label.", &version, 1);
-    add_log(&mut page, status, &[]);
-    for one in items(status, "/logs") {
-        add_log(&mut page, one, &[("log", &one["log"].to_string())]);
+    let health = NodeHealth::of(status);
+    for replica in replicas_of(status) {
+        let number = replica.log.to_string();
+        let label = log_label(&number);
+        add_log(&mut page, replica.status, &label);
+        for kind in Kind::ALL {
+            let labels = [&[("kind", kind.name())], &label[..]].concat();
+            let help = "Whether the log has a problem of this kind on this node.";
+            page.add("problem", help, &labels, u8::from(health.has(replica.log, *kind)));
+        }
     }
     for one in items(status, "/certificates") {
         let name = one["certificate"].as_str().unwrap_or_default();
         add(&mut page, one, &[("certificate", name)], OF_CERTIFICATE);
     }
-    for (log, name, help, value) in counters {
-        let log = log.map(|log| log.to_string());
-        let label = log.as_ref().map(|log| ("log", &**log));
-        page.add(name, help, label.as_slice(), value);
-    }
-    for (name, count) in events {
-        let label = [("event", *name)];
-        page.add("events_total", "Number of events of each kind.", &label, count);
-        if EventKind::all().any(|kind| kind.name() == *name && kind.level() == Level::Error) {
-            let help = "Number of events of each kind of level `error`.";
-            page.add("error_events_total", help, &label, count);
-        }
+    for counts in &observed.counts {
+        add_counts(&mut page, counts);
     }
     page.into_text()
+}
+
+/// The label with the number of a log. Log 1 has none, so `log add` changes none of its series.
+fn log_label(number: &str) -> Vec<(&str, &str)> {
+    if number == "1" { Vec::new() } else { vec![("log", number)] }
+}
+
+fn add_counts(page: &mut Page, counts: &Counts) {
+    let number = counts.log.to_string();
+    let label = log_label(&number);
+    for (name, help, value) in &counts.counters {
+        page.add(name, help, &label, value);
+    }
+    for (name, count) in &counts.events {
+        let labels = [&[("event", *name)], &label[..]].concat();
+        page.add("events_total", "Number of events of each kind.", &labels, count);
+        if EventKind::all().any(|kind| kind.name() == *name && kind.level() == Level::Error) {
+            let help = "Number of events of each kind of level `error`.";
+            page.add("error_events_total", help, &labels, count);
+        }
+    }
 }
 
 fn items<'a>(status: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
@@ -128,7 +148,10 @@ fn add_log(page: &mut Page, status: &Value, label: &[(&str, &str)]) {
     for one in items(status, "/streams/slowest_consumers") {
         let text = |name: &str| one[name].as_str().unwrap_or_default();
         let consumer = format!("{}:{}", text("stream"), text("consumer"));
-        add(page, one, &[&[("consumer", &*consumer)], label].concat(), OF_CONSUMER);
+        // Both names may contain colons, so `consumer` alone can be the same for two consumers.
+        let names =
+            [("consumer", &*consumer), ("stream", text("stream")), ("name", text("consumer"))];
+        add(page, one, &[&names, label].concat(), OF_CONSUMER);
     }
 }
 
@@ -204,6 +227,20 @@ pub(super) mod tests {
             "cairnlog_events_total{event=\"leader_lost\"} 0",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+        }
+    }
+
+    #[test]
+    fn consumers_with_colons_have_series_of_their_own() {
+        let slow = |stream: &str, consumer: &str| (Some(stream.to_owned()), consumer.to_owned(), 5);
+        let mut streams = cairnlog_replication::StreamsSummary::default();
+        streams.slowest = vec![slow("urn:x", "mail"), slow("urn", "x:mail")];
+        let mut status = leader();
+        status.streams = Some(streams);
+        let text = to_text(&status.into());
+        for labels in [r#"stream="urn:x",name="mail""#, r#"stream="urn",name="x:mail""#] {
+            let line = format!("slow_consumer_lag_records{{consumer=\"urn:x:mail\",{labels}}} 5\n");
+            assert!(text.contains(&line), "{line} in\n{text}");
         }
     }
 

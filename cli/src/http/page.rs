@@ -1,6 +1,6 @@
 //! The page for people: its files, and the state of the cluster. Lists and records come from the routes of [`super::s2`].
 
-use std::time::Duration;
+mod cluster;
 
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, Response, StatusCode, Uri};
@@ -8,7 +8,6 @@ use cairnlog_replication::{NodeStreams, StreamUse};
 use serde_json::{Value, json};
 
 use super::access::{Right, Rights};
-use super::router::hide_names;
 use super::site::Site;
 use super::streams::{Refusal, json_answer, pairs};
 
@@ -91,7 +90,7 @@ pub(super) async fn answer(
 ) -> Response<Body> {
     let json = match uri.path() == API[1] {
         true => consumers(streams, rights, uri).await,
-        false => Ok(cluster(site, streams, rights).await),
+        false => Ok(cluster::describe(site, rights).await),
     };
     let kept = async { site.answers.keep(json?.to_string().into_bytes()).await };
     let answer = |json| json_answer(StatusCode::OK, json);
@@ -105,31 +104,6 @@ async fn consumers(streams: &NodeStreams, rights: &Rights, uri: &Uri) -> Result<
     let info = streams.look(&name, StreamUse::Look).await?;
     let claims = streams.open_claims(&info).await?;
     Ok(json!({"first": info.sequences.start, "consumers": info.consumers, "claims": claims}))
-}
-
-async fn cluster(site: &Site, streams: &NodeStreams, rights: &Rights) -> Value {
-    let sees_all = rights.may(Right::Read, "");
-    let mut own = site.observe().status;
-    let asked = tokio::time::timeout(Duration::from_secs(2), streams.leader_status()).await;
-    let leader = match asked {
-        Ok(Ok(Some(text))) => serde_json::from_str(&text).ok(),
-        Ok(Ok(None)) => (own["role"] == "leader").then(|| own.clone()),
-        _ => None,
-    };
-    let mut leader: Value = leader.into();
-    if !sees_all {
-        hide_names(&mut own);
-        hide_names(&mut leader);
-    }
-    json!({
-        "node_id": own["node_id"],
-        "version": own["version"],
-        "now_ms": cairnlog_replication::events::now_ms(),
-        "status": own,
-        "leader_status": leader,
-        "samples": site.history.to_json(),
-        "events": (site.events)(),
-    })
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 //!  R1. While the log is opened or closed, /livez succeeds: a restart would only begin that again.
 //!                                                            test `an_opening_log_is_live_and_not_ready`
 
-use std::iter::once;
+use std::sync::{Arc, Weak};
 
 use axum::Router;
 use axum::extract::Extension;
@@ -15,44 +15,68 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::request::Parts;
 use axum::http::{HeaderName, StatusCode};
 use axum::routing::{MethodFilter, MethodRouter, on};
-use cairnlog_replication::Status;
+use cairnlog_replication::{LogStatus, Server, Status};
 use serde_json::{Value, json};
 
 use super::metrics;
 use super::site::Asked;
+use crate::health::NodeHealth;
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const EXPOSITION: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
+
+/// Stands for an entry of `streams.overruled`, which names a stream.
+const OVERRULED: &str = "a limit of the log removes records that a stream would keep";
+/// Stands for `streams.held_back_because`, which names a stream.
+const HELD_BACK: &str = "an old record keeps removed records on the disk";
 
 /// A node, as the answers describe it.
 pub(crate) struct Observed {
     /// While the log is opened or closed, most fields are missing.
     pub(super) status: Value,
     pub(super) is_open: bool,
-    /// Metrics that are no fields of the status: the number of the log if it is not log 1, name, help, value.
-    pub(super) counters: Vec<(Option<u32>, &'static str, &'static str, f64)>,
+    /// The metrics that are no fields of the status, for each log.
+    pub(super) counts: Vec<Counts>,
+    /// Asks the other nodes for their status, for the web UI.
+    pub(super) server: Weak<Server>,
+}
+
+/// The counters of one log.
+pub(super) struct Counts {
+    pub(super) log: u32,
+    /// Name, help text and value.
+    pub(super) counters: Vec<(&'static str, &'static str, f64)>,
+    /// How often each kind of event happened.
     pub(super) events: Vec<(&'static str, u64)>,
 }
 
 impl From<Status> for Observed {
     fn from(status: Status) -> Observed {
         let json = status.to_json();
-        let Status { counters, events, logs, .. } = status;
-        let others = logs.into_iter().map(|log| (Some(log.entry.number), log.status.counters));
-        let counters = once((None, counters)).chain(others).flat_map(|(log, counters)| {
-            counters.into_iter().map(move |(name, help, value)| (log, name, help, value))
-        });
-        Observed { status: json, is_open: true, counters: counters.collect(), events }
+        let mut counts = vec![Counts { log: 1, counters: status.counters, events: status.events }];
+        for LogStatus { entry, status, .. } in status.logs {
+            counts.push(Counts {
+                log: entry.number,
+                counters: status.counters,
+                events: status.events,
+            });
+        }
+        Observed { status: json, is_open: true, counts, server: Weak::new() }
     }
 }
 
 impl Observed {
+    /// A running server, as it is now.
+    pub(crate) fn of(server: &Arc<Server>) -> Observed {
+        Observed { server: Arc::downgrade(server), ..server.status().into() }
+    }
+
     /// The log is being opened or closed.
     pub(crate) fn without_log(node_id: u64, reason: &str) -> Observed {
         let status =
             json!({"node_id": node_id, "live": true, "ready": false, "not_ready_because": reason});
-        Observed { status, is_open: false, counters: Vec::new(), events: Vec::new() }
+        Observed { status, is_open: false, counts: Vec::new(), server: Weak::new() }
     }
 }
 
@@ -63,6 +87,11 @@ pub(super) fn hide_names(status: &mut Value) {
     if let Some(streams) = status.get_mut("streams").and_then(Value::as_object_mut) {
         streams.insert("oldest".to_owned(), Value::Null);
         streams.insert("slowest_consumers".to_owned(), Value::Array(Vec::new()));
+        let overruled = streams.get_mut("overruled").and_then(Value::as_array_mut);
+        overruled.into_iter().flatten().for_each(|text| *text = OVERRULED.into());
+        if let Some(reason) = streams.get_mut("held_back_because").filter(|one| one.is_string()) {
+            *reason = HELD_BACK.into();
+        }
     }
 }
 
@@ -102,7 +131,7 @@ fn readyz(Observed { status, .. }: &Observed) -> Answer {
 /// Without a log, the code says that most fields are missing.
 fn status(Observed { status, is_open, .. }: &Observed) -> Answer {
     let code = if *is_open { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    answer(code, JSON, format!("{status}\n"))
+    answer(code, JSON, format!("{}\n", NodeHealth::added_to(status)))
 }
 
 /// Never fails: to a scraper, a node without metrics is a dead one.
@@ -156,6 +185,18 @@ mod tests {
         let (code, _, text) = page(&node);
         assert!(code == 200 && text.contains("\ncairnlog_ready 0\n"), "{text}");
         assert!(!text.contains("_lsn"), "an LSN of 0 would look like a lost log: {text}");
+    }
+
+    #[test]
+    fn hidden_names_are_not_in_the_problems() {
+        let streams = json!({"overruled": ["retain_bytes removes records of salaries"],
+            "held_back_because": "stream salaries keeps the oldest segment"});
+        let mut node =
+            json!({"ready": true, "logs": [{"log": 2, "ready": true, "streams": streams}]});
+        hide_names(&mut node);
+        let reported = NodeHealth::added_to(&node);
+        assert_eq!(reported["problems"][0]["kind"], "retention_overrules");
+        assert!(!reported.to_string().contains("salaries"), "{reported}");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairnlog_engine::streams::{LogList, StreamError};
+use cairnlog_engine::streams::{LogList, StreamError, StreamInfo};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
@@ -17,8 +17,8 @@ use super::cluster::Cluster;
 use super::error::ClientError;
 use super::handle::Client;
 use super::net::Quic;
-use crate::transport::Endpoint;
-use crate::wire::streams::{LogChange, LogLimits, NewLogs, StreamRequest};
+use crate::transport::{Endpoint, LOG_MAX};
+use crate::wire::streams::{LISTED_MAX, LogChange, LogLimits, NewLogs, StreamRequest};
 
 /// The places of so many streams are remembered.
 const STREAMS_MAX: usize = 1000;
@@ -121,6 +121,50 @@ impl Client {
     pub async fn logs(&self) -> Result<Vec<u32>, ClientError> {
         let (list, _): (LogList, bool) = self.ask_about_streams(&StreamRequest::Logs).await?;
         Ok(std::iter::once(1).chain(list.logs.iter().map(|log| log.number)).collect())
+    }
+
+    /// The numbers of the logs that can have streams whose names begin with `prefix`. Log 1 is the
+    /// first.
+    ///
+    /// # Errors
+    /// Log 1, which has the list of logs, had no leader before the deadline.
+    pub async fn logs_for_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
+        match self.ask_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await {
+            Ok((list, _)) => Ok(numbers_below(&list, prefix)),
+            // A server of an older version has one log.
+            Err(ClientError::Final(_)) => Ok(vec![1]),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// As [`list_streams`](Self::list_streams), for one log. It works while other logs are down.
+    ///
+    /// # Errors
+    /// This log had no leader before the deadline, or does not exist.
+    pub async fn list_streams_in_log(
+        &self,
+        log: u32,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<StreamInfo>, ClientError> {
+        if !(1..=LOG_MAX).contains(&log) {
+            let text = format!("there is no log {log}: logs have numbers from 1 to {LOG_MAX}");
+            return Err(ClientError::invalid(text));
+        }
+        let client = match &self.logs {
+            Some(logs) => Client { cluster: logs.cluster(log, &self.cluster), ..self.clone() },
+            // The client of a node has one log.
+            None => self.clone(),
+        };
+        let request = StreamRequest::List {
+            prefix: prefix.to_owned(),
+            after: after.map(str::to_owned),
+            max: max.min(LISTED_MAX),
+        };
+        let mut streams: Vec<StreamInfo> = client.ask_about_streams(&request).await?;
+        streams.iter_mut().for_each(|info| info.log = log);
+        Ok(streams)
     }
 
     /// Makes logs for a folder of streams, or only says what that would do.

@@ -79,6 +79,8 @@ pub struct ServerConfig {
     /// Receives the events of this server, made by [`events::queue::queue`](crate::events::queue::queue). Default: `None`,
     /// events are only counted.
     pub events: Option<EventSender>,
+    /// The commit that the program was built from, for the status. Default: `None`.
+    pub build_commit: Option<String>,
     /// With several logs, a node that should lead one gets it when it has had all records for this long.
     pub(crate) spreads_after: Duration,
 }
@@ -109,6 +111,7 @@ impl ServerConfig {
             backup_interval: Duration::from_secs(2),
             coordination: Coordination::Manual,
             events: None,
+            build_commit: None,
             spreads_after: Duration::from_secs(60),
         }
     }
@@ -141,6 +144,7 @@ impl ServerConfig {
         with_backup_interval(backup_interval: Duration),
         with_coordination(coordination: Coordination),
         with_events(events: EventSender => Some(events)),
+        with_build_commit(build_commit: impl Into<String> => Some(build_commit.into())),
     }
 
     /// The nodes that keep the log; empty for a single node.

@@ -42,25 +42,31 @@ impl Node {
         if self.site.config.is_witness() {
             return self.not_leading();
         }
-        let because = self.status().not_ready_because.unwrap_or_default();
-        let text = match self.site.endpoint.log() {
+        failure(Outcome::Retryable, Reason::Busy, self.why_no_log())
+    }
+
+    fn why_no_log(&self) -> String {
+        let because = self.status_without_log().not_ready_because.unwrap_or_default();
+        match self.site.endpoint.log() {
             1 => format!("this node has no log yet: {because}"),
             log => format!("log {log} is not open on this node: {because}"),
-        };
-        failure(Outcome::Retryable, Reason::Busy, text)
+        }
     }
 
     /// The same for a request to the leader.
     pub(crate) fn not_leading(&self) -> Failure {
         let leader = self.site.known_leader().and_then(|(_, leader)| leader);
-        self.site.led_by(leader, || UNLED.to_owned())
+        self.site.led_by(leader, || match self.site.config.is_witness() {
+            true => UNLED.to_owned(),
+            false => self.why_no_log(),
+        })
     }
 
-    /// The reason for waiting, and which nodes to start.
+    /// The reason for waiting, and which nodes are missing.
     fn with_missing(&self, reason: &str) -> String {
         match &self.site.unreachable()[..] {
             [] => reason.to_owned(),
-            nodes => format!("{reason}: start {}", list_of(nodes)),
+            nodes => format!("{reason}: {}", not_connected_yet(nodes)),
         }
     }
 
@@ -88,6 +94,7 @@ impl Node {
         Status {
             node_id: self.site.config.node.get(),
             version: VERSION,
+            build_commit: self.site.config.build_commit.clone(),
             role: Role::Learner,
             is_forming: true,
             is_live: true,
@@ -117,6 +124,10 @@ impl Site {
             "another server is connected as node {node}, from {address}: stop one of them, or give this one another \
              `node_id` and its certificate"
         ))
+    }
+
+    pub(crate) fn is_connected(&self, peer: NodeId) -> bool {
+        self.peers.is_connected(peer)
     }
 
     /// The other configured nodes without a connection.
@@ -161,6 +172,7 @@ impl Log {
         Status {
             node_id: self.site.config.node.get(),
             version: VERSION,
+            build_commit: self.site.config.build_commit.clone(),
             role: seen.role,
             leader: seen.leader.map(NodeId::get),
             leader_address: seen.leader.and_then(|leader| self.site.address_of(leader)),
@@ -319,7 +331,8 @@ impl Log {
             );
         }
         if !unreachable.is_empty() {
-            return format!("the cluster is not formed yet: start {}", list_of(&unreachable));
+            let missing = not_connected_yet(&unreachable);
+            return format!("this node has not formed or joined a cluster yet: {missing}");
         }
         if self.storage.replica().log().end_lsn() > Lsn::FIRST {
             return "the cluster is not formed yet. This log has records, and so has that of another node. One of them can \
@@ -371,6 +384,12 @@ impl Log {
     fn will_join(&self, seen: &NodeStatus) -> bool {
         seen.members.contains(&self.site.config.node) || self.site.config.other_replica().is_some()
     }
+}
+
+/// The nodes may well run: a node that joins a cluster calls its members only after 2 s.
+fn not_connected_yet(nodes: &[NodeId]) -> String {
+    let nodes = list_of(nodes);
+    format!("there is no connection to {nodes} yet. If this lasts, check the servers and `peer`")
 }
 
 /// Why no client or node accepts a new connection, if the certificate of this node is not valid today.

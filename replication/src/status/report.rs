@@ -58,7 +58,7 @@ pub struct BackupStatus {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LogStatus {
-    /// Its number, its folder and its limits.
+    /// Its number, its folder and its limits. A witness knows only the number.
     pub entry: LogEntry,
     /// Its status on this node.
     pub status: Status,
@@ -72,6 +72,8 @@ pub struct Status {
     pub node_id: u64,
     /// The version of its program.
     pub version: &'static str,
+    /// The commit that its program was built from, if that is known.
+    pub build_commit: Option<String>,
     /// Its role.
     pub role: Role,
     /// The node that leads, if this one knows it.
@@ -209,6 +211,7 @@ impl Status {
             "followers": self.followers,
             "certificates": self.certificates.iter().map(certificate).collect::<Vec<_>>(),
         });
+        status["build_commit"] = json!(self.build_commit);
         if !self.logs.is_empty() {
             status["logs"] = self.logs.iter().map(LogStatus::to_json).collect();
         }

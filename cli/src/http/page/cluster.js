@@ -1,4 +1,4 @@
-// The cluster: its problems, its nodes, charts of the last minutes, and recent events.
+// The cluster: the problems of all logs on all nodes, charts of the last minutes, and recent events.
 
 import { Chart, roundBytesMax, roundMax } from "./chart.js";
 import { byId, element, fillList, setText, setTime } from "./dom.js";
@@ -15,9 +15,10 @@ function milliseconds(value) {
 }
 
 /** Shows an answer of `page/api/cluster`. */
-export function showCluster({ status, leader_status: leader, samples, events, version }) {
-    setText(byId("node"), [`node ${status.node_id}`, status.role, version].filter(Boolean).join(" · "));
-    const problems = problemsOf(status, leader);
+export function showCluster({ status, problems, logs, replicas, samples, events }) {
+    const version = status.build_commit ? `${status.version}+${status.build_commit}` : status.version;
+    const hasOneLog = logs.length === 1;
+    setText(byId("node"), [`node ${status.node_id}`, hasOneLog && status.role, version].filter(Boolean).join(" · "));
     fillList(byId("problems"), problems, () => element("li"), setText);
     const count = byId("problem-count");
     count.hidden = problems.length === 0;
@@ -26,12 +27,13 @@ export function showCluster({ status, leader_status: leader, samples, events, ve
     const isOpen = Boolean(status.role);
     for (const id of ["facts", "nodes"]) byId(id).hidden = !isOpen;
     if (isOpen) {
-        fillList(byId("facts"), factsOf(status, leader), newFact, fillFact);
-        fillList(byId("nodes").tBodies[0], nodesOf(status, leader), newNode, fillNode);
+        fillList(byId("facts"), factsOf(status, logs), newFact, fillFact);
+        byId("log-column").hidden = hasOneLog;
+        const rows = replicas.map((replica) => ({ ...replica, hasOneLog, isOwn: replica.node_id === status.node_id }));
+        fillList(byId("nodes").tBodies[0], rows, newReplica, fillReplica);
     }
-    const logs = status.logs ? [status, ...status.logs] : [];
-    byId("logs").hidden = logs.length === 0;
-    fillList(byId("logs").tBodies[0], logs, newLog, fillLog);
+    byId("logs").hidden = hasOneLog;
+    fillList(byId("logs").tBodies[0], hasOneLog ? [] : logs, newLog, fillLog);
     const { end_ms, interval_ms } = samples;
     records.update([samples.records], end_ms, interval_ms);
     traffic.update([samples.bytes], end_ms, interval_ms);
@@ -39,52 +41,54 @@ export function showCluster({ status, leader_status: leader, samples, events, ve
     fillList(byId("events"), events.toReversed(), newEvent, fillEvent);
 }
 
-/** Sentences for the operator. A reason that a node reports twice is listed once. */
-function problemsOf(status, leader) {
-    const problems = new Set();
-    for (const node of [status, leader ?? status]) {
-        const reasons = [node.refuses_because, node.not_ready_because, node.degraded_because];
-        for (const reason of reasons.filter(Boolean)) problems.add(`Node ${node.node_id}: ${reason}`);
-        if (node.backup?.error) problems.add(`Backup of node ${node.node_id}: ${node.backup.error}`);
-    }
-    if (status.ready && status.leader === null) problems.add("No node leads: appends wait for an election.");
-    if (status.leader && !leader) problems.add(`Node ${status.leader} leads, but does not answer this node.`);
-    for (const { log, not_ready_because: reason } of status.logs ?? []) {
-        if (reason) problems.add(`Log ${log}: ${reason}`);
-    }
-    for (const follower of leader?.followers ?? []) {
-        if (!follower.connected) problems.add(`Node ${follower.node_id} is not connected to the leader.`);
-    }
-    return [...problems];
+const sum = (objects, field) => objects.reduce((total, object) => total + (object[field] ?? 0), 0);
+const highest = (objects, field) => Math.max(...objects.map((object) => object[field] ?? 0));
+
+/** The figures of all logs together. `status` is that of this node, and `logs` are as their leaders know them. */
+function factsOf(status, logs) {
+    const own = [status, ...(status.logs ?? [])];
+    const archives = own.map((log) => log.archive).filter(Boolean);
+    const streams = logs.map((log) => log.streams).filter(Boolean);
+    const backups = logs.map((log) => log.backup).filter(Boolean);
+    const hasStreams = streams.length > 0;
+    return [
+        ...leadersOf(logs),
+        ["Records at risk", riskOf(logs)],
+        [logs.length === 1 ? "Log on this node" : "Logs on this node", bytes(sum(own, "log_bytes"))],
+        ["Saved by packing", archives.length > 0 && savedOf(archives)],
+        ["Streams", hasStreams ? `${number(sum(streams, "streams"))} (${bytes(sum(streams, "bytes"))})` : "none"],
+        ["Removed, still on disk", hasStreams && bytes(sum(streams, "dead_bytes"))],
+        ["Consumers", hasStreams && `${number(sum(streams, "consumers"))} (${plural(sum(streams, "lag"), "record")} behind)`],
+        ["Backup", backups.length > 0 ? `${duration(highest(backups, "age_ms"))} behind` : "none"],
+    ].filter(([, value]) => value !== false);
 }
 
-function factsOf(status, leader) {
-    const { streams, backup, archive } = status;
+/** Epochs and LSNs count in each log, so with several logs they are in the table of logs. */
+function leadersOf(logs) {
+    if (logs.length > 1) {
+        return [["Logs with a leader", `${logs.filter((log) => log.leader).length} of ${logs.length}`]];
+    }
+    const [{ leader, epoch, commit_lsn }] = logs;
     return [
-        ["Leader", status.leader ? `node ${status.leader}` : "none"],
-        ["Epoch", number(status.epoch)],
-        ["Records at risk", riskOf(leader)],
-        ["Commit LSN", number((leader ?? status).commit_lsn)],
-        ["Log on this node", bytes(status.log_bytes)],
-        ["Saved by packing", archive && savedOf(archive)],
-        ["Streams", streams ? `${number(streams.streams)} (${bytes(streams.bytes)})` : "none"],
-        ["Removed, still on disk", streams && bytes(streams.dead_bytes)],
-        ["Consumers", streams && `${number(streams.consumers)} (${plural(streams.lag, "record")} behind)`],
-        ["Backup", backup ? `${duration(backup.age_ms)} behind` : "none"],
-    ].filter(([, value]) => value !== null);
+        ["Leader", leader ? `node ${leader}` : "none"],
+        ["Epoch", number(epoch)],
+        ["Commit LSN", number(commit_lsn)],
+    ];
 }
 
 /** What packing old segments saves, and would save. */
-function savedOf({ packed, bytes: packedBytes, plain_bytes: plainBytes, could_save_bytes: more }) {
-    const saved = packed ? bytes(plainBytes - packedBytes) : "nothing";
+function savedOf(archives) {
+    const saved = sum(archives, "packed") ? bytes(sum(archives, "plain_bytes") - sum(archives, "bytes")) : "nothing";
+    const more = sum(archives, "could_save_bytes");
     return more ? `${saved}, ${bytes(more)} possible` : saved;
 }
 
-/** Records that would be lost if the leader died now. */
-function riskOf(leader) {
-    if (!leader) return "unknown";
-    if (!leader.at_risk_records) return "none";
-    return `${number(leader.at_risk_records)} (${bytes(leader.at_risk_bytes)}, for ${duration(leader.at_risk_ms)})`;
+/** Records that would be lost if the leaders died now. */
+function riskOf(logs) {
+    if (logs.some((log) => !log.leader)) return "unknown";
+    const atRisk = sum(logs, "at_risk_records");
+    if (!atRisk) return "none";
+    return `${number(atRisk)} (${bytes(sum(logs, "at_risk_bytes"))}, for ${duration(highest(logs, "at_risk_ms"))})`;
 }
 
 const newFact = () => element("div", "", element("dt"), element("dd"));
@@ -94,51 +98,44 @@ function fillFact(fact, [name, value]) {
     setText(fact.lastChild, value);
 }
 
-/** Rows of the table: this node, the leader, and the leader's followers. */
-function nodesOf(status, leader) {
-    const own = { node_id: status.node_id, state: status.role, durable_lsn: status.durable_lsn };
-    if (!leader) return [own];
-    const leading = { node_id: leader.node_id, state: "leader", durable_lsn: leader.durable_lsn, address: leader.leader_address };
-    const followers = leader.followers.map((follower) => ({ ...follower, state: stateOf(follower, leader.members) }));
-    const isKnown = [leading, ...followers].some((node) => node.node_id === own.node_id);
-    const nodes = [leading, ...followers, ...(isKnown ? [] : [own])];
-    return nodes.map((node) => ({ ...node, isOwn: node.node_id === own.node_id }));
-}
+const numberCells = (count) => Array.from({ length: count }, () => element("td", "number"));
 
-function stateOf(follower, members) {
-    if (!follower.connected) return "not connected";
-    const role = members.includes(follower.node_id) ? "follower" : "learner";
-    if (!follower.retained) return `${role}, replaces its log`;
-    return follower.in_service ? role : `${role}, catching up`;
-}
-
-function newNode() {
-    const cells = Array.from({ length: 4 }, (_, at) => element("td", at > 0 ? "number" : ""));
+function newReplica() {
     const name = element("th", "", element("span"), element("small"));
     name.scope = "row";
-    return element("tr", "", name, ...cells);
+    return element("tr", "", name, element("td"), element("td"), ...numberCells(3));
 }
 
-function fillNode(row, node) {
-    const [name, state, behindBytes, behindTime, lsn] = row.children;
-    setText(name.firstChild, `${node.node_id}${node.isOwn ? " (this node)" : ""}`);
-    setText(name.lastChild, node.address ?? "");
-    setText(state, node.state);
-    state.className = node.connected === false ? "bad" : "";
-    const isFollower = node.behind_bytes !== undefined;
-    setText(behindBytes, isFollower ? bytes(node.behind_bytes) : "–");
-    setText(behindTime, isFollower ? duration(node.behind_ms) : "–");
-    setText(lsn, number(node.durable_lsn));
+function fillReplica(row, replica) {
+    const [name, log, state, behindBytes, behindTime, lsn] = row.children;
+    const ifKnown = (value, format) => (value === null ? "–" : format(value));
+    setText(name.firstChild, `${replica.node_id}${replica.isOwn ? " (this node)" : ""}`);
+    setText(name.lastChild, replica.log === 1 ? replica.address ?? "" : "");
+    log.hidden = replica.hasOneLog;
+    setText(log, String(replica.log));
+    setText(state, replica.state);
+    state.className = replica.ready ? "" : "bad";
+    setText(behindBytes, ifKnown(replica.behind_bytes, bytes));
+    setText(behindTime, ifKnown(replica.behind_ms, duration));
+    setText(lsn, ifKnown(replica.durable_lsn, number));
 }
 
 function newLog() {
     const name = element("th");
     name.scope = "row";
-    return element("tr", "", name, element("td"), ...Array.from({ length: 3 }, () => element("td", "number")));
+    return element("tr", "", name, element("td"), ...numberCells(5));
 }
 
-function fillLog(row, { log = 1, folder, leader, streams, log_bytes }) {
-    const texts = [log, log === 1 ? "everything else" : folder ?? "–", leader ?? "–", number(streams?.streams ?? 0), bytes(log_bytes)];
+function fillLog(row, { log, folder, leader, epoch, commit_lsn, streams, log_bytes }) {
+    const texts = [
+        log,
+        log === 1 ? "everything else" : folder ?? "–",
+        leader ?? "none",
+        number(epoch),
+        number(commit_lsn),
+        number(streams?.streams ?? 0),
+        bytes(log_bytes),
+    ];
     texts.forEach((text, at) => setText(row.children[at], String(text)));
 }
 

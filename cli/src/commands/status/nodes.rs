@@ -1,0 +1,142 @@
+//! The table of `status`: one line for each log on each node, with its problems.
+
+use indicatif::BinaryBytes;
+use serde_json::Value;
+
+use super::{Answer, statuses, table};
+use crate::commands::facts::plain;
+use crate::health::{ClusterHealth, replicas_of};
+use crate::output::without_controls;
+
+const HEAD: [&str; 10] =
+    ["node", "log", "role", "server", "version", "epoch", "durable", "behind", "ready", "problem"];
+const LOG_COLUMN: usize = 1;
+
+/// One line. What is `None` is not known.
+#[derive(Default)]
+struct Row {
+    node_id: Option<u64>,
+    /// `None`: all logs of a node that does not respond.
+    log: Option<u32>,
+    role: Option<String>,
+    server: Option<String>,
+    version: Option<String>,
+    epoch: Option<u64>,
+    durable_lsn: Option<u64>,
+    behind_bytes: Option<u64>,
+    is_ready: Option<bool>,
+    problem: String,
+}
+
+impl Row {
+    fn into_cells(self) -> Vec<String> {
+        vec![
+            cell(self.node_id),
+            self.log.map_or_else(|| "all".to_owned(), |log| log.to_string()),
+            cell(self.role),
+            cell(self.server),
+            cell(self.version),
+            cell(self.epoch),
+            cell(self.durable_lsn),
+            cell(self.behind_bytes.map(BinaryBytes)),
+            cell(self.is_ready.map(|is_ready| if is_ready { "yes" } else { "no" })),
+            self.problem,
+        ]
+    }
+}
+
+fn cell(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// The table for the servers that were asked, and for the members that they report.
+pub(super) fn to_text(answers: &[Answer]) -> String {
+    let health = ClusterHealth::of(statuses(answers));
+    let mut rows = Vec::new();
+    for answer in answers {
+        match &answer.status {
+            Ok(node) => rows.extend(rows_of_node(&health, &answer.server, node)),
+            Err(reason) => rows.push(row_of_silent(&health, &answer.server, reason)),
+        }
+    }
+    // A server that does not answer may be any of the members.
+    if rows.iter().all(|row| row.node_id.is_some()) {
+        for node_id in health.missing_members() {
+            if !rows.iter().any(|row| row.node_id == Some(node_id)) {
+                let problem = "its address is not known: name it with --server".to_owned();
+                rows.push(Row { node_id: Some(node_id), problem, ..Row::default() });
+            }
+        }
+    }
+    rows.sort_by_key(|row| row.node_id.unwrap_or(u64::MAX));
+
+    let mut head = HEAD.map(str::to_owned).to_vec();
+    if rows.iter().all(|row| row.problem.is_empty()) {
+        head[HEAD.len() - 1].clear();
+    }
+    let mut lines = vec![head];
+    lines.extend(rows.into_iter().map(Row::into_cells));
+    if health.logs().len() <= 1 {
+        for line in &mut lines {
+            line.remove(LOG_COLUMN);
+        }
+    }
+    without_controls(&table(&lines))
+}
+
+fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Value) -> Vec<Row> {
+    let node_id = node["node_id"].as_u64();
+    let replicas = replicas_of(node);
+    let problems = health.problems(node);
+    let mut rows = Vec::new();
+    for log in health.logs() {
+        let of_log = problems.iter().filter(|problem| problem.log == log);
+        let texts: Vec<&str> = of_log.map(|problem| problem.text.as_str()).collect();
+        let mut row = Row {
+            node_id,
+            log: Some(log),
+            server: Some(server.to_owned()),
+            version: version_of(node),
+            problem: texts.join("; "),
+            ..Row::default()
+        };
+        if let Some(replica) = replicas.iter().find(|replica| replica.log == log) {
+            row.role = replica.role().map(str::to_owned);
+            row.epoch = replica.status["epoch"].as_u64().filter(|_| row.role.is_some());
+            row.is_ready = replica.status["ready"].as_bool();
+            if replica.is_open() {
+                row.durable_lsn = replica.status["durable_lsn"].as_u64();
+                let progress = node_id.and_then(|node_id| health.progress(node_id, log));
+                row.behind_bytes = progress.map(|progress| progress.behind_bytes);
+            }
+        }
+        rows.push(row);
+    }
+    rows
+}
+
+/// The other nodes may know which node this is, and how far it came.
+fn row_of_silent(health: &ClusterHealth<'_>, server: &str, reason: &str) -> Row {
+    let known = health.addresses().into_iter().find(|known| known.address == server);
+    let node_id = known.map(|known| known.node_id);
+    // With several logs, one line cannot have the progress of each.
+    let has_one_log = health.logs().len() == 1;
+    let progress = node_id.filter(|_| has_one_log).and_then(|node_id| health.progress(node_id, 1));
+    Row {
+        node_id,
+        server: Some(server.to_owned()),
+        durable_lsn: progress.map(|progress| progress.durable_lsn),
+        behind_bytes: progress.map(|progress| progress.behind_bytes),
+        problem: reason.to_owned(),
+        ..Row::default()
+    }
+}
+
+/// The version with its commit, as one word.
+fn version_of(node: &Value) -> Option<String> {
+    let version = node["version"].as_str()?;
+    match &node["build_commit"] {
+        Value::Null => Some(version.to_owned()),
+        commit => Some(format!("{version}+{}", plain(commit))),
+    }
+}

@@ -1,0 +1,79 @@
+//! `ready`: asks one server over HTTP whether it can serve clients.
+
+use std::error::Error;
+
+use axum::body::{Body, to_bytes};
+use axum::http::header::HOST;
+use axum::http::{Request, StatusCode};
+use hyper::client::conn::http1::handshake;
+use hyper_util::rt::TokioIo;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::args::ReadyArgs;
+use crate::commands::connecting::{self, REQUEST_MAX};
+use crate::exit::{Context, Failure};
+use crate::health::NodeHealth;
+use crate::output;
+
+/// Longest response that is read. The status of 12 logs with long names takes about 1 MiB.
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
+
+struct Response {
+    code: StatusCode,
+    text: String,
+}
+
+pub(crate) fn run(args: &ReadyArgs) -> Result<(), Failure> {
+    if args.all_logs { check_all_logs(&args.http) } else { check_readyz(&args.http) }
+}
+
+fn check_readyz(http: &str) -> Result<(), Failure> {
+    let response = get(http, "/readyz")?;
+    if response.code == StatusCode::OK {
+        return output::print(&output::without_controls(&response.text));
+    }
+    Err(Failure::no(format!("not ready: {}", response.text.trim_end())))
+}
+
+/// Judges the status here, so that the check also works with servers of older versions.
+fn check_all_logs(http: &str) -> Result<(), Failure> {
+    let response = get(http, "/status")?;
+    let status: Value = serde_json::from_str(&response.text).unwrap_or_default();
+    if !status["ready"].is_boolean() {
+        let text = "the response is not a status: this is no Cairnlog server";
+        return Err(format!("http://{http}: {text}").into());
+    }
+    let health = NodeHealth::of(&status);
+    let reasons = health.not_ready().map(|one| format!("log {}: {}", one.log, one.text));
+    let reasons: Vec<String> = reasons.collect();
+    if reasons.is_empty() {
+        return output::print("ready\n");
+    }
+    Err(Failure::no(format!("not ready: {}", reasons.join("; "))))
+}
+
+/// Returns a response with the code 200 or 503.
+fn get(http: &str, path: &str) -> Result<Response, Failure> {
+    let response = connecting::run(async { Ok(timeout(REQUEST_MAX, send(http, path)).await) })?;
+    let late = |_| format!("no answer within {} s", REQUEST_MAX.as_secs()).into();
+    let response = response.map_err(late).flatten().context(format_args!("http://{http}"))?;
+    match response.code {
+        StatusCode::OK | StatusCode::SERVICE_UNAVAILABLE => Ok(response),
+        code => {
+            Err(format!("http://{http}: the answer is {code}: this is no Cairnlog server").into())
+        }
+    }
+}
+
+async fn send(http: &str, path: &str) -> Result<Response, Box<dyn Error + Send + Sync>> {
+    let stream = TcpStream::connect(http).await?;
+    let (mut requests, connection) = handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection);
+    let request = Request::get(path).header(HOST, http).body(Body::empty())?;
+    let response = requests.send_request(request).await?;
+    let code = response.status();
+    let body = to_bytes(Body::new(response.into_body()), RESPONSE_BYTES_MAX).await?;
+    Ok(Response { code, text: String::from_utf8_lossy(&body).into_owned() })
+}

@@ -1,0 +1,123 @@
+//! The table of `status`, for statuses that are made up.
+
+use serde_json::json;
+
+use super::nodes::to_text;
+use super::*;
+
+fn follower(node: u64, behind_bytes: u64, connected: bool) -> Value {
+    json!({"node_id": node, "address": format!("n{node}:1"), "behind_bytes": behind_bytes,
+           "durable_lsn": 90, "connected": connected, "retained": true, "in_service": connected})
+}
+
+fn answers<const N: usize>(answers: [(&str, Option<Value>); N]) -> Vec<Answer> {
+    let answer = |(server, status): (&str, Option<Value>)| Answer {
+        server: server.to_owned(),
+        status: status.ok_or_else(|| "does not answer".to_owned()),
+    };
+    answers.map(answer).into()
+}
+
+#[test]
+fn a_node_has_one_line() {
+    let leader = json!({"node_id": 2, "role": "leader", "version": "0.2.0", "durable_lsn": 101,
+        "ready": true, "epoch": 3, "followers": [follower(1, 0, true)], "degraded_because": null});
+    let other = json!({"node_id": 1, "role": "follower", "durable_lsn": 101, "ready": true});
+    let answers = answers([("a:7400", Some(leader)), ("other:7400", Some(other))]);
+    let expected = "\
+        node  role      server      version  epoch  durable  behind  ready\n\
+        1     follower  other:7400  -        -      101      0 B     yes\n\
+        2     leader    a:7400      0.2.0    3      101      0 B     yes\n";
+    assert_eq!(to_text(&answers), expected);
+}
+
+#[test]
+fn problems_are_named() {
+    let certificate =
+        |whose: &str| json!({"certificate": whose, "warning": format!("{whose} ends")});
+    let leader = json!({"node_id": 1, "role": "leader", "ready": false, "epoch": 3, "members": [1, 2, 3],
+        "not_ready_because": "too few\nnodes", "refuses_because": "full", "missing_lsn": 9,
+        "damaged_segments": [1, 2], "followers": [follower(2, 4096, true), follower(3, 8192, false)],
+        "certificates": [certificate("own"), certificate("node-2"), certificate("node-3")],
+        "backup": {"error": "no\nbucket"}, "streams": {"expiry_paused_because": "restored"}});
+    let other = json!({"node_id": 2, "role": "follower", "ready": true, "certificates": []});
+    let text = to_text(&answers([("a:1", Some(leader)), ("b:1", Some(other)), ("n3:1", None)]));
+    let lines: Vec<&str> = text.lines().collect();
+    assert!(lines[0].ends_with("  ready  problem"), "{text}");
+    assert!(lines[1].ends_with(
+        "  no     too few nodes; refuses records: full; some records below LSN 9 are damaged or lost on \
+         this node; 2 damaged segments; the backup fails: no bucket; streams do not expire: restored; \
+         node 3 is not connected; own ends; node-3 ends"
+    ), "{text}");
+    assert!(lines[2].ends_with("  4.00 KiB  yes"), "{text}");
+    let expected = ["3", "-", "n3:1", "-", "-", "90", "8.00 KiB", "-", "does not answer"];
+    assert_eq!(cells(lines[3]), expected);
+    assert_eq!(lines.len(), 4);
+    let full = json!({"ready": false, "not_ready_because": "the disk is full: make room",
+        "refuses_because": "the disk is full"});
+    let text = to_text(&answers([("a:1", Some(full))]));
+    assert!(text.ends_with("  no     the disk is full: make room\n"), "{text}");
+}
+
+#[test]
+fn one_answer_leads_to_all_members() {
+    let follower_1 = json!({"node_id": 1, "role": "follower", "ready": true, "leader": 2,
+        "leader_address": "n2:1", "members": [1, 2, 3]});
+    let leader = json!({"node_id": 2, "role": "leader", "ready": true, "leader": 2,
+        "leader_address": "n2:1", "members": [1, 2, 3],
+        "followers": [follower(1, 0, true), follower(3, 0, true)]});
+    // Node 1 was asked at another address than the one that the leader knows.
+    let one = [("localhost:1", Some(follower_1.clone()))];
+    assert_eq!(unasked(&answers(one)), ["n2:1"]);
+    let two = [("localhost:1", Some(follower_1.clone())), ("n2:1", Some(leader))];
+    assert_eq!(unasked(&answers(two)), ["n3:1"]);
+    // Without a leader only the numbers of the other members are known.
+    let mut lonely = follower_1;
+    (lonely["leader"], lonely["leader_address"]) = (Value::Null, Value::Null);
+    let lonely = || ("n1:1", Some(lonely.clone()));
+    assert_eq!(unasked(&answers([lonely()])), [""; 0]);
+    let text = to_text(&answers([lonely()]));
+    assert_eq!(text.lines().count(), 4, "{text}");
+    assert!(text.lines().nth(3).unwrap().starts_with("3     -"), "{text}");
+    let text = to_text(&answers([lonely(), ("n2:1", None), ("n3:1", None)]));
+    assert_eq!(text.lines().count(), 4, "{text}");
+}
+
+fn cells(line: &str) -> Vec<&str> {
+    line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect()
+}
+
+#[test]
+fn a_new_leader_does_not_guess_the_progress_of_the_dead_one() {
+    let dead = json!({"node_id": 1, "address": "n1:1", "durable_lsn": 1, "behind_bytes": 68_000_000,
+        "connected": false, "retained": true, "in_service": true});
+    let leader = json!({"node_id": 2, "role": "leader", "ready": true, "followers": [dead]});
+    let text = to_text(&answers([("n1:1", None), ("n2:1", Some(leader))]));
+    let line = text.lines().nth(1).unwrap();
+    assert_eq!(cells(line), ["1", "-", "n1:1", "-", "-", "-", "-", "-", "does not answer"]);
+}
+
+#[test]
+fn every_log_of_every_node_has_a_line() {
+    let leading = json!({"log": 5, "folder": "f/", "node_id": 1, "role": "leader", "ready": true,
+        "epoch": 4, "durable_lsn": 90, "backup": {"error": "no bucket"},
+        "followers": [follower(3, 0, true)]});
+    let closed = json!({"log": 5, "node_id": 2, "role": "learner", "ready": false, "log_id": null,
+        "epoch": 0, "durable_lsn": 0, "not_ready_because": "the disk is gone"});
+    let node = |node_id: u64, log: Value| {
+        Some(json!({"node_id": node_id, "role": "follower", "ready": true, "version": "0.1.9",
+            "build_commit": "0badc0de", "logs": [log]}))
+    };
+    // Log 1 has no leader, and the leader of log 5 knows the address of node 3.
+    assert_eq!(unasked(&answers([("a:1", node(1, leading.clone()))])), ["n3:1"]);
+    let all = answers([("b:1", node(2, closed)), ("n3:1", None), ("a:1", node(1, leading))]);
+    let expected = "\
+node  log  role      server  version         epoch  durable  behind  ready  problem
+1     1    follower  a:1     0.1.9+0badc0de  -      -        -       yes
+1     5    leader    a:1     0.1.9+0badc0de  4      90       0 B     yes    the backup fails: no bucket
+2     1    follower  b:1     0.1.9+0badc0de  -      -        -       yes
+2     5    -         b:1     0.1.9+0badc0de  -      -        -       no     the disk is gone
+3     all  -         n3:1    -               -      -        -       -      does not answer
+";
+    assert_eq!(to_text(&all), expected);
+}

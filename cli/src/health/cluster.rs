@@ -1,0 +1,165 @@
+//! The report of a cluster: what follows from comparing the statuses of its nodes.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::{Kind, NodeHealth, Problem, Replica, items, replicas_of};
+
+/// How far a node has come in a log, as the leader of that log knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Progress {
+    pub(crate) durable_lsn: u64,
+    pub(crate) behind_bytes: u64,
+    pub(crate) behind_ms: u64,
+}
+
+/// The address of a node, as a node reports it.
+#[derive(Debug)]
+pub(crate) struct KnownAddress<'a> {
+    pub(crate) node_id: u64,
+    pub(crate) address: &'a str,
+}
+
+/// The statuses of the nodes that have responded.
+#[derive(Debug)]
+pub(crate) struct ClusterHealth<'a> {
+    nodes: Vec<&'a Value>,
+}
+
+impl<'a> ClusterHealth<'a> {
+    pub(crate) fn of(nodes: impl IntoIterator<Item = &'a Value>) -> ClusterHealth<'a> {
+        ClusterHealth { nodes: nodes.into_iter().collect() }
+    }
+
+    pub(crate) fn nodes(&self) -> &[&'a Value] {
+        &self.nodes
+    }
+
+    /// Every log on every node.
+    pub(crate) fn replicas(&self) -> impl Iterator<Item = Replica<'a>> {
+        self.nodes.iter().flat_map(|node| replicas_of(node))
+    }
+
+    /// The numbers of the logs that any node reports, in ascending order.
+    pub(crate) fn logs(&self) -> Vec<u32> {
+        // A witness has no list of logs, so it may still report one that was replaced.
+        let has_list = self.replicas().any(|replica| !replica.is_witness());
+        let listed = self.replicas().filter(|replica| !has_list || !replica.is_witness());
+        let logs: BTreeSet<u32> = listed.map(|replica| replica.log).collect();
+        logs.into_iter().collect()
+    }
+
+    /// The status of a log on its leader. A former leader may not know yet that it was replaced.
+    pub(crate) fn leader(&self, log: u32) -> Option<&'a Value> {
+        let leaders = self.replicas().filter(|replica| replica.log == log && replica.is_leader());
+        leaders.map(|replica| replica.status).max_by_key(|status| status["epoch"].as_u64())
+    }
+
+    /// The most reliable status of a log: that of its leader, or else of the longest replica.
+    pub(crate) fn best(&self, log: u32) -> Option<&'a Value> {
+        self.leader(log).or_else(|| {
+            let replicas = self.replicas().filter(|replica| replica.log == log);
+            let rank = |one: &Replica<'_>| (!one.is_witness(), one.status["end_lsn"].as_u64());
+            replicas.max_by_key(rank).map(|replica| replica.status)
+        })
+    }
+
+    /// `None` if the log has no leader, or if the node has not reported to that leader.
+    pub(crate) fn progress(&self, node_id: u64, log: u32) -> Option<Progress> {
+        let leader = self.leader(log)?;
+        if leader["node_id"] == node_id {
+            let durable_lsn = leader["durable_lsn"].as_u64()?;
+            return Some(Progress { durable_lsn, behind_bytes: 0, behind_ms: 0 });
+        }
+        let follower = items(leader, "followers").find(|one| one["node_id"] == node_id)?;
+        let durable_lsn = follower["durable_lsn"].as_u64()?;
+        // A leader assumes an empty log for a node that was gone before its election.
+        if durable_lsn <= 1 && follower["connected"] != true {
+            return None;
+        }
+        Some(Progress {
+            durable_lsn,
+            behind_bytes: follower["behind_bytes"].as_u64()?,
+            behind_ms: follower["behind_ms"].as_u64().unwrap_or(0),
+        })
+    }
+
+    /// The addresses of the leaders of all logs, and of their followers.
+    pub(crate) fn addresses(&self) -> Vec<KnownAddress<'a>> {
+        let mut found = Vec::new();
+        let mut add = |node_id: &Value, address: &'a Value| {
+            if let Some(node_id) = node_id.as_u64()
+                && let Some(address) = address.as_str().filter(|address| !address.is_empty())
+            {
+                found.push(KnownAddress { node_id, address });
+            }
+        };
+        for replica in self.replicas() {
+            add(&replica.status["leader"], &replica.status["leader_address"]);
+            for follower in items(replica.status, "followers") {
+                add(&follower["node_id"], &follower["address"]);
+            }
+        }
+        found
+    }
+
+    /// The members of any log that are not among the nodes of this report.
+    pub(crate) fn missing_members(&self) -> BTreeSet<u64> {
+        let members = self.replicas().flat_map(|replica| items(replica.status, "members"));
+        members.filter_map(Value::as_u64).filter(|node_id| self.node(*node_id).is_none()).collect()
+    }
+
+    pub(crate) fn node(&self, node_id: u64) -> Option<&'a Value> {
+        self.nodes.iter().copied().find(|node| node["node_id"] == node_id)
+    }
+
+    /// The problems of a node, for people: each reason is there once.
+    pub(crate) fn problems(&self, node: &Value) -> Vec<Problem> {
+        // A node reports its own certificate, unless its version is too old.
+        let reports_itself =
+            |node_id| self.node(node_id).is_some_and(|other| other["certificates"].is_array());
+        let logs = self.logs();
+        let mut problems = NodeHealth::of(node).problems;
+        problems.retain(|problem| {
+            let is_known = problem.certificate_of.is_some_and(reports_itself);
+            logs.contains(&problem.log) && !problem.is_repeated && !is_known
+        });
+        let replicas = replicas_of(node);
+        for log in logs {
+            if !replicas.iter().any(|replica| replica.log == log) {
+                problems.push(Problem::new(
+                    log,
+                    Kind::NotReady,
+                    "the node does not report this log",
+                ));
+            }
+        }
+        problems.sort_by_key(|problem| problem.log);
+        problems
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_log_that_a_node_does_not_report_is_a_problem() {
+        let log = |number: u32, role: &str| json!({"log": number, "role": role, "ready": true});
+        let knowing = json!({"role": "follower", "ready": true, "logs": [log(4, "follower")]});
+        let late = json!({"role": "follower", "ready": true});
+        // Log 4 has replaced log 2.
+        let witness = json!({"role": "witness", "ready": true,
+            "logs": [{"log": 2, "role": "witness", "ready": false}, log(4, "witness")]});
+        let health = ClusterHealth::of([&late, &witness, &knowing]);
+        assert_eq!(health.logs(), [1, 4]);
+        assert_eq!(health.problems(&knowing), []);
+        assert_eq!(health.problems(&witness), []);
+        let expected = Problem::new(4, Kind::NotReady, "the node does not report this log");
+        assert_eq!(health.problems(&late), [expected]);
+        assert_eq!(ClusterHealth::of([&witness]).logs(), [1, 2, 4]);
+    }
+}

@@ -1,0 +1,50 @@
+//! Figures of several logs together.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+/// The sum of a field; `None` if no status has it.
+pub(crate) fn sum(statuses: &[&Value], field: &str) -> Option<u64> {
+    statuses.iter().filter_map(|status| status[field].as_u64()).reduce(u64::saturating_add)
+}
+
+/// The highest value of a field; `None` if no status has it. Latencies cannot be added up.
+pub(crate) fn highest(statuses: &[&Value], field: &str) -> Option<f64> {
+    statuses.iter().filter_map(|status| status[field].as_f64()).reduce(f64::max)
+}
+
+/// The growth of a counter that each log has, such as its commit LSN.
+#[derive(Debug, Default)]
+pub(crate) struct Growth {
+    last: BTreeMap<u32, u64>,
+}
+
+impl Growth {
+    /// Returns how much all logs have grown since the last call. A log that one of the two calls
+    /// lacks adds nothing: otherwise all its records would count as new when it is opened.
+    pub(crate) fn advance(&mut self, by_log: BTreeMap<u32, u64>) -> u64 {
+        let mut grown: u64 = 0;
+        for (log, now) in &by_log {
+            if let Some(before) = self.last.get(log) {
+                grown = grown.saturating_add(now.saturating_sub(*before));
+            }
+        }
+        self.last = by_log;
+        grown
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logs_that_come_and_go_are_no_growth() {
+        let mut growth = Growth::default();
+        assert_eq!(growth.advance([(1, 50)].into()), 0);
+        assert_eq!(growth.advance([(1, 60), (2, 9000)].into()), 10);
+        assert_eq!(growth.advance([(1, 61), (2, 9004)].into()), 5);
+        assert_eq!(growth.advance([(1, 63)].into()), 2);
+    }
+}

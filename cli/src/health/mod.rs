@@ -1,0 +1,70 @@
+//! The health report: what is wrong with each log on each node.
+//!
+//! `status`, `log list`, `ready --all-logs`, `/status`, `/metrics` and the web UI all show this
+//! report, so a new kind of problem is added in `problems` alone. The report is derived from the
+//! JSON status, which nodes of every version send. So it also covers a cluster during an upgrade.
+//!
+//! `problems` judges one node, `cluster` compares the nodes, and `figures` adds up the logs.
+//! Nothing here does I/O.
+
+mod cluster;
+mod figures;
+mod problems;
+
+use serde_json::Value;
+
+pub(crate) use cluster::{ClusterHealth, KnownAddress};
+pub(crate) use figures::{Growth, highest, sum};
+pub(crate) use problems::{Kind, NodeHealth, Problem};
+
+/// One log on one node. On a witness, this is its vote for the leader of the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Replica<'a> {
+    pub(crate) log: u32,
+    pub(crate) status: &'a Value,
+}
+
+impl Replica<'_> {
+    pub(crate) fn is_leader(&self) -> bool {
+        self.status["role"] == "leader"
+    }
+
+    pub(crate) fn is_witness(&self) -> bool {
+        self.status["role"] == "witness"
+    }
+
+    /// Whether the node has opened the log. If not, it reports 0 for its LSNs.
+    pub(crate) fn is_open(&self) -> bool {
+        // Old versions do not have the field.
+        self.status.get("log_id") != Some(&Value::Null)
+    }
+
+    /// The role for people. A node without an open log calls itself a learner.
+    pub(crate) fn role(&self) -> Option<&str> {
+        let has_role = self.is_open() || self.is_witness();
+        self.status["role"].as_str().filter(|_| has_role)
+    }
+}
+
+/// The logs in the status of a node. Log 1 is the first.
+pub(crate) fn replicas_of(node: &Value) -> Vec<Replica<'_>> {
+    let mut replicas = vec![Replica { log: 1, status: node }];
+    for status in items(node, "logs") {
+        if let Some(log) = status["log"].as_u64().and_then(|log| u32::try_from(log).ok()) {
+            replicas.push(Replica { log, status });
+        }
+    }
+    replicas
+}
+
+/// The entries of a list in a status; none if the list is missing.
+pub(crate) fn items<'a>(status: &'a Value, list: &str) -> impl Iterator<Item = &'a Value> {
+    status[list].as_array().into_iter().flatten()
+}
+
+/// For example `log 2`, or `logs 2, 3`.
+pub(crate) fn name_logs(logs: &[u32]) -> String {
+    let noun = if logs.len() == 1 { "log" } else { "logs" };
+    let numbers: Vec<String> = logs.iter().map(u32::to_string).collect();
+    format!("{noun} {}", numbers.join(", "))
+}

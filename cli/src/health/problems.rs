@@ -1,0 +1,288 @@
+//! The problems of one node, in all of its logs.
+
+use serde_json::{Value, json};
+
+use super::{Replica, items, replicas_of};
+
+/// What kind of problem it is. The names are labels of metrics, so they are stable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    NotReady,
+    Refuses,
+    Degraded,
+    Damaged,
+    Mismatch,
+    BackupFails,
+    PackingFails,
+    ExpiryPaused,
+    RetentionOverrules,
+    DeletionHeldBack,
+    Follower,
+    MembersDiffer,
+    Unfinished,
+    Certificate,
+}
+
+impl Kind {
+    pub(crate) const ALL: &[Kind] = &[
+        Kind::NotReady,
+        Kind::Refuses,
+        Kind::Degraded,
+        Kind::Damaged,
+        Kind::Mismatch,
+        Kind::BackupFails,
+        Kind::PackingFails,
+        Kind::ExpiryPaused,
+        Kind::RetentionOverrules,
+        Kind::DeletionHeldBack,
+        Kind::Follower,
+        Kind::MembersDiffer,
+        Kind::Unfinished,
+        Kind::Certificate,
+    ];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Kind::NotReady => "not_ready",
+            Kind::Refuses => "refuses",
+            Kind::Degraded => "degraded",
+            Kind::Damaged => "damaged",
+            Kind::Mismatch => "mismatch",
+            Kind::BackupFails => "backup_fails",
+            Kind::PackingFails => "packing_fails",
+            Kind::ExpiryPaused => "expiry_paused",
+            Kind::RetentionOverrules => "retention_overrules",
+            Kind::DeletionHeldBack => "deletion_held_back",
+            Kind::Follower => "follower",
+            Kind::MembersDiffer => "members_differ",
+            Kind::Unfinished => "unfinished",
+            Kind::Certificate => "certificate",
+        }
+    }
+}
+
+/// Something that is wrong with one log on one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    pub(crate) log: u32,
+    pub(crate) kind: Kind,
+    /// One line for the operator.
+    pub(crate) text: String,
+    /// Another problem has the same reason. Metrics count this one, and lists for people omit it.
+    pub(super) is_repeated: bool,
+    /// The connected node whose certificate ends.
+    pub(super) certificate_of: Option<u64>,
+}
+
+impl Problem {
+    pub(super) fn new(log: u32, kind: Kind, text: &str) -> Problem {
+        let text = text.replace('\n', " ");
+        Problem { log, kind, text, is_repeated: false, certificate_of: None }
+    }
+
+    pub(crate) fn to_json(&self) -> Value {
+        json!({"log": self.log, "kind": self.kind.name(), "text": self.text})
+    }
+}
+
+/// The report of one node.
+#[derive(Debug)]
+pub(crate) struct NodeHealth {
+    /// In the order of the logs.
+    pub(crate) problems: Vec<Problem>,
+}
+
+impl NodeHealth {
+    /// Judges the status of a node.
+    pub(crate) fn of(node: &Value) -> NodeHealth {
+        let mut problems = Vec::new();
+        for replica in replicas_of(node) {
+            let mut check = Check { replica, problems: &mut problems };
+            check.service();
+            check.storage();
+            check.streams();
+            check.followers();
+            match replica.log {
+                // All logs of a node use the same certificates.
+                1 => check.certificates(),
+                _ => check.setup(node),
+            }
+        }
+        NodeHealth { problems }
+    }
+
+    /// Why logs of the node are not ready: one problem for each such log.
+    pub(crate) fn not_ready(&self) -> impl Iterator<Item = &Problem> {
+        self.problems.iter().filter(|problem| problem.kind == Kind::NotReady)
+    }
+
+    pub(crate) fn has(&self, log: u32, kind: Kind) -> bool {
+        self.problems.iter().any(|problem| problem.log == log && problem.kind == kind)
+    }
+
+    /// The status of a node, with its report in the fields `all_logs_ready` and `problems`.
+    pub(crate) fn added_to(node: &Value) -> Value {
+        let health = NodeHealth::of(node);
+        let mut node = node.clone();
+        if let Some(fields) = node.as_object_mut() {
+            let is_ready = health.not_ready().next().is_none();
+            fields.insert("all_logs_ready".to_owned(), is_ready.into());
+            let problems = health.problems.iter().map(Problem::to_json).collect();
+            fields.insert("problems".to_owned(), problems);
+        }
+        node
+    }
+}
+
+/// Collects the problems of one replica.
+struct Check<'a> {
+    replica: Replica<'a>,
+    problems: &'a mut Vec<Problem>,
+}
+
+impl Check<'_> {
+    fn add(&mut self, kind: Kind, text: &str) {
+        self.problems.push(Problem::new(self.replica.log, kind, text));
+    }
+
+    fn service(&mut self) {
+        let status = self.replica.status;
+        let not_ready = status["not_ready_because"].as_str().unwrap_or("no reason given");
+        if status["ready"] != true {
+            self.add(Kind::NotReady, not_ready);
+        }
+        if let Some(reason) = status["refuses_because"].as_str() {
+            let text = format!("refuses records: {reason}");
+            let problem = Problem::new(self.replica.log, Kind::Refuses, &text);
+            self.problems.push(Problem { is_repeated: not_ready.contains(reason), ..problem });
+        }
+        if let Some(reason) = status["degraded_because"].as_str() {
+            self.add(Kind::Degraded, reason);
+        }
+    }
+
+    fn storage(&mut self) {
+        let status = self.replica.status;
+        if let Some(lsn) = status["missing_lsn"].as_u64() {
+            let text = format!("some records below LSN {lsn} are damaged or lost on this node");
+            self.add(Kind::Damaged, &text);
+        }
+        let damaged = items(status, "damaged_segments").count();
+        if damaged > 0 {
+            self.add(Kind::Damaged, &format!("{damaged} damaged segments"));
+        }
+        let differing = items(status, "mismatches").count();
+        if differing > 0 {
+            self.add(Kind::Mismatch, &format!("{differing} segments that differ between nodes"));
+        }
+        if let Some(reason) = status["backup"]["error"].as_str() {
+            self.add(Kind::BackupFails, &format!("the backup fails: {reason}"));
+        }
+        if let Some(reason) = status["archive"]["error"].as_str() {
+            self.add(Kind::PackingFails, &format!("a segment cannot be packed: {reason}"));
+        }
+    }
+
+    fn streams(&mut self) {
+        let streams = &self.replica.status["streams"];
+        // All replicas know of the pause, and one report is enough.
+        if self.replica.is_leader()
+            && let Some(reason) = streams["expiry_paused_because"].as_str()
+        {
+            self.add(Kind::ExpiryPaused, &format!("streams do not expire: {reason}"));
+        }
+        for text in items(streams, "overruled").filter_map(Value::as_str) {
+            self.add(Kind::RetentionOverrules, text);
+        }
+        if self.replica.is_leader()
+            && let Some(reason) = streams["held_back_because"].as_str()
+        {
+            self.add(Kind::DeletionHeldBack, reason);
+        }
+    }
+
+    fn followers(&mut self) {
+        for follower in items(self.replica.status, "followers") {
+            let problem = if follower["connected"] == false {
+                "is not connected"
+            } else if follower["retained"] == false {
+                "must replace its log"
+            } else if follower["in_service"] == false {
+                "does not keep up"
+            } else {
+                continue;
+            };
+            self.add(Kind::Follower, &format!("node {} {problem}", follower["node_id"]));
+        }
+    }
+
+    /// Finds a `log add` or a `member` that has stopped halfway. `first` is the status of log 1.
+    fn setup(&mut self, first: &Value) {
+        let status = self.replica.status;
+        if !self.replica.is_leader() {
+            return;
+        }
+        if status["folder"].is_null() {
+            self.add(Kind::Unfinished, "the log has no folder yet: repeat `log add`");
+        }
+        let knows_members = items(first, "members").next().is_some();
+        if knows_members && status["members"] != first["members"] {
+            let text = format!(
+                "has the members {}, and log 1 {}: repeat `member`",
+                status["members"], first["members"]
+            );
+            self.add(Kind::MembersDiffer, &text);
+        }
+    }
+
+    fn certificates(&mut self) {
+        for certificate in items(self.replica.status, "certificates") {
+            let Some(warning) = certificate["warning"].as_str() else { continue };
+            let name = certificate["certificate"].as_str().unwrap_or_default();
+            let certificate_of = name.strip_prefix("node-").and_then(|node| node.parse().ok());
+            let problem = Problem::new(self.replica.log, Kind::Certificate, warning);
+            self.problems.push(Problem { certificate_of, ..problem });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn troubled() -> Value {
+        json!({"role": "leader", "ready": false, "not_ready_because": "late", "members": [1, 2],
+            "refuses_because": "full", "degraded_because": "alone", "damaged_segments": [4],
+            "mismatches": [{"segment": 3}], "backup": {"error": "no bucket"},
+            "archive": {"error": "no space"}, "followers": [{"node_id": 2, "connected": false}],
+            "streams": {"expiry_paused_because": "restored", "overruled": ["too short"],
+                "held_back_because": "an old record"}})
+    }
+
+    #[test]
+    fn every_kind_of_problem_is_found_in_a_further_log() {
+        let mut third = troubled();
+        third["log"] = json!(3);
+        let second = json!({"log": 2, "folder": "a/", "role": "follower", "ready": true});
+        let node = json!({"ready": true, "members": [1, 2, 3], "logs": [second, third],
+            "certificates": [{"certificate": "own", "warning": "it ends"}]});
+        let health = NodeHealth::of(&node);
+        for kind in Kind::ALL {
+            assert_eq!(health.has(1, *kind), *kind == Kind::Certificate, "{kind:?}");
+            assert!(!health.has(2, *kind), "{kind:?}");
+            assert_eq!(health.has(3, *kind), *kind != Kind::Certificate, "{kind:?}");
+        }
+        let reported = NodeHealth::added_to(&node);
+        assert_eq!(reported["ready"], true);
+        assert_eq!(reported["all_logs_ready"], false);
+        assert_eq!(reported["problems"][1], json!({"log": 3, "kind": "not_ready", "text": "late"}));
+    }
+
+    #[test]
+    fn the_manual_explains_every_kind() {
+        let page = include_str!("../../OBSERVING.md");
+        for kind in Kind::ALL {
+            assert!(page.contains(&format!("\n| `{}` | ", kind.name())), "{kind:?}");
+        }
+    }
+}

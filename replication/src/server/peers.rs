@@ -1,0 +1,59 @@
+//! Asks the other nodes for their status, so that one node can show the whole cluster.
+//!
+//! Bounds: one request to each connected node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::handle::Server;
+use crate::node::Node;
+use crate::protocol::node_id::NodeId;
+
+impl Server {
+    /// The status of each other node as JSON, or why there is none within `time_limit`.
+    #[doc(hidden)]
+    pub async fn peer_statuses(
+        &self,
+        time_limit: Duration,
+    ) -> BTreeMap<NodeId, Result<Value, String>> {
+        let mut requests = JoinSet::new();
+        for peer in self.process.node.other_nodes() {
+            let node = Arc::clone(&self.process.node);
+            requests.spawn(async move { (peer, status_of(&node, peer, time_limit).await) });
+        }
+        requests.join_all().await.into_iter().collect()
+    }
+}
+
+impl Node {
+    /// The other members, the witness, and the learners that are connected.
+    fn other_nodes(&self) -> BTreeSet<NodeId> {
+        let config = &self.site.config;
+        let seen = self.log().map(|log| log.handle.status()).unwrap_or_default();
+        let mut nodes: BTreeSet<NodeId> = seen.members.into_iter().collect();
+        // `peers` may still have nodes that were removed, so it counts only without members.
+        if nodes.is_empty() {
+            nodes.extend(config.peers.keys());
+        }
+        nodes.extend(seen.connected);
+        nodes.extend(config.witness);
+        nodes.remove(&config.node);
+        nodes
+    }
+}
+
+async fn status_of(node: &Arc<Node>, peer: NodeId, time_limit: Duration) -> Result<Value, String> {
+    // A request to a dead node would take the whole time limit.
+    let address = node.site.address_of(peer).filter(|_| node.site.is_connected(peer));
+    let address = address.ok_or("it is not connected to this node")?;
+    let response = timeout(time_limit, node.client().status_of(&address)).await;
+    let response =
+        response.map_err(|_| format!("no status within {} ms", time_limit.as_millis()))?;
+    let text = response.map_err(|error| error.to_string())?;
+    serde_json::from_str(&text).map_err(|error| format!("its status is not valid JSON: {error}"))
+}
