@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{SEGMENT, Scratch, answer, assert_code, bare, cairnlog, complaint, feed};
+use crate::mounted::{Mounted, free_bytes};
 use crate::replicas::{Cluster, Loopback};
 
 fn ready(node: &Node, flags: &[&str]) -> Output {
@@ -89,7 +90,33 @@ fn a_log_that_is_closed_on_one_node_shows_everywhere() {
     wait_for_text(&["Node 2, log 3: ", "\"state\":\"not open\""], page);
 
     let handover = cluster.client("handover", &[1, 2, 3]).output().unwrap();
-    assert!(stderr(&handover).contains("log 1 only, not logs 2, 3"), "{handover:?}");
+    assert!(stderr(&handover).contains("only log 1, not logs 2, 3"), "{handover:?}");
+}
+
+#[test]
+fn a_second_disk_that_fills_up_after_a_start_is_named() {
+    let scratch = Scratch::new();
+    let Some(disk) = Mounted::new(scratch.path(), "xfs") else { return };
+    let mut cluster = Cluster::automatic(Loopback, &["--segment-bytes", "1MiB"]);
+    cluster.nodes.values().for_each(Node::wait_until_ready);
+    fs::create_dir(cluster.directory(3).join("logs")).unwrap();
+    std::os::unix::fs::symlink(disk.folder(), cluster.directory(3).join("logs/2")).unwrap();
+    cluster.add_log(2, "scans/");
+    cluster.kill(3);
+    let length = (free_bytes(disk.folder()) - (3 << 20)).to_string();
+    answer(Command::new("fallocate").args(["-l", &length]).arg(disk.folder().join("filler")));
+    let lines = format!("{}\n", "s".repeat(999)).repeat(8000);
+    let mut append = cluster.client("append", &[1, 2]);
+    assert_code(&feed(append.args(["--stream", "scans/1", "--create"]), lines.as_bytes()), 0);
+    cluster.start(3);
+    cluster.nodes[&3].wait_for_log(&["storage_refuses", "log=2"]);
+    // The leader reports this after 10 s without progress, so the follower has come to rest.
+    let status = || String::from_utf8(cluster.client("status", &[1]).output().unwrap().stdout);
+    wait_for_text(&["node 3 does not keep up"], || status().unwrap());
+    for flags in [&[][..], &["--all-logs"]] {
+        let parts = ["log 2", "the disk is full"];
+        wait_for_text(&parts, || stderr(&ready(&cluster.nodes[&3], flags)));
+    }
 }
 
 #[test]
@@ -171,20 +198,21 @@ fn streams_are_listed_while_a_log_is_down() {
 
 #[test]
 fn commands_for_one_log_name_the_others() {
-    const NOTE: &str = "this covers log 1 only, not logs 2, 3";
+    const NOTE: &str = "this covers only log 1, not logs 2, 3";
     let scratch = Scratch::new();
     let node = serve_three_logs(&scratch);
-    for command in ["stream log-consumers", "promote --dry-run"] {
+    for command in ["read", "stream log-consumers", "promote --dry-run"] {
         let output = to(&node, command).output().unwrap();
         assert!(stderr(&output).contains(NOTE), "{command}: {output:?}");
         let chosen = to(&node, command).args(["--log", "1"]).output().unwrap();
         assert_eq!(stderr(&chosen), "", "{command}");
     }
     node.stop();
-    for command in ["stream list", "stream info hot/1", "promote --force --dry-run"] {
+    for command in ["stream list", "promote --force --dry-run"] {
         let output = cairnlog(command, &scratch.log()).output().unwrap();
         assert!(stderr(&output).contains(NOTE), "{command}: {output:?}");
     }
+    answer(&mut cairnlog("stream info hot/1", &scratch.log()));
     fs::remove_dir_all(scratch.log().join("logs/2")).unwrap();
     let unpacked = cairnlog("unpack", &scratch.log()).output().unwrap();
     assert!(stderr(&unpacked).contains("log 2 is left out"), "{unpacked:?}");

@@ -11,9 +11,9 @@ use super::{
 
 /// Show the state of a cluster: role, version, progress, and problems.
 ///
-/// Prints one line for each node, also for members that you do not name. `durable` is the LSN below which a node has
-/// all records on disk, and `behind` is what it lacks of the leader's log. Exit code 2 if a server that you name does
-/// not answer.
+/// Prints one line for each log on each node, also for members that you do not name. `durable` is the LSN below which
+/// a node has all records on disk, and `behind` is what it lacks of the leader's log. Exit code 2 if a server that you
+/// name does not answer.
 #[derive(Debug, ClapArgs)]
 #[command(verbatim_doc_comment, mut_args(here))]
 pub(crate) struct StatusArgs {

@@ -189,6 +189,8 @@ impl FromArgMatches for ChosenLog {
 pub(crate) struct Target {
     #[command(flatten)]
     pub(crate) place: Place,
+    #[command(flatten)]
+    pub(crate) log: ChosenLog,
     /// Output format. `json` prints one object per line.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     pub(crate) format: Format,

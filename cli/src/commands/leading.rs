@@ -15,7 +15,8 @@ use cairnlog_replication::{ClientError, MembershipChange, Outcome};
 use serde_json::{Value, json};
 
 use super::place::create_for_owner_of;
-use super::status::left_out::{further_logs, further_logs_in, further_logs_of, print_left_out};
+use super::server_logs::{LeftOut, note_left_out};
+use super::status::left_out;
 use super::{connecting, facts, status};
 use crate::args::{
     Cluster, Format, HandoverArgs, MemberArgs, MemberChange, Place, PromoteArgs, Servers,
@@ -36,7 +37,7 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
         Place::Servers(cluster) => match &cluster.servers[..] {
             [server] => {
                 ask_to_lead(cluster, server, args.dry_run, args.target.format)?;
-                print_left_out(&further_logs_of(cluster));
+                left_out::note(cluster);
                 Ok(())
             }
             _ => Err("only one server can lead: name only that one with --server".into()),
@@ -78,7 +79,9 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
         "warning": warning,
     });
     facts::print(&answer, args.target.format)?;
-    print_left_out(&further_logs_in(directory));
+    if args.target.log.0.is_none() {
+        note_left_out(directory, LeftOut::UseLogFlag);
+    }
     Ok(())
 }
 
@@ -130,7 +133,7 @@ pub(crate) fn hand_over(args: &HandoverArgs) -> Result<(), Failure> {
     let cluster = Cluster { log: args.log.number, ..args.servers.cluster.clone() };
     let statuses = status::ask_all(&cluster);
     if cluster.log.is_none() {
-        print_left_out(&further_logs(&statuses));
+        left_out::note_in(&statuses);
     }
     let leads =
         |status: &&Value| status["role"] == "leader" && status["node_id"].as_u64() == args.to;

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::connecting;
 use super::place::{Part, Streams, failure_of, pass_on};
 use super::server_logs::{LeftOut, note_left_out, place_of_stream};
+use super::status::left_out;
 use super::stream::{note_missing, note_unknown};
 use crate::args::{Cluster, Place, ReadArgs, RecordFormat};
 use crate::exit::{Exit, Failure};
@@ -141,6 +142,7 @@ async fn print_log(
     printer: &mut Printer,
 ) -> Result<(), Failure> {
     let client = connecting::connect(cluster).await?;
+    left_out::note_with(cluster, &client).await;
     let mut options = ReadOptions::default().with_follow(printer.follows(args));
     (options.from, options.to) = (args.from, args.to);
     (options.count, options.min_lsn) = (args.count, args.min_lsn);

@@ -12,6 +12,7 @@ use cairnlog_engine::streams::StreamReader;
 use cairnlog_replication::backup::{directories, directory_of};
 
 use crate::args::{ChosenLog, Place};
+use crate::health::name_logs;
 use crate::output::print_message;
 
 /// A log that a directory has, or should have.
@@ -116,10 +117,13 @@ pub(super) fn note_left_out(directory: &Path, left_out: LeftOut) {
         LeftOut::UseLogFlag => format!("--log {first}"),
         LeftOut::UseDirectory => format!("--dir {}", first_directory.display()),
     };
-    let numbers: Vec<String> = others.iter().map(|(number, _)| number.to_string()).collect();
-    let noun = if numbers.len() == 1 { "log" } else { "logs" };
-    print_message(format_args!(
-        "this covers only log 1, not {noun} {}. For log {first}, use {flag}",
-        numbers.join(", ")
-    ));
+    let numbers: Vec<u32> = others.iter().map(|(number, _)| *number).collect();
+    print_left_out(&numbers, &flag);
+}
+
+/// Says that the command does not cover these logs. `flag` reaches the first of them.
+pub(super) fn print_left_out(logs: &[u32], flag: &str) {
+    let Some(first) = logs.first() else { return };
+    let logs = name_logs(logs);
+    print_message(format_args!("this covers only log 1, not {logs}. For log {first}, use {flag}"));
 }

@@ -12,7 +12,8 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 
 use super::place::{Part, Streams, of_all_logs};
-use super::status::left_out::{further_logs_in, further_logs_of, print_left_out};
+use super::server_logs::{LeftOut, note_left_out, place_of_stream};
+use super::status::left_out;
 use super::{connecting, facts};
 use crate::args::{Format, Place, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
@@ -29,22 +30,21 @@ pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
             let print = |page: &[StreamInfo]| print_each(page, target.format, list_line);
             connecting::run_apart(list::list(cluster, prefix, print))
         }
-        (StreamCommand::ResumeExpiry(_), place) => run_in_all_logs(command, place),
-        (_, place) => {
-            let done = run_at(command, place);
-            let is_about_whole_log = stream.is_none();
-            match place {
-                // Servers find the log of a stream by its name, and a directory does not.
-                Place::Directory(directory) if is_about_whole_log || done.is_err() => {
-                    print_left_out(&further_logs_in(directory));
-                }
-                Place::Servers(cluster) if is_about_whole_log && done.is_ok() => {
-                    print_left_out(&further_logs_of(cluster));
-                }
-                _ => {}
-            }
-            done
+        (StreamCommand::ResumeExpiry(_), place) if target.log.0.is_none() => {
+            run_in_all_logs(command, place)
         }
+        (_, place) => match stream {
+            Some(name) => run_at(command, &place_of_stream(place, target.log, name)),
+            None => {
+                run_at(command, place)?;
+                match place {
+                    _ if target.log.0.is_some() => {}
+                    Place::Directory(directory) => note_left_out(directory, LeftOut::UseLogFlag),
+                    Place::Servers(cluster) => left_out::note(cluster),
+                }
+                Ok(())
+            }
+        },
     }
 }
 

@@ -1,43 +1,44 @@
-//! Commands that work on one log say so if there are further logs, and the user has chosen none.
+//! Commands for one log of servers say so if there are further logs, and the user has chosen none.
+//!
+//! `server_logs` does the same for directories.
 
-use std::path::Path;
-
-use cairnlog_replication::backup::directories;
+use cairnlog_replication::Client;
 use serde_json::Value;
+use tokio::time::timeout;
 
 use super::{OTHERS_MAX, connecting};
 use crate::args::Cluster;
-use crate::health::{ClusterHealth, name_logs};
-use crate::output::print_message;
+use crate::commands::server_logs::print_left_out;
+use crate::health::ClusterHealth;
 
-/// Prints nothing without logs.
-pub(in crate::commands) fn print_left_out(logs: &[u32]) {
-    if !logs.is_empty() {
-        let logs = name_logs(logs);
-        print_message(format_args!("this covers log 1 only, not {logs}: choose a log with --log"));
+/// Names the logs besides log 1 in the statuses of these nodes.
+pub(in crate::commands) fn note_in(nodes: &[Value]) {
+    let mut logs = ClusterHealth::of(nodes).logs();
+    logs.retain(|log| *log > 1);
+    if let Some(first) = logs.first() {
+        print_left_out(&logs, &format!("--log {first}"));
     }
 }
 
-/// The logs besides log 1 in the statuses of nodes.
-pub(in crate::commands) fn further_logs(nodes: &[Value]) -> Vec<u32> {
-    ClusterHealth::of(nodes).logs().into_iter().filter(|log| *log > 1).collect()
+/// Asks a server for its logs. A note is not worth a longer wait than [`OTHERS_MAX`].
+pub(in crate::commands) async fn note_with(cluster: &Cluster, client: &Client) {
+    if cluster.log.is_none()
+        && let Ok(Ok(status)) = timeout(OTHERS_MAX, client.status()).await
+    {
+        note_in(&[connecting::parse(&status).unwrap_or_default()]);
+    }
 }
 
-/// The logs below the directory of log 1.
-pub(in crate::commands) fn further_logs_in(directory: &Path) -> Vec<u32> {
-    directories(directory).into_iter().map(|(log, _)| log).filter(|log| *log > 1).collect()
-}
-
-/// The logs of servers besides log 1. None if the user has chosen a log, or if no server responds
-/// within [`OTHERS_MAX`]: a note is not worth a longer wait.
-pub(in crate::commands) fn further_logs_of(cluster: &Cluster) -> Vec<u32> {
+/// The same as [`note_with`], for a command that has closed its connection.
+pub(in crate::commands) fn note(cluster: &Cluster) {
     if cluster.log.is_some() {
-        return Vec::new();
+        return;
     }
-    let status = connecting::run(async {
+    // The command itself has succeeded, so an error here is not its result.
+    let _ = connecting::run(async {
         let mut config = connecting::config(cluster).on_slow_connect(|_| ());
-        config.deadline = OTHERS_MAX.max(10 * config.round_trip);
-        connecting::parse(&connecting::connect_with(config).await?.status().await?)
+        config.deadline = OTHERS_MAX;
+        note_with(cluster, &connecting::connect_with(config).await?).await;
+        Ok(())
     });
-    status.map(|status| further_logs(&[status])).unwrap_or_default()
 }
