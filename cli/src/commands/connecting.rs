@@ -1,5 +1,7 @@
 //! Connects to servers, and runs the asynchronous client inside of a synchronous command.
 
+pub(super) mod outage;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Once;

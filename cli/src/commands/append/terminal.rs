@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::LsnRange;
-use cairnlog_replication::{ClientError, ErrorKind};
+use cairnlog_replication::ClientError;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -26,6 +26,7 @@ use signal_hook::low_level::emulate_default_handler;
 
 use super::answers::Stored;
 use super::input::{Input, Source};
+use crate::commands::connecting::outage::{OutageReporter, Wording};
 use crate::exit::{Context, Failure};
 use crate::output::{Progress, print_message};
 use crate::signals;
@@ -181,65 +182,41 @@ impl Terminal {
     }
 }
 
-/// The part of the time limit before an outage is told. Leaders change more quickly.
-const QUIET_PART: u32 = 10;
-const REMIND_INTERVAL: Duration = Duration::from_secs(600);
+const OUTAGE: Wording =
+    Wording { began: "no server has taken lines", ended: "the servers take lines again" };
 
 #[derive(Clone)]
 pub(super) struct Outage {
     source: Source,
-    timeout: Duration,
-    state: Arc<Mutex<Since>>,
-}
-
-#[derive(Debug, Default)]
-struct Since {
-    since: Option<Instant>,
-    told: Option<Instant>,
+    reporter: OutageReporter,
 }
 
 impl Outage {
     pub(super) fn new(source: Source, timeout: Duration) -> Outage {
-        Outage { source, timeout, state: Arc::default() }
+        Outage { source, reporter: OutageReporter::new(OUTAGE, timeout) }
     }
 
     /// An attempt has failed. Returns whether to wait on.
     pub(super) fn note(&self, reason: &str) -> bool {
         let is_open = self.source.is_open();
         if is_open {
-            let mut state = self.state.lock();
-            let since = *state.since.get_or_insert_with(Instant::now);
-            let due =
-                state.told.map_or(since + self.timeout / QUIET_PART, |told| told + REMIND_INTERVAL);
-            if Instant::now() >= due {
-                state.told = Some(Instant::now());
-                let seconds = since.elapsed().as_secs();
-                print_message(format_args!(
-                    "no server has taken lines for {seconds} s, waiting for one: {reason}"
-                ));
-            }
+            self.reporter.note(reason);
         }
         is_open
     }
 
     /// The same for an error of the client.
     pub(super) fn note_error(&self, error: &ClientError) -> bool {
-        match error {
-            // The client follows a new leader at once.
-            error if matches!(error.kind(), ErrorKind::NotLeader(Some(_))) => self.source.is_open(),
-            // The reason alone: the client tries again by itself.
-            ClientError::Retryable(why) | ClientError::Unknown(why) => self.note(&why.text),
-            error => self.note(&error.to_string()),
+        let is_open = self.source.is_open();
+        if is_open {
+            self.reporter.note_error(error);
         }
+        is_open
     }
 
     /// The servers take lines.
     pub(super) fn end(&self) {
-        let Since { since, told } = std::mem::take(&mut *self.state.lock());
-        if let (Some(since), Some(_)) = (since, told) {
-            let seconds = since.elapsed().as_secs();
-            print_message(format_args!("the servers take lines again, after {seconds} s"));
-        }
+        self.reporter.end();
     }
 }
 
