@@ -1,18 +1,31 @@
 //! Claims: one worker of a consumer processes records of a stream, while the others get other ones.
+//!
+//! Invariant Q1. A log that is down does not keep a worker from the records of the other logs.
+//!                     test `a_closed_log_does_not_stop_other_claims` in cli/tests/work/claims.rs
 
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::ClientError;
 use super::handle::Client;
 use super::streams::{StreamReadOptions, StreamRecord};
+use crate::Epoch;
+use crate::wire::claims::{CLAIMS_VERSION, ClaimRequest, ClaimsPage, HeldClaim};
+use crate::wire::request::{Request, Response};
 use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
 
 /// How long a worker waits for records of one log, if there are others.
 const TURN_MAX: Duration = Duration::from_millis(200);
 /// How long a worker waits for the answer of one log, if there are others.
 const SILENT_MAX: Duration = Duration::from_secs(2);
+
+/// A claim, and the client of the log that has given it.
+pub(crate) struct Claimed<'a> {
+    pub(crate) claim: Claim,
+    log: &'a Client,
+}
 
 impl Client {
     /// Gets records of one stream to process. No other worker of the consumer gets them for [`ClaimOptions::seconds`]. Append their
@@ -38,7 +51,7 @@ impl Client {
         &self,
         wanted: &ClaimOptions,
     ) -> Result<Option<(Claim, Vec<StreamRecord>)>, ClientError> {
-        let ends = Instant::now() + wanted.wait;
+        wanted.check_lengths().map_err(ClientError::Stream)?;
         let logs = match self.logs {
             Some(_) if wanted.is_stream => {
                 // It may not exist yet.
@@ -46,45 +59,77 @@ impl Client {
             }
             _ => self.of_all_logs(&wanted.prefix).await,
         };
-        // The answer has to come before the deadline. Several logs take turns.
-        let turn = self.cluster.config.deadline / 2;
-        let turn = if logs.len() > 1 { turn.min(TURN_MAX) } else { turn };
+        let Some(Claimed { claim, log }) = Client::claim_from(&logs, wanted, wanted.wait).await?
+        else {
+            return Ok(None);
+        };
+        let records = log.read_claimed(&claim).await;
+        if records.is_err() {
+            // Another worker gets them at once.
+            let _ = log.keep_here(&claim, 0).await;
+        }
+        Ok(Some((claim, records?)))
+    }
+
+    /// Asks the leaders of `logs` in turn, until one has work or `wait` has passed. A last round
+    /// then asks each of them without waiting.
+    ///
+    /// # Errors
+    /// All logs have refused the request, or one has failed in the last round and may have work.
+    pub(crate) async fn claim_from<'a>(
+        logs: &'a [Client],
+        wanted: &ClaimOptions,
+        wait: Duration,
+    ) -> Result<Option<Claimed<'a>>, ClientError> {
+        let started = Instant::now();
         loop {
-            let left = ends.saturating_duration_since(Instant::now());
-            let wait_ms = u64::try_from(left.min(turn).as_millis()).unwrap_or(u64::MAX);
-            let request = StreamRequest::Claim { wanted: wanted.clone(), wait_ms };
-            let mut is_silent = false;
-            for log in &logs {
-                let asked = log.ask_about_streams::<Option<Claim>>(&request);
-                // One that has no leader does not stop the others.
+            let left = wait.saturating_sub(started.elapsed());
+            let mut failure = None;
+            let mut refusals = 0;
+            for log in logs {
                 let asked = match logs.len() {
-                    1 => asked.await,
-                    _ => timeout(SILENT_MAX, asked).await.unwrap_or_else(|_| {
-                        is_silent = true;
-                        Ok(None)
-                    }),
+                    // The response has to come before the deadline.
+                    1 => {
+                        Ok(log.claim_here(wanted, left.min(log.cluster.config.deadline / 2)).await)
+                    }
+                    _ => timeout(SILENT_MAX, log.claim_here(wanted, left.min(TURN_MAX))).await,
                 };
-                match asked {
-                    Ok(Some(claim)) => {
-                        let records = log.read_claimed(&claim).await;
-                        if records.is_err() {
-                            // Another worker gets them at once.
-                            let _ = log.keep_here(&claim, 0).await;
-                        }
-                        return Ok(Some((claim, records?)));
+                let error = match asked {
+                    Ok(Ok(Some(claim))) => return Ok(Some(Claimed { claim, log })),
+                    Ok(Ok(None)) => continue,
+                    // The response was lost, perhaps with the leader. Its records come back.
+                    Ok(Err(error @ ClientError::Unknown(_))) => error,
+                    Ok(Err(error)) => {
+                        refusals += 1;
+                        error
                     }
-                    Ok(None) => {}
-                    // The answer was lost, perhaps with the leader. Its records come back.
-                    Err(ClientError::Unknown(_)) if !left.is_zero() => {
-                        sleep(self.cluster.config.backoff_min).await;
+                    Err(_) => {
+                        let number = log.cluster.config.log;
+                        let text = format!("log {number} does not answer, and may have work");
+                        ClientError::retryable(text)
                     }
-                    Err(error) => return Err(error),
-                }
+                };
+                failure = Some(error);
+                sleep(log.cluster.config.backoff_min).await;
             }
-            if left.is_zero() && is_silent {
-                return Err(ClientError::retryable("a log does not answer, and may have work"));
-            } else if left.is_zero() {
-                return Ok(None);
+            if left.is_zero() || refusals == logs.len() {
+                return failure.map_or(Ok(None), Err);
+            }
+        }
+    }
+
+    async fn claim_here(
+        &self,
+        wanted: &ClaimOptions,
+        wait: Duration,
+    ) -> Result<Option<Claim>, ClientError> {
+        let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+        let request = ClaimRequest::TakeClaim { wanted: wanted.clone(), wait_ms };
+        match self.ask_about_claims::<Option<HeldClaim>>(&request).await? {
+            Asked::Answered(held) => Ok(held.map(Claim::from)),
+            Asked::Unsupported => {
+                let request = StreamRequest::Claim { wanted: wanted.clone(), wait_ms };
+                self.ask_about_streams(&request).await
             }
         }
     }
@@ -105,20 +150,74 @@ impl Client {
     }
 
     /// Keeps the records of a claim for so many seconds from now on. 0 gives them back, which is no failed attempt. Returns false if
-    /// they were committed, or another worker has them.
+    /// they were committed, or another worker has claimed them since.
     ///
     /// # Errors
     /// No leader was found before the deadline.
     pub async fn keep_claim(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
+        claim.check_lengths().map_err(ClientError::Stream)?;
         match self.logs {
             Some(_) => self.of_stream(&claim.stream).await?.keep_here(claim, seconds).await,
             None => self.keep_here(claim, seconds).await,
         }
     }
 
-    async fn keep_here(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
-        self.ask_about_streams(&StreamRequest::KeepClaim(claim.clone(), seconds)).await
+    /// Renews or releases a claim in the log of this client.
+    pub(crate) async fn keep_here(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
+        let request = ClaimRequest::RenewClaim { held: claim.clone().into(), seconds };
+        match self.ask_about_claims(&request).await? {
+            Asked::Answered(is_kept) => Ok(is_kept),
+            Asked::Unsupported => {
+                self.ask_about_streams(&StreamRequest::KeepClaim(claim.clone(), seconds)).await
+            }
+        }
     }
+
+    /// Fetches the claims after the first `skip` from the node at `address`, which has led `epoch`.
+    pub(crate) async fn fetch_claims(
+        &self,
+        address: &str,
+        epoch: Epoch,
+        skip: usize,
+    ) -> Result<ClaimsPage, ClientError> {
+        let request = encode(&ClaimRequest::PassClaims { epoch: epoch.get(), skip });
+        self.cluster.ask_once(address, &request).await.and_then(decode)
+    }
+
+    async fn ask_about_claims<T: DeserializeOwned>(
+        &self,
+        request: &ClaimRequest,
+    ) -> Result<Asked<T>, ClientError> {
+        if self.cluster.version_of_leader().is_some_and(|version| version < CLAIMS_VERSION) {
+            return Ok(Asked::Unsupported);
+        }
+        // A lost claim has locked records.
+        let may_repeat = !matches!(request, ClaimRequest::TakeClaim { .. });
+        match self.cluster.ask_leader((&encode(request), may_repeat), decode).await {
+            // A redirect may lead to an older server, which refuses the request without an effect.
+            // If the refusal has another reason, the older request gets it too.
+            Err(ClientError::Final(_)) => Ok(Asked::Unsupported),
+            answered => answered.map(Asked::Answered),
+        }
+    }
+}
+
+/// The result of a request that servers before [`CLAIMS_VERSION`] do not support.
+enum Asked<T> {
+    Answered(T),
+    Unsupported,
+}
+
+fn encode(request: &ClaimRequest) -> Request {
+    Request::Streams(serde_json::to_string(request).expect("it has only texts and numbers"))
+}
+
+fn decode<T: DeserializeOwned>(response: Response) -> Result<T, ClientError> {
+    let Response::Json(text) = response else {
+        return Err(ClientError::unknown("the response is not about claims"));
+    };
+    serde_json::from_str(&text)
+        .map_err(|error| ClientError::unknown(format!("the response is malformed: {error}")))
 }
 
 #[cfg(test)]

@@ -166,6 +166,13 @@ impl Cluster {
         (self.route(known.home, known.leader.clone()).for_leader(), epoch)
     }
 
+    /// The protocol version of the server that a request for the leader reaches first, if the
+    /// client is connected to it.
+    pub(super) fn version_of_leader(&self) -> Option<u8> {
+        let (route, _) = self.route_to_leader();
+        self.known.lock().links.get(route.target()).map(|link| link.version())
+    }
+
     /// The route to any node, starting with the server to which the client connected last.
     pub(super) fn route_home(&self) -> Route {
         let home = self.known.lock().home;

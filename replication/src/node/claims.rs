@@ -8,12 +8,17 @@
 //!  C2. No stream waits for ever: what is left of one goes to the end of the queue.      test `every_stream_has_its_turn`
 //!  C3. Records whose time ran out come back one by one: one of them cannot hold up the others for ever.
 //!                                                                                       test `a_bad_record_is_alone`
+//!  C4. Only the holder of a claim renews or releases it.
+//!                                               test `a_late_worker_cannot_touch_the_next_claim`
+//!  C5. A leader that accepts the claims of another one continues as that one would.
+//!                                                                  test `passed_claims_continue`
 //!
 //! Bounds: [`ENTRIES_MAX`]. Beyond it, the queues are made again when they are needed.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use crate::wire::claims::PassedClaim;
 use crate::wire::streams::{Claim, ClaimOptions};
 
 /// Streams in all queues. Each takes about 60 bytes. An empty queue counts as [`QUEUE_ENTRIES`].
@@ -27,6 +32,9 @@ const LOOKS_MAX: usize = 8;
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     consumers: HashMap<String, Consumer>,
+    /// The epoch and the number of claims in it make each holder unique.
+    epoch: u64,
+    given_count: u64,
 }
 
 #[derive(Debug, Default)]
@@ -88,6 +96,15 @@ impl Consumer {
 }
 
 impl Claims {
+    /// The most claims that a leader accepts from the one before.
+    pub(super) const PASSED_MAX: usize = ENTRIES_MAX;
+
+    /// Claims from now on belong to this epoch.
+    pub(super) fn begin_epoch(&mut self, epoch: u64) {
+        self.epoch = epoch;
+        self.given_count = 0;
+    }
+
     /// Gives the next records to a worker. `find` returns streams with work behind this name, and the last name that it has looked
     /// at, unless there are no others. `look` claims up to so many records of a stream, if it has some.
     pub(super) fn take<E>(
@@ -128,9 +145,12 @@ impl Claims {
             } else if given.ends_ms.is_some() && known.contains(&claim.from) {
                 continue;
             }
-            let is_same = claim.from == given.claim.from;
+            let is_same = claim.from == given.claim.from && claim.first == given.claim.first;
             let has_failed = claim.first < given.failed_to;
             claim.attempt = 1 + if is_same { given.claim.attempt } else { has_failed.into() };
+            claim.has_failed_alone = is_same && given.claim.has_failed_alone;
+            self.given_count += 1;
+            claim.holder = Some(format!("{}-{}", self.epoch, self.given_count));
             given.claim = claim.clone();
             given.length_ms = wanted.seconds.saturating_mul(1000);
             given.ends_ms = Some(now_ms.saturating_add(given.length_ms));
@@ -138,24 +158,76 @@ impl Claims {
         }
     }
 
-    /// Keeps a claim for so long, or gives it back. Returns whether it is still that of the worker. A new leader takes its word.
+    /// Renews a claim for `length_ms`, or releases it with 0. Returns whether the worker still
+    /// holds it. A leader that knows no claim of the stream accepts the one of the worker.
     pub(super) fn keep(&mut self, claim: &Claim, length_ms: u64, now_ms: u64) -> bool {
         let consumer = self.consumers.entry(claim.consumer.clone()).or_default();
         let stream = Arc::from(&*claim.stream);
         let given = consumer.given.entry(Arc::clone(&stream)).or_default();
-        if given.claim.to != claim.to || given.claim.id != claim.id {
-            if given.ends_ms.is_some() {
+        let is_same_stream = given.claim.id == claim.id;
+        if let (Some(holder), Some(asker)) = (&given.claim.holder, &claim.holder)
+            && is_same_stream
+            && holder != asker
+        {
+            return false;
+        }
+        let mut is_running = given.ends_ms.is_some();
+        // The range is all that tells claims without a holder apart.
+        if given.claim.to != claim.to || !is_same_stream {
+            if is_running {
                 return false;
             }
-            given.claim = Claim { attempt: 1, ..claim.clone() };
+            let first = claim.first.max(claim.from);
+            given.claim = Claim { attempt: 1, has_failed_alone: false, first, ..claim.clone() };
+            is_running = true;
         }
-        (given.ends_ms, given.length_ms) = (Some(now_ms.saturating_add(length_ms)), length_ms);
-        if length_ms == 0 {
-            given.ends_ms = None;
+        given.length_ms = length_ms;
+        if length_ms > 0 {
+            given.ends_ms = Some(now_ms.saturating_add(length_ms));
+            return true;
+        }
+        given.ends_ms = None;
+        // A release is no failed attempt. A client may retry it, and then it counts once.
+        if is_running {
             given.claim.attempt = given.claim.attempt.saturating_sub(1);
-            consumer.add(&stream, |_| true);
         }
+        consumer.add(&stream, |_| true);
         true
+    }
+
+    /// Up to `count` claims after the first `skip`, for the next leader. Their order stays the same
+    /// as long as nothing changes.
+    pub(super) fn pass(&self, skip: usize, count: usize, now_ms: u64) -> Vec<PassedClaim> {
+        let all = self.consumers.iter().flat_map(|(name, consumer)| {
+            consumer.given.iter().map(move |(stream, given)| (name, stream, given))
+        });
+        let passed = all.skip(skip).take(count).map(|(consumer, stream, given)| {
+            let consumer = consumer.clone();
+            let claim = Claim { consumer, stream: stream.to_string(), ..given.claim.clone() };
+            PassedClaim {
+                held: claim.into(),
+                left_ms: given.ends_ms.map(|ends_ms| ends_ms.saturating_sub(now_ms)),
+                length_ms: given.length_ms,
+                failed_to: given.failed_to,
+            }
+        });
+        passed.collect()
+    }
+
+    /// Continues the claims of the leader before.
+    pub(super) fn accept(&mut self, passed: Vec<PassedClaim>, now_ms: u64) {
+        for PassedClaim { held, left_ms, length_ms, failed_to } in passed {
+            let claim = Claim::from(held);
+            let ends_ms = left_ms.map(|left_ms| now_ms.saturating_add(left_ms));
+            let consumer = self.consumers.entry(claim.consumer.clone()).or_default();
+            let stream = Arc::from(&*claim.stream);
+            consumer.given.insert(stream, Given { claim, ends_ms, length_ms, failed_to });
+        }
+    }
+
+    /// Whether there is nothing to pass to another leader.
+    pub(super) fn is_empty(&self) -> bool {
+        self.consumers.values().all(|consumer| consumer.given.is_empty())
     }
 
     /// The stream has new records. `has_id`: whether it is the one of a claim with this id.
@@ -169,7 +241,10 @@ impl Claims {
         if let Some(given) = consumer.given.get_mut(stream) {
             if given.ends_ms.is_some() && (given.claim.from..given.claim.to).contains(&next) {
                 if next > given.claim.from {
-                    (given.claim.from, given.claim.attempt) = (next, 1);
+                    given.claim.from = next;
+                    given.claim.first = given.claim.first.max(next);
+                    given.claim.attempt = 1;
+                    given.claim.has_failed_alone = false;
                     given.ends_ms = Some(now_ms.saturating_add(given.length_ms));
                 }
                 return;
@@ -188,7 +263,10 @@ impl Claims {
             let mut late = Vec::new();
             for (stream, given) in &mut consumer.given {
                 if given.ends_ms.is_some_and(|ends_ms| ends_ms <= now_ms) {
-                    (given.ends_ms, given.failed_to) = (None, given.failed_to.max(given.claim.to));
+                    given.ends_ms = None;
+                    given.failed_to = given.failed_to.max(given.claim.to);
+                    let records = given.claim.to.saturating_sub(given.claim.first);
+                    given.claim.has_failed_alone |= records == 1;
                     late.push(Arc::clone(stream));
                 }
             }
@@ -310,6 +388,59 @@ mod tests {
         assert!(world.keep(&late, 1000, 0));
         assert_eq!(world.claim(999), None);
         assert!(world.claim(1000).is_some());
+    }
+
+    /// C4.
+    #[test]
+    fn a_late_worker_cannot_touch_the_next_claim() {
+        let world = World::default();
+        world.append("a", 1);
+        let late = world.claim(0).unwrap();
+        let next = world.claim(30_000).unwrap();
+        assert_eq!((late.from, late.to), (next.from, next.to));
+        assert!(!world.keep(&late, 60_000, 31_000));
+        assert!(!world.keep(&late, 0, 31_000));
+        assert_eq!(world.claim(31_000), None);
+        // A worker of an older version knows no holder.
+        assert!(world.keep(&Claim { holder: None, ..next.clone() }, 1000, 32_000));
+        assert!(!world.keep(&late, 0, 32_000));
+        // A retried release does not take back the attempt of the late worker.
+        assert!(world.keep(&next, 0, 32_000) && world.keep(&next, 0, 32_000));
+        assert_eq!(shown(world.claim(32_000)), some("a", 0, 1, 2));
+    }
+
+    /// C5.
+    #[test]
+    fn passed_claims_continue() {
+        let world = World::default();
+        world.append("failed", 3);
+        let expired = world.claim(0).unwrap();
+        world.append("held", 2);
+        let held = world.claim(20_000).unwrap();
+        world.claims.borrow_mut().end_late(40_000);
+
+        // The next leader has another clock.
+        let former = world.claims.take();
+        world.claims.borrow_mut().begin_epoch(2);
+        for skip in 0..3 {
+            world.claims.borrow_mut().accept(former.pass(skip, 1, 40_000), 500);
+        }
+        let again = world.claim(500).unwrap();
+        assert_eq!(shown(Some(again.clone())), some("failed", 0, 1, 2));
+        assert_ne!(again.holder, expired.holder);
+        assert_eq!(world.claim(10_499), None);
+        assert!(world.keep(&held, 100, 10_499));
+        assert_eq!(shown(world.claim(10_599)), some("held", 0, 1, 2));
+    }
+
+    #[test]
+    fn a_claim_tells_whether_its_record_has_failed_alone() {
+        let world = World::default();
+        world.append("a", 2);
+        let claims = [0, 30_000, 60_000].map(|now_ms| world.claim(now_ms).unwrap());
+        assert_eq!(claims.each_ref().map(|claim| claim.has_failed_alone), [false, false, true]);
+        world.commit(&claims[2], 1, 60_000);
+        assert!(!world.claim(60_000).unwrap().has_failed_alone);
     }
 
     /// C2.

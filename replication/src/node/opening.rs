@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::config::{Coordination, ServerConfig};
 use super::peers::{PeerEvent, PeerHandler};
-use super::{Log, Node, ServerError, backing_up, calling, clocks, stopped, tables};
+use super::{Log, Node, ServerError, backing_up, calling, clocks, stopped, tables, working};
 use crate::coordination::ConfigStore;
 use crate::coordination::quorum::{Exchange, Keeper, QuorumStore};
 use crate::driver::event_loop::start;
@@ -387,6 +387,7 @@ impl Opening {
         backing_up::spawn(&log)?;
         let is_first = self.node.log.set(log).is_ok();
         assert!(is_first, "the log is opened once");
+        tokio::spawn(working::passing::follow_leaders(Arc::downgrade(&self.node)));
         let failing = self.failing.clone();
         tokio::spawn(async move {
             // After a panic, no append would be answered.

@@ -1,8 +1,11 @@
 //! Shares the records of streams among the workers of a consumer. Only the leader does, by its own clock.
 //!
 //! `claims` decides who gets what. This file feeds it with what is committed, and waits.
+//! `passing` brings the claims from one leader to the next.
 //!
 //! Invariant W1. Claims have committed records only.                                                           see `claim_of`
+
+pub(super) mod passing;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,10 +18,11 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::claims::Claims;
-use super::look::Stopped;
+use super::look::{Stopped, json};
 use super::{Log, failure};
 use crate::transport::LOGS_VERSION;
-use crate::wire::request::{Outcome, Reason};
+use crate::wire::claims::{CLAIMS_VERSION, ClaimRequest, HeldClaim};
+use crate::wire::request::{Outcome, Reason, Response};
 use crate::wire::streams::{Claim, ClaimOptions};
 
 /// A claim has so many bytes, with 8 for each record, or one longer record.
@@ -31,14 +35,47 @@ const LOOKED_AT_ONCE: usize = 1024;
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// See the module documentation.
+/// The claims of the epoch that this node leads, or has led last.
 #[derive(Debug, Default)]
 pub(super) struct Working {
-    /// Another epoch begins with an empty state.
     epoch: Epoch,
+    /// False until the claims of the leader before have arrived, or cannot be had.
+    is_ready: bool,
     claims: Claims,
     /// The next record to look at.
     next_lsn: Lsn,
+}
+
+impl Working {
+    /// Whether the next leader would miss something without this node.
+    fn may_have_claims(&self) -> bool {
+        let is_fetching = self.epoch != Epoch::NONE && !self.is_ready;
+        is_fetching || !self.claims.is_empty()
+    }
+
+    /// Tells the claims what was committed since the last call, and what time it is.
+    fn catch_up(&mut self, streams: &ReplicaStreams, now_ms: u64) {
+        let Working { claims, next_lsn, .. } = self;
+        let end_lsn = streams.committed_lsn();
+        let tell = |change: StreamChange<'_>| match change {
+            StreamChange::Records(id) => {
+                if let Some(stream) = streams.name_of(id) {
+                    claims.note_records(&stream, |known| streams.claim_id(id) == known);
+                }
+            }
+            StreamChange::Committed { stream, consumer, next } => {
+                claims.note_commit(stream, consumer, next, now_ms);
+            }
+            StreamChange::Ended(_) => {}
+        };
+        let is_near = end_lsn.since(*next_lsn) <= LOOKED_MAX;
+        let looked = is_near.then(|| streams.changes(*next_lsn, tell).ok()).flatten();
+        *next_lsn = looked.filter(|looked_lsn| *looked_lsn >= end_lsn).unwrap_or_else(|| {
+            claims.look_again();
+            end_lsn
+        });
+        claims.end_late(now_ms);
+    }
 }
 
 /// Workers that want the same take turns: one of them looks for work.
@@ -62,12 +99,38 @@ impl Turns {
 }
 
 impl Log {
+    /// Responds to a request of a client or node that supports holders.
+    pub(crate) async fn ask_about_claims(
+        self: &Arc<Self>,
+        request: ClaimRequest,
+    ) -> Result<Response, Stopped> {
+        let text = match request {
+            ClaimRequest::TakeClaim { wanted, wait_ms } => {
+                let claim = self.claim(wanted, Duration::from_millis(wait_ms)).await?;
+                json(&claim.map(HeldClaim::from))
+            }
+            ClaimRequest::RenewClaim { held, seconds } => {
+                json(&self.keep_claim(held.into(), seconds).await?)
+            }
+            ClaimRequest::PassClaims { epoch, skip } => {
+                json(&self.pass_claims(Epoch::new(epoch), skip).await?)
+            }
+        };
+        Ok(Response::Json(text))
+    }
+
+    /// Whether all nodes are known to accept a claim with a holder.
+    pub(crate) fn all_support_holders(&self) -> bool {
+        self.require_version(CLAIMS_VERSION, None, "holders of claims").is_ok()
+    }
+
     /// Gives the next records to a worker. Waits so long for some.
     pub(super) async fn claim(
         self: &Arc<Self>,
         wanted: ClaimOptions,
         wait: Duration,
     ) -> Result<Option<Claim>, Stopped> {
+        wanted.check_lengths().map_err(Stopped::Refused)?;
         if let Some(node) = self.site.peers.older_than(LOGS_VERSION) {
             let text = format!("the version of node {node} would forget positions: upgrade it");
             return Err(failure(Outcome::Final, Reason::Busy, text).into());
@@ -113,33 +176,17 @@ impl Log {
         let log = Arc::clone(self);
         let worked = self.with_streams(move |streams| {
             streams.follow()?;
-            let (mut working, now_ms) = (log.working.lock(), log.handle.now_ms());
-            if working.epoch != epoch {
-                *working = Working { epoch, ..Working::default() };
+            let mut working = log.working.lock();
+            // Checked under the lock: the next leader may have fetched the claims meanwhile.
+            if working.epoch != epoch || !working.is_ready || log.led() != Some(epoch) {
+                return Ok(None);
             }
-            let Working { claims, next_lsn, .. } = &mut *working;
-            let end_lsn = streams.committed_lsn();
-            let tell = |change: StreamChange<'_>| match change {
-                StreamChange::Records(id) => {
-                    if let Some(stream) = streams.name_of(id) {
-                        claims.note_records(&stream, |known| streams.claim_id(id) == known);
-                    }
-                }
-                StreamChange::Committed { stream, consumer, next } => {
-                    claims.note_commit(stream, consumer, next, now_ms);
-                }
-                StreamChange::Ended(_) => {}
-            };
-            let is_near = end_lsn.since(*next_lsn) <= LOOKED_MAX;
-            let looked = is_near.then(|| streams.changes(*next_lsn, tell).ok()).flatten();
-            *next_lsn = looked.filter(|looked_lsn| *looked_lsn >= end_lsn).unwrap_or_else(|| {
-                claims.look_again();
-                end_lsn
-            });
-            claims.end_late(now_ms);
-            work(claims, streams, now_ms)
+            let now_ms = log.handle.now_ms();
+            working.catch_up(streams, now_ms);
+            work(&mut working.claims, streams, now_ms).map(Some)
         });
-        worked.await
+        let text = "the leader is changing, and the claims of the workers move to the new one";
+        worked.await?.ok_or_else(|| failure(Outcome::Retryable, Reason::Busy, text).into())
     }
 
     /// Keeps a claim for so long, or gives it back. Returns whether the records are still those of the worker.
@@ -148,13 +195,17 @@ impl Log {
         claim: Claim,
         seconds: u64,
     ) -> Result<bool, Stopped> {
+        claim.check_lengths().map_err(Stopped::Refused)?;
         self.with_claims(move |claims, streams, now_ms| {
             ReplicaStreams::check_consumer(&claim.consumer)?;
-            let known = claim_of(streams, &claim.consumer, &claim.stream, 1)?;
-            let is_his = known.is_some_and(|known| {
-                known.id == claim.id && (claim.from..claim.to).contains(&known.from)
-            });
-            Ok(is_his && claims.keep(&claim, seconds.saturating_mul(1000), now_ms))
+            // The position decides, not the records: retention may have removed those meanwhile.
+            let Ok(info) = streams.info(&claim.stream).0 else { return Ok(false) };
+            let consumer = info.consumers.iter().find(|known| known.name == claim.consumer);
+            let position = consumer.map_or(0, |known| known.next);
+            let is_open = streams.claim_id(info.id) == claim.id
+                && (claim.from..claim.to).contains(&position)
+                && claim.to <= info.sequences.end;
+            Ok(is_open && claims.keep(&claim, seconds.saturating_mul(1000), now_ms))
         })
         .await
     }

@@ -129,7 +129,8 @@ impl Server {
         [first].into_iter().chain(self.process.logs.nodes()).collect()
     }
 
-    /// Hands leadership over if this node leads and the other nodes can go on without it. Then answers the requests in
+    /// Hands leadership over if this node leads and the other nodes can go on without it, and
+    /// passes the claims of workers to the next leader. Then answers the requests in
     /// flight, which takes 3 s at most, syncs the log and closes it. Drop all clones before: the directory can be opened
     /// again when the last one is gone.
     ///
@@ -149,6 +150,10 @@ impl Server {
             // Clients are served meanwhile. The response is the end of the channel.
             let _ = answered.await;
         }
+        let logs = self.nodes().into_iter().filter_map(|(node, _)| node.log().cloned());
+        let passing: JoinSet<()> =
+            logs.map(|log| async move { log.wait_until_claims_are_passed().await }).collect();
+        passing.join_all().await;
         // From now on, no further log is opened.
         site.ending.send_replace(true);
         let nodes = self.nodes();

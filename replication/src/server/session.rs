@@ -25,6 +25,7 @@ use crate::protocol::lineages::Lineages;
 use crate::transport::{
     Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
 };
+use crate::wire::claims::ClaimRequest;
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
 use crate::wire::request_codec::{decode_request, encode_response};
 use crate::wire::streams::{Committed, LogChange, StreamRequest};
@@ -238,10 +239,16 @@ async fn answer_about_streams(
         Ok(request) => {
             while_connected(sender, log.ask(request)).await?.unwrap_or_else(Response::from)
         }
-        Err(error) => {
-            let text = format!("this version does not know the request: {error}");
-            Response::Failed(failure(Outcome::Final, Reason::Invalid, text))
-        }
+        Err(error) => match serde_json::from_str::<ClaimRequest>(request) {
+            Ok(request) => {
+                let asked = log.ask_about_claims(request);
+                while_connected(sender, asked).await?.unwrap_or_else(Response::from)
+            }
+            Err(_) => {
+                let text = format!("this version does not know the request: {error}");
+                Response::Failed(failure(Outcome::Final, Reason::Invalid, text))
+            }
+        },
     })
 }
 

@@ -140,8 +140,18 @@ pub struct Claim {
     pub to: u64,
     /// The number of the first record. If it is above `from`, the records between them were removed before the consumer had them.
     pub first: u64,
-    /// How often the first record was given to a worker, this time included. A new leader counts from 1.
+    /// How often the first record was given to a worker, this time included. After a crash of the
+    /// leader, the count starts again at 1.
     pub attempt: u32,
+    /// Whether the first record was alone in a claim that expired. A record that has only failed
+    /// together with others may be innocent. Always false from a server of version 0.1.0.
+    #[serde(skip)]
+    pub has_failed_alone: bool,
+    /// Tells this claim from later claims of the same records, so that a late worker cannot renew
+    /// or release those. `None` from a server of version 0.1.0. It is not serialized, because that
+    /// version refuses the field.
+    #[serde(skip_serializing)]
+    pub holder: Option<String>,
     /// The LSN of the last record.
     #[doc(hidden)]
     pub last_lsn: Lsn,

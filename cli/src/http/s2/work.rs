@@ -57,7 +57,7 @@ pub(super) async fn claim(call: &Call<'_>, request: Request<Body>) -> Answer {
         if call.streams.keep_claim(&claim, seconds).await? {
             return json_answer(StatusCode::OK, json!({"records": []}).to_string());
         }
-        let text = "the records were committed, or another worker has them: claim again";
+        let text = "the records were committed, or another worker has claimed them: claim again";
         let json = json!({"stream": claim.stream, "code": "invalid", "message": text});
         return Err(Refusal::new(StatusCode::PRECONDITION_FAILED, text).telling(json));
     }
@@ -82,7 +82,11 @@ pub(super) async fn claim(call: &Call<'_>, request: Request<Body>) -> Answer {
 async fn show(call: &Call<'_>, claim: &Claim, is_base64: bool) -> Answer {
     let records = read(call, claim, is_base64).await?;
     let Claim { stream, id, consumer, from, to, first, attempt, .. } = claim;
-    let commit = json!({"stream": stream, "id": id, "consumer": consumer, "from": from, "to": to});
+    let mut commit =
+        json!({"stream": stream, "id": id, "consumer": consumer, "from": from, "to": to});
+    if let Some(holder) = &claim.holder {
+        commit["holder"] = holder.as_str().into();
+    }
     let missing =
         (first > from).then(|| format!("\"missing\":{{\"from\":{from},\"to\":{first}}},"));
     let missing = missing.unwrap_or_default();

@@ -1,0 +1,143 @@
+//! Requests about claims that have a holder, as JSON in the frame of requests about streams.
+//!
+//! Servers and clients before [`CLAIMS_VERSION`] refuse unknown fields. So the JSON of a [`Claim`]
+//! stays as they know it, and [`HeldClaim`] carries the newer fields beside it.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::format::consumer::NAME_BYTES_MAX;
+use cairnlog_engine::streams::StreamError;
+use serde::{Deserialize, Serialize};
+
+use super::streams::{Claim, ClaimOptions};
+
+/// The first protocol version that supports [`ClaimRequest`].
+pub(crate) const CLAIMS_VERSION: u8 = 9;
+/// An error quotes this many characters of a name that is too long.
+const QUOTED_CHARS: usize = 32;
+
+/// A request about claims. All but `TakeClaim` are idempotent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ClaimRequest {
+    /// Gets records for a worker: a [`HeldClaim`], or `null` if there is no work for `wait_ms`.
+    TakeClaim { wanted: ClaimOptions, wait_ms: u64 },
+    /// Keeps a claim for `seconds` more: whether the worker still holds it.
+    RenewClaim { held: HeldClaim, seconds: u64 },
+    /// Asks the former leader of `epoch` for its claims after the first `skip`: a [`ClaimsPage`].
+    /// A request for the empty page at the end confirms that all claims have arrived.
+    PassClaims { epoch: u64, skip: usize },
+}
+
+/// A claim with the fields that its own JSON leaves out.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HeldClaim {
+    claim: Claim,
+    holder: Option<String>,
+    has_failed_alone: bool,
+}
+
+impl From<Claim> for HeldClaim {
+    fn from(claim: Claim) -> HeldClaim {
+        HeldClaim { holder: claim.holder.clone(), has_failed_alone: claim.has_failed_alone, claim }
+    }
+}
+
+impl From<HeldClaim> for Claim {
+    fn from(held: HeldClaim) -> Claim {
+        Claim { holder: held.holder, has_failed_alone: held.has_failed_alone, ..held.claim }
+    }
+}
+
+/// Some of the claims of a former leader.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ClaimsPage {
+    pub(crate) claims: Vec<PassedClaim>,
+    /// The claims reflect all commits of consumers before this LSN.
+    pub(crate) next_lsn: Lsn,
+}
+
+/// What a leader knows about the last claim of one consumer in one stream.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PassedClaim {
+    pub(crate) held: HeldClaim,
+    /// The time until the claim expires. `None` if it has ended.
+    pub(crate) left_ms: Option<u64>,
+    /// The time that a partial commit grants.
+    pub(crate) length_ms: u64,
+    /// Records before this number are given out one by one.
+    pub(crate) failed_to: u64,
+}
+
+impl ClaimOptions {
+    /// Refuses names over the limit, before they are copied, sent or kept.
+    pub(crate) fn check_lengths(&self) -> Result<(), StreamError> {
+        check_length(&self.consumer, StreamError::Client)?;
+        check_length(&self.prefix, StreamError::Name)
+    }
+}
+
+impl Claim {
+    /// Refuses names over the limit, before they are copied, sent or kept.
+    pub(crate) fn check_lengths(&self) -> Result<(), StreamError> {
+        let too_long = |field: &str| StreamError::Setting {
+            name: field.to_owned(),
+            reason: format!("it exceeds the limit of {NAME_BYTES_MAX} bytes"),
+        };
+        check_length(&self.consumer, StreamError::Client)?;
+        check_length(&self.stream, StreamError::Name)?;
+        check_length(&self.id, |_| too_long("id"))?;
+        check_length(self.holder.as_deref().unwrap_or_default(), |_| too_long("holder"))
+    }
+}
+
+fn check_length(name: &str, error: impl FnOnce(String) -> StreamError) -> Result<(), StreamError> {
+    if name.len() <= NAME_BYTES_MAX {
+        return Ok(());
+    }
+    let front: String = name.chars().take(QUOTED_CHARS).collect();
+    Err(error(format!("{front}... ({} bytes)", name.len())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_tests::assert_kept;
+
+    fn claim() -> Claim {
+        Claim {
+            stream: "orders/7".to_owned(),
+            id: "a-3".to_owned(),
+            consumer: "mailer".to_owned(),
+            to: 4,
+            holder: Some("2-17".to_owned()),
+            has_failed_alone: true,
+            ..Claim::default()
+        }
+    }
+
+    fn json(value: impl Serialize + std::fmt::Debug) -> (String, Vec<u8>) {
+        (format!("{value:?}"), serde_json::to_vec(&value).unwrap())
+    }
+
+    #[test]
+    fn json_bytes_stay() {
+        let wanted = ClaimOptions::of_folder("mailer", "orders/");
+        let passed =
+            PassedClaim { held: claim().into(), left_ms: Some(5), length_ms: 6, failed_to: 7 };
+        let examples = [
+            json(ClaimRequest::TakeClaim { wanted, wait_ms: 1 }),
+            json(ClaimRequest::RenewClaim { held: claim().into(), seconds: 2 }),
+            json(ClaimRequest::PassClaims { epoch: 3, skip: 4 }),
+            json(ClaimsPage { claims: vec![passed], next_lsn: Lsn::new(8) }),
+        ];
+        assert_kept("claims", examples);
+    }
+
+    #[test]
+    fn only_a_held_claim_carries_the_newer_fields() {
+        let plain = serde_json::to_string(&claim()).unwrap();
+        assert!(!plain.contains("holder") && !plain.contains("alone"), "{plain}");
+        let held = serde_json::to_string(&HeldClaim::from(claim())).unwrap();
+        assert_eq!(Claim::from(serde_json::from_str::<HeldClaim>(&held).unwrap()), claim());
+    }
+}
