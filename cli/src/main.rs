@@ -37,6 +37,9 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<(), Failure> {
+    if std::env::args_os().nth(1).is_some_and(|name| name == work::supervisor::ARGUMENT) {
+        return work::supervisor::run();
+    }
     let command = args::parse()?.command;
     if !matches!(command, Command::Serve(_)) {
         for warning in args::unknown_variables() {

@@ -1,5 +1,8 @@
 //! Workers that share the records of streams: over HTTP, by the command `work`, and while nodes die.
 
+mod claims;
+mod command;
+
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -240,7 +243,6 @@ fn a_command_processes_records() {
     let script = r#"while read -r order; do [ "$order" != bad ] || exit 1; echo "$WORK_STREAM $order"; done"#;
     let flags = ["--results", "mails", "--failed", "aside", "--attempts", "1", "--count", "1"];
     eventually("all records", || {
-        // The bad one is tried again after 2 s.
         assert_code(&work(&flags, script), 0);
         let (_, found) = get(&node, "streams/mails/records?seq_num=0");
         if bodies(&found).len() == 3 { Ok(()) } else { Err(found.to_string()) }
@@ -418,7 +420,11 @@ impl Worker {
     fn start(node: &Node, flags: &[&str], script: &str) -> Worker {
         let mut work = bare("work");
         work.args(["--server", &node.quic, "--consumer", "mailer", "--prefix", "orders/"]);
-        let mut child = work.args(flags).args(["--", "sh", "-c", script]).spawn().unwrap();
+        Worker::spawn(work.args(flags).args(["--", "sh", "-c", script]))
+    }
+
+    fn spawn(work: &mut Command) -> Worker {
+        let mut child = work.spawn().unwrap();
         let said = BufReader::new(child.stderr.take().unwrap());
         Worker(child, said)
     }
@@ -438,6 +444,14 @@ impl Worker {
             self.0.try_wait().unwrap().ok_or_else(|| "it goes on".to_owned())
         });
         assert_eq!(end.code(), Some(0));
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        // It has ended already, unless the test failed.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 

@@ -1,0 +1,128 @@
+//! Collects what a run prints for `--results`.
+//!
+//! Bounds: [`BYTES_MAX`] and [`RECORDS_MAX`] lines. One append cannot store more.
+
+use std::future::pending;
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
+use std::time::Duration;
+
+use cairnlog_replication::wire::frame::FRAME_BYTES_MAX;
+use cairnlog_replication::wire::request::RECORDS_MAX;
+use rustix::io::Errno;
+use tokio::net::unix::pipe::Receiver;
+use tokio::time::timeout;
+
+use crate::output::print_message;
+
+const BYTES_MAX: usize = FRAME_BYTES_MAX;
+const READ_BYTES: usize = 64 << 10;
+/// After the end of the command, its children get this time for their output.
+const REST_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct Output {
+    /// `None` after its end, and without `--results`.
+    pipe: Option<Receiver>,
+    bytes: Vec<u8>,
+    newlines: usize,
+}
+
+impl Output {
+    /// Returns also the standard output for the command.
+    pub(super) fn collected() -> io::Result<(Output, OwnedFd)> {
+        let (reader, writer) = io::pipe()?;
+        let pipe = Receiver::from_owned_fd(reader.into())?;
+        Ok((Output { pipe: Some(pipe), ..Output::default() }, writer.into()))
+    }
+
+    /// The command prints to the standard output of the worker.
+    pub(super) fn inherited() -> io::Result<(Output, OwnedFd)> {
+        Ok((Output::default(), io::stdout().as_fd().try_clone_to_owned()?))
+    }
+
+    /// Collects output while the command runs. Returns only if that fails, with the reason.
+    pub(super) async fn collect(&mut self) -> String {
+        match self.read_to_end().await {
+            Ok(()) => pending().await,
+            Err(reason) => reason,
+        }
+    }
+
+    /// Discards output for ever, so that a command that is being ended does not block on it.
+    pub(super) async fn discard(&mut self) {
+        while self.pipe.is_some() {
+            self.bytes.clear();
+            self.newlines = 0;
+            let _ = self.read_to_end().await;
+        }
+        pending().await
+    }
+
+    /// Returns all output of a command that has ended, or the reason why it cannot be stored.
+    pub(super) async fn finish(mut self) -> Result<Vec<u8>, String> {
+        if let Ok(read) = timeout(REST_MAX, self.read_to_end()).await {
+            return read.map(|()| self.bytes);
+        }
+        // On a busy machine, the time may have passed with output of the command in the pipe.
+        while let Some(pipe) = &self.pipe {
+            let mut buffer = vec![0; READ_BYTES];
+            match rustix::io::read(pipe, &mut buffer[..]) {
+                Err(Errno::AGAIN) => break,
+                read => self.add(read.map_err(io::Error::from), &buffer)?,
+            }
+        }
+        if self.pipe.is_some() {
+            print_message(format_args!(
+                "warning: a child of the command still has its standard output {} s after its end. \
+                 What the child prints from now on is not stored",
+                REST_MAX.as_secs()
+            ));
+        }
+        Ok(self.bytes)
+    }
+
+    /// Cancel safe.
+    async fn read_to_end(&mut self) -> Result<(), String> {
+        let mut buffer = vec![0; READ_BYTES];
+        while let Some(pipe) = &self.pipe {
+            let read = pipe.readable().await.and_then(|()| pipe.try_read(&mut buffer));
+            self.add(read, &buffer)?;
+            // A command that prints without a pause must not hold up signals and time limits.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Handles the result of a read into `buffer`.
+    fn add(&mut self, read: io::Result<usize>, buffer: &[u8]) -> Result<(), String> {
+        use io::ErrorKind::{Interrupted, WouldBlock};
+        let bytes = match read {
+            Ok(count) => &buffer[..count],
+            Err(error) if matches!(error.kind(), WouldBlock | Interrupted) => return Ok(()),
+            Err(error) => {
+                self.pipe = None;
+                return Err(format!("its output cannot be read: {error}"));
+            }
+        };
+        if bytes.is_empty() {
+            self.pipe = None;
+        }
+        self.newlines += bytes.iter().filter(|byte| **byte == b'\n').count();
+        let advice = "which is the limit of an append: print less, or lower --count";
+        if self.bytes.len() + bytes.len() > BYTES_MAX {
+            return Err(format!("it has printed more than {} MiB, {advice}", BYTES_MAX >> 20));
+        }
+        if self.newlines > RECORDS_MAX {
+            return Err(format!("it has printed more than {RECORDS_MAX} lines, {advice}"));
+        }
+        self.bytes.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+/// The lines of an output, without their newlines.
+pub(super) fn lines(printed: &[u8]) -> Vec<&[u8]> {
+    let lines = printed.split_inclusive(|byte| *byte == b'\n');
+    lines.map(|line| line.strip_suffix(b"\n").unwrap_or(line)).collect()
+}

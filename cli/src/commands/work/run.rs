@@ -1,0 +1,155 @@
+//! Runs the command once, and judges the run by all that is known about it.
+
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use cairnlog_replication::{Claim, StreamRecord};
+use signal_hook::low_level::signal_name;
+use tokio::time::sleep;
+
+use super::input::Input;
+use super::output::Output;
+use super::stop::{Stop, Stopping};
+use super::supervised::Supervised;
+use super::supervisor::{Ended, Report};
+use crate::args::WorkArgs;
+use crate::exit::{Context, Failure};
+use crate::output::print_message;
+
+/// How a run has ended.
+pub(super) enum Verdict {
+    /// The records are processed. This is what the command has printed for `--results`.
+    Succeeded(Vec<u8>),
+    /// The run is a failed attempt, for this reason.
+    Failed(String),
+    /// The run was ended together with the worker, which is not the fault of its records.
+    Interrupted,
+    /// Another worker has claimed the records.
+    ClaimLost,
+}
+
+/// One run of the command.
+pub(super) struct Run<'a> {
+    pub(super) args: &'a WorkArgs,
+    pub(super) stopping: &'a Stopping,
+    /// The part of a claim that has exactly these records.
+    pub(super) claim: &'a Claim,
+    pub(super) records: &'a [StreamRecord],
+}
+
+impl Run<'_> {
+    /// Runs the command until it ends, or `claim_lost` returns.
+    ///
+    /// # Errors
+    /// The command cannot be started.
+    pub(super) async fn execute(
+        &self,
+        claim_lost: impl Future<Output = ()>,
+    ) -> Result<Verdict, Failure> {
+        let input = Input::new(self.records, self.args.format)?;
+        let output = match self.args.results {
+            Some(_) => Output::collected(),
+            None => Output::inherited(),
+        };
+        let (mut output, stdout) = output.context("the output of the command")?;
+        let attempt = self.claim.attempt.to_string();
+        let variables = [("WORK_STREAM", &*self.claim.stream), ("WORK_ATTEMPT", &*attempt)];
+        let command =
+            Supervised::start(&self.args.command, &variables, [input.as_fd(), stdout.as_fd()]);
+        let mut command = command.context("cannot start a process")?;
+        drop(stdout);
+        match command.next_report().await {
+            Some(Report::Started { .. }) => {}
+            Some(Report::NotStarted { error }) => return Err(error).context(&self.args.command[0]),
+            _ => return Ok(self.signalled("its supervisor was killed")),
+        }
+
+        let verdict = tokio::select! {
+            biased;
+            report = command.next_report() => match report {
+                Some(Report::Ended(ended)) => match self.check(&ended, &input) {
+                    Some(verdict) => verdict,
+                    None => return Ok(self.succeed(output, &input).await),
+                },
+                Some(Report::NeedsTerminal) => failed(
+                    "it has tried to use the terminal, which a run cannot. Give it passwords and \
+                     answers in files or variables",
+                ),
+                _ => self.signalled("its supervisor was killed"),
+            },
+            () = self.second_signal() => Verdict::Interrupted,
+            () = claim_lost => Verdict::ClaimLost,
+            () = sleep(Duration::from_secs(self.args.timeout)) => {
+                print_message(format_args!("the command takes more than {} s", self.args.timeout));
+                failed("--timeout has ended it")
+            }
+            reason = output.collect() => failed(&reason),
+        };
+        // The records come back, so nothing may still be working on them.
+        tokio::select! {
+            () = command.end_group() => {}
+            () = output.discard() => {}
+        }
+        Ok(verdict)
+    }
+
+    async fn second_signal(&self) {
+        self.stopping.reached(Stop::AfterRun).await;
+        print_message("ends after this run: another signal ends the command");
+        self.stopping.reached(Stop::Now).await;
+    }
+
+    /// The verdict on a command that has ended by itself, unless it has succeeded.
+    fn check(&self, ended: &Ended, input: &Input) -> Option<Verdict> {
+        // Many programs exit with 0 at SIGTERM, wherever they are in their input.
+        if let Some(signal) = ended.signal_from_outside {
+            return Some(self.signalled(&format!("it has received {}", name_of(signal))));
+        }
+        if let Some(signal) = ended.killed_by {
+            return Some(self.signalled(&format!("{} has killed it", name_of(signal))));
+        }
+        if let Some(code) = ended.code.filter(|code| *code != 0) {
+            return Some(failed(&format!("exit code {code}")));
+        }
+        // A signal to the process of the command alone is invisible, except in its input.
+        let may_be_signalled = self.stopping.is_asked() || ended.signal_from_inside.is_some();
+        let has_broken_off = (1..self.records.len()).contains(&input.records_read());
+        if may_be_signalled && has_broken_off {
+            return Some(self.signalled("it has stopped reading its input after a signal"));
+        }
+        None
+    }
+
+    /// A service manager may signal worker and command together.
+    fn signalled(&self, reason: &str) -> Verdict {
+        if self.stopping.is_asked() { Verdict::Interrupted } else { failed(reason) }
+    }
+
+    async fn succeed(&self, output: Output, input: &Input) -> Verdict {
+        let printed = match output.finish().await {
+            Ok(printed) => printed,
+            Err(reason) => return failed(&reason),
+        };
+        let read = input.records_read();
+        let count = self.records.len();
+        if read < count && count > 1 {
+            let Claim { stream, to, .. } = self.claim;
+            let first_unread = self.records[read].sequence;
+            print_message(format_args!(
+                "warning: the command has read {read} of {count} records, and exit code 0 also \
+                 commits records {first_unread} to {} of {stream:?}. If it processes one record \
+                 in a run, use --count 1",
+                to - 1
+            ));
+        }
+        Verdict::Succeeded(printed)
+    }
+}
+
+fn failed(reason: &str) -> Verdict {
+    Verdict::Failed(format!("the command failed: {reason}"))
+}
+
+fn name_of(signal: i32) -> String {
+    signal_name(signal).map_or_else(|| format!("signal {signal}"), str::to_owned)
+}

@@ -1,0 +1,63 @@
+//! Counts the signals to the worker: the first one ends it after its run, the second one at once.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::commands::serve::Signals;
+use crate::exit::Failure;
+
+/// A worker that has to stop waits this long for a response of the servers.
+const RESPONSE_MAX: Duration = Duration::from_secs(3);
+
+/// When the worker has to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stop {
+    Never,
+    AfterRun,
+    Now,
+}
+
+pub(super) struct Stopping(watch::Receiver<Stop>);
+
+impl Stopping {
+    pub(super) fn listen() -> Result<Stopping, Failure> {
+        let mut signals = Signals::new()?;
+        let (sender, receiver) = watch::channel(Stop::Never);
+        tokio::spawn(async move {
+            signals.next().await;
+            sender.send_replace(Stop::AfterRun);
+            signals.next_separate().await;
+            sender.send_replace(Stop::Now);
+        });
+        Ok(Stopping(receiver))
+    }
+
+    pub(super) fn is_asked(&self) -> bool {
+        *self.0.borrow() > Stop::Never
+    }
+
+    /// Returns when the signals have come that ask for `stop`.
+    pub(super) async fn reached(&self, stop: Stop) {
+        // The sender ends only after `Stop::Now`.
+        let _ = self.0.clone().wait_for(|asked| *asked >= stop).await;
+    }
+
+    /// The result of a request, or `None` if it takes [`RESPONSE_MAX`] after `stop` was reached.
+    pub(super) async fn unless_late<T>(
+        &self,
+        stop: Stop,
+        request: impl Future<Output = T>,
+    ) -> Option<T> {
+        let late = async {
+            self.reached(stop).await;
+            sleep(RESPONSE_MAX).await;
+        };
+        tokio::select! {
+            biased;
+            done = request => Some(done),
+            () = late => None,
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! The worker's handle to a command that runs below a `supervisor`.
+
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+use tokio::time::{sleep, timeout};
+
+use super::supervisor::{ARGUMENT, Report};
+
+/// A process group that is asked to end gets this time before it is killed.
+const END_MAX: Duration = Duration::from_secs(10);
+const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Dropping this ends the supervisor, and leaves the processes of the command alone.
+pub(super) struct Supervised {
+    supervisor: Child,
+    socket: tokio::net::UnixStream,
+    /// Bytes of reports that were not returned yet.
+    received: Vec<u8>,
+    /// The process group of the command, once it has started.
+    group: Option<Pid>,
+    has_ended: bool,
+}
+
+impl Supervised {
+    /// Starts a command with these variables, and with `files` as its standard input and output.
+    pub(super) fn start(
+        command: &[String],
+        variables: &[(&str, &str)],
+        files: [BorrowedFd<'_>; 2],
+    ) -> io::Result<Supervised> {
+        let (socket, other_end) = UnixStream::pair()?;
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+        let mut attached = SendAncillaryBuffer::new(&mut space);
+        let has_room = attached.push(SendAncillaryMessage::ScmRights(&files));
+        assert!(has_room, "the space is made for two files");
+        sendmsg(&socket, &[IoSlice::new(&[0])], &mut attached, SendFlags::empty())?;
+        socket.set_nonblocking(true)?;
+        let socket = tokio::net::UnixStream::from_std(socket)?;
+
+        let mut supervisor = Command::new(own_program());
+        supervisor.arg0("cairnlog").arg(ARGUMENT).args(command).envs(variables.iter().copied());
+        supervisor.stdin(OwnedFd::from(other_end)).stdout(Stdio::null());
+        // Ctrl-C does not reach another process group.
+        let supervisor = supervisor.process_group(0).spawn()?;
+        Ok(Supervised { supervisor, socket, received: Vec::new(), group: None, has_ended: false })
+    }
+
+    /// The next report, or `None` if the supervisor has died. Cancel safe.
+    pub(super) async fn next_report(&mut self) -> Option<Report> {
+        let report = self.receive().await;
+        match &report {
+            Some(Report::Started { pid }) => self.group = Pid::from_raw(*pid),
+            Some(Report::NeedsTerminal) => {}
+            Some(Report::NotStarted { .. } | Report::Ended(_)) | None => self.has_ended = true,
+        }
+        report
+    }
+
+    async fn receive(&mut self) -> Option<Report> {
+        loop {
+            if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.received.drain(..=end).collect();
+                return serde_json::from_slice(&line).ok();
+            }
+            self.socket.readable().await.ok()?;
+            let mut buffer = [0; 512];
+            match self.socket.try_read(&mut buffer) {
+                Ok(0) => return None,
+                Ok(count) => self.received.extend_from_slice(&buffer[..count]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Err(_) => return None,
+            }
+        }
+    }
+
+    /// Ends all processes of the group: with SIGTERM, and after [`END_MAX`] with SIGKILL.
+    pub(super) async fn end_group(&mut self) {
+        let Some(group) = self.group else { return };
+        // Each of these fails if the group has just ended.
+        let _ = kill_process_group(group, Signal::TERM);
+        let _ = kill_process_group(group, Signal::CONT);
+        let ended = async {
+            while !self.has_ended {
+                self.next_report().await;
+            }
+            while test_kill_process_group(group).is_ok() {
+                sleep(LOOK_INTERVAL).await;
+            }
+        };
+        if timeout(END_MAX, ended).await.is_err() {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+    }
+}
+
+impl Drop for Supervised {
+    fn drop(&mut self) {
+        if let Some(group) = self.group.filter(|_| !self.has_ended) {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+        // Before the socket closes: the supervisor would take that for the death of the worker.
+        let _ = self.supervisor.kill();
+        let _ = self.supervisor.wait();
+    }
+}
+
+/// The link in `/proc` leads to this very program, also after an upgrade has replaced its file.
+fn own_program() -> PathBuf {
+    let link = PathBuf::from("/proc/self/exe");
+    if link.exists() {
+        return link;
+    }
+    let first_argument = || std::env::args_os().next().unwrap_or_default().into();
+    std::env::current_exe().unwrap_or_else(|_| first_argument())
+}

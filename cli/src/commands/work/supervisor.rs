@@ -1,0 +1,182 @@
+//! A process between the worker and its command: this program again, with [`ARGUMENT`].
+//!
+//! The supervisor starts the command in a process group of its own, and joins that group. So it
+//! receives every signal to the group, which an exit code does not show. Its standard input is a
+//! socket to the worker. When the worker dies, in whatever way, the socket closes, and the
+//! supervisor kills the group.
+//!
+//! The worker sends one byte, with the standard input and output for the command attached. The
+//! supervisor sends a [`Report`] in each line. The worker kills it after the run.
+
+use std::ffi::OsString;
+use std::io::{self, IoSliceMut, Read, Write};
+use std::mem::MaybeUninit;
+use std::os::fd::{AsFd, OwnedFd};
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+use std::thread;
+
+use rustix::io::{Errno, FdFlags, fcntl_setfd};
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use rustix::process::{Pid, Signal, WaitOptions, getpgid, kill_process_group, setpgid, waitpid};
+use serde::{Deserialize, Serialize};
+use signal_hook::consts::{
+    SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTIN, SIGTTOU, SIGUSR1, SIGUSR2,
+};
+use signal_hook::iterator::SignalsInfo;
+use signal_hook::iterator::exfiltrator::WithOrigin;
+use signal_hook::low_level::siginfo::Origin;
+
+use crate::exit::{Context, Failure};
+use crate::signals::is_ignored;
+
+/// The first argument of a supervisor. The command follows.
+pub(crate) const ARGUMENT: &str = "__supervise";
+/// Signals that end a process unless it handles them.
+const ENDING: [i32; 7] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM];
+/// Signals that stop a group in the background when it uses the terminal.
+const TERMINAL: [i32; 2] = [SIGTTIN, SIGTTOU];
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    /// The command runs. Its process id is also that of its group.
+    Started {
+        pid: i32,
+    },
+    NotStarted {
+        error: String,
+    },
+    /// The command is stopped, because it has used the terminal.
+    NeedsTerminal,
+    Ended(Ended),
+}
+
+/// How a command has ended, and what happened to its group before.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Ended {
+    /// `None` if a signal has killed it.
+    pub(super) code: Option<i32>,
+    pub(super) killed_by: Option<i32>,
+    /// A signal that another process has sent to the group.
+    pub(super) signal_from_outside: Option<i32>,
+    /// A signal of the group to itself. Scripts end their background jobs with `kill 0`.
+    pub(super) signal_from_inside: Option<i32>,
+}
+
+/// Runs the supervisor for the command in the arguments of this process.
+pub(crate) fn run() -> Result<(), Failure> {
+    let command: Vec<OsString> = std::env::args_os().skip(2).collect();
+    supervise(&command).context("the supervisor of the command")
+}
+
+fn supervise(command: &[OsString]) -> io::Result<()> {
+    let worker = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    // A handler would keep the command from inheriting an ignored signal, as under `nohup`.
+    let watched = ENDING.into_iter().chain(TERMINAL).filter(|signal| !is_ignored(*signal));
+    let mut signals = SignalsInfo::<WithOrigin>::new(watched.chain([SIGCHLD]))?;
+    let [input, output] = receive_files(&worker)?;
+    let group = match start(command, input, output) {
+        Ok(group) => group,
+        Err(error) => return send(&worker, &Report::NotStarted { error: error.to_string() }),
+    };
+    // This fails only if the group is gone.
+    let _ = setpgid(None, Some(group));
+    let watched = watch(&worker, group, &mut signals);
+    // Only an error leads here: otherwise the worker kills this process, or dies itself.
+    let _ = kill_process_group(group, Signal::KILL);
+    watched
+}
+
+fn receive_files(worker: &UnixStream) -> io::Result<[OwnedFd; 2]> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
+    let mut attached = RecvAncillaryBuffer::new(&mut space);
+    let mut byte = [0];
+    recvmsg(worker, &mut [IoSliceMut::new(&mut byte)], &mut attached, RecvFlags::empty())?;
+    let mut files = Vec::new();
+    for message in attached.drain() {
+        if let RecvAncillaryMessage::ScmRights(received) = message {
+            files.extend(received);
+        }
+    }
+    for file in &files {
+        fcntl_setfd(file, FdFlags::CLOEXEC)?;
+    }
+    files.try_into().map_err(|_| io::Error::other("the worker has sent no input"))
+}
+
+/// Starts the command. This process keeps neither of the files.
+fn start(command: &[OsString], input: OwnedFd, output: OwnedFd) -> io::Result<Pid> {
+    let (program, arguments) = command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let mut command = Command::new(program);
+    command.args(arguments).stdin(input).stdout(output).process_group(0);
+    Ok(Pid::from_child(&command.spawn()?))
+}
+
+/// Reports on the command, and kills its group if the worker dies.
+fn watch(worker: &UnixStream, group: Pid, signals: &mut SignalsInfo<WithOrigin>) -> io::Result<()> {
+    let mut lifeline = worker.try_clone()?;
+    let guard = thread::Builder::new().spawn(move || {
+        // The worker sends nothing more, so this returns when its end of the socket closes.
+        let _ = lifeline.read_exact(&mut [0]);
+        let _ = kill_process_group(group, Signal::KILL);
+    })?;
+    send(worker, &Report::Started { pid: group.as_raw_pid() })?;
+    let ended = wait_for_end(worker, group, signals)?;
+    // From now on, the group exists only as long as the command has left processes behind.
+    setpgid(None, None)?;
+    send(worker, &Report::Ended(ended))?;
+    guard.join().map_err(|_| io::Error::other("a thread has panicked"))
+}
+
+fn wait_for_end(
+    worker: &UnixStream,
+    group: Pid,
+    signals: &mut SignalsInfo<WithOrigin>,
+) -> io::Result<Ended> {
+    let mut ended = Ended::default();
+    let mut received: Vec<Origin> = Vec::new();
+    loop {
+        let status = match waitpid(Some(group), WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+            Err(Errno::INTR) => continue,
+            waited => waited?.map(|(_, status)| status),
+        };
+        // After the wait, so that the signal that has ended the command is among them.
+        received.extend(signals.pending());
+        let stopped_by = status.and_then(|status| status.stopping_signal());
+        let mut needs_terminal = stopped_by.is_some_and(|signal| TERMINAL.contains(&signal));
+        let mut has_child_changed = false;
+        for origin in received.drain(..) {
+            match origin.signal {
+                SIGCHLD => has_child_changed = true,
+                signal if TERMINAL.contains(&signal) => needs_terminal = true,
+                signal if is_from(group, &origin) => ended.signal_from_inside = Some(signal),
+                signal => ended.signal_from_outside = Some(signal),
+            }
+        }
+        if needs_terminal {
+            send(worker, &Report::NeedsTerminal)?;
+        }
+        match status {
+            Some(status) if status.exited() || status.signaled() => {
+                ended.code = status.exit_status();
+                ended.killed_by = status.terminating_signal();
+                return Ok(ended);
+            }
+            // The signal may be about a change after the wait above.
+            _ if has_child_changed => {}
+            _ => received.extend(signals.wait()),
+        }
+    }
+}
+
+/// Whether a member of the group has sent a signal.
+fn is_from(group: Pid, origin: &Origin) -> bool {
+    let sender = origin.process.and_then(|process| Pid::from_raw(process.pid));
+    sender.is_some_and(|sender| sender == group || getpgid(Some(sender)) == Ok(group))
+}
+
+fn send(mut worker: &UnixStream, report: &Report) -> io::Result<()> {
+    let line = serde_json::to_string(report)? + "\n";
+    worker.write_all(line.as_bytes())
+}

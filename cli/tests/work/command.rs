@@ -1,0 +1,341 @@
+//! `cairnlog work` and its command: what counts as processed, and who ends whom.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use rustix::fs::{Mode, OFlags};
+use rustix::process::{Pid, Signal, getpgid, kill_process, kill_process_group};
+use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
+use serde_json::{Value, json};
+
+use super::{Worker, bodies, get, order, post, serve};
+use crate::common::serving::{Node, eventually};
+use crate::common::{Scratch, answer, assert_code, bare};
+
+/// A server, and a directory in which commands leave files.
+struct Shop {
+    node: Node,
+    scratch: Scratch,
+}
+
+impl Shop {
+    fn open() -> Shop {
+        let scratch = Scratch::new();
+        Shop { node: serve(&scratch, &[]), scratch }
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.scratch.path().join(name)
+    }
+
+    fn work(&self, flags: &[&str], script: &str) -> Command {
+        let mut work = bare("work");
+        work.args(["--server", &self.node.quic, "--consumer", "mailer", "--prefix", "orders/"]);
+        work.args(flags).args(["--", "sh", "-c", script]).current_dir(self.scratch.path());
+        work
+    }
+
+    /// Works until no records are left. Returns the messages.
+    fn work_once(&self, flags: &[&str], script: &str) -> String {
+        let output = self.work(&[flags, &["--once"]].concat(), script).output().unwrap();
+        assert_code(&output, 0);
+        said(&output)
+    }
+
+    /// The records of a stream. None if it does not exist.
+    fn read(&self, stream: &str) -> Vec<String> {
+        let path = format!("streams/{}/records?seq_num=0", stream.replace('/', "%2F"));
+        match get(&self.node, &path) {
+            (200, found) => bodies(&found).into_iter().map(str::to_owned).collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The number of records of an order that are not committed.
+    fn waiting(&self, number: u32) -> usize {
+        let mut read = bare("read");
+        read.args(["--server", &self.node.quic, "--consumer", "mailer", "--format", "json"]);
+        let records = answer(read.args(["--stream", &format!("orders/{number}")]));
+        records.iter().filter(|byte| **byte == b'\n').count()
+    }
+
+    /// Waits until a command has written a process id to this file.
+    fn pid_in(&self, name: &str) -> Pid {
+        eventually("a process id", || {
+            let text = fs::read_to_string(self.file(name)).map_err(|error| error.to_string())?;
+            text.trim().parse().ok().and_then(Pid::from_raw).ok_or(text)
+        })
+    }
+}
+
+fn said(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+/// The fields of `/proc/PID/stat` behind the name: state, parent, and so on.
+fn stat(pid: Pid) -> Option<Vec<String>> {
+    let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
+    Some(stat.rsplit_once(") ")?.1.split(' ').map(str::to_owned).collect())
+}
+
+fn is_running(pid: Pid) -> bool {
+    stat(pid).is_some_and(|fields| fields[0] != "Z")
+}
+
+fn wait_for_end(pid: Pid) {
+    eventually("the end of a process", || match is_running(pid) {
+        true => Err(format!("{pid:?} runs")),
+        false => Ok(()),
+    });
+}
+
+/// Waits until the parent of a command has joined its group.
+fn wait_for_supervisor(command: Pid) {
+    let parent = Pid::from_raw(stat(command).unwrap()[1].parse().unwrap());
+    eventually("a supervisor in the group", || match getpgid(parent) {
+        Ok(group) if group == command => Ok(()),
+        group => Err(format!("{group:?}")),
+    });
+}
+
+/// Reads its input into a buffer, and exits with 0 at SIGTERM.
+const POLITE: &str = "trap 'exit 0' TERM; cat; echo $$ >pid; while :; do sleep 0.1; done";
+
+/// W1.
+#[test]
+fn a_signalled_run_is_not_committed() {
+    let shop = Shop::open();
+    let results = ["--results", "mails"];
+    let start = |number| {
+        order(&shop.node, number, &["a", "b", "c"]);
+        let _ = fs::remove_file(shop.file("pid"));
+        let mut work = bare("work");
+        work.args(["--server", &shop.node.quic, "--consumer", "mailer"]).args(results);
+        work.args(["--stream", &format!("orders/{number}"), "--", "sh", "-c", POLITE]);
+        let worker = Worker::spawn(work.current_dir(shop.scratch.path()));
+        let command = shop.pid_in("pid");
+        wait_for_supervisor(command);
+        (worker, command)
+    };
+
+    order(&shop.node, 1, &["a", "b", "c"]);
+    let mut worker =
+        Worker::spawn(&mut shop.work(&["--results", "mails", "--timeout", "1"], POLITE));
+    worker.hear("come back in 2 s: the command failed: --timeout");
+    worker.end();
+
+    let (mut worker, _) = start(2);
+    worker.end();
+    worker.hear("come back in 0 s");
+
+    // As a service manager does, which signals all processes of a service.
+    let (mut worker, command) = start(3);
+    kill_process(Pid::from_child(&worker.0), Signal::TERM).unwrap();
+    worker.hear("ends after this run");
+    kill_process_group(command, Signal::TERM).unwrap();
+    worker.hear("come back in 0 s");
+    assert_eq!(worker.0.wait().unwrap().code(), Some(0));
+
+    let (mut worker, command) = start(4);
+    kill_process_group(command, Signal::TERM).unwrap();
+    worker.hear("come back in 2 s: the command failed: it has received SIGTERM");
+    worker.end();
+
+    assert_eq!([1, 2, 3, 4].map(|number| shop.waiting(number)), [3; 4]);
+    assert_eq!(shop.read("mails"), [""; 0]);
+}
+
+#[test]
+fn a_script_may_end_its_own_background_jobs() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a", "b"]);
+    let script = "sleep 100 >/dev/null 2>&1 & cat; sleep 0.2; trap '' TERM; kill 0";
+    shop.work_once(&["--results", "mails"], script);
+    assert_eq!(shop.read("mails"), ["a", "b"]);
+}
+
+/// W2.
+#[test]
+fn a_command_dies_with_its_worker() {
+    let shop = Shop::open();
+    // More than a pipe holds.
+    let long = "z".repeat(300_000);
+    order(&shop.node, 1, &[&long, &long]);
+    let script =
+        "trap '' TERM HUP; wc -c </dev/stdin >size; sleep 300 & echo $! >child; echo $$ >pid; wait";
+    let mut worker = Worker::spawn(&mut shop.work(&[], script));
+    let processes = [shop.pid_in("pid"), shop.pid_in("child")];
+    assert_eq!(fs::read_to_string(shop.file("size")).unwrap().trim(), "600002");
+    assert!(processes.into_iter().all(is_running));
+    worker.0.kill().unwrap();
+    worker.0.wait().unwrap();
+    processes.into_iter().for_each(wait_for_end);
+}
+
+#[test]
+fn a_run_ends_with_its_process() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a"]);
+    let script = "sleep 300 2>/dev/null & echo $! >child; cat";
+    let said = shop.work_once(&["--results", "mails"], script);
+    let child = shop.pid_in("child");
+    assert!(is_running(child), "a successful run may leave a daemon");
+    kill_process(child, Signal::KILL).unwrap();
+    assert!(said.contains("a child of the command still has its standard output"), "{said}");
+    assert_eq!(shop.read("mails"), ["a"]);
+
+    // After a failure nothing is left that could work beside the next run.
+    order(&shop.node, 2, &["b"]);
+    shop.work_once(&[], "sleep 300 >/dev/null 2>&1 & echo $! >child; exit 1");
+    wait_for_end(shop.pid_in("child"));
+}
+
+#[test]
+fn endless_output_fails_at_the_limit() {
+    let shop = Shop::open();
+    for (number, script, limit) in [(1, "yes", "65536 lines"), (2, "cat /dev/zero", "32 MiB")] {
+        order(&shop.node, number, &["a"]);
+        let flags = ["--results", "mails", "--failed", "aside", "--attempts", "1"];
+        let said = shop.work_once(&flags, script);
+        assert!(said.contains(&format!("it has printed more than {limit}")), "{said}");
+    }
+    assert_eq!(shop.read("mails"), [""; 0]);
+}
+
+#[test]
+fn a_command_that_asks_on_the_terminal_fails_at_once() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a"]);
+    let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+    grantpt(&keyboard).unwrap();
+    unlockpt(&keyboard).unwrap();
+    let name = ptsname(&keyboard, Vec::new()).unwrap();
+    let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let terminal = File::from(rustix::fs::open(&*name, flags, Mode::empty()).unwrap());
+    let flags = ["--once", "--timeout", "60", "--failed", "aside", "--attempts", "1"];
+    let work = shop.work(&flags, "read -r password </dev/tty");
+    let mut at_terminal = Command::new("setsid");
+    at_terminal.args(["--ctty", "--wait"]).arg(work.get_program()).args(work.get_args());
+    let said = said(&at_terminal.stdin(terminal).output().unwrap());
+    assert!(said.contains("it has tried to use the terminal"), "{said}");
+}
+
+#[test]
+fn unread_records_are_reported() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a", "b", "c", "d"]);
+    let said = shop.work_once(&[], "read -r one");
+    let parts = ["read 1 of 4 records", "records 1 to 3 of \"orders/1\"", "--count 1"];
+    assert!(parts.iter().all(|part| said.contains(part)), "{said}");
+    for (script, is_reported) in [("true", true), ("cat", false), ("cat /dev/stdin", false)] {
+        order(&shop.node, 1, &["e", "f"]);
+        let said = shop.work_once(&[], script);
+        assert_eq!(said.contains("--count 1"), is_reported, "{script}: {said}");
+    }
+}
+
+#[test]
+fn a_record_with_a_newline_has_a_run_of_its_own() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a", "b", "c\nforged", "d\n", "e"]);
+    let said = shop.work_once(&["--results", "runs"], "tr '\\n' ,");
+    assert_eq!(shop.read("runs"), ["a,b,", "c,forged,", "d,,", "e,"]);
+    assert!(said.contains("record 2 of \"orders/1\" has a newline"), "{said}");
+    assert!(said.contains("--format json"), "{said}");
+    assert_eq!(shop.waiting(1), 0);
+
+    order(&shop.node, 2, &["a", "b\nc"]);
+    assert_eq!(shop.work_once(&["--results", "counts", "--format", "json"], "wc -l"), "");
+    assert_eq!(shop.read("counts"), ["2"]);
+}
+
+/// W3.
+#[test]
+fn only_the_bad_record_is_a_dead_letter() {
+    let shop = Shop::open();
+    let earlier = json!([{"stream": "aside", "create": true, "records": [{"body": "earlier"}]}]);
+    assert_eq!(post(&shop.node, "append", &earlier).0, 200);
+    order(&shop.node, 7, &["a", "b", "bad", "c"]);
+    let flags = ["--results", "mails", "--failed", "aside", "--attempts", "1"];
+    let script =
+        "lines=$(cat); echo $lines >>runs; case $lines in *bad*) exit 3; esac; echo $lines";
+    let mut worker = Worker::spawn(&mut shop.work(&flags, script));
+    worker.hear("record 2 of \"orders/7\" goes to \"aside\": the command failed: exit code 3");
+    eventually("all results", || match shop.read("mails") {
+        mails if mails == ["a", "b", "c"] => Ok(()),
+        mails => Err(format!("{mails:?}")),
+    });
+    worker.end();
+    assert_eq!(fs::read_to_string(shop.file("runs")).unwrap(), "a b bad c\na\nb\nbad\nc\n");
+    assert_eq!(shop.read("aside"), ["earlier", "bad"]);
+    let origins = shop.read("aside.origins");
+    let expected = json!([{
+        "failed_sequence": 1, "stream": "orders/7", "sequence": 2, "consumer": "mailer",
+        "reason": "the command failed: exit code 3",
+    }]);
+    let origins: Value = origins.iter().map(|text| text.parse::<Value>().unwrap()).collect();
+    assert_eq!(origins, expected);
+}
+
+#[test]
+fn a_record_that_has_killed_its_worker_is_not_run_again() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["fatal"]);
+    let wanted = json!({"consumer": "mailer", "prefix": "orders/", "seconds": 1});
+    assert_eq!(bodies(&post(&shop.node, "claim", &wanted).1), ["fatal"]);
+    let mut worker =
+        Worker::spawn(&mut shop.work(&["--failed", "aside", "--attempts", "1"], ": >ran"));
+    worker.hear("goes to \"aside\"");
+    worker.end();
+    assert!(!shop.file("ran").exists());
+}
+
+#[test]
+fn a_worker_stops_before_a_run_whose_result_is_in_another_log() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["old"]);
+    shop.work_once(&["--results", "mails"], "cat");
+    let add = |more: &[&str]| {
+        let mut add = bare("log add");
+        add.args(["--server", &shop.node.quic, "--folder", "orders/"]).args(more);
+        add.output().unwrap()
+    };
+    let plan = add(&[]);
+    let plan = String::from_utf8_lossy(&plan.stdout).into_owned() + &said(&plan);
+    assert!(plan.lines().any(|line| line.contains("workers") && line.contains("mailer")), "{plan}");
+    assert_code(&add(&["--confirm", "2"]), 0);
+    order(&shop.node, 2, &["new"]);
+    for results in ["mails", "missing"] {
+        let output = shop.work(&["--results", results], ": >ran").output().unwrap();
+        assert_code(&output, 2);
+        let names = ["\"orders/2\"", results];
+        assert!(names.iter().all(|name| said(&output).contains(name)), "{output:?}");
+    }
+    assert!(!shop.file("ran").exists());
+    let mut work = bare("work");
+    work.args(["--server", &shop.node.quic, "--consumer", "mailer", "--stream", "orders/2"]);
+    answer(work.args(["--results", "orders/mails", "--once", "--", "cat"]));
+    assert_eq!(shop.read("orders/mails"), ["new"], "the records were given back");
+}
+
+#[test]
+fn a_worker_without_a_server_says_so_and_can_be_ended() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a"]);
+    let mut running = Worker::spawn(&mut shop.work(&[], "cat >&2"));
+    running.hear("a");
+    let mut late = shop.work(&[], "cat");
+    let mut once = shop.work(&["--once"], "cat");
+    let Shop { node, scratch: _scratch } = shop;
+    node.stop();
+    let mut late = Worker::spawn(&mut late);
+    let once = once.spawn().unwrap();
+    for worker in [&mut running, &mut late] {
+        worker.hear("no leader has responded for");
+        worker.end();
+    }
+    let output = once.wait_with_output().unwrap();
+    assert_code(&output, 2);
+    assert!(said(&output).contains("cannot reach"), "{output:?}");
+}
