@@ -7,7 +7,7 @@
 //!  F1. A place is never ahead of what is committed. See `ReplicaStreams::read_folder`.
 //!  F2. A read reports that there are no more records only after it has passed all that were
 //!      acknowledged before it began.
-//!          test `a_lagging_node_reads_a_prefix_through_the_leader` in tests/node_streams/responses.rs
+//!      Test `a_lagging_node_reads_a_prefix_through_the_leader` in tests/node_streams/responses.rs
 //!
 //! Bounds: [`READS_AT_ONCE`] reads at other nodes for the records of one log.
 

@@ -1,6 +1,6 @@
-//! Checks the lengths of the texts in a JSON body before it is parsed. Only the body of a record may
-//! be long. The parser and the log would quote any other text in their errors, at up to 7 times its
-//! length.
+//! Checks the lengths of the texts in a JSON body before it is parsed. Only the body of a record
+//! may be long. The parser and the log would quote any other text in their errors, at up to 7 times
+//! its length.
 
 use crate::http::streams::Refusal;
 

@@ -34,7 +34,7 @@ use super::access::{Right, Rights};
 /// The path of a stream is this, and its name.
 pub(super) const PREFIX: &str = "/v1/stream/";
 
-/// A request that has stored nothing begins again this often, if others change its stream meanwhile.
+/// A request that has stored nothing is tried this often, if others change its stream.
 pub(super) const ATTEMPTS_MAX: usize = 8;
 
 /// A request, without its body.

@@ -53,7 +53,7 @@ impl ReplicaStreams {
         Ok(last_lsn.map(|last_lsn| StreamPlace::new(tail..tail, last_lsn, None)))
     }
 
-    /// When a stream was created, in milliseconds since 1970, if this record of the log creates one.
+    /// When a stream was created, in milliseconds since 1970, if this record creates one.
     #[must_use]
     pub fn created_ms(record: &[u8]) -> Option<u64> {
         match Operation::decode(record) {
