@@ -92,7 +92,13 @@ impl Log {
             StreamRequest::Expires => {
                 json(&self.settled(ReplicaStreams::expires).await?.unwrap_or(true))
             }
-            StreamRequest::Logs => json(&self.newest_logs().await?),
+            StreamRequest::Logs => {
+                // A new leader may not know yet that the newest list is committed.
+                if !self.handle.ack_progress().borrow().has_committed {
+                    self.commit_point().await?;
+                }
+                json(&self.newest_logs().await?)
+            }
             StreamRequest::Claim { wanted, wait_ms } => {
                 json(&self.claim(wanted, Duration::from_millis(wait_ms)).await?)
             }
