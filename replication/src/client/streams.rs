@@ -194,13 +194,16 @@ impl Client {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<StreamInfo>, ClientError> {
-        let (max, mut all) = (max.min(LISTED_MAX), Vec::new());
-        let after = after.map(str::to_owned);
-        let request = StreamRequest::List { prefix: prefix.to_owned(), after, max };
-        for log in self.of_all_logs(prefix).await {
-            let mut some: Vec<StreamInfo> = log.ask_about_streams(&request).await?;
-            some.iter_mut().for_each(|info| info.log = log.cluster.config.log);
-            all.append(&mut some);
+        let max = max.min(LISTED_MAX);
+        let own = self.cluster.config.log;
+        let logs = match self.logs {
+            Some(_) if own == 1 => self.logs_for_prefix(prefix).await?,
+            // The program has chosen a log.
+            _ => vec![own],
+        };
+        let mut all = Vec::new();
+        for log in logs {
+            all.extend(self.list_streams_in_log(log, prefix, after, max).await?);
         }
         // If two logs have a stream with the same name, the newer one counts.
         all.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));

@@ -3,6 +3,7 @@
 
 use std::ops::ControlFlow;
 use std::path::Path;
+use std::time::Duration;
 
 use cairnlog_replication::{
     Ack, AppendOptions, AppendedToStreams, ClaimOptions, Client, ClientConfig, ClientError,
@@ -22,6 +23,7 @@ clocked_tests!(
     a_node_without_a_majority_lists_nothing,
     a_lagging_node_reads_a_prefix_through_the_leader,
     a_witness_reads_a_prefix,
+    a_client_lists_all_logs_or_fails,
     a_long_name_gets_a_short_refusal,
 );
 
@@ -242,10 +244,38 @@ async fn a_witness_reads_a_prefix() {
         assert_eq!(read, [format!("shop/b {number} next")]);
     }
     let mut reader = streams.open_folder("shop/", place).await.unwrap().unwrap();
-    let until = Instant::now() + std::time::Duration::from_secs(60);
+    let until = Instant::now() + Duration::from_secs(60);
     let (waited, _) =
         tokio::join!(reader.next(10, 1000, until), fill(&streams, "shop/c", &["new"]));
     assert_eq!(&*waited.unwrap().0[0].0, "shop/c");
+}
+
+/// The server returns when the question for the list of logs has failed.
+async fn a_client_lists_all_logs_or_fails() {
+    const DEADLINE: Duration = Duration::from_secs(2);
+    let folder = tempfile::tempdir().unwrap();
+    let configs = electing(folder.path(), 1);
+    let server = start_again(&configs[0]).await;
+    some_leader(std::slice::from_ref(&server)).await;
+    fill(&server.streams(), "first", &[]).await;
+    let logs =
+        NewLogs { folder: "eu/".to_owned(), count: 1, confirm: Some(2), ..NewLogs::default() };
+    connect(folder.path(), &server).await.add_logs(&logs).await.unwrap();
+    fill(&server.streams(), "eu/second", &[]).await;
+    let mut config = ClientConfig::new([server.local_addr()]);
+    config.tls_folder = Some(folder.path().join("tls/client"));
+    config.deadline = DEADLINE;
+    let client = Client::connect(config).await.unwrap();
+    assert_eq!(client.list_streams("", None, 10).await.unwrap().len(), 2);
+    server.shutdown().await.unwrap();
+    let restart = async {
+        tokio::time::sleep(DEADLINE + DEADLINE / 10).await;
+        start_again(&configs[0]).await
+    };
+    match tokio::join!(client.list_streams("", None, 10), restart).0 {
+        Ok(listed) => assert_eq!(listed.len(), 2),
+        Err(error) => assert_eq!(error.outcome(), Outcome::Retryable),
+    }
 }
 
 /// Quoted in full, the name would not fit into a frame, and the outcome would be unknown.
