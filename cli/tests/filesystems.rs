@@ -127,3 +127,21 @@ fn doctor_sees_through_o_direct() {
         assert!(checked.contains(&format!("\"direct\":{expected}")), "{options}: {checked}");
     }
 }
+
+/// Such a device refuses direct access to blocks of 4 KiB.
+#[test]
+fn a_log_works_on_sectors_of_16_kib() {
+    let scratch = Scratch::new();
+    let Some(mounted) = Mounted::with_sectors(scratch.path(), 16 << 10) else { return };
+    let checked = answer(cairnlog("doctor", mounted.folder()).args(["--format", "json"]));
+    assert!(String::from_utf8(checked).unwrap().contains("\"direct\":false"));
+    let log = mounted.folder().join("log");
+    let lines = format!("{}\n", "s".repeat(700)).repeat(300);
+    for backend in ["auto", "blocking"] {
+        let mut append = cairnlog("append", &log);
+        append.args(["--segment-bytes", "64KiB", "--backend", backend]);
+        assert_code(&feed(&mut append, lines.as_bytes()), 0);
+    }
+    answer(&mut cairnlog("verify", &log));
+    assert!(answer(&mut cairnlog("read", &log)) == lines.repeat(2).as_bytes());
+}

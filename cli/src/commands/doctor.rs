@@ -173,7 +173,7 @@ impl Report {
         if is_direct {
             self.note(OK, "O_DIRECT", "supported");
         } else {
-            let text = "not supported by the file system: writes go through the page cache";
+            let text = "not supported by the file system for blocks of 4 KiB: writes go through the page cache";
             self.note(WARN, "O_DIRECT", text);
         }
         self.value("dsync_us", dsync);
@@ -306,8 +306,8 @@ fn parse_mount(line: &str) -> Option<(PathBuf, &str)> {
 /// the median times of a `pwritev2` with `RWF_DSYNC`, if that is supported, and of a `pwrite` followed by `fdatasync`.
 fn measure(directory: &Path) -> io::Result<(bool, Option<f64>, f64)> {
     let file = tempfile::tempfile_in(directory)?;
-    // Fails if the file system does not support it. Some files are written through the page cache anyway.
-    let direct = fcntl_setfl(&file, OFlags::DIRECT).is_ok() && direct_block_bytes(&file).is_some();
+    // The flag stays off where a log would not use it: it could make these writes fail.
+    let direct = direct_block_bytes(&file).is_some() && fcntl_setfl(&file, OFlags::DIRECT).is_ok();
     let block = Aligned::zeroed(ALIGNMENT);
     let block_bytes = block.len() as u64;
     for number in 0..BLOCKS {

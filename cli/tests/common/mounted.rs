@@ -36,6 +36,43 @@ impl Mounted {
         is_there.then_some(Mounted(folder))
     }
 
+    /// An ext4 on a device with sectors of this length. Lengths above 4 KiB need a recent kernel.
+    pub(crate) fn with_sectors(scratch: &Path, sector_bytes: u32) -> Option<Mounted> {
+        let image = scratch.join("image");
+        let folder = scratch.join("mounted");
+        make_image(&image);
+        std::fs::create_dir(&folder).unwrap();
+        let bytes = sector_bytes.to_string();
+        let mut attach = Command::new("losetup");
+        attach.args(["--find", "--show", "--sector-size", &bytes]).arg(&image);
+        let attached = attach.output().ok().filter(|output| output.status.success());
+        let is_there = attached.is_some_and(|output| {
+            let device = String::from_utf8_lossy(&output.stdout).trim().to_owned();
+            let is_mounted = runs(Command::new("mkfs.ext4").args(["-qF", "-b", &bytes, &device]))
+                && runs(Command::new("mount").arg(&device).arg(&folder));
+            // The kernel removes a mounted device when it is unmounted.
+            runs(Command::new("losetup").args(["--detach", &device]));
+            is_mounted
+        });
+        if !is_there {
+            println!("skipped: there are no sectors of {bytes} bytes here");
+        }
+        is_there.then_some(Mounted(folder))
+    }
+
+    /// A file system in memory with exactly this size.
+    pub(crate) fn in_memory(scratch: &Path, bytes: u64) -> Option<Mounted> {
+        let folder = scratch.join("mounted");
+        std::fs::create_dir(&folder).unwrap();
+        let size = format!("size={bytes}");
+        let is_there =
+            runs(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&folder));
+        if !is_there {
+            println!("skipped: tmpfs cannot be mounted here");
+        }
+        is_there.then_some(Mounted(folder))
+    }
+
     pub(crate) fn folder(&self) -> &Path {
         &self.0
     }

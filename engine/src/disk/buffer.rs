@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use crate::sync::plain::Mutex;
 
-/// Alignment of every buffer. No device needs more.
+/// Alignment of every buffer. A file that needs more is accessed through the page cache.
 pub const ALIGNMENT: usize = 4096;
 
 /// An aligned allocation. It does not track which bytes are initialized or shared.

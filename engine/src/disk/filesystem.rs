@@ -51,18 +51,28 @@ fn check_locks_of(kind: Option<u64>) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::Unsupported, reason))
 }
 
-/// The smallest direct read of a file that was opened with `O_DIRECT`. `None` if its reads go through the page cache
-/// anyway, as on ext4 with `data=journal` or for encrypted files. Kernels before 6.1 and some file systems do not
-/// say; then direct access is assumed, except on ZFS, which ignored `O_DIRECT` before version 2.3.
+/// The smallest direct read of a file that was opened with `O_DIRECT`. `None` if the file must be
+/// accessed through the page cache: because its reads go there anyway, as on ext4 with
+/// `data=journal` or for encrypted files, or because direct access needs more than [`ALIGNMENT`].
+/// Kernels before 6.1 and some file systems do not say; then direct access is assumed, except on
+/// ZFS, which ignored `O_DIRECT` before version 2.3.
 #[must_use]
 pub fn direct_block_bytes(file: &File) -> Option<usize> {
     let found = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
     match found {
         Ok(found) if found.stx_mask & StatxFlags::DIOALIGN.bits() != 0 => {
-            usize::try_from(found.stx_dio_offset_align).ok().filter(|bytes| *bytes > 0)
+            usable_block_bytes(found.stx_dio_offset_align, found.stx_dio_mem_align)
         }
         _ => (kind(file) != Some(ZFS)).then_some(ALIGNMENT),
     }
+}
+
+/// The alignment of offsets, if the engine's offsets and buffers meet both alignments of statx(2).
+/// They do not on a device with sectors of 16 KiB, or on ZFS with pages of 16 or 64 KiB.
+fn usable_block_bytes(offset_alignment: u32, memory_alignment: u32) -> Option<usize> {
+    let block_bytes = usize::try_from(offset_alignment).ok()?;
+    let memory_bytes = usize::try_from(memory_alignment).ok()?;
+    ((1..=ALIGNMENT).contains(&block_bytes) && memory_bytes <= ALIGNMENT).then_some(block_bytes)
 }
 
 /// Sets or clears the `C` attribute of a new, empty file. Only btrfs knows it.
@@ -123,6 +133,15 @@ pub(super) fn is_named(found: rustix::io::Result<Stat>, file: &File) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_alignment_rules_out_direct_access() {
+        assert_eq!(usable_block_bytes(512, 4), Some(512));
+        assert_eq!(usable_block_bytes(4096, 4096), Some(4096));
+        for (offsets, memory) in [(0, 0), (16 << 10, 512), (512, 64 << 10), (128 << 10, 16 << 10)] {
+            assert_eq!(usable_block_bytes(offsets, memory), None, "{offsets}, {memory}");
+        }
+    }
 
     #[test]
     fn smb_is_refused() {

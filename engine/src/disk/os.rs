@@ -151,7 +151,8 @@ impl OsDisk {
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => None,
             Err(error) => return Err(error),
         };
-        // The open also succeeds on some files that are then read through the page cache.
+        // The open also succeeds on some files that are then read through the page cache, or that
+        // refuse the engine's alignment.
         let direct_block_bytes = direct.as_ref().and_then(direct_block_bytes);
         let direct = direct.filter(|_| direct_block_bytes.is_some());
         let direct_block_bytes = direct_block_bytes.unwrap_or(ALIGNMENT);
