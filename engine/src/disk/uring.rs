@@ -10,6 +10,8 @@
 //!  R3. A sync is submitted only after the write it covers completed.
 //!  R4. A write that is in the ring completes once, even if the kernel did not take it at the first attempt.
 //!                                                     test `a_write_that_is_submitted_late_completes_once`
+//!  R5. A queue exists only if its ring has completed a request.
+//!                                    test `blocking_calls_replace_a_ring_that_cannot_be_entered`
 //!
 //! One thread uses the queue. The waker, which only writes to an eventfd, works from any thread.
 #![allow(unsafe_code)]
@@ -33,6 +35,8 @@ const ENTRIES: u32 = 2 * DEPTH;
 const WAKE: u64 = u64::MAX;
 /// Pause after the kernel had no resources for a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
+/// Attempts to enter a new ring, which a signal or a lack of memory can interrupt.
+const ENTER_TRIES: u32 = 100;
 /// `RWF_DSYNC` of linux/fs.h, which the io-uring crate does not export.
 const RWF_DSYNC: i32 = 0x2;
 
@@ -80,7 +84,27 @@ impl UringQueue {
     }
 
     pub(super) fn new() -> io::Result<UringQueue> {
-        UringQueue::with_ring(IoUring::new(ENTRIES)?)
+        let mut queue = UringQueue::with_ring(IoUring::new(ENTRIES)?)?;
+        queue.check_enter().map_err(|error| {
+            io::Error::new(error.kind(), format!("a ring cannot be entered: {error}"))
+        })?;
+        Ok(queue)
+    }
+
+    /// Passes an empty request through the ring (R5). Some sandboxes allow `io_uring_setup`, and
+    /// refuse `io_uring_enter`.
+    fn check_enter(&mut self) -> io::Result<()> {
+        self.push(&opcode::Nop::new().build())?;
+        for _ in 0..ENTER_TRIES {
+            check_wait(self.ring.submit_and_wait(1).map(drop))?;
+            if let Some(completion) = self.ring.completion().next() {
+                return match completion.result() {
+                    0.. => Ok(()),
+                    errno => Err(io::Error::from_raw_os_error(-errno)),
+                };
+            }
+        }
+        Err(io::Error::other("the kernel completes no request"))
     }
 
     fn with_ring(ring: IoUring) -> io::Result<UringQueue> {

@@ -1,7 +1,10 @@
 //! Tests of the ring without a fault of the disk.
 
+use std::ffi::{c_int, c_ulong};
+
 use super::*;
 use crate::disk::{Aligned, Appendable, BackendChoice, Disk, OsDisk};
+use crate::{Config, Log};
 
 /// A new ring can be disabled, and then refuses requests until it is enabled.
 #[test]
@@ -43,4 +46,74 @@ fn a_kernel_without_memory_is_asked_again() {
         check_wait(Err(errno.into())).unwrap();
     }
     check_wait(Err(Errno::IO.into())).unwrap_err();
+}
+
+/// `sock_filter` of linux/filter.h.
+#[repr(C)]
+struct Instruction {
+    code: u16,
+    skip_if_true: u8,
+    skip_if_false: u8,
+    value: u32,
+}
+
+/// `sock_fprog` of linux/filter.h.
+#[repr(C)]
+struct Filter {
+    length: u16,
+    instructions: *const Instruction,
+}
+
+unsafe extern "C" {
+    fn prctl(option: c_int, ...) -> c_int;
+}
+
+/// Makes `io_uring_enter` fail in this thread, and in those that it starts. Returns false if the
+/// kernel has no seccomp filters.
+fn forbid_entering(errno: Errno) -> bool {
+    const LOAD_CALL_NUMBER: u16 = 0x20;
+    const JUMP_IF_EQUAL: u16 = 0x15;
+    const RETURN: u16 = 0x06;
+    const IO_URING_ENTER: u32 = 426;
+    const SECCOMP_RET_ERRNO: u32 = 0x0005_0000;
+    const SECCOMP_RET_ALLOW: u32 = 0x7fff_0000;
+    const PR_SET_SECCOMP: c_int = 22;
+    const SECCOMP_MODE_FILTER: c_ulong = 2;
+    let plain = |code, value| Instruction { code, skip_if_true: 0, skip_if_false: 0, value };
+    let instructions = [
+        plain(LOAD_CALL_NUMBER, 0),
+        Instruction { skip_if_false: 1, ..plain(JUMP_IF_EQUAL, IO_URING_ENTER) },
+        plain(RETURN, SECCOMP_RET_ERRNO | errno.raw_os_error().unsigned_abs()),
+        plain(RETURN, SECCOMP_RET_ALLOW),
+    ];
+    let filter = Filter { length: 4, instructions: instructions.as_ptr() };
+    rustix::thread::set_no_new_privs(true).unwrap();
+    // SAFETY: the kernel copies the filter and its instructions, which live until this returns.
+    unsafe { prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &raw const filter) == 0 }
+}
+
+/// R5.
+#[test]
+fn blocking_calls_replace_a_ring_that_cannot_be_entered() {
+    for errno in [Errno::PERM, Errno::NOSYS, Errno::AGAIN] {
+        let path = std::env::temp_dir().join(format!("cairnlog-enter-{}", std::process::id()));
+        let in_sandbox = || {
+            let probed_before = OsDisk::open(&path, true, BackendChoice::Auto).unwrap();
+            if IoUring::new(ENTRIES).is_err() || !forbid_entering(errno) {
+                println!("skipped: there is no io_uring or no seccomp here");
+                return;
+            }
+            probed_before.write_queue().unwrap();
+            assert_eq!(probed_before.backend_name(), "blocking");
+            assert!(OsDisk::open(&path, false, BackendChoice::Uring).is_err());
+            let (log, report) = Log::open(&path, Config::with_segment_bytes(64 << 10)).unwrap();
+            assert!(report.backend_reason.contains("cannot be entered"), "{report:?}");
+            let lsn = log.submit(b"through the queue").unwrap().wait().unwrap();
+            assert_eq!(log.read(lsn).unwrap().bytes(), b"through the queue");
+            log.close().unwrap();
+        };
+        // A filter stays with its thread for good.
+        std::thread::scope(|scope| scope.spawn(in_sandbox).join().unwrap());
+        std::fs::remove_dir_all(&path).unwrap();
+    }
 }
