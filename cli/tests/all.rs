@@ -4,6 +4,7 @@
 
 mod backup;
 mod bench;
+mod buffer;
 mod by_time;
 mod cli;
 mod cluster;

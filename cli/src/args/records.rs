@@ -42,7 +42,7 @@ pub(crate) struct AppendArgs {
     pub(crate) input: Option<PathBuf>,
     /// Directory that keeps the lines until the servers have them, up to 1 GiB. The command reads on while no server takes
     /// lines. If it ends before they do, the next start with the same directory sends the rest first. Each line is stored
-    /// once, also after a crash. Only with --server.
+    /// once, also after a crash. A damaged buffer is repaired, and its lost lines are reported. Only with --server.
     #[arg(long, value_name = "DIR", conflicts_with_all = ["producer", "print_lsn"])]
     pub(crate) buffer: Option<PathBuf>,
     /// File to which skipped lines are added. A stream with the content type application/json skips lines that are no JSON.
@@ -65,8 +65,9 @@ pub(crate) struct AppendArgs {
     /// the same name and the same input. 1 to 16 characters of A-Z a-z 0-9 . _ -
     ///
     /// The command skips as many lines as the log already holds under the name, and appends the rest. So
-    /// use a new name for each input: with a reused name, the first lines of the new input are skipped. An
-    /// input with fewer lines than the log holds is refused. Every line must end with a newline.
+    /// use a new name for each input. An input is refused if it has fewer lines than the log holds, or if
+    /// the last line to skip differs from the stored one. Other lines are not compared. Every line must end
+    /// with a newline.
     ///
     /// With --dir, the command searches the log backward from its newest segment; with --print-lsn it reads
     /// all of it. Servers remember the 16,384 producers that appended last, clients without a name

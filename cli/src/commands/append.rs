@@ -28,8 +28,8 @@ use std::time::Duration;
 
 use cairnlog_engine::RECORD_BYTES_MAX;
 use cairnlog_replication::{
-    Ack, AppendOptions, Client, ClientError, ErrorKind, Outcome, StreamAppend, StreamError,
-    StreamInfo, StreamSettings,
+    Ack, AppendOptions, Client, ClientError, ErrorKind, Outcome, ReadOptions, StreamAppend,
+    StreamError, StreamInfo, StreamSettings,
 };
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
@@ -37,7 +37,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::{connecting, place};
 use crate::args::{AppendArgs, Cluster, Place, ack_of_directory};
 use crate::exit::{Context, Failure};
-use answers::{Acks, Answer, Producer, Publisher, Stored, Tally};
+use answers::{Acks, Answer, Producer, Publisher, Stored, Tally, last_record_of};
 use buffer::Buffer;
 use input::{Input, Lines, Taken};
 use terminal::{Outage, Terminal};
@@ -187,25 +187,30 @@ fn append_to_stream(
     let (outage, buffer) = (transfer.outage.clone(), transfer.buffer.clone());
     let mut producer = None;
     if let Some(buffer) = &buffer {
-        // The number of lines is the epoch of a producer of the stream. The stream refuses an earlier one, and names its own.
-        let probe = StreamAppend::to(name);
-        let stored = match append(probe.by_producer(&buffer.mark().producer(), 0, 0)) {
-            Err(ClientError::Stream(StreamError::Fenced { epoch, .. })) => epoch,
-            probed => probed.map(|_| 0)?,
-        };
-        let mark = buffer.resume(stored, &mut transfer.input)?;
-        producer = Some((mark.producer(), mark.base));
+        // The epoch of the producer counts the lines. The stream refuses an earlier epoch, and
+        // reports its own.
+        let mark = buffer.resume(&mut transfer.input, |mark| {
+            match append(StreamAppend::to(name).by_producer(&mark.producer(), 0, 0)) {
+                Err(ClientError::Stream(StreamError::Fenced { epoch, .. })) => Ok(epoch),
+                probed => Ok(probed.map(|_| 0)?),
+            }
+        })?;
+        producer = Some((mark.producer(), mark));
     }
     let (done, answers) = channel();
     let name = name.to_owned();
     let submit = move |lines: &[&[u8]], next| {
         let mut batch = StreamAppend::to(&name).records(lines);
-        if let Some((producer, base)) = &producer {
-            batch = batch.by_producer(producer, next - base, 0);
+        if let Some((producer, mark)) = &producer {
+            batch = batch.by_producer(producer, mark.number_at(next), 0);
         }
         let ack = match append(batch) {
             Err(error @ ClientError::Stream(StreamError::NotJson { .. })) => {
                 return Ok(Taken::NotJson(error.into()));
+            }
+            // A copy of the buffer uses the producer too. The next pass finds out how to continue.
+            Err(ClientError::Stream(StreamError::Fenced { .. })) if buffer.is_some() => {
+                return Ok(Taken::Over);
             }
             appended => appended?,
         };
@@ -229,7 +234,10 @@ fn append_to_log(mut transfer: Transfer<'_>, directory: &Path) -> Result<(), Fai
     }
     let producer = transfer.args.producer;
     if let Some(id) = producer {
-        let mut producer = Producer::new(id, log.next_sequence(id)?.unwrap_or(0), false);
+        let stored_lines = log.next_sequence(id)?.unwrap_or(0);
+        let searched = log.clone();
+        let last_stored = Box::new(move |_: &[u8]| last_record_of(&searched, id));
+        let mut producer = Producer::new(id, stored_lines, false, last_stored);
         if let Some(publisher) = &transfer.publisher {
             producer.look_up_lsns(&log, publisher)?;
         }
@@ -323,15 +331,22 @@ fn append_to_remote_log(
         let stored_lines = runtime.block_on(client.next_sequence(id, ack))?;
         sends_again = transfer.publisher.is_some() && stored_lines > 0;
         options = options.with_sequence(id, if sends_again { 0 } else { stored_lines });
-        transfer.input.producer = Some(Producer::new(id, stored_lines, sends_again));
+        let last = options.with_sequence(id, stored_lines.saturating_sub(1));
+        let handle = runtime.handle().clone();
+        let asking = client.clone();
+        let last_stored =
+            Box::new(move |line: &[u8]| handle.block_on(stored_record(&asking, line, last)));
+        transfer.input.producer = Some(Producer::new(id, stored_lines, sends_again, last_stored));
     }
     if let Some(buffer) = &transfer.buffer {
-        let stored = match runtime.block_on(client.next_sequence(buffer.mark().id, ack)) {
-            Err(error) if error.kind() == ErrorKind::UnknownProducer => 0,
-            stored => stored?,
-        };
-        let mark = buffer.resume(stored, &mut transfer.input)?;
-        (options, next) = (options.with_sequence(mark.id, mark.sent - mark.base), mark.sent);
+        let mark = buffer.resume(&mut transfer.input, |mark| {
+            match runtime.block_on(client.next_sequence(mark.id, ack)) {
+                Err(error) if error.kind() == ErrorKind::UnknownProducer => Ok(0),
+                stored => Ok(stored?),
+            }
+        })?;
+        options = options.with_sequence(mark.id, mark.number_at(mark.sent));
+        next = mark.sent;
     }
     let (mut submitter, mut answers) = runtime.block_on(client.appender(options))?.split();
     let handle = runtime.handle().clone();
@@ -350,6 +365,16 @@ fn append_to_remote_log(
     });
     let lines = Lines::new(line_bytes_max, SERVER_BATCH_BYTES_MAX);
     transfer.run(lines, submit, answers, || close(runtime, client))
+}
+
+/// The record that the servers hold under the sequence in `options`. They respond to a duplicate
+/// with the LSN of the original, and store nothing.
+async fn stored_record(client: &Client, line: &[u8], options: AppendOptions) -> Option<Vec<u8>> {
+    let lsns = client.append(&[line], options).await.ok()?.lsns;
+    let range = ReadOptions::default().with_from(lsns.start).with_to(lsns.end);
+    let mut reader = client.read(range.with_min_lsn(lsns.end)).await.ok()?;
+    let record = reader.next_record().await.ok()??;
+    (record.lsn == lsns.start).then(|| record.bytes().to_vec())
 }
 
 fn refused(error: ClientError, sends_again: bool) -> (Failure, bool) {

@@ -8,6 +8,8 @@
 //!  A1. Only published LSNs are printed, each once, in order.                     test `ranges_are_printed_once_in_order`
 //!  N1. An input with fewer lines than the log holds under its name is refused.
 //!                                                   test `a_named_input_is_stored_once` in tests/cli.rs
+//!  N2. An input is refused if the last line that it would skip differs from the stored one.
+//!                                    test `another_input_under_a_used_name_is_refused` in tests/buffer.rs
 //!
 //! Crash: printed LSNs are on standard output at once, not in a buffer.
 
@@ -112,6 +114,8 @@ impl Tally {
 
 /// Maximum number of LSNs in one write.
 const LINES_MAX: u64 = 4096;
+/// Records in the first part of a search for a producer.
+const SEARCHED_RECORDS_MIN: u64 = 1024;
 
 #[derive(Debug, Default)]
 struct State {
@@ -203,6 +207,36 @@ fn print(published: &Publisher, mut stdout: File) -> io::Result<()> {
     Ok(())
 }
 
+/// Given the last line that an input skips, returns the record that the log holds in its place.
+/// `None` if that record cannot be read, for example because it was trimmed.
+pub(super) type LastStored = Box<dyn FnOnce(&[u8]) -> Option<Vec<u8>> + Send>;
+
+/// The newest record of a producer, if the log has it.
+pub(super) fn last_record_of(log: &Log, id: u128) -> Option<Vec<u8>> {
+    let mut end = log.durable_lsn();
+    // Searches backward in parts that double, so that a recent record is found quickly.
+    let mut span = SEARCHED_RECORDS_MIN;
+    while end > log.first_lsn() {
+        let start = Lsn::new(end.get().saturating_sub(span)).max(log.first_lsn());
+        let mut records = log.iter(start..).ok()?;
+        let mut last = None;
+        while records.next_lsn() < end
+            && let Some((batch, runs)) = records.next_runs().ok()?
+        {
+            if let Some(run) = runs.iter().rfind(|run| run.producer_id == id) {
+                let after = u64::from(run.first_record) + u64::from(run.record_count);
+                last = Some(batch.start.plus(after.saturating_sub(1)));
+            }
+        }
+        if let Some(lsn) = last {
+            return log.read(lsn).ok().map(|record| record.bytes().to_vec());
+        }
+        end = start;
+        span = span.saturating_mul(2);
+    }
+    None
+}
+
 pub(super) struct Producer {
     id: u128,
     /// Stored lines are submitted again, to get their LSNs: one line for each append, because the servers recognize each line
@@ -212,6 +246,8 @@ pub(super) struct Producer {
     next_line: u64,
     /// Number of lines that the log already holds.
     stored_lines: u64,
+    /// `None` after it was used.
+    last_stored: Option<LastStored>,
     /// With `--print-lsn`.
     publisher: Option<Arc<Publisher>>,
     /// The LSNs of the stored lines for the publisher. Each range comes with the number of its first line. Trimmed lines are
@@ -221,8 +257,13 @@ pub(super) struct Producer {
 
 impl Producer {
     /// A producer with this number of lines in the log.
-    pub(super) fn new(id: u128, stored_lines: u64, sends_again: bool) -> Producer {
-        // The lines are not compared, so tell the user: the name may belong to another input.
+    pub(super) fn new(
+        id: u128,
+        stored_lines: u64,
+        sends_again: bool,
+        last_stored: LastStored,
+    ) -> Producer {
+        // Only the last line is compared, so tell the user: the name may belong to another input.
         match stored_lines {
             0 => {}
             1 => print_message(
@@ -237,6 +278,7 @@ impl Producer {
             sends_again,
             next_line: 0,
             stored_lines,
+            last_stored: Some(last_stored),
             publisher: None,
             stored_lsns: VecDeque::new(),
         }
@@ -282,12 +324,29 @@ impl Producer {
     }
 
     /// Counts the next lines, and returns how many of them are stored already.
-    pub(super) fn skip(&mut self, lines: usize) -> usize {
+    pub(super) fn skip(&mut self, lines: &[&[u8]]) -> Result<usize, Failure> {
         let stored = self.stored_lines.saturating_sub(self.next_line);
-        let skipped = usize::try_from(stored).unwrap_or(usize::MAX).min(lines);
+        let skipped = usize::try_from(stored).unwrap_or(usize::MAX).min(lines.len());
+        if skipped > 0 && skipped as u64 == stored {
+            self.check_last_stored(lines[skipped - 1])?;
+        }
         self.publish(self.next_line + skipped as u64);
-        self.next_line += lines as u64;
-        skipped
+        self.next_line += lines.len() as u64;
+        Ok(skipped)
+    }
+
+    /// Fails if the log holds another record in the place of this line (N2).
+    fn check_last_stored(&mut self, line: &[u8]) -> Result<(), Failure> {
+        let stored = self.last_stored.take().and_then(|last_stored| last_stored(line));
+        if stored.is_none_or(|stored| stored == line) {
+            return Ok(());
+        }
+        let number = self.stored_lines;
+        Err(format!(
+            "line {number} of this input differs from line {number} that the log holds under this \
+             name: nothing was stored; use another --producer name for another input"
+        )
+        .into())
     }
 
     /// Publishes the LSNs of stored lines below the number `to`.

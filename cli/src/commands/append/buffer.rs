@@ -1,69 +1,58 @@
 //! `append --buffer`: a log in a directory keeps the lines until the servers have them.
 //!
+//! The input thread adds lines to the log. The main thread sends them in passes, each with one
+//! connection and one producer. `mark` chooses the producers, `directory` opens the log, and `kept`
+//! reads it.
+//!
 //! Invariants
-//!  B1. The servers store every line once, also if the command was killed: they know how many lines of the buffer they have.
-//!                                                                    test `a_buffer_survives_its_command` in tests/terminal.rs
+//!  B1. The servers store every line once, also if the command was killed: they know how many lines
+//!      of the buffer they have.          test `a_buffer_survives_its_command` in tests/terminal.rs
 //!  B2. While the input is open, only an error that stays ends the command.
-//!                                                test `a_lasting_error_ends_a_command_with_a_buffer` in tests/terminal.rs
+//!                         test `a_lasting_error_ends_a_command_with_a_buffer` in tests/terminal.rs
 //!  B3. Lines that are kept go to the log and stream for which they came.
-//!                                                            test `kept_lines_stay_with_their_stream` in tests/terminal.rs
+//!                                     test `kept_lines_stay_with_their_stream` in tests/terminal.rs
+//!  B4. Damage costs only the lines of the damaged batches. The command reports them, and fails at
+//!      its end.                        test `damage_costs_only_the_damaged_lines` in tests/buffer.rs
 //!
 //! Bounds: [`BYTES_MAX`] on the disk. Then the command stops reading, and the pipe fills.
 
+mod directory;
+mod kept;
+mod mark;
+
 use std::collections::VecDeque;
-use std::hash::{BuildHasher, RandomState};
-use std::io::{self, Read};
-use std::path::Path;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::{AppendError, Config, Log, Lsn, RECORD_BYTES_MAX, Tail};
+use cairnlog_engine::{AppendError, ChangeError, Config, Log, Lsn, RECORD_BYTES_MAX};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::input::{Input, Lines, Taken};
+use super::input::{Input, Lines, Source, Taken};
 use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, Transfer, append_to_servers, join, start};
 use crate::args::Cluster;
-use crate::commands::place;
 use crate::exit::Failure;
 use crate::output::print_message;
+use kept::{Kept, end_of_damage};
+use mark::Mark;
 
 /// In unit tests, the first segment fills the buffer.
 const BYTES_MAX: u64 = if cfg!(test) { 1 } else { 1 << 30 };
-/// Room for the longest line. Each start reads about as much.
-const SEGMENT_BYTES: u64 = 17 << 20;
 /// Time between two looks for room, or for the end of the input.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two attempts to send the lines.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two changes of the mark on the disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
+/// A shorter wait for room is not reported: a small buffer is full whenever the input is faster
+/// than the servers.
+const QUIET_WAIT: Duration = Duration::from_secs(1);
 /// Longer names of streams are saved as a hash.
 const NAME_BYTES_MAX: usize = 400;
-
-/// How far the servers are. Lines count from the first one of the buffer, from 0.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Mark {
-    /// The producer under which the servers know the lines from `base` on.
-    pub(super) id: u128,
-    pub(super) base: u64,
-    /// The servers have all lines before this one.
-    pub(super) sent: u64,
-}
-
-impl Mark {
-    /// The servers know no line from this one on.
-    fn new(sent: u64) -> Mark {
-        Mark { id: RandomState::new().hash_one(sent).into(), base: sent, sent }
-    }
-
-    /// The name of the producer in a stream.
-    pub(super) fn producer(&self) -> String {
-        format!("append-{:x}", self.id)
-    }
-}
 
 /// Where the lines belong. `None` if that is not known yet, or for the stream: no stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -89,12 +78,40 @@ impl Destination {
     }
 }
 
+/// What the user cell of the log holds.
+struct Saved {
+    mark: Mark,
+    destination: Destination,
+}
+
+impl Saved {
+    fn decode(cell: &[u8]) -> Option<Saved> {
+        let (mark, destination) = serde_json::from_slice(cell).ok()?;
+        Some(Saved { mark, destination })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(&(&self.mark, &self.destination)).expect("it has numbers and texts")
+    }
+}
+
+/// How far the sending has come.
+struct Sending {
+    saved: Saved,
+    saved_at: Instant,
+    /// Whether the servers may have lines under the numbers of the mark.
+    is_mark_used: bool,
+    /// Whether the current pass has read the last line of the input.
+    is_drained: Arc<AtomicBool>,
+    /// Lines that damage has destroyed before they were sent.
+    lost: u64,
+}
+
 #[derive(Clone)]
 pub(super) struct Buffer {
+    directory: PathBuf,
     log: Log,
-    destination: Arc<Mutex<Destination>>,
-    /// And when it was saved.
-    mark: Arc<Mutex<(Mark, Instant)>>,
+    sending: Arc<Mutex<Sending>>,
     /// The number of the line behind one that a log does not take, or 0.
     skipped: Arc<AtomicU64>,
     /// The longest line that the servers take, as far as their refusals have told it.
@@ -109,23 +126,35 @@ pub(super) fn append(
     cluster: &Cluster,
     directory: &Path,
 ) -> Result<(), Failure> {
-    let (filling, sending) = (Arc::new(()), Arc::new(()));
-    let emptying = Arc::downgrade(&sending);
-    let stream = transfer.args.stream.as_deref();
-    let buffer = Buffer::open(directory, Arc::downgrade(&filling), stream)?;
     let Transfer { args, input, terminal, outage, .. } = transfer;
-    let (source, keeping) = (input.source.clone(), buffer.clone());
-    let lines = Lines::new(STREAM_LINE_BYTES_MAX, BATCH_BYTES_MAX);
+    let filling = Arc::new(());
+    let emptying = Arc::new(());
+    let config = directory::config(directory)?;
+    let stream = args.stream.as_deref();
+    let buffer = Buffer::open(directory, &config, Arc::downgrade(&filling), stream)?;
+    let source = input.source.clone();
+    let keeper = Keeper {
+        buffer: buffer.clone(),
+        source: source.clone(),
+        timeout: args.timeout(),
+        emptying: Arc::downgrade(&emptying),
+    };
+    let lines = Lines::new(STREAM_LINE_BYTES_MAX.min(config.record_bytes_max), BATCH_BYTES_MAX);
     let keep = move |lines: &[&[u8]], _| {
         let _lives = &filling;
-        keeping.keep(lines, &emptying)
+        keeper.keep(lines)
     };
     let (feeding, _) = start(input, lines, keep, Some((terminal, 2 * args.timeout())))?;
     let sent = loop {
-        // `resume` sets where it begins.
-        let input = Input::new(source.clone(), Box::new(io::empty()));
-        let (again, kept) = (outage.clone(), Some(buffer.clone()));
-        let pass = Transfer { args, input, terminal, outage: again, publisher: None, buffer: kept };
+        let pass = Transfer {
+            args,
+            // `resume` sets where it begins.
+            input: Input::new(source.clone(), Box::new(io::empty())),
+            terminal,
+            outage: outage.clone(),
+            publisher: None,
+            buffer: Some(buffer.clone()),
+        };
         match append_to_servers(pass, cluster) {
             Err(failure)
                 if failure.is_temporary
@@ -134,71 +163,103 @@ pub(super) fn append(
                 std::thread::sleep(RETRY_INTERVAL);
             }
             Ok(()) if buffer.pass_skipped()? => {}
+            Ok(()) if !buffer.is_drained() && !terminal.is_stopped() => {}
             // The next pass skips what is too long.
             Err(failure) if buffer.learn_limit(&failure) => {}
             sent => break sent,
         }
     };
-    drop(sending);
+    drop(emptying);
     // The input thread may wait for a line, and then ends with the process.
     let waits = sent.is_err() && source.is_open();
-    let ended = sent.and(if waits { Ok(()) } else { join(feeding, terminal) });
-    let mark = buffer.mark();
-    // The servers know it, too.
-    let _ = buffer.save(&mark);
-    let kept = buffer.end() - mark.sent;
-    ended.map_err(|failure| match kept {
-        0 => failure,
-        _ => failure.and(&format!("{kept} lines are kept for the next start")),
-    })
+    buffer.finish(sent.and(if waits { Ok(()) } else { join(feeding, terminal) }))
 }
 
 impl Buffer {
-    fn open(directory: &Path, filling: Weak<()>, stream: Option<&str>) -> Result<Buffer, Failure> {
-        let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
-        (config.parity, config.fork_reserve_bytes) = (false, 0);
-        // Most starts need little room, and should not wait for a whole segment.
-        config.prewrites_segments = false;
-        let (log, _) = place::open_log(directory, config)?;
+    fn open(
+        directory: &Path,
+        config: &Config,
+        filling: Weak<()>,
+        stream: Option<&str>,
+    ) -> Result<Buffer, Failure> {
+        let log = directory::open(directory, config)?;
+        let first = log.first_lsn().since(Lsn::FIRST);
+        let end = log.durable_lsn().since(Lsn::FIRST);
         let wanted = Destination::of(stream);
-        let saved: Option<(Mark, Destination)> = serde_json::from_slice(&log.cell()).ok();
-        let new = || (log.end_lsn() == Lsn::FIRST).then(|| (Mark::new(0), wanted.clone()));
-        let Some((mark, mut destination)) = saved.clone().or_else(new) else {
-            return Err(format!("{} has a log that is no buffer", directory.display()).into());
+        let saved = match Saved::decode(&log.cell()) {
+            Some(Saved { mark, destination }) if mark.sent < end => {
+                if destination.stream != wanted.stream {
+                    return Err(destination.refuse(end - mark.sent));
+                }
+                Saved { mark: mark.restarted(end, stream), destination }
+            }
+            Some(Saved { mark, .. }) => {
+                Saved { mark: mark.restarted(end, stream), destination: wanted }
+            }
+            None if end == 0 => Saved { mark: Mark::new(0), destination: wanted },
+            None if directory::has_label(directory) => {
+                print_message(format_args!(
+                    "the buffer has lost its note of what was sent: it sends all its {} lines, and \
+                     the servers may store some of them twice",
+                    end - first
+                ));
+                Saved { mark: Mark::new(first), destination: wanted }
+            }
+            None => {
+                return Err(format!("{} has a log that is no buffer", directory.display()).into());
+            }
         };
-        let kept = log.durable_lsn().since(Lsn::FIRST.plus(mark.sent));
-        if kept == 0 {
-            destination = wanted;
-        } else if destination.stream != wanted.stream {
-            return Err(destination.refuse(kept));
-        }
-        let is_saved = saved.is_some_and(|(_, saved)| saved == destination);
-        let (mark, destination) = ((mark, Instant::now()).into(), Arc::new(destination.into()));
-        let (skipped, line_bytes_max) = (Arc::default(), Arc::new(RECORD_BYTES_MAX.into()));
-        let mark = Arc::new(mark);
-        let buffer = Buffer { log, destination, mark, skipped, line_bytes_max, filling };
-        if !is_saved {
-            buffer.save(&buffer.mark())?;
-        }
+        directory::add_label(directory);
+        let sending = Sending {
+            is_mark_used: saved.mark.end.is_some(),
+            saved,
+            saved_at: Instant::now(),
+            is_drained: Arc::default(),
+            lost: 0,
+        };
+        let buffer = Buffer {
+            directory: directory.to_owned(),
+            log,
+            sending: Arc::new(Mutex::new(sending)),
+            skipped: Arc::default(),
+            line_bytes_max: Arc::new(RECORD_BYTES_MAX.into()),
+            filling,
+        };
+        // Before a line is added, so that the next start knows which lines came from this one.
+        buffer.save(&mut buffer.sending.lock())?;
         Ok(buffer)
+    }
+
+    /// The result of the command, with what the buffer has kept and lost.
+    fn finish(&self, mut ended: Result<(), Failure>) -> Result<(), Failure> {
+        let kept = self.kept();
+        let mut sending = self.sending.lock();
+        // The servers know the mark, too.
+        let _ = self.save(&mut sending);
+        if sending.lost > 0 {
+            let text = format!("{} lines were lost by damage to the buffer", sending.lost);
+            ended = Err(match ended {
+                Ok(()) => Failure::no(text),
+                Err(failure) => failure.and(&text),
+            });
+        }
+        ended.map_err(|failure| match kept {
+            0 => failure,
+            _ => failure.and(&format!("{kept} lines are kept for the next start")),
+        })
     }
 
     /// Checks that the lines are for the log with this id. Servers without a log do not tell it.
     pub(super) fn check_log(&self, log_id: Option<&str>) -> Result<(), Failure> {
         let Some(log_id) = log_id else { return Ok(()) };
-        let kept = self.end() - self.mark().sent;
-        let mut destination = self.destination.lock();
-        match &destination.log_id {
+        let kept = self.kept();
+        let mut sending = self.sending.lock();
+        match &sending.saved.destination.log_id {
             Some(known) if known == log_id => return Ok(()),
             Some(_) => return Err(Destination::default().refuse(kept)),
-            None => destination.log_id = Some(log_id.to_owned()),
+            None => sending.saved.destination.log_id = Some(log_id.to_owned()),
         }
-        drop(destination);
-        self.save(&self.mark())
-    }
-
-    pub(super) fn mark(&self) -> Mark {
-        self.mark.lock().0
+        self.save(&mut sending)
     }
 
     pub(super) fn line_bytes_max(&self) -> usize {
@@ -219,45 +280,77 @@ impl Buffer {
         self.log.durable_lsn().since(Lsn::FIRST)
     }
 
-    /// Adds lines. Waits for room while `emptying` lives.
-    fn keep(&self, lines: &[&[u8]], emptying: &Weak<()>) -> Result<Taken, Failure> {
-        let mut is_told = false;
-        loop {
-            let has_room = self.log.stats().segment_bytes <= BYTES_MAX;
-            match has_room.then(|| self.log.append_batch(lines)) {
-                None | Some(Err(AppendError::Full(_))) => {}
-                // The line was skipped.
-                Some(Err(AppendError::Empty)) => return Ok(Taken::All),
-                Some(kept) => return Ok(kept.map(|_| Taken::All)?),
-            }
-            if !std::mem::replace(&mut is_told, true) {
-                print_message("the buffer is full: the input waits until the servers take lines");
-            }
-            if emptying.strong_count() == 0 {
-                print_message("the rest of the input is not kept");
-                return Ok(Taken::Over);
-            }
-            // Without it, there is no room yet.
-            let _ = self.save(&self.mark());
-            std::thread::sleep(LOOK_INTERVAL);
-        }
+    /// The number of lines that are not known to be sent.
+    fn kept(&self) -> u64 {
+        let sent = self.sending.lock().saved.mark.sent;
+        self.end().saturating_sub(sent)
     }
 
-    /// Lets the input begin with the first line that the servers do not have. `stored`: how many they have under the id.
-    pub(super) fn resume(&self, stored: u64, input: &mut Input) -> Result<Mark, Failure> {
-        let (mark, _) = &mut *self.mark.lock();
-        let next = mark.base + stored;
-        if (mark.sent..=self.end()).contains(&next) {
-            mark.sent = next;
-        } else {
-            // They have forgotten the id, or an operator has cut their log back.
-            *mark = Mark::new(mark.sent);
-            self.save(mark)?;
+    fn is_drained(&self) -> bool {
+        self.sending.lock().is_drained.load(Ordering::Relaxed)
+    }
+
+    /// Lets the input begin with the first intact line that the servers do not have. `ask` gets
+    /// from them the number of a mark's producer; see [`Mark::number_at`].
+    pub(super) fn resume(
+        &self,
+        input: &mut Input,
+        ask: impl FnOnce(&Mark) -> Result<u64, Failure>,
+    ) -> Result<Mark, Failure> {
+        let sending = self.sending.lock();
+        let mut mark = sending.saved.mark;
+        let is_used = sending.is_mark_used;
+        drop(sending);
+        // For a producer that is new to them, servers may search their whole log.
+        if is_used {
+            mark = mark.confirmed(ask(&mark)?, self.end());
         }
-        let (tail, text) = (self.log.tail(Lsn::FIRST.plus(mark.sent))?, VecDeque::new());
-        input.reader = Box::new(Kept { tail, text, filling: self.filling.clone() });
+        let intact = self.first_intact_line(mark.sent)?;
+        let lost = intact - mark.sent;
+        if lost > 0 {
+            print_message(format_args!(
+                "{}: damage has destroyed {lost} lines before they were sent: lines {} to {intact} \
+                 of the buffer",
+                self.directory.display(),
+                mark.sent + 1
+            ));
+        }
+        // A log accepts no number after a gap.
+        if lost > 0 || mark.is_finished() {
+            mark = Mark::new(intact);
+        }
+        let mut sending = self.sending.lock();
+        let is_new = mark.id != sending.saved.mark.id;
+        sending.saved.mark = mark;
+        sending.is_mark_used = true;
+        sending.is_drained = Arc::default();
+        sending.lost += lost;
+        if is_new {
+            self.save(&mut sending)?;
+        }
         input.lines = mark.sent;
-        Ok(*mark)
+        let start = Lsn::FIRST.plus(mark.sent);
+        input.reader = Box::new(Kept {
+            tail: self.log.tail(start)?,
+            start,
+            end: mark.end.map_or(Lsn::MAX, |end| Lsn::FIRST.plus(end)),
+            text: VecDeque::new(),
+            filling: self.filling.clone(),
+            is_drained: Arc::clone(&sending.is_drained),
+        });
+        Ok(mark)
+    }
+
+    /// The first line from this one on that damage has not destroyed.
+    fn first_intact_line(&self, line: u64) -> Result<u64, Failure> {
+        let mut next = Lsn::FIRST.plus(line);
+        loop {
+            match end_of_damage(&self.log, next) {
+                Ok(Some(end)) => next = end,
+                Ok(None) => return Ok(next.since(Lsn::FIRST)),
+                Err(error) => return Err(Failure::from(error).and_repair(&self.directory)),
+            }
+        }
     }
 
     /// The lines before this one are skipped. A log takes no number behind a gap, so that the next lines need another producer.
@@ -274,57 +367,102 @@ impl Buffer {
     fn pass_skipped(&self) -> Result<bool, Failure> {
         let next = self.skipped.swap(0, Ordering::Relaxed);
         if next > 0 {
-            let (mark, _) = &mut *self.mark.lock();
-            *mark = Mark::new(next);
-            self.save(mark)?;
+            let mut sending = self.sending.lock();
+            sending.saved.mark = Mark::new(next);
+            sending.is_mark_used = false;
+            self.save(&mut sending)?;
         }
         Ok(next > 0)
     }
 
     /// The servers have all lines before this one, or these are skipped.
     pub(super) fn note_sent(&self, next: u64) {
-        let (mark, saved) = &mut *self.mark.lock();
-        mark.sent = next;
-        if saved.elapsed() > SAVE_INTERVAL {
-            // The servers know it, too.
-            let _ = self.save(mark);
-            *saved = Instant::now();
+        let mut sending = self.sending.lock();
+        sending.saved.mark.sent = next;
+        if sending.saved_at.elapsed() > SAVE_INTERVAL {
+            // The servers know the mark, too.
+            let _ = self.save(&mut sending);
         }
     }
 
-    /// Notes the mark on the disk, and drops what was sent.
-    fn save(&self, mark: &Mark) -> Result<(), Failure> {
-        let saved = (mark, &*self.destination.lock());
-        self.log.set_cell(&serde_json::to_vec(&saved).expect("it has numbers and texts"))?;
-        self.log.trim(Lsn::FIRST.plus(mark.sent))?;
-        Ok(())
+    /// Notes the mark on the disk, and drops what was sent. The lock of `sending` keeps an older
+    /// mark from replacing a newer one.
+    fn save(&self, sending: &mut Sending) -> Result<(), Failure> {
+        sending.saved_at = Instant::now();
+        self.log.set_cell(&sending.saved.encode())?;
+        match self.log.trim(Lsn::FIRST.plus(sending.saved.mark.sent)) {
+            // The next save tries again.
+            Ok(_) | Err(ChangeError::Full(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 }
 
-/// The lines of a buffer as text, until no more are added.
-struct Kept {
-    tail: Tail,
-    text: VecDeque<u8>,
-    filling: Weak<()>,
+/// Adds the lines of the input to a buffer.
+struct Keeper {
+    buffer: Buffer,
+    source: Source,
+    /// How long to wait for free space after the input has ended.
+    timeout: Duration,
+    /// Lives while lines are sent.
+    emptying: Weak<()>,
 }
 
-impl Read for Kept {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut wait = LOOK_INTERVAL;
-        while self.text.len() < buffer.len() {
-            // Looked at first, so that no line is missed.
-            let is_over = self.filling.strong_count() == 0;
-            match self.tail.next_timeout(wait).map_err(io::Error::other)? {
-                Some(line) => {
-                    self.text.extend(line.bytes());
-                    self.text.push_back(b'\n');
-                    wait = Duration::ZERO;
-                }
-                None if is_over || !self.text.is_empty() => break,
-                None => {}
+/// What a full buffer waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Awaited {
+    Servers,
+    FreeSpace,
+}
+
+impl Keeper {
+    /// Adds lines. Waits for room while lines are sent.
+    fn keep(&self, lines: &[&[u8]]) -> Result<Taken, Failure> {
+        let Buffer { log, sending, directory, .. } = &self.buffer;
+        let mut awaited = Awaited::Servers;
+        let mut since = Instant::now();
+        let mut is_told = false;
+        loop {
+            let has_room = log.stats().segment_bytes <= BYTES_MAX;
+            let now_awaited = match has_room.then(|| log.append_batch(lines)) {
+                Some(Err(AppendError::Full(_))) if self.buffer.kept() == 0 => Awaited::FreeSpace,
+                None | Some(Err(AppendError::Full(_))) => Awaited::Servers,
+                // The line was skipped.
+                Some(Err(AppendError::Empty)) => return Ok(Taken::All),
+                Some(kept) => return Ok(kept.map(|_| Taken::All)?),
+            };
+            if now_awaited != awaited {
+                awaited = now_awaited;
+                since = Instant::now();
+                is_told = false;
             }
+            if self.emptying.strong_count() == 0 {
+                print_message("the buffer is full: the rest of the input is not kept");
+                return Ok(Taken::Over);
+            }
+            let name = directory.display();
+            let is_late = since.elapsed() > self.timeout && !self.source.is_open();
+            if awaited == Awaited::FreeSpace && is_late {
+                let advice = "free some space, or use another --buffer";
+                let text = "the disk is full, and the rest of the input is not stored";
+                return Err(format!("{name}: {text}: {advice}").into());
+            }
+            if !is_told && since.elapsed() > QUIET_WAIT {
+                is_told = true;
+                match awaited {
+                    Awaited::Servers => print_message(
+                        "the buffer is full: the input waits until the servers take lines",
+                    ),
+                    Awaited::FreeSpace => print_message(format_args!(
+                        "{name}: the disk is full, although the servers have all lines of the \
+                         buffer: the input waits for free space"
+                    )),
+                }
+            }
+            // Drops what was sent. If that fails, there is no room yet.
+            let _ = self.buffer.save(&mut sending.lock());
+            std::thread::sleep(LOOK_INTERVAL);
         }
-        self.text.read(buffer)
     }
 }
 
@@ -361,7 +499,7 @@ mod tests {
     #[test]
     fn refusals_name_the_limit() {
         let scratch = tempfile::tempdir().unwrap();
-        let buffer = Buffer::open(scratch.path(), Weak::new(), None).unwrap();
+        let buffer = Buffer::open(scratch.path(), &Config::default(), Weak::new(), None).unwrap();
         let refusal = |bytes_max| {
             let error = AppendError::RecordTooLarge { bytes: 1 << 20, bytes_max };
             Failure::from(error).and("lines stored: 7")
@@ -369,6 +507,5 @@ mod tests {
         assert!(buffer.learn_limit(&refusal(9000)) && !buffer.learn_limit(&refusal(9000)));
         assert!(!buffer.learn_limit(&"the disk is full".into()));
         assert_eq!(buffer.line_bytes_max(), 9000);
-        assert!(Config::with_segment_bytes(SEGMENT_BYTES).record_bytes_max == RECORD_BYTES_MAX);
     }
 }

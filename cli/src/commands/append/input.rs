@@ -11,6 +11,8 @@
 //!
 //! Bounds: the buffer holds the longest line and two times [`CHUNK_BYTES`].
 
+use std::error::Error;
+use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read, Seek, Write};
 use std::os::fd::AsFd;
@@ -42,6 +44,18 @@ pub(super) enum Taken {
     /// No more lines are taken.
     Over,
 }
+
+/// The error of a reader that has no more lines now, although the input has not ended.
+#[derive(Debug)]
+pub(super) struct Pause;
+
+impl fmt::Display for Pause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the input pauses")
+    }
+}
+
+impl Error for Pause {}
 
 /// The file that lines come from.
 #[derive(Clone)]
@@ -133,6 +147,11 @@ impl Input {
     ) -> Result<(), Failure> {
         loop {
             let more = lines.fill(&mut self.reader);
+            if let Err(error) = &more
+                && error.get_ref().is_some_and(|error| error.is::<Pause>())
+            {
+                return Ok(());
+            }
             if !matches!(more, Ok(true)) {
                 self.source.has_ended.store(true, Ordering::Relaxed);
             }
@@ -176,7 +195,8 @@ impl Input {
         let first = self.lines;
         self.lines += batch.len() as u64;
         if let Some(producer) = &mut self.producer {
-            for line in batch.drain(..producer.skip(batch.len())) {
+            let stored = producer.skip(&batch)?;
+            for line in batch.drain(..stored) {
                 if producer.sends_again {
                     take(&[line], self.lines)?;
                 }

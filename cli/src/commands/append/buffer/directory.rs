@@ -1,0 +1,197 @@
+//! Opens the directory of a buffer: chooses segments that fit the disk, and repairs damage.
+//!
+//! Invariants
+//!  D1. A log of another program is never repaired.
+//!                                  test `a_damaged_log_that_is_no_buffer_stays` in tests/buffer.rs
+//!  D2. The disk has room for two segments, because a segment is dropped only after the next one
+//!      has begun.                              test `a_small_disk_is_enough` in tests/buffer.rs
+
+use std::fs::{self, File};
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf, absolute};
+
+use cairnlog_engine::disk::CONTROL_DIRECTORY;
+use cairnlog_engine::offline::{Inspected, inspect, repair};
+use cairnlog_engine::{Config, Log, Verdict};
+use rustix::process::geteuid;
+
+use super::Saved;
+use crate::commands::place;
+use crate::exit::{Context, Failure};
+use crate::output::print_message;
+
+/// Room for the longest line. Each start reads about as much.
+const SEGMENT_BYTES: u64 = 17 << 20;
+/// Room for the longest batch of short lines.
+const SEGMENT_BYTES_MIN: u64 = 512 << 10;
+/// Room for the other files of a log, and for the file system's own needs.
+const OTHER_BYTES: u64 = 1 << 20;
+/// A smaller disk gets segments of at most a quarter of its room.
+const SMALL_SEGMENTS: u64 = 4;
+const ROOM_BYTES_MIN: u64 = SMALL_SEGMENTS * SEGMENT_BYTES_MIN;
+
+/// The space that a buffer has on its disk.
+#[derive(Clone, Copy, Debug, Default)]
+struct Room {
+    free_bytes: u64,
+    /// The segment files that it has already.
+    own_bytes: u64,
+    /// The longest of them.
+    longest_bytes: u64,
+}
+
+impl Room {
+    /// `None` if the file system does not report its size.
+    fn of(directory: &Path) -> Option<Room> {
+        let path = absolute(directory).ok()?;
+        let disk = path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
+        if disk.f_blocks == 0 {
+            return None;
+        }
+        let free_blocks = if geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
+        let free_bytes = free_blocks.saturating_mul(disk.f_frsize);
+        let mut room = Room { free_bytes, ..Room::default() };
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+            if entry.path().extension().is_some_and(|ending| ending == "seg" || ending == "spare") {
+                let bytes = entry.metadata().map_or(0, |metadata| metadata.len());
+                room.own_bytes = room.own_bytes.saturating_add(bytes);
+                room.longest_bytes = room.longest_bytes.max(bytes);
+            }
+        }
+        Some(room)
+    }
+
+    fn bytes(self) -> u64 {
+        self.free_bytes.saturating_add(self.own_bytes)
+    }
+
+    /// The length of new segments. `None` if there is no room for a new buffer. One that exists
+    /// always opens, because its lines must be sent.
+    fn segment_bytes(self) -> Option<u64> {
+        if self.bytes() >= 2 * SEGMENT_BYTES + OTHER_BYTES {
+            return Some(SEGMENT_BYTES);
+        }
+        if self.own_bytes == 0 && self.bytes() < ROOM_BYTES_MIN {
+            return None;
+        }
+        let beside_longest = (self.bytes() - self.longest_bytes) / 2;
+        let most = beside_longest.min(self.bytes() / SMALL_SEGMENTS).max(SEGMENT_BYTES_MIN);
+        // A power of two rarely changes between starts, so that the files are reused.
+        Some(1 << most.ilog2())
+    }
+}
+
+/// The settings of the log in this directory.
+pub(super) fn config(directory: &Path) -> Result<Config, Failure> {
+    let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
+    if let Some(room) = Room::of(directory) {
+        let name = directory.display();
+        let bytes = room.bytes();
+        let Some(segment_bytes) = room.segment_bytes() else {
+            return Err(format!(
+                "{name}: the disk has {bytes} bytes free, and a buffer needs {ROOM_BYTES_MIN}: \
+                 free some space, or use another --buffer"
+            )
+            .into());
+        };
+        config = Config::with_segment_bytes(segment_bytes);
+        if segment_bytes < SEGMENT_BYTES {
+            print_message(format_args!(
+                "{name}: the disk has only {bytes} bytes for the buffer, so a line may have at \
+                 most {} bytes",
+                config.record_bytes_max
+            ));
+        }
+    }
+    config.parity = false;
+    config.fork_reserve_bytes = 0;
+    // Most starts need little room, and should not wait for a whole segment.
+    config.prewrites_segments = false;
+    Ok(config)
+}
+
+/// Opens the log. A damaged buffer is repaired first: the program that writes the input cannot
+/// wait for an operator.
+pub(super) fn open(directory: &Path, config: &Config) -> Result<Log, Failure> {
+    let failure = match place::open_log(directory, config.clone()) {
+        Ok((log, _)) => return Ok(log),
+        Err(failure) => failure,
+    };
+    if !(is_buffer(directory) && is_damaged(directory)) {
+        return Err(failure);
+    }
+    let name = directory.display();
+    let report = repair(directory, true).context(format!("{name}: cannot repair the buffer"))?;
+    print_message(format_args!("{name}: the buffer was damaged, and is repaired"));
+    for kept in report.kept {
+        let path = directory.join(kept);
+        print_message(format_args!("{} is the damaged file, and can be removed", path.display()));
+    }
+    let (log, _) = place::open_log(directory, config.clone())?;
+    Ok(log)
+}
+
+/// Whether damage keeps the log from opening.
+fn is_damaged(directory: &Path) -> bool {
+    let Ok(plan) = repair(directory, false) else { return false };
+    // A log without a superblock has no verdict.
+    matches!(plan.verdict, None | Some(Verdict::Damaged(_) | Verdict::LostDurable { .. }))
+}
+
+/// An empty file that identifies a buffer even if its superblock is lost.
+fn label(directory: &Path) -> PathBuf {
+    directory.join(CONTROL_DIRECTORY).join("buffer")
+}
+
+pub(super) fn has_label(directory: &Path) -> bool {
+    label(directory).exists()
+}
+
+/// Best effort: a buffer works without its label, and the next start tries again.
+pub(super) fn add_label(directory: &Path) {
+    if !has_label(directory) {
+        let _ = fs::create_dir(directory.join(CONTROL_DIRECTORY));
+        let _ = File::create(label(directory));
+    }
+}
+
+/// Whether a log that does not open is a buffer.
+fn is_buffer(directory: &Path) -> bool {
+    let mut has_mark = false;
+    // A directory that cannot be read does not count as a buffer.
+    let _ = inspect(directory, &mut |found| {
+        let Inspected::Superblock { content, .. } = found else {
+            return ControlFlow::Break(());
+        };
+        has_mark |= content.is_ok_and(|superblock| Saved::decode(&superblock.cell).is_some());
+        ControlFlow::Continue(())
+    });
+    has_mark || has_label(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::RECORD_BYTES_MAX;
+
+    use super::*;
+    use crate::commands::append::BATCH_BYTES_MAX;
+
+    #[test]
+    fn two_segments_always_fit() {
+        for free_bytes in (0..80 << 20).step_by(100_000) {
+            match (Room { free_bytes, ..Room::default() }).segment_bytes() {
+                Some(bytes) => assert!(2 * bytes + OTHER_BYTES <= free_bytes, "{free_bytes}"),
+                None => assert!(free_bytes < ROOM_BYTES_MIN),
+            }
+            let used = Room { free_bytes, own_bytes: SEGMENT_BYTES, longest_bytes: SEGMENT_BYTES };
+            let bytes = used.segment_bytes().unwrap();
+            assert!(bytes <= free_bytes.max(SEGMENT_BYTES_MIN), "{free_bytes}");
+        }
+    }
+
+    #[test]
+    fn segments_have_room_for_lines() {
+        assert_eq!(Config::with_segment_bytes(SEGMENT_BYTES).record_bytes_max, RECORD_BYTES_MAX);
+        assert!(Config::with_segment_bytes(SEGMENT_BYTES_MIN).batch_bytes_max >= BATCH_BYTES_MAX);
+    }
+}

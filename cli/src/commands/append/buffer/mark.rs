@@ -1,0 +1,178 @@
+//! Under which producer the servers know the lines of a buffer, and how many of them they have.
+//!
+//! The servers compare numbers, not lines. A buffer may be a copy, for example from a machine
+//! image, and nothing in its directory shows that. So each start of the command gives the lines
+//! that it adds numbers which no other start uses:
+//!
+//! | the start finds | its own lines get |
+//! | --- | --- |
+//! | unsent lines | a new producer. The unsent lines keep theirs, which all copies share |
+//! | none, for a log | a new producer |
+//! | none, for a stream | the same producer, from a random higher epoch on |
+//!
+//! A stream accepts only 1,000 producers in a week, which a command that starts each minute would
+//! use up. If two copies continue with one producer, the stream fences the lower epoch, and that
+//! copy changes to a new producer.
+//!
+//! Invariants
+//!  M1. A line counts as stored only if the servers got that line.
+//!                                         test `a_copy_of_a_buffer_loses_no_line` in tests/buffer.rs
+
+use std::hash::{BuildHasher, RandomState};
+
+use serde::{Deserialize, Serialize};
+
+/// The epochs of a start begin up to this far after those of the start before.
+const EPOCH_JUMP_MAX: u64 = 1 << 48;
+/// Beyond this epoch, which takes about 32,000 starts, a stream gets a new producer.
+const FIRST_EPOCH_MAX: u64 = 1 << 62;
+/// If the servers are at most this many lines beyond the end of a mark, the original of this
+/// buffer has continued it. A random jump lands there once in 16 million times.
+const CONTINUED_LINES_MAX: u64 = 1 << 24;
+
+/// Lines count from the first one of the buffer, from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::commands::append) struct Mark {
+    /// The producer under which the servers know the lines from `base` on.
+    pub(in crate::commands::append) id: u128,
+    base: u64,
+    /// The servers have all lines before this one.
+    pub(in crate::commands::append) sent: u64,
+    /// Replaces `id` in a stream. Versions without this field use `id`, which the stream does not
+    /// know, and so never mistake the epoch of an earlier start for a number of lines.
+    #[serde(default)]
+    continued: Option<Continued>,
+    /// The lines from this one on came from a later start, and need another producer.
+    #[serde(default)]
+    pub(super) end: Option<u64>,
+}
+
+/// The producer of an earlier start, which a stream knows already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Continued {
+    id: u128,
+    /// The epoch at the line `base`.
+    epoch: u64,
+}
+
+fn random() -> u64 {
+    RandomState::new().hash_one(())
+}
+
+impl Mark {
+    /// A new producer, for the lines from `sent` on.
+    pub(super) fn new(sent: u64) -> Mark {
+        Mark { id: random().into(), base: sent, sent, continued: None, end: None }
+    }
+
+    /// The name of the producer in a stream.
+    pub(in crate::commands::append) fn producer(&self) -> String {
+        format!("append-{:x}", self.id_in_stream())
+    }
+
+    fn id_in_stream(&self) -> u128 {
+        self.continued.map_or(self.id, |continued| continued.id)
+    }
+
+    /// The number of the line `base` at the servers. Always 0 in a log.
+    fn first_number(&self) -> u64 {
+        self.continued.map_or(0, |continued| continued.epoch)
+    }
+
+    /// The number that the servers report when they have all lines before this one: the next
+    /// sequence in a log, or the producer's epoch in a stream.
+    pub(in crate::commands::append) fn number_at(&self, line: u64) -> u64 {
+        self.first_number().saturating_add(line.saturating_sub(self.base))
+    }
+
+    /// The mark of a start that finds this one, and lines up to `end`. `stream` is where the
+    /// lines of that start go.
+    pub(super) fn restarted(self, end: u64, stream: Option<&str>) -> Mark {
+        if self.sent < end {
+            return Mark { end: Some(self.end.unwrap_or(end).min(end)), ..self };
+        }
+        let epoch = self.number_at(self.sent).saturating_add(1 + random() % EPOCH_JUMP_MAX);
+        if stream.is_none() || self.end.is_some() || epoch > FIRST_EPOCH_MAX {
+            return Mark::new(end);
+        }
+        Mark { continued: Some(Continued { id: self.id_in_stream(), epoch }), ..Mark::new(end) }
+    }
+
+    /// The mark after the servers have reported `number` for its producer. The buffer has lines
+    /// up to `end`.
+    pub(super) fn confirmed(self, number: u64, end: u64) -> Mark {
+        let stored = self.base.saturating_add(number.saturating_sub(self.first_number()));
+        if (self.sent..=self.end.unwrap_or(end)).contains(&stored) {
+            return Mark { sent: stored, ..self };
+        }
+        match self.end {
+            Some(end) if stored > end && stored - end <= CONTINUED_LINES_MAX => Mark::new(end),
+            // The servers have forgotten the producer, their log was rolled back, or a copy of
+            // this buffer has taken the producer.
+            _ => Mark::new(self.sent),
+        }
+    }
+
+    /// Whether all lines of this producer are sent, and the next ones need another one.
+    pub(super) fn is_finished(&self) -> bool {
+        self.end.is_some_and(|end| self.sent >= end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STREAM: Option<&str> = Some("events");
+
+    /// Has sent `sent` lines under one producer.
+    fn after(sent: u64) -> Mark {
+        Mark { sent, ..Mark::new(0) }
+    }
+
+    #[test]
+    fn a_stream_keeps_its_producer_through_many_starts() {
+        let first = after(3);
+        let mut mark = first;
+        for end in 3..10_000 {
+            let number = mark.number_at(end);
+            mark = mark.restarted(end, STREAM);
+            assert!(mark.producer() == first.producer() && mark.number_at(end) > number);
+            // The stream does not know the new epochs yet.
+            assert_eq!(mark.confirmed(number, end + 1), mark);
+            mark.sent += 1;
+        }
+        let worn =
+            Mark { continued: Some(Continued { id: first.id, epoch: FIRST_EPOCH_MAX }), ..first };
+        assert_ne!(worn.restarted(3, STREAM).producer(), first.producer());
+        assert_ne!(first.restarted(3, None).producer(), first.producer());
+    }
+
+    #[test]
+    fn the_lines_of_another_copy_confirm_nothing() {
+        let image = after(7);
+        let starts = [image.restarted(7, STREAM), image.restarted(7, STREAM)];
+        for (own, other) in [(starts[0], starts[1]), (starts[1], starts[0])] {
+            assert_eq!(own.confirmed(other.number_at(30), 50).sent, 7);
+            let again = own.restarted(50, STREAM);
+            assert_eq!(again.confirmed(other.number_at(30), 90).sent, 7);
+            assert_eq!(again.confirmed(other.number_at(80), 90).sent, 7);
+        }
+    }
+
+    #[test]
+    fn the_original_confirms_only_the_lines_that_were_copied() {
+        let copy = after(7).restarted(20, STREAM).restarted(60, STREAM);
+        assert_eq!(copy.confirmed(12, 90), Mark { sent: 12, ..copy });
+        assert!(copy.confirmed(20, 90).is_finished());
+        let passed = copy.confirmed(45, 90);
+        assert!(passed.sent == 20 && passed.id != copy.id);
+    }
+
+    #[test]
+    fn a_mark_without_epoch_and_end_is_read() {
+        let mark: Mark = serde_json::from_str(r#"{"id":255,"base":4,"sent":9}"#).unwrap();
+        assert_eq!(mark.producer(), "append-ff");
+        assert_eq!(mark.restarted(30, STREAM).confirmed(11, 40).sent, 15);
+    }
+}
