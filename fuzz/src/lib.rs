@@ -11,6 +11,7 @@ pub mod producers;
 pub mod protocol;
 pub mod request;
 pub mod root;
+pub mod states;
 pub mod streams;
 
 mod forge;

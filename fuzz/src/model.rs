@@ -2,6 +2,7 @@
 //!
 //! Owns [`Model`], the configuration of the tested logs, and the comparison of a log with its model.
 
+use cairnlog_engine::disk::sim::OperationKind;
 use cairnlog_engine::{Config, Log, Lsn, ReadError, Record};
 
 /// Small segments and blocks, so that a few records fill several.
@@ -17,6 +18,20 @@ pub(crate) fn config() -> Config {
 
 pub(crate) const BLOCK_BYTES: u32 = 512;
 pub(crate) const RECORD_BYTES_MAX: usize = 20 << 10;
+
+/// The operations of the disk that a case can make fail.
+pub(crate) const OPERATION_KINDS: [OperationKind; 10] = [
+    OperationKind::Create,
+    OperationKind::Open,
+    OperationKind::Rename,
+    OperationKind::Remove,
+    OperationKind::List,
+    OperationKind::SyncDirectory,
+    OperationKind::Read,
+    OperationKind::Write,
+    OperationKind::Sync,
+    OperationKind::Submit,
+];
 
 /// The records of a log, at index LSN - 1, over all opens.
 #[derive(Clone, Debug, Default)]

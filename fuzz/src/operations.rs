@@ -9,10 +9,17 @@
 //!  O5. A ticket succeeds only if its own records are durable. A dropped record is reported: by its ticket or, if it was
 //!      buffered, by the next `sync`.
 //!  O6. Readers never see damage, even if their segment's file is reused.
+//!  O7. A consumer always opens, at its last commit or at the cut of a later truncation. No trim
+//!      passes it. A commit past the end, or of records that a truncation removed, is refused.
+//!  O8. The newest checkpoint has the last state that was stored at its LSN, or one whose call
+//!      was interrupted. No trim passes it.
+//!  O9. Packing and unpacking change no record.
 //!
 //! Bounds: [`OPERATIONS_MAX`] operations; records up to 20 KiB.
 
 mod appends;
+mod checkpoints;
+mod consumers;
 mod reads;
 mod world;
 
@@ -114,9 +121,40 @@ enum Operation {
     Truncate {
         record: u16,
     },
+    OpenConsumer {
+        consumer: u8,
+    },
+    /// An open consumer looks where it continues.
+    RewindConsumer {
+        consumer: u8,
+    },
+    /// Opens the consumer if necessary, and keeps it open.
+    Commit {
+        consumer: u8,
+        record: u16,
+    },
+    RemoveConsumer {
+        consumer: u8,
+    },
+    Checkpoint {
+        record: u16,
+        bytes: u16,
+    },
+    /// Replaces the newest checkpoint.
+    CheckpointAgain {
+        bytes: u16,
+    },
+    ReadCheckpoint,
+    /// Appends long records, up to four segments of them.
+    Fill {
+        records: u8,
+    },
+    /// Closes the log, and opens it with packing from now on.
+    Pack,
+    Unpack,
 }
 
-/// Checks O1 to O6 on one sequence of operations.
+/// Checks O1 to O9 on one sequence of operations.
 pub fn check(case: &Case) {
     let mut world = World::new(u64::from(case.seed), usize::from(case.queue_depth % 4) + 1);
     for operation in &case.operations {

@@ -1,9 +1,13 @@
-//! Runs the corpus of every target with any compiler: seeds, and inputs that once failed.
+//! Runs the corpus of every target with any compiler: seeds, and inputs that once failed. The targets
+//! that crash a log also get random inputs.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use arbitrary::{Arbitrary, Unstructured};
-use cairnlog_fuzz::{batch, frame, image, operations, producers, protocol, request, root, streams};
+use cairnlog_fuzz::{
+    batch, frame, image, operations, producers, protocol, request, root, states, streams,
+};
 
 fn replay(target: &str, run: impl Fn(&[u8])) {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(target);
@@ -66,6 +70,57 @@ fn engine_ops() {
 }
 
 #[test]
+fn state_ops() {
+    replay_as("state_ops", states::check);
+}
+
+#[test]
 fn protocol_ops() {
     replay_as("protocol_ops", protocol::check);
+}
+
+/// Enough for the longest case of each target.
+const RANDOM_INPUT_BYTES: usize = 1024;
+
+/// The input of a seed (SplitMix64).
+fn random_input(seed: u64) -> Vec<u8> {
+    let mut state = seed;
+    let words = std::iter::repeat_with(|| {
+        state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    });
+    words.flat_map(u64::to_le_bytes).take(RANDOM_INPUT_BYTES).collect()
+}
+
+/// Runs the inputs of the seeds in `CAIRNLOG_FUZZ_SEEDS`, and saves those that fail.
+fn run_random<T: for<'a> Arbitrary<'a>>(target: &str, run: impl Fn(&T)) {
+    let seeds = std::env::var("CAIRNLOG_FUZZ_SEEDS").unwrap_or_else(|_| "0..40".to_owned());
+    let (start, end) = seeds.split_once("..").expect("the seeds are START..END");
+    let number = |text: &str| text.parse::<u64>().expect("a seed is a number");
+    let artifacts = Path::new(env!("CARGO_MANIFEST_DIR")).join("artifacts").join(target);
+    let mut failed = Vec::new();
+    for seed in number(start)..number(end) {
+        let input = random_input(seed);
+        let case = T::arbitrary_take_rest(Unstructured::new(&input)).expect("any bytes are a case");
+        if catch_unwind(AssertUnwindSafe(|| run(&case))).is_err() {
+            println!("seed {seed} has failed");
+            std::fs::create_dir_all(&artifacts).expect("the folder can be made");
+            std::fs::write(artifacts.join(format!("random-{seed}")), input)
+                .expect("it is writable");
+            failed.push(seed);
+        }
+    }
+    assert!(failed.is_empty(), "the inputs of the seeds {failed:?} are in {}", artifacts.display());
+}
+
+#[test]
+fn random_engine_ops() {
+    run_random("engine_ops", operations::check);
+}
+
+#[test]
+fn random_state_ops() {
+    run_random("state_ops", states::check);
 }

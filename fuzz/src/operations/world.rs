@@ -1,6 +1,7 @@
 //! The log under test, its disk, and its model.
 //!
-//! Owns [`World`], and how it returns to an open log after a failure. The operations are in `appends` and `reads`.
+//! Owns [`World`], and how it returns to an open log after a failure. The operations are in `appends`, `reads`,
+//! `consumers` and `checkpoints`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,22 +15,15 @@ use cairnlog_engine::{
 };
 
 use super::Operation;
-use crate::model::{Model, config};
+use super::checkpoints::KnownCheckpoints;
+use super::consumers::KnownConsumer;
+use crate::model::{Model, OPERATION_KINDS, config};
 
 /// Attempts to open the log. Each injected fault can make one fail.
 const OPENS_MAX: usize = 100;
-const KINDS: [OperationKind; 10] = [
-    OperationKind::Create,
-    OperationKind::Open,
-    OperationKind::Rename,
-    OperationKind::Remove,
-    OperationKind::List,
-    OperationKind::SyncDirectory,
-    OperationKind::Read,
-    OperationKind::Write,
-    OperationKind::Sync,
-    OperationKind::Submit,
-];
+/// Three such records fill a segment. Packing begins with the third segment.
+const FILL_RECORD_BYTES: u16 = 19_000;
+const FILL_RECORDS_MAX: u8 = 12;
 
 pub(super) struct World {
     pub(super) disk: SimDisk,
@@ -57,6 +51,14 @@ pub(super) struct World {
     directory_sync_failed: bool,
     pub(super) iterator: Option<(Records, Lsn)>,
     pub(super) reader_records: Option<(Records, Lsn)>,
+    pub(super) consumers: [KnownConsumer; 2],
+    pub(super) checkpoints: KnownCheckpoints,
+    /// Whether the next open turns packing on.
+    packs: bool,
+    /// Whether a disk error or a power cut was planned since the last restart.
+    pub(super) has_faults: bool,
+    /// Whether one of them is a read error.
+    has_read_faults: bool,
 }
 
 /// A ticket that is not settled.
@@ -88,6 +90,11 @@ impl World {
             directory_sync_failed: false,
             iterator: None,
             reader_records: None,
+            consumers: Default::default(),
+            checkpoints: KnownCheckpoints::default(),
+            packs: false,
+            has_faults: false,
+            has_read_faults: false,
         };
         world.open();
         world
@@ -103,12 +110,34 @@ impl World {
             Operation::Truncate { record } => self.truncate_log(record),
             Operation::SetCell { bytes } => self.set_cell(bytes),
             Operation::Close => self.close(),
+            Operation::OpenConsumer { consumer } => self.open_consumer(consumer),
+            Operation::RewindConsumer { consumer } => self.rewind_consumer(consumer),
+            Operation::Commit { consumer, record } => self.commit(consumer, record),
+            Operation::RemoveConsumer { consumer } => self.remove_consumer(consumer),
+            Operation::Checkpoint { record, bytes } => {
+                self.checkpoint(self.some_lsn(record), bytes)
+            }
+            Operation::CheckpointAgain { bytes } => self.checkpoint_again(bytes),
+            Operation::ReadCheckpoint => self.check_newest_checkpoint(),
+            Operation::Fill { records } => {
+                for _ in 0..=records % FILL_RECORDS_MAX {
+                    self.run_append(&Operation::Append { bytes: FILL_RECORD_BYTES });
+                }
+            }
+            Operation::Pack => {
+                self.packs = true;
+                self.close();
+            }
+            Operation::Unpack => self.unpack(),
             Operation::CutPower { operations } => {
+                self.has_faults = true;
                 self.disk.cut_at(self.disk.operations() + 1 + u64::from(operations));
             }
             Operation::Fail { kind, nth, full } => {
-                let kind = KINDS[usize::from(kind) % KINDS.len()];
+                let kind = OPERATION_KINDS[usize::from(kind) % OPERATION_KINDS.len()];
                 let error = if full { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
+                self.has_faults = true;
+                self.has_read_faults |= kind == OperationKind::Read;
                 self.directory_sync_failed |= kind == OperationKind::SyncDirectory;
                 self.disk.fail_nth(kind, u64::from(nth % 16) + 1, error);
             }
@@ -124,6 +153,9 @@ impl World {
         assert!(self.model.acknowledged <= durable && durable <= end);
         self.note_dropped(end);
         self.note_durable();
+        if self.has_read_faults {
+            self.consumers.iter_mut().for_each(KnownConsumer::allow_earlier_commits);
+        }
     }
 
     /// Every record below `durable_lsn` counts as acknowledged.
@@ -148,7 +180,7 @@ impl World {
     }
 
     fn close(&mut self) {
-        self.drop_readers();
+        self.drop_handles();
         let log = self.log.take().expect("the log is open between two operations");
         match log.close() {
             Ok(()) => {
@@ -170,10 +202,14 @@ impl World {
     fn trim(&mut self, record: u16) {
         let lsn = self.some_lsn(record);
         let durable = self.log().durable_lsn();
+        let before = self.log().first_lsn();
         match self.log().trim(lsn) {
             Ok(first) => {
                 assert!(lsn <= durable && first <= lsn.max(self.first), "O4");
                 assert!(first >= self.first, "O4: trimmed records are back");
+                let consumers = self.consumers.iter().map(KnownConsumer::needed_lsn);
+                let needed = consumers.fold(self.checkpoints.needed_lsn(), Lsn::min);
+                assert!(first <= needed.max(before), "O7, O8: LSN {needed} was still needed");
                 self.first = first;
             }
             Err(ChangeError::OutOfRange { .. }) => assert!(lsn > durable),
@@ -193,12 +229,16 @@ impl World {
             return;
         }
         self.truncating = Some(lsn);
+        self.consumers.iter_mut().for_each(|consumer| consumer.note_truncating(lsn));
         match self.log().truncate(lsn) {
             Ok(truncated) => {
                 assert_eq!(truncated.given_up, lsn..durable, "O4");
                 self.truncated(lsn);
             }
             Err(ChangeError::OutOfRange { .. }) => assert!(lsn > durable),
+            Err(ChangeError::BeforeCheckpoints { .. }) => {
+                assert!(self.checkpoints.has_one_after(lsn), "O8");
+            }
             Err(ChangeError::Full(_)) => {}
             Err(ChangeError::NotTruncated(failure)) if failure.source.kind() != POWER_CUT => {}
             Err(ChangeError::Unreadable(ReadError::Io(failure)))
@@ -214,8 +254,25 @@ impl World {
     }
 
     fn truncated(&mut self, lsn: Lsn) {
+        let end = self.model.end_lsn();
+        self.consumers.iter_mut().for_each(|consumer| consumer.note_truncated(lsn..end));
+        self.checkpoints.note_truncated(lsn);
         self.model.acknowledged = lsn;
         self.truncate(lsn);
+    }
+
+    /// Opens the log without packing, and makes all its segments plain.
+    fn unpack(&mut self) {
+        self.packs = false;
+        self.close();
+        match self.log().unpack() {
+            Ok(()) => assert_eq!(self.log().archive().packed, 0, "O9"),
+            Err(ChangeError::Full(_)) => {}
+            Err(ChangeError::NotTaken(failure) | ChangeError::Poisoned(failure)) => {
+                self.reopen_if_failed(&failure);
+            }
+            Err(error) => panic!("unpack: {error}"),
+        }
     }
 
     fn set_cell(&mut self, bytes: u8) {
@@ -254,7 +311,7 @@ impl World {
 
     /// Drops the log without closing it, and opens it again.
     pub(super) fn reopen(&mut self, failure: Option<&IoFailure>) {
-        self.drop_readers();
+        self.drop_handles();
         self.note_durable();
         self.log = None;
         self.settle_tickets();
@@ -262,7 +319,20 @@ impl World {
         self.open();
     }
 
-    pub(super) fn drop_readers(&mut self) {
+    /// Continues after a call that failed. The next append finds out whether the log is poisoned.
+    pub(super) fn reopen_if_failed(&mut self, failure: &IoFailure) {
+        if failure.source.kind() == POWER_CUT {
+            self.reopen(Some(failure));
+        }
+    }
+
+    /// Drops everything that keeps the log open.
+    fn drop_handles(&mut self) {
+        self.drop_readers();
+        self.consumers.iter_mut().for_each(KnownConsumer::close);
+    }
+
+    fn drop_readers(&mut self) {
         (self.iterator, self.reader_records) = (None, None);
     }
 
@@ -283,6 +353,8 @@ impl World {
     fn restart(&mut self) {
         self.seed += 1;
         self.directory_sync_failed = false;
+        self.has_faults = false;
+        self.has_read_faults = false;
         self.disk.restart(self.seed);
     }
 
@@ -293,7 +365,9 @@ impl World {
             if self.directory_sync_failed {
                 self.restart();
             }
-            match Log::open_on(Arc::new(self.disk.clone()), config()) {
+            let mut config = config();
+            config.pack = self.packs;
+            match Log::open_on(Arc::new(self.disk.clone()), config) {
                 Ok((log, report)) => {
                     assert_not_damaged(&report.verdict);
                     assert!(report.first_lsn >= self.first, "O4: trimmed records are back");
@@ -337,7 +411,7 @@ impl World {
 
     /// Checks the log at the end, without faults.
     pub(super) fn end(mut self) {
-        self.drop_readers();
+        self.drop_handles();
         self.note_durable();
         self.log = None;
         self.settle_tickets();
@@ -345,7 +419,10 @@ impl World {
         self.disk.set_free_bytes(None);
         self.open();
         self.read_all().unwrap_or_else(|error| panic!("O3: {error}"));
+        self.check_newest_checkpoint();
+        self.check_consumers();
         self.run(&Operation::Append { bytes: 1000 });
+        self.drop_handles();
         let log = self.log.take().expect("the log is open");
         log.close().unwrap_or_else(|error| panic!("no faults are left: {error}"));
         let report = verify_on(&self.disk, &mut |_, _| {});
