@@ -21,6 +21,7 @@ use std::sync::Arc;
 use log_end::{LogEnd, LogState};
 
 use crate::disk::Disk;
+use crate::files::DirectoryInDoubt;
 use crate::format::consumer::{NAME_BYTES_MAX, is_name};
 use crate::read::View;
 use crate::reader_files::{self, Opened, PositionFile};
@@ -259,6 +260,7 @@ impl Log {
         let _maintenance = self.shared.lock_maintenance_in_time().ok();
         let view = View::Live(Arc::clone(&self.shared));
         Consumer::open(&view, LogEnd::of_open_log(&self.shared), name)
+            .inspect_err(|error| self.poison_if_in_doubt(error))
     }
 
     /// The positions of all consumers, by name. [`ConsumerPosition::time_ms`] tells when each last committed.
@@ -278,7 +280,21 @@ impl Log {
         match removed {
             Ok(true) => Ok(()),
             Ok(false) => Err(ConsumerError::InUse(name.to_owned())),
-            Err(error) => Err(IoFailure::new("remove", "the position of a consumer", error).into()),
+            Err(error) => {
+                let error = IoFailure::new("remove", "the position of a consumer", error).into();
+                self.poison_if_in_doubt(&error);
+                Err(error)
+            }
+        }
+    }
+
+    /// After a failed sync of the directory, a later one may succeed without making the name of a
+    /// new segment durable. A power cut would then remove acknowledged records.
+    fn poison_if_in_doubt(&self, error: &ConsumerError) {
+        if let ConsumerError::Io(failure) = error
+            && failure.source.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>())
+        {
+            self.shared.fail(failure.clone());
         }
     }
 }

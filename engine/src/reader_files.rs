@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::file_names::{Name, classify, consumer_name};
-use crate::files::{are_blank, read_blocks, remove_if_there};
+use crate::files::{DirectoryInDoubt, are_blank, read_blocks, remove_if_there};
 use crate::format::Truncations;
 use crate::format::consumer::{BLOCK_BYTES, is_torn_first_write};
 use crate::superblock::read_both;
@@ -76,7 +76,7 @@ impl PositionFile {
                 // damage. The zeros also make the length durable.
                 file.write_durable_at(&Aligned::zeroed(2 * BLOCK_BYTES), 0)?;
                 // Before the first position, so that a file with a position has a durable name.
-                disk.sync_directory()?;
+                sync_directory(disk)?;
             }
             Stored::Damaged(fault) => return Ok(Opened::Damaged(fault)),
         }
@@ -94,6 +94,11 @@ impl PositionFile {
         self.position = position;
         Ok(())
     }
+}
+
+/// Marks a failure, because it concerns the names of the log's segments too.
+fn sync_directory(disk: &dyn Disk) -> io::Result<()> {
+    disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))
 }
 
 /// The newest valid block, or why there is none.
@@ -209,6 +214,6 @@ pub(crate) fn remove(disk: &dyn Disk, name: &str) -> io::Result<bool> {
         return Ok(false);
     }
     remove_if_there(disk, &name)?;
-    disk.sync_directory()?;
+    sync_directory(disk)?;
     Ok(true)
 }
