@@ -224,7 +224,10 @@ enum VoterEnd {
 impl Shared {
     /// The configuration whose time limits fit the measured delays.
     fn measured_config(&self) -> VoterConfig {
-        self.voter_config.with_delay(self.exchange.delay())
+        let delay = self.exchange.delay();
+        // Distant nodes always have a delay, which their configured interval tolerates.
+        let tolerated = Duration::from_millis(self.voter_config.heartbeat_ms());
+        self.voter_config.with_delay(if delay > tolerated { delay } else { Duration::ZERO })
     }
 
     fn request_max(&self) -> Duration {

@@ -2,8 +2,8 @@
 //!
 //! openraft drops each response that takes longer than a heartbeat interval, and cannot change the
 //! interval while it runs. On a starved machine, the voters would never elect a leader. So a voter
-//! without a leader restarts with an interval that fits the measured delays. It restarts with the
-//! configured interval when no more responses are late.
+//! without a leader restarts with an interval that fits the measured delays. It restarts again
+//! when the delays have ended, or have fallen to a quarter.
 //!
 //! Invariant Q8: the voters elect a leader although every response is later than the configured
 //! timeouts. Test: `slow_voters_back_off_and_return` in `store_tests`.
@@ -62,7 +62,36 @@ impl Timing {
         let Intervals { current_ms, configured_ms, measured_ms } = intervals;
         // The measured interval is two delays, so the current one is too short for a response.
         let is_too_short = self.unled >= UNLED_MAX && measured_ms > current_ms.saturating_mul(2);
-        let is_too_long = intervals.is_backed_off() && measured_ms == configured_ms;
+        let is_too_long =
+            intervals.is_backed_off() && measured_ms <= configured_ms.max(current_ms / 4);
         is_too_short || is_too_long
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn intervals(current_ms: u64, measured_ms: u64) -> Intervals {
+        Intervals { current_ms, configured_ms: 400, measured_ms }
+    }
+
+    #[test]
+    fn only_a_voter_without_a_leader_backs_off() {
+        let start = Instant::now();
+        let mut timing = Timing::new(start);
+        timing.note_led(start + UNLED_MAX);
+        assert!(!timing.needs_restart(intervals(400, 3000)));
+        timing.note_unled(start + 2 * UNLED_MAX);
+        assert!(timing.needs_restart(intervals(400, 3000)));
+        assert!(!timing.needs_restart(intervals(400, 700)), "responses still arrive in time");
+    }
+
+    #[test]
+    fn the_backoff_ends_although_some_delay_remains() {
+        let timing = Timing::new(Instant::now());
+        assert!(!timing.needs_restart(intervals(4000, 2000)));
+        assert!(timing.needs_restart(intervals(4000, 900)));
+        assert!(timing.needs_restart(intervals(900, 400)));
     }
 }

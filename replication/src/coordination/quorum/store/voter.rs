@@ -136,7 +136,14 @@ impl Voter {
     }
 
     pub(super) async fn read(&self) -> Answer {
-        match self.raft.ensure_linearizable().await {
+        if self.raft.ensure_linearizable().await.is_err() {
+            return Answer::NotNow;
+        }
+        // A leader that has restarted resumes its term, and openraft then lets it read before it
+        // has applied its last change again.
+        let last_index = self.raft.metrics().borrow().last_log_index;
+        let waiting = self.raft.wait(Some(2 * Duration::from_millis(self.heartbeat_ms())));
+        match waiting.applied_index_at_least(last_index, "read").await {
             Ok(_) => Answer::Held(self.machine.held()),
             Err(_) => Answer::NotNow,
         }
