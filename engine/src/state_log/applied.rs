@@ -315,7 +315,8 @@ impl<S: StateMachine> Shared<S> {
         self.check(&applied)?;
         let (lsn, bytes) = (self.applied_lsn(), self.applied_bytes.load(Ordering::Relaxed));
         let mut held = Some((turn, applied));
-        self.log.checkpoint(lsn, |out| {
+        // The state follows from the records, so a checkpoint at this LSN is the same one.
+        self.log.checkpoint_unless_taken(lsn, |out| {
             // Release the locks as soon as the state is saved, before the sync.
             let (_turn, applied) = held.take().expect("a checkpoint is saved once");
             self.is_at_work.store(true, Ordering::SeqCst);

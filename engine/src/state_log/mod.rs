@@ -435,7 +435,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
         self.shared.applied_lsn()
     }
 
-    /// Takes a checkpoint now and returns its LSN.
+    /// Takes a checkpoint now and returns its LSN. Writes nothing if no record was applied since
+    /// the last one.
     ///
     /// # Errors
     /// [`StateError::Change`]; [`StateError::Apply`] if a record was not applied.

@@ -511,3 +511,17 @@ fn a_failed_trim_is_no_failed_checkpoint() {
     let (_, report) = open_state(&disk).expect("the log is intact");
     assert_eq!(report.checkpoint_lsn, Some(lsn));
 }
+
+#[test]
+fn an_unchanged_state_is_not_saved_again() {
+    let disk = SimDisk::new(1);
+    let manual = CheckpointPolicy { every_bytes: None, ..CheckpointPolicy::default() };
+    let opened = StateLog::open_on(Arc::new(disk.clone()), config(), manual, Sums::default());
+    let (store, _) = opened.expect("an empty disk opens");
+    append_some(&store, 10, &mut 0).expect("nothing fails");
+    let saved_ms = || store.log().newest_checkpoint().unwrap().unwrap().time_ms();
+    let lsn = store.checkpoint().expect("nothing fails");
+    let first_ms = saved_ms();
+    assert_eq!(store.checkpoint().expect("nothing fails"), lsn);
+    assert_eq!(saved_ms(), first_ms, "a replacement has a later time");
+}
