@@ -112,15 +112,15 @@ fn checkpoint_bytes(
     };
     let (lsn, mut rest) = match kept {
         Some((lsn, _, rest)) => (lsn, rest),
+        // Another checkpoint may have replaced the one at this LSN. The client starts again.
+        None if from > 0 => return Ok(None),
         None => {
             let newest = storage.replica().log().newest_checkpoint()?;
             let is_wanted = |found: &CheckpointReader| [Lsn::NONE, found.lsn()].contains(&lsn);
             let Some(checkpoint) = newest.filter(is_wanted) else { return Ok(None) };
             let lsn = checkpoint.lsn();
             let front = [lsn.get(), checkpoint.time_ms()].map(u64::to_le_bytes).concat();
-            let mut all = Cursor::new(front).chain(checkpoint);
-            io::copy(&mut all.by_ref().take(from), &mut io::sink()).map_err(failed)?;
-            (lsn, all)
+            (lsn, Cursor::new(front).chain(checkpoint))
         }
     };
     let mut bytes = Vec::new();
