@@ -199,6 +199,8 @@ impl LogShared {
         self.has_streams()
             // Records that a truncation keeps fitted here before.
             && self.restored_ms.load(Ordering::Relaxed) == 0
+            // Spares the usual append the look at its records.
+            && !state.writer.has_next_segment(self.config.segment_bytes)
             && state.writer.lacks_segment_for(payload_bytes(records), space_use(records, runs))
     }
 

@@ -4,6 +4,7 @@
 //! checkpoint from before its newest segment. Appends cause new checkpoints, so a quiet log would
 //! keep these records for ever. Two checkpoints release all segments but the newest one: one at
 //! the start of that segment, and a later one. Only the owner of the state can write them.
+//! A log that keeps more than two checkpoints still waits for appends, and so does a `StateLog`.
 //!
 //! Invariant J6: no checkpoint is requested while nothing waits for one.
 //!                 test `a_log_that_drops_nothing_takes_no_extra_checkpoints` in tests/streams
