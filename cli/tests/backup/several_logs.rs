@@ -249,12 +249,18 @@ fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     cluster.kill(3);
     answer(restore(&cluster.directory(3), &url).args(["--log", "2", "--node-id", "3"]));
     cluster.start(3);
-    eventually("all nodes are members of log 2", || match &cluster.status(3)["logs"][0] {
-        log if log["members"] == json!([1, 2, 3]) => Ok(()),
-        log => Err(log.to_string()),
+    let leader = eventually("a leader of log 2 that can fail", || {
+        let can_fail = |number: &usize| {
+            let log = &cluster.status(*number)["logs"][0];
+            log["members"] == json!([1, 2, 3]) && log["failover_ms"].is_u64()
+        };
+        (1..=3).find(can_fail).ok_or_else(|| cluster.status(3).to_string())
     });
-    let mut append = cluster.client("append", &[1, 2]);
+    // `failover_ms` promises that the others can continue.
+    cluster.kill(leader);
+    let mut append = cluster.client("append", &[1, 2, 3]);
     text(feed(append.args(["--stream", "eu/a"]), lines_of(50..60).as_bytes()));
+    cluster.start(leader);
     for number in 1..=3 {
         eventually("a copy with all records", || {
             let mut read = cairnlog("read", &cluster.directory(number));

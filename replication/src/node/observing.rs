@@ -354,6 +354,10 @@ impl Log {
     /// register. `None` if this node does not lead, if failover is not automatic, or if too few nodes would be left.
     fn failover_ms(&self, seen: &NodeStatus) -> Option<u64> {
         let register_ms = seen.register_ms.filter(|_| seen.role == RoleKind::Leader)?;
+        // A new member gets its vote in the register some seconds after it counts in the log.
+        if self.site.control.get().is_some_and(|control| !control.is_settled()) {
+            return None;
+        }
         let keeps_register = match self.site.config.coordination {
             Coordination::Manual => false,
             Coordination::Quorum => self
