@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use cairnlog_engine::Config;
 use cairnlog_replication::{
     AppendOptions, Client, ClientConfig, Server, ServerConfig, StreamAppend, StreamSettings,
 };
@@ -21,8 +22,7 @@ const RECORD_BYTES: usize = 30_000;
 fn configs(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
     let mut configs = electing(folder, nodes);
     for config in &mut configs {
-        config.engine.segment_bytes = SEGMENT_BYTES;
-        config.engine.record_bytes_max = 64 << 10;
+        config.engine = Config::with_segment_bytes(SEGMENT_BYTES);
     }
     configs
 }

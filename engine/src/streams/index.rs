@@ -33,6 +33,9 @@ use crate::{Lsn, LsnRange, layout};
 pub(super) const ENTRIES_IN_MEMORY: usize = 1 << 16;
 /// Files of one size that become one.
 const FILES_MERGED: usize = 8;
+/// The length that a file states includes runs and a share of operations: about this much at most
+/// for each record.
+const OVERHEAD_BYTES_MAX: u64 = 128;
 
 layout! {
     /// The first record of a stream in a batch.
@@ -95,7 +98,7 @@ pub(super) struct Index {
     recent: Vec<Entry>,
     /// Where they begin.
     recent_lsn: Lsn,
-    /// Length of the records of streams from there on with their prefixes, about.
+    /// Length of the records of streams from there on with their prefixes and runs, about.
     recent_bytes: u64,
     /// For all batches that the index covers, oldest first. The log drops whole segments, so each
     /// one has its own tally.
@@ -139,7 +142,9 @@ impl Index {
             let lsns = file.start_lsn..file.end.lsn;
             let records = lsns.end.since(lsns.start);
             let prefix_bytes = records.saturating_mul(to_u64(RECORD_PREFIX_BYTES));
-            let bytes = file.bytes.saturating_sub(prefix_bytes);
+            // Most appends have a run for their stream, and one for their producer.
+            let run_bytes = file.entries.saturating_mul(2 * to_u64(ProducerRun::BYTES));
+            let bytes = file.bytes.saturating_sub(prefix_bytes).saturating_sub(run_bytes);
             index.tallies.push_back(Tally { lsns, segment: None, bytes });
             index.files.push(Arc::new(file));
         }
@@ -194,6 +199,16 @@ impl Index {
     pub(super) fn bytes_from(&self, first_lsn: Lsn) -> u64 {
         let kept = self.tallies.iter().map(|tally| share_from(first_lsn, &tally.lsns, tally.bytes));
         kept.fold(0, u64::saturating_add)
+    }
+
+    /// By how much [`Index::bytes_from`] may be too high because of what files count besides
+    /// records.
+    pub(super) fn uncertain_bytes_from(&self, first_lsn: Lsn) -> u64 {
+        let of_files = self.tallies.iter().filter(|tally| tally.segment.is_none());
+        let records = of_files.map(|tally| {
+            share_from(first_lsn, &tally.lsns, tally.lsns.end.since(tally.lsns.start))
+        });
+        records.sum::<u64>().saturating_mul(OVERHEAD_BYTES_MAX)
     }
 
     /// Forgets the files and tallies that only have records below an LSN.

@@ -175,6 +175,10 @@ impl StreamRecords {
         let end_lsn = self.streams.end_lsn();
         if self.places.is_empty() {
             let Some(records_end) = self.records_end()? else { return Ok(false) };
+            if records_end <= self.streams.view().first_lsn() {
+                // Retention has dropped all records, and the index may have forgotten them.
+                return Err(self.gap(self.next_sequence));
+            }
             let key = Key::Sequence(self.next_sequence);
             let within = self.from_lsn..end_lsn.min(records_end);
             let wanted = (self.part().0, key, within, PLACES_AT_ONCE);

@@ -165,7 +165,8 @@ fn bytes_of_streams(header: &BatchHeader, batch: &[u8], runs: &[ProducerRun]) ->
     }
     if count == u64::from(header.record_count) {
         let prefix_bytes = count * to_u64(RECORD_PREFIX_BYTES);
-        return u64::from(header.payload_bytes).saturating_sub(prefix_bytes);
+        let run_bytes = u64::from(header.producer_run_count) * to_u64(ProducerRun::BYTES);
+        return u64::from(header.payload_bytes).saturating_sub(prefix_bytes + run_bytes);
     }
     // Readers of the batch report lengths that do not add up.
     let places = record_places(header, batch).unwrap_or_default();

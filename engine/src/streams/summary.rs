@@ -164,7 +164,8 @@ impl ReplicaStreams {
             summary.add_consumers(&self.streams.kept(&stream).unwrap_or(stream));
         }
         summary.dead_bytes = self.stored_bytes().saturating_sub(summary.bytes);
-        if summary.dead_bytes > 0 && summary.dead_bytes >= summary.bytes {
+        let uncertain_bytes = self.streams.index.lock().uncertain_bytes_from(first_lsn);
+        if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes {
             summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
         }
         summary.held_back = summary.holder.as_ref().map(|by| by.describe(summary.dead_bytes));

@@ -241,6 +241,7 @@ fn streams_to_json(streams: &StreamsSummary) -> Value {
         "bytes": streams.bytes,
         "dead_bytes": streams.dead_bytes,
         "oldest": streams.oldest,
+        "held_back_because": streams.held_back,
         "consumers": streams.consumers,
         "lag": streams.lag,
         "slowest_consumers": streams.slowest.iter().map(slow).collect::<Vec<_>>(),

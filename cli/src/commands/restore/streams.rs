@@ -5,7 +5,8 @@
 
 use std::path::Path;
 
-use cairnlog_engine::streams::{StreamReader, StreamRecord};
+use cairnlog_engine::LogReader;
+use cairnlog_engine::streams::{StreamReader, StreamRecord, has_deletion};
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{
@@ -44,7 +45,10 @@ pub(super) fn copy(
     };
     let is_empty =
         |reader: &StreamReader| reader.list(&folder, None, 1).is_ok_and(|l| l.is_empty());
-    if exact.is_none() && readers.iter().any(is_gone) && readers.iter().all(is_empty) {
+    if exact.is_none()
+        && readers.iter().all(is_empty)
+        && (readers.iter().any(is_gone) || was_deleted_earlier(directory, name)?)
+    {
         return Err(Failure::no(format!("the stream {name:?} was deleted {earlier}")));
     }
     let readers = exact.map_or(&readers[..], |exact| &readers[exact..=exact]);
@@ -82,6 +86,17 @@ pub(super) fn copy(
         return Err(Failure::no(text));
     }
     Ok(())
+}
+
+/// Whether a restored log has the deletion of a stream. Its table has only the newest deletions.
+fn was_deleted_earlier(directory: &Path, name: &str) -> Result<bool, Failure> {
+    for (_, path) in directories(directory) {
+        let log = LogReader::open(&path).map_err(|error| Failure::open(&path, &error))?;
+        if has_deletion(&log, name)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 async fn copy_one(

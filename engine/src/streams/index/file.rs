@@ -42,7 +42,7 @@ pub(in crate::streams) struct IndexFile {
     pub(super) level: u32,
     /// Length of the records of streams in that part, about.
     pub(super) bytes: u64,
-    entries: u64,
+    pub(super) entries: u64,
 }
 
 impl IndexFile {
