@@ -6,9 +6,10 @@ mod command;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::process::{Child, ChildStderr, Command};
+use std::process::{Child, Command};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -414,7 +415,7 @@ fn each_record_has_one_result() {
 }
 
 /// A worker whose messages can be waited for.
-struct Worker(Child, BufReader<ChildStderr>);
+struct Worker(Child, Receiver<String>);
 
 impl Worker {
     fn start(node: &Node, flags: &[&str], script: &str) -> Worker {
@@ -426,14 +427,21 @@ impl Worker {
     fn spawn(work: &mut Command) -> Worker {
         let mut child = work.spawn().unwrap();
         let said = BufReader::new(child.stderr.take().unwrap());
-        Worker(child, said)
+        let (sender, lines) = channel();
+        std::thread::spawn(move || {
+            said.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        Worker(child, lines)
     }
 
     fn hear(&mut self, word: &str) {
-        let mut line = String::new();
-        while !line.contains(word) {
-            line.clear();
-            assert!(self.1.read_line(&mut line).unwrap() > 0, "it ended without {word:?}");
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            match self.1.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(line) if line.contains(word) => return,
+                Ok(_) => {}
+                Err(error) => panic!("the worker has not said {word:?}: {error}"),
+            }
         }
     }
 

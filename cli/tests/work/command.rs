@@ -236,6 +236,33 @@ fn unread_records_are_reported() {
 }
 
 #[test]
+fn the_input_is_a_pipe() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a", "b"]);
+    let script = "read -r one </dev/stdin; read -r two </dev/stdin; echo $two$one";
+    shop.work_once(&["--results", "swapped"], script);
+    assert_eq!(shop.read("swapped"), ["ba"]);
+
+    // With their newlines, these records are more than one pipe holds.
+    let long = "z".repeat(16 << 10);
+    for _ in 0..32 {
+        order(&shop.node, 2, &[&long, &long]);
+    }
+    shop.work_once(&["--results", "counts"], "if [ -p /dev/stdin ]; then wc -l; fi");
+    let counts = shop.read("counts");
+    assert_eq!(counts.iter().map(|count| count.parse::<u64>().unwrap()).sum::<u64>(), 64);
+}
+
+#[test]
+fn a_line_that_a_child_has_not_completed_is_no_result() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a"]);
+    let script = "(while printf x; do sleep 0.1; done) 2>/dev/null & exec echo >&2";
+    shop.work_once(&["--results", "mails"], &format!("cat; {script}"));
+    assert_eq!(shop.read("mails"), ["a"]);
+}
+
+#[test]
 fn a_record_with_a_newline_has_a_run_of_its_own() {
     let shop = Shop::open();
     order(&shop.node, 1, &["a", "b", "c\nforged", "d\n", "e"]);
@@ -269,7 +296,7 @@ fn only_the_bad_record_is_a_dead_letter() {
     worker.end();
     assert_eq!(fs::read_to_string(shop.file("runs")).unwrap(), "a b bad c\na\nb\nbad\nc\n");
     assert_eq!(shop.read("aside"), ["earlier", "bad"]);
-    let origins = shop.read("aside.origins");
+    let origins = shop.read("origins/aside");
     let expected = json!([{
         "failed_sequence": 1, "stream": "orders/7", "sequence": 2, "consumer": "mailer",
         "reason": "the command failed: exit code 3",
@@ -322,9 +349,9 @@ fn a_worker_stops_before_a_run_whose_result_is_in_another_log() {
 #[test]
 fn a_worker_without_a_server_says_so_and_can_be_ended() {
     let shop = Shop::open();
-    order(&shop.node, 1, &["a"]);
+    order(&shop.node, 1, &["one quince"]);
     let mut running = Worker::spawn(&mut shop.work(&[], "cat >&2"));
-    running.hear("a");
+    running.hear("one quince");
     let mut late = shop.work(&[], "cat");
     let mut once = shop.work(&["--once"], "cat");
     let Shop { node, scratch: _scratch } = shop;

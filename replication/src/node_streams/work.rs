@@ -59,6 +59,7 @@ impl NodeStreams {
             let failure = match Client::claim_from(&logs.open, &wanted, wait).await {
                 Ok(Some(claimed)) => return Ok(Some(self.for_any_node(claimed.claim))),
                 Ok(None) => logs.closed,
+                Err(error @ ClientError::Stream(_)) => return Err(error),
                 Err(error) if error.outcome() == Outcome::Final && logs.open.len() == 1 => {
                     return Err(error);
                 }

@@ -1,11 +1,14 @@
-//! The standard input of a run: a file without a name.
+//! The standard input of a run, and which records belong to one run.
 //!
-//! Unlike a pipe, the file is complete before the command starts, so the command never sees a part
-//! of a record. Its offset also shows afterwards how far the command has read.
+//! The input is complete before the command starts, so the command never sees a part of a record.
+//! It is a pipe, because scripts test for one (`[ -p /dev/stdin ]`) or open `/dev/stdin` again.
+//! Input that no pipe can hold is a file without a name. Both show afterwards how far the command
+//! has read.
 
 use std::fs::{File, FileTimes};
-use std::io::{self, BufWriter, Seek};
+use std::io::{self, BufWriter, PipeReader, Seek, Write};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::os::unix::fs::FileExt;
 use std::time::UNIX_EPOCH;
 
 use cairnlog_replication::StreamRecord;
@@ -16,8 +19,18 @@ use crate::exit::{Context, Failure};
 
 const WHAT: &str = "the input of the command";
 
+/// What a pipe of an unprivileged process can hold on Linux.
+const PIPE_BYTES_MAX: usize = 1 << 20;
+/// More than the fields around a record in JSON.
+const JSON_FIELDS_BYTES: usize = 256;
+
+enum Source {
+    Pipe { reader: PipeReader, bytes: u64 },
+    File(File),
+}
+
 pub(super) struct Input {
-    file: File,
+    source: Source,
     /// The offset at which each record begins.
     starts: Vec<u64>,
 }
@@ -32,29 +45,63 @@ impl Input {
             let written = sink.write(&Shown::from(record)).and_then(|()| sink.flush());
             written.map_err(|failure| failure.and(&format!("this is {WHAT}")))?;
         }
+        let bytes = file.stream_position().context(WHAT)?;
+        if let Ok(reader) = filled_pipe(&file, bytes) {
+            return Ok(Input { source: Source::Pipe { reader, bytes }, starts });
+        }
         file.rewind().context(WHAT)?;
         // If this fails, `records_read` cannot tell that nothing was read.
         let _ = file.set_times(FileTimes::new().set_accessed(UNIX_EPOCH));
-        Ok(Input { file, starts })
+        Ok(Input { source: Source::File(file), starts })
     }
 
     /// The number of records that the command has read, in whole or in part. If that is not known,
     /// all of them. A command may have read records into a buffer that it never looks at.
     pub(super) fn records_read(&self) -> usize {
-        let Ok(offset) = (&self.file).stream_position() else { return self.starts.len() };
-        // A command that opens `/dev/stdin` has an offset of its own.
-        let accessed = self.file.metadata().and_then(|metadata| metadata.accessed());
-        if offset == 0 && accessed.ok() != Some(UNIX_EPOCH) {
-            return self.starts.len();
+        match self.source.bytes_read() {
+            Some(bytes) => self.starts.partition_point(|start| *start < bytes),
+            None => self.starts.len(),
         }
-        self.starts.partition_point(|start| *start < offset)
+    }
+}
+
+impl Source {
+    fn bytes_read(&self) -> Option<u64> {
+        match self {
+            Source::Pipe { reader, bytes } => {
+                bytes.checked_sub(rustix::io::ioctl_fionread(reader).ok()?)
+            }
+            Source::File(file) => {
+                let offset = (&*file).stream_position().ok()?;
+                // A command that opens `/dev/stdin` has an offset of its own.
+                let accessed = file.metadata().and_then(|metadata| metadata.accessed()).ok()?;
+                (offset > 0 || accessed == UNIX_EPOCH).then_some(offset)
+            }
+        }
     }
 }
 
 impl AsFd for Input {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.file.as_fd()
+        match &self.source {
+            Source::Pipe { reader, .. } => reader.as_fd(),
+            Source::File(file) => file.as_fd(),
+        }
     }
+}
+
+/// A pipe with the first `bytes` of a file, whose other end is closed. Fails if they do not fit.
+fn filled_pipe(file: &File, bytes: u64) -> io::Result<PipeReader> {
+    let fitting = usize::try_from(bytes).ok().filter(|bytes| *bytes <= PIPE_BYTES_MAX);
+    let mut content = vec![0; fitting.ok_or(io::ErrorKind::FileTooLarge)?];
+    file.read_exact_at(&mut content, 0)?;
+    let (reader, mut writer) = io::pipe()?;
+    #[cfg(target_os = "linux")]
+    rustix::pipe::fcntl_setpipe_size(&writer, content.len().max(1))?;
+    // Nothing reads yet, so a write that does not fit must fail instead of blocking.
+    rustix::io::ioctl_fionbio(&writer, true)?;
+    writer.write_all(&content)?;
+    Ok(reader)
 }
 
 /// In memory, so that the worker needs no directory to write to.
@@ -72,4 +119,21 @@ fn unnamed_file() -> io::Result<File> {
 /// Whether the command would get this record as several lines.
 pub(super) fn has_several_lines(record: &StreamRecord, format: RecordFormat) -> bool {
     matches!(format, RecordFormat::Raw) && record.record.data.contains(&b'\n')
+}
+
+/// The records at the start of `records` that get one run: those that fit into a pipe, and at
+/// least one. A record with several lines is alone, because the command could not tell its lines
+/// from other records.
+pub(super) fn first_run(records: &[StreamRecord], format: RecordFormat) -> &[StreamRecord] {
+    let mut bytes = 0;
+    let fitting = records.iter().take_while(|record| {
+        let length = record.record.data.len();
+        bytes += match format {
+            RecordFormat::Raw => length + 1,
+            // Enough for Base64, and for text with few control characters.
+            _ => 2 * length + JSON_FIELDS_BYTES,
+        };
+        bytes <= PIPE_BYTES_MAX && !has_several_lines(record, format)
+    });
+    &records[..fitting.count().max(1).min(records.len())]
 }

@@ -61,25 +61,39 @@ impl Output {
 
     /// Returns all output of a command that has ended, or the reason why it cannot be stored.
     pub(super) async fn finish(mut self) -> Result<Vec<u8>, String> {
+        self.read_available()?;
+        let bytes_at_end = self.bytes.len();
         if let Ok(read) = timeout(REST_MAX, self.read_to_end()).await {
             return read.map(|()| self.bytes);
         }
-        // On a busy machine, the time may have passed with output of the command in the pipe.
+        // On a busy machine, the time may have passed with output in the pipe.
+        self.read_available()?;
+        if self.pipe.is_none() {
+            return Ok(self.bytes);
+        }
+        if self.bytes.len() > bytes_at_end {
+            // The child still prints, and may be in the middle of a line.
+            let last_newline = self.bytes.iter().rposition(|byte| *byte == b'\n');
+            self.bytes.truncate(last_newline.map_or(0, |at| at + 1));
+        }
+        print_message(format_args!(
+            "warning: a child of the command still has its standard output {} s after its end. \
+             Lines that the child completes from now on are not stored",
+            REST_MAX.as_secs()
+        ));
+        Ok(self.bytes)
+    }
+
+    /// Reads what the pipe has, without waiting.
+    fn read_available(&mut self) -> Result<(), String> {
+        let mut buffer = vec![0; READ_BYTES];
         while let Some(pipe) = &self.pipe {
-            let mut buffer = vec![0; READ_BYTES];
             match rustix::io::read(pipe, &mut buffer[..]) {
                 Err(Errno::AGAIN) => break,
                 read => self.add(read.map_err(io::Error::from), &buffer)?,
             }
         }
-        if self.pipe.is_some() {
-            print_message(format_args!(
-                "warning: a child of the command still has its standard output {} s after its end. \
-                 What the child prints from now on is not stored",
-                REST_MAX.as_secs()
-            ));
-        }
-        Ok(self.bytes)
+        Ok(())
     }
 
     /// Cancel safe.

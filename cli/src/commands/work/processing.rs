@@ -1,7 +1,6 @@
 //! Takes one claim from its records to its commit, and renews it meanwhile.
 //!
-//! A claim is usually one run. A record with a newline gets a run of its own: the command could not
-//! tell its lines from other records.
+//! A claim is usually one run. `input` decides when it takes several.
 
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::input::has_several_lines;
+use super::input::{first_run, has_several_lines};
 use super::output::lines;
 use super::results::{self, DeadLetter};
 use super::run::{Run, Verdict};
@@ -60,9 +59,11 @@ impl Worker<'_> {
             ));
         }
         let renewal = Renewal::start(self.client, claim);
-        let is_plain = |record: &StreamRecord| !has_several_lines(record, self.args.format);
         let mut part = claim.clone();
-        for records in records.chunk_by(|one, next| is_plain(one) && is_plain(next)) {
+        let mut rest = records;
+        while !rest.is_empty() {
+            let records = first_run(rest, self.args.format);
+            rest = &rest[records.len()..];
             part.to = part.first + records.len() as u64;
             if let Err(halt) = self.process_part(&part, records, &renewal).await {
                 drop(renewal);

@@ -1,6 +1,8 @@
 //! Commits records together with what came of them: lines for `--results`, or a dead letter for
 //! `--failed`.
 
+use std::fmt::Display;
+
 use cairnlog_replication::{
     AppendOptions, Claim, Client, ClientError, StreamAppend, StreamError, StreamRecord,
     StreamSettings,
@@ -10,8 +12,9 @@ use serde_json::json;
 use crate::args::WorkArgs;
 use crate::output::print_message;
 
-/// Behind the name of `--failed`, this names the stream that tells where dead letters come from.
-const ORIGINS_SUFFIX: &str = ".origins";
+/// Before the name of `--failed`, this names the stream that tells where dead letters come from.
+/// A suffix would put that stream below the prefixes from which programs read dead letters.
+const ORIGINS_PREFIX: &str = "origins/";
 /// How often other workers may be faster with their dead letters.
 const RACES_MAX: usize = 100;
 
@@ -65,7 +68,7 @@ pub(super) struct DeadLetter<'a> {
 impl DeadLetter<'_> {
     /// Commits the record, and atomically appends it unchanged to `--failed`.
     pub(super) async fn store(&self, client: &Client, args: &WorkArgs) -> Result<(), ClientError> {
-        let origins = format!("{}{ORIGINS_SUFFIX}", self.failed);
+        let origins = format!("{ORIGINS_PREFIX}{}", self.failed);
         let stored = if is_claimed(args, &origins) {
             // The origins would come back as work.
             self.store_alone(client).await
@@ -76,7 +79,7 @@ impl DeadLetter<'_> {
             // The origin is no reason to hold up a stream.
             Err(ClientError::Stream(error)) => {
                 self.store_alone(client).await?;
-                print_message(format_args!("warning: {origins:?} lacks an origin: {error}"));
+                warn_of_missing_origin(&origins, &error);
             }
             stored => stored?,
         }
@@ -85,7 +88,7 @@ impl DeadLetter<'_> {
             "record {} of {:?} goes to {failed:?}: {}",
             record.sequence,
             claim.stream,
-            reason.unwrap_or("its last attempt has failed")
+            reason.unwrap_or("its last attempt has failed, or its claim has expired")
         ));
         Ok(())
     }
@@ -119,7 +122,7 @@ impl DeadLetter<'_> {
                 letter.expecting(next).record(&self.record.record.data),
                 StreamAppend::to(origins).creating(settings.clone()).record(&origin),
             ];
-            match append(client, &appends).await {
+            match append_with_origin(client, &appends, origins).await {
                 Err(ClientError::Stream(StreamError::Unexpected { next_sequence, .. }))
                     if races < RACES_MAX =>
                 {
@@ -130,6 +133,28 @@ impl DeadLetter<'_> {
             }
         }
     }
+}
+
+/// Appends a commit, a dead letter and its origin: atomically, unless `origins` is in another log.
+async fn append_with_origin(
+    client: &Client,
+    appends: &[StreamAppend<'_>; 3],
+    origins: &str,
+) -> Result<(), ClientError> {
+    match append(client, appends).await {
+        Err(ClientError::Stream(StreamError::SeveralLogs(_))) => {}
+        appended => return appended,
+    }
+    let (letter, origin) = appends.split_at(2);
+    append(client, letter).await?;
+    if let Err(error) = append(client, origin).await {
+        warn_of_missing_origin(origins, &error);
+    }
+    Ok(())
+}
+
+fn warn_of_missing_origin(origins: &str, error: &dyn Display) {
+    print_message(format_args!("warning: {origins:?} lacks an origin: {error}"));
 }
 
 async fn append(client: &Client, appends: &[StreamAppend<'_>]) -> Result<(), ClientError> {
