@@ -97,12 +97,6 @@ kinds! {
         "the epoch register does not answer: no node can get a new epoch from it";
     /// The register of epochs answers again.
     14 => RegisterAnswers: Info, "register_answers", "the epoch register answers again";
-    /// Messages of other nodes are repeatedly late, so this node waits longer before it starts an
-    /// election. `backoff_ms`.
-    70 => TimeoutsExtended: Info, "timeouts_extended",
-        "messages of other nodes are late: the election timeouts back off";
-    /// The election timeouts are the configured ones again.
-    71 => TimeoutsRestored: Info, "timeouts_restored", "the election timeouts are as configured again";
     /// This node follows a leader. `node`, `epoch`.
     15 => Follows: Info, "follows", "this node follows a leader";
     /// The heartbeats of the leader have stopped. `node`, `silent_ms`.
@@ -249,6 +243,12 @@ kinds! {
         "an idle client was disconnected: it held memory that others needed";
     /// Events were not read in time, and are missing here. `events`: their number.
     51 => EventsLost: Warn, "events_lost", "events were not read in time";
+    /// Messages of other nodes are repeatedly late, so this node waits longer before it starts an
+    /// election. `backoff_ms`.
+    70 => TimeoutsExtended: Info, "timeouts_extended",
+        "messages of other nodes are late: the election timeouts back off";
+    /// The election timeouts are the configured ones again.
+    71 => TimeoutsRestored: Info, "timeouts_restored", "the election timeouts are as configured again";
 }
 
 /// Number of kinds.
