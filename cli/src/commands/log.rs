@@ -140,6 +140,8 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
         problem["node_id"] = one.node_id.clone();
         problem
     };
+    let problems = problems_of(health, log);
+    let not_ready = problems.iter().find(|one| one.problem.kind == Kind::NotReady);
     json!({
         "log": log,
         "leader": status["leader"],
@@ -149,9 +151,9 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
         "retain_seconds": status["retain_seconds"],
         "retain_bytes": status["retain_bytes"],
         "members": status["members"],
-        "ready": status["ready"],
-        "not_ready_because": status["not_ready_because"],
-        "problems": problems_of(health, log).iter().map(with_node).collect::<Value>(),
+        "ready": not_ready.is_none() && status["ready"] == true,
+        "not_ready_because": not_ready.map(|one| &one.problem.text),
+        "problems": problems.iter().map(with_node).collect::<Value>(),
     })
 }
 
