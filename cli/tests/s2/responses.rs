@@ -53,10 +53,10 @@ fn a_read_describes_one_state() {
     let check = || {
         let read = get(&node, &format!("streams/ticks/records?seq_num={next}"));
         let tail = read.1["tail"]["seq_num"].as_u64().unwrap();
-        if read.0 != 416 {
-            next += bodies(&read).1.len() as u64;
-        }
-        assert_eq!(tail, next, "a reader may continue at the tail: {read:?}");
+        let count = if read.0 == 416 { 0 } else { bodies(&read).1.len() as u64 };
+        next += count;
+        let is_cut = count == 1000 && tail > next;
+        assert!(tail == next || is_cut, "a reader may continue at the tail: {read:?}");
     };
     race(500, || assert_eq!(append(&node, "ticks", &["tick", "tock"]).0, 200), check);
 }
