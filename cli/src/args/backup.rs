@@ -154,7 +154,7 @@ pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) directory: Directory,
     /// Restore only this log, 2 or greater, into the directory of a stopped node that has lost it. --dir is that of the
-    /// node, with log 1. [default: all logs]
+    /// node, with log 1. Use it only if no node has a copy: nodes that have one stop this log. [default: all logs]
     #[arg(long, value_name = "LOG", value_parser = clap::value_parser!(u32).range(2..),
           conflicts_with = "stream")]
     pub(crate) log: Option<u32>,

@@ -223,7 +223,7 @@ pub(crate) struct WorkArgs {
     #[arg(long, value_name = "NAME")]
     pub(crate) results: Option<String>,
     /// Stream for records that have failed as often as --attempts says. Without it, they are tried again and again, and
-    /// later records of their stream wait. The stream NAME.origins tells the stream and number of each.
+    /// later records of their stream wait. The stream origins/NAME tells the stream and number of each.
     #[arg(long, value_name = "NAME")]
     pub(crate) failed: Option<String>,
     /// Number of runs that may fail with a record before it goes to the stream of --failed. In at least one of them, the

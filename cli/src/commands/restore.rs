@@ -148,6 +148,9 @@ fn check_lost_log(args: &RestoreArgs, log: u32, store: &dyn Store) -> Result<(),
         )
         .into());
     };
+    if LogReader::open(&args.directory.path).is_ok_and(|reader| reader.writer_lives()) {
+        return Err(format!("a server runs in {node}: stop it first").into());
+    }
     if lost.is_there() {
         let directory = lost.directory.display();
         return Err(format!("{directory} has a log: move its files away to replace it").into());
@@ -195,7 +198,8 @@ fn print_next_step(args: &RestoreArgs, log: u32) {
     } else {
         print_message(format_args!(
             "this is log {log} alone, for `{LOGS_DIRECTORY}/{log}` in the directory of node {node}. \
-             Start that node, and other nodes with an empty `{LOGS_DIRECTORY}/{log}`. The backup of \
+             Start that node, and other nodes with an empty `{LOGS_DIRECTORY}/{log}`. If a node \
+             still has a copy, delete this one instead: it lacks the newest records. The backup of \
              log {log} continues only at a new `backup_to`"
         ));
     }

@@ -87,7 +87,8 @@ fn examine(log: &ServerLog) -> Result<Finding, Failure> {
         Err(error @ OpenError::Superblock { .. }) => unusable("no_superblock", error.to_string()),
         Err(error) if log.number == 1 => Err(Failure::open(&log.directory, &error)),
         Err(OpenError::NotFound(_) | OpenError::NotALog { .. }) => {
-            let reason = "the log is missing: mount its disk, or restore it (`restore --log`)";
+            let reason = "the log is missing: mount its disk. A cluster fills an empty directory \
+                          from the other nodes. Use `restore --log` only if no node has a copy";
             unusable("missing", reason.to_owned())
         }
         Err(error) => unusable("unreadable", error.to_string()),

@@ -246,6 +246,9 @@ fn a_cluster_gets_a_lost_log_back_from_the_backup() {
     cluster.start_all();
     cluster.leader();
 
+    let mut too_early = restore(&cluster.directory(3), &url);
+    let refused = too_early.args(["--log", "2", "--node-id", "3"]).output().unwrap();
+    assert!(text_of(&refused.stderr).contains("stop it first"), "{refused:?}");
     cluster.kill(3);
     answer(restore(&cluster.directory(3), &url).args(["--log", "2", "--node-id", "3"]));
     cluster.start(3);
