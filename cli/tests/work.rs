@@ -428,7 +428,7 @@ impl Worker {
         let mut child = work.spawn().unwrap();
         let said = BufReader::new(child.stderr.take().unwrap());
         let (sender, lines) = channel();
-        std::thread::spawn(move || {
+        thread::spawn(move || {
             said.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
         Worker(child, lines)
