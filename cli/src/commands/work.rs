@@ -2,19 +2,20 @@
 //!
 //! This file connects and claims. `processing` takes one claim from its records to its commit.
 //! `run` starts the command once, with the `input` and `output` of a run and below a `supervisor`,
-//! whose handle is `supervised`.
+//! whose handle is `supervised`. `descendants` finds the processes that leave the command's group.
 //! `results` stores what came of a run, and `stop` counts the signals to the worker.
 //!
 //! Invariants, with their tests in tests/work/
 //!  W1. A run that was ended or signalled is never committed, whatever its exit code.
 //!                                                   test `a_signalled_run_is_not_committed`
-//!  W2. The process group of a command does not outlive a worker that dies during the run.
+//!  W2. No process of a command, except a daemon, outlives a worker that dies during the run.
 //!                                                   test `a_command_dies_with_its_worker`
 //!  W3. Only a record that has failed alone goes to `--failed`.
 //!                                                   test `only_the_bad_record_is_a_dead_letter`
 //!
 //! Bounds: the records of one claim, twice, and the output of one run.
 
+mod descendants;
 mod input;
 mod output;
 mod processing;

@@ -146,6 +146,40 @@ fn a_signalled_run_is_not_committed() {
     assert_eq!(shop.read("mails"), [""; 0]);
 }
 
+/// W2. `timeout` starts a process group of its own.
+#[test]
+fn processes_in_other_groups_end_with_the_run() {
+    let shop = Shop::open();
+    order(&shop.node, 1, &["a"]);
+    let job = "timeout 300 sh -c 'echo $$ >job; exec sleep 300' >/dev/null 2>&1";
+    let orphaned = format!("({job} &); until [ -s job ]; do sleep 0.1; done; exit 1");
+    shop.work_once(&[], &orphaned);
+    assert!(!is_running(shop.pid_in("job")), "the failed run has left its job");
+
+    fs::remove_file(shop.file("job")).unwrap();
+    let mut worker = Worker::spawn(&mut shop.work(&[], &format!("{job}; true")));
+    let job = shop.pid_in("job");
+    worker.0.kill().unwrap();
+    wait_for_end(job);
+}
+
+#[test]
+fn a_worker_stops_if_dead_letters_are_in_another_log() {
+    let shop = Shop::open();
+    let mut add = bare("log add");
+    answer(add.args(["--server", &shop.node.quic, "--folder", "orders/", "--confirm", "2"]));
+    order(&shop.node, 1, &["bad"]);
+    let output = shop.work(&["--failed", "aside", "--attempts", "1"], "false").output().unwrap();
+    assert_code(&output, 2);
+    assert!(said(&output).contains("choose --failed in the log"), "{output:?}");
+
+    let mut work = bare("work");
+    work.args(["--server", &shop.node.quic, "--consumer", "mailer", "--stream", "orders/1"]);
+    answer(work.args(["--failed", "orders/aside", "--attempts", "1", "--once", "--", "false"]));
+    assert_eq!(shop.read("orders/aside"), ["bad"]);
+    assert_eq!(shop.read("origins/orders/aside").len(), 1, "the origin is in log 1");
+}
+
 #[test]
 fn a_script_may_end_its_own_background_jobs() {
     let shop = Shop::open();

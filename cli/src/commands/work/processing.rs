@@ -150,7 +150,10 @@ impl Worker<'_> {
     }
 
     async fn store_dead_letter(&self, letter: &DeadLetter<'_>) -> Result<(), Halt> {
-        let refused = |error| Halt::Failed(format!("--failed cannot store the record: {error}"));
+        let refused = |error| match error {
+            ClientError::Stream(StreamError::SeveralLogs(_)) => in_another_log("--failed", &error),
+            _ => Halt::Failed(format!("--failed cannot store the record: {error}")),
+        };
         self.store(letter.store(self.client, self.args), refused).await
     }
 
@@ -208,14 +211,17 @@ impl Worker<'_> {
 
 /// What follows if the log refuses a result.
 fn refused_result(error: ClientError) -> Halt {
-    if !matches!(error, ClientError::Stream(StreamError::SeveralLogs(_))) {
-        return Halt::Failed(error.to_string());
+    match error {
+        ClientError::Stream(StreamError::SeveralLogs(_)) => in_another_log("--results", &error),
+        _ => Halt::Failed(error.to_string()),
     }
-    let failure =
-        Failure::from(format!("the worker stops, because no result can be stored: {error}"));
-    Halt::Fatal(
-        failure.and("choose --results in the log of the claimed streams (`cairnlog log list`)"),
-    )
+}
+
+/// No retry helps if the stream of this flag is in another log than the claimed one.
+fn in_another_log(flag: &str, error: &ClientError) -> Halt {
+    let failure = Failure::from(format!("the worker stops, because {flag} cannot store: {error}"));
+    let advice = format!("choose {flag} in the log of the claimed streams (`cairnlog log list`)");
+    Halt::Fatal(failure.and(&advice))
 }
 
 /// Renews a claim until this is dropped.

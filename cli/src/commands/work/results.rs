@@ -34,7 +34,9 @@ pub(super) async fn check_same_log(
     results: &str,
 ) -> Result<(), ClientError> {
     let probe = [StreamAppend::to(&claim.stream), StreamAppend::to(results)];
-    match append(client, &probe).await {
+    // The server does not count an append that writes nothing, so the producer must not either:
+    // the commit would look as if it came after a lost append.
+    match client.append_to_streams(&probe, AppendOptions::default().without_idempotence()).await {
         Err(error @ ClientError::Stream(StreamError::SeveralLogs(_))) => Err(error),
         _ => Ok(()),
     }

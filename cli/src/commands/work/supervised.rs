@@ -13,11 +13,12 @@ use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg}
 use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
 use tokio::time::{sleep, timeout};
 
+use super::descendants::{outside_of_group, signal_outside_of_group};
 use super::supervisor::{ARGUMENT, Report};
 
 /// A process group that is asked to end gets this time before it is killed.
 const END_MAX: Duration = Duration::from_secs(10);
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Dropping this ends the supervisor, and leaves the processes of the command alone.
 pub(super) struct Supervised {
@@ -82,30 +83,38 @@ impl Supervised {
         }
     }
 
-    /// Ends all processes of the group: with SIGTERM, and after [`END_MAX`] with SIGKILL.
+    /// Ends all processes of the command: with SIGTERM, and after [`END_MAX`] with SIGKILL.
     pub(super) async fn end_group(&mut self) {
         let Some(group) = self.group else { return };
-        // Each of these fails if the group has just ended.
-        let _ = kill_process_group(group, Signal::TERM);
-        let _ = kill_process_group(group, Signal::CONT);
+        let supervisor = Pid::from_child(&self.supervisor);
+        self.signal(group, Signal::TERM);
+        self.signal(group, Signal::CONT);
         let ended = async {
             while !self.has_ended {
                 self.next_report().await;
             }
-            while test_kill_process_group(group).is_ok() {
+            while test_kill_process_group(group).is_ok()
+                || !outside_of_group(supervisor, group).is_empty()
+            {
                 sleep(LOOK_INTERVAL).await;
             }
         };
         if timeout(END_MAX, ended).await.is_err() {
-            let _ = kill_process_group(group, Signal::KILL);
+            self.signal(group, Signal::KILL);
         }
+    }
+
+    fn signal(&self, group: Pid, signal: Signal) {
+        signal_outside_of_group(Pid::from_child(&self.supervisor), group, signal);
+        // This fails if the group has just ended.
+        let _ = kill_process_group(group, signal);
     }
 }
 
 impl Drop for Supervised {
     fn drop(&mut self) {
         if let Some(group) = self.group.filter(|_| !self.has_ended) {
-            let _ = kill_process_group(group, Signal::KILL);
+            self.signal(group, Signal::KILL);
         }
         // Before the socket closes: the supervisor would take that for the death of the worker.
         let _ = self.supervisor.kill();

@@ -3,7 +3,7 @@
 //! The supervisor starts the command in a process group of its own, and joins that group. So it
 //! receives every signal to the group, which an exit code does not show. Its standard input is a
 //! socket to the worker. When the worker dies, in whatever way, the socket closes, and the
-//! supervisor kills the group.
+//! supervisor kills the group and its other descendants. It adopts orphans, so that none escapes.
 //!
 //! The worker sends one byte, with the standard input and output for the command attached. The
 //! supervisor sends a [`Report`] in each line. The worker kills it after the run.
@@ -19,7 +19,7 @@ use std::thread;
 
 use rustix::io::{Errno, FdFlags, fcntl_setfd};
 use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
-use rustix::process::{Pid, Signal, WaitOptions, getpgid, kill_process_group, setpgid, waitpid};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process_group, setpgid, wait};
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{
     SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTIN, SIGTTOU, SIGUSR1, SIGUSR2,
@@ -28,6 +28,7 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithOrigin;
 use signal_hook::low_level::siginfo::Origin;
 
+use super::descendants::{is_in_group, signal_outside_of_group};
 use crate::exit::{Context, Failure};
 use crate::signals::is_ignored;
 
@@ -76,6 +77,8 @@ fn supervise(command: &[OsString]) -> io::Result<()> {
     let watched = ENDING.into_iter().chain(TERMINAL).filter(|signal| !is_ignored(*signal));
     let mut signals = SignalsInfo::<WithOrigin>::new(watched.chain([SIGCHLD]))?;
     let [input, output] = receive_files(&worker)?;
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(getpid()));
     let group = match start(command, input, output) {
         Ok(group) => group,
         Err(error) => return send(&worker, &Report::NotStarted { error: error.to_string() }),
@@ -84,8 +87,14 @@ fn supervise(command: &[OsString]) -> io::Result<()> {
     let _ = setpgid(None, Some(group));
     let watched = watch(&worker, group, &mut signals);
     // Only an error leads here: otherwise the worker kills this process, or dies itself.
-    let _ = kill_process_group(group, Signal::KILL);
+    kill_command(group);
     watched
+}
+
+fn kill_command(group: Pid) {
+    signal_outside_of_group(getpid(), group, Signal::KILL);
+    // Last, because this process may be in the group.
+    let _ = kill_process_group(group, Signal::KILL);
 }
 
 fn receive_files(worker: &UnixStream) -> io::Result<[OwnedFd; 2]> {
@@ -119,13 +128,15 @@ fn watch(worker: &UnixStream, group: Pid, signals: &mut SignalsInfo<WithOrigin>)
     let guard = thread::Builder::new().spawn(move || {
         // The worker sends nothing more, so this returns when its end of the socket closes.
         let _ = lifeline.read_exact(&mut [0]);
-        let _ = kill_process_group(group, Signal::KILL);
+        kill_command(group);
     })?;
     send(worker, &Report::Started { pid: group.as_raw_pid() })?;
     let ended = wait_for_end(worker, group, signals)?;
     // From now on, the group exists only as long as the command has left processes behind.
     setpgid(None, None)?;
     send(worker, &Report::Ended(ended))?;
+    // An adopted process that is not reaped would keep the group alive.
+    while matches!(wait(WaitOptions::empty()), Ok(_) | Err(Errno::INTR)) {}
     guard.join().map_err(|_| io::Error::other("a thread has panicked"))
 }
 
@@ -137,8 +148,9 @@ fn wait_for_end(
     let mut ended = Ended::default();
     let mut received: Vec<Origin> = Vec::new();
     loop {
-        let status = match waitpid(Some(group), WaitOptions::NOHANG | WaitOptions::UNTRACED) {
+        let status = match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
             Err(Errno::INTR) => continue,
+            Ok(Some((adopted, _))) if adopted != group => continue,
             waited => waited?.map(|(_, status)| status),
         };
         // After the wait, so that the signal that has ended the command is among them.
@@ -173,7 +185,7 @@ fn wait_for_end(
 /// Whether a member of the group has sent a signal.
 fn is_from(group: Pid, origin: &Origin) -> bool {
     let sender = origin.process.and_then(|process| Pid::from_raw(process.pid));
-    sender.is_some_and(|sender| sender == group || getpgid(Some(sender)) == Ok(group))
+    sender.is_some_and(|sender| sender == group || is_in_group(sender, group))
 }
 
 fn send(mut worker: &UnixStream, report: &Report) -> io::Result<()> {

@@ -1,0 +1,77 @@
+//! Finds the processes of a command that have left its process group, as GNU `timeout` does.
+//!
+//! The source is `/proc`. Without it, none are found, and only the group is ended.
+
+use std::fs;
+
+use rustix::process::{Pid, Signal, getpid, kill_process};
+
+/// What `/proc/PID/stat` says about a process. An id outside of this PID namespace is 0.
+struct Process {
+    pid: Pid,
+    is_zombie: bool,
+    parent: i32,
+    group: i32,
+    session: i32,
+}
+
+impl Process {
+    fn read(pid: Pid) -> Option<Process> {
+        let stat = fs::read(format!("/proc/{}/stat", pid.as_raw_pid())).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // The name before the fields may contain any character.
+        let mut fields = stat.rsplit_once(") ")?.1.split(' ');
+        let is_zombie = fields.next()? == "Z";
+        let mut number = || fields.next()?.parse().ok();
+        Some(Process { pid, is_zombie, parent: number()?, group: number()?, session: number()? })
+    }
+}
+
+/// Whether `/proc` uses the process ids of this process. That of another PID namespace does not.
+fn has_own_proc() -> bool {
+    let own = getpid().as_raw_pid().to_string();
+    fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == own.as_str())
+}
+
+fn all_processes() -> Vec<Process> {
+    if !has_own_proc() {
+        return Vec::new();
+    }
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let pids = entries.filter_map(|entry| Pid::from_raw(entry.file_name().to_str()?.parse().ok()?));
+    pids.filter_map(Process::read).collect()
+}
+
+/// The running descendants of `supervisor` outside of `group`. A daemon, which has a session of
+/// its own, is not among them.
+pub(super) fn outside_of_group(supervisor: Pid, group: Pid) -> Vec<Pid> {
+    let mut rest = all_processes();
+    let root = rest.iter().find(|process| process.pid == supervisor);
+    let Some(session) = root.map(|root| root.session) else { return Vec::new() };
+    rest.retain(|process| process.session == session);
+    let mut parents = vec![supervisor];
+    let mut found = Vec::new();
+    while let Some(parent) = parents.pop() {
+        for child in rest.extract_if(.., |process| process.parent == parent.as_raw_pid()) {
+            parents.push(child.pid);
+            if child.group != group.as_raw_pid() && !child.is_zombie {
+                found.push(child.pid);
+            }
+        }
+    }
+    found
+}
+
+/// Sends a signal to the processes of [`outside_of_group`].
+pub(super) fn signal_outside_of_group(supervisor: Pid, group: Pid, signal: Signal) {
+    for pid in outside_of_group(supervisor, group) {
+        // This fails if the process has just ended.
+        let _ = kill_process(pid, signal);
+    }
+}
+
+/// Whether a process is in a group. `getpgid` of rustix panics for a group outside of this PID
+/// namespace.
+pub(super) fn is_in_group(pid: Pid, group: Pid) -> bool {
+    has_own_proc() && Process::read(pid).is_some_and(|process| process.group == group.as_raw_pid())
+}
