@@ -121,6 +121,16 @@ fn claims_survive_planned_changes() {
         cluster.lead(2, NODES + 1 - number);
         assert_held(&cluster, "after a handover");
     }
+    // Two nodes campaign at once, so one of them leads only for a moment, or not at all.
+    for _ in 0..5 {
+        let leader = cluster.leader();
+        let others = (1..=NODES).filter(|number| *number != leader);
+        let promote = |number| cluster.client("promote", &[number]).spawn().unwrap();
+        for promotion in others.map(promote).collect::<Vec<_>>() {
+            promotion.wait_with_output().unwrap();
+        }
+        assert_held(&cluster, "after two promotions");
+    }
     for number in 1..=NODES {
         cluster.lead(1, number);
         cluster.lead(2, number);

@@ -173,7 +173,8 @@ impl Client {
         }
     }
 
-    /// Fetches the claims after the first `skip` from the node at `address`, which has led `epoch`.
+    /// Fetches the claims after the first `skip` from the node at `address`, for the leader of
+    /// `epoch`.
     pub(crate) async fn fetch_claims(
         &self,
         address: &str,

@@ -23,7 +23,7 @@ pub(crate) enum ClaimRequest {
     TakeClaim { wanted: ClaimOptions, wait_ms: u64 },
     /// Keeps a claim for `seconds` more: whether the worker still holds it.
     RenewClaim { held: HeldClaim, seconds: u64 },
-    /// Asks the former leader of `epoch` for its claims after the first `skip`: a [`ClaimsPage`].
+    /// The leader of `epoch` asks for earlier claims after the first `skip`: a [`ClaimsPage`].
     /// A request for the empty page at the end confirms that all claims have arrived.
     PassClaims { epoch: u64, skip: usize },
 }

@@ -4,6 +4,10 @@
 //! and gives out none until it has them. This covers every change of leader that the old leader
 //! survives, whoever has asked for it. A leader that stops stays until its claims are fetched.
 //!
+//! If leaders change in quick succession, the claims may be with a node whose short epoch the new
+//! leader has missed, or still with the node before it. So it asks the other members if the former
+//! leader has none. A node forgets its claims when it has passed them, so one node has them.
+//!
 //! Invariant P1. A node passes the claims of an epoch only when it no longer leads that epoch, so
 //! they do not change afterwards.
 //!                            test `claims_survive_planned_changes` in cli/tests/work/claims.rs
@@ -83,12 +87,8 @@ impl Node {
     async fn take_claims_over(self: &Arc<Self>, epoch: Epoch, former: Option<Leader>) {
         let Some(log) = self.log() else { return };
         let deadline = Instant::now() + PASS_MAX;
-        let former_epoch = former.map(|former| former.epoch);
         log.change_working(move |working, _| {
-            // A node that is elected again keeps its own claims.
-            if Some(working.epoch) != former_epoch {
-                *working = Working::default();
-            }
+            // A node that is elected again keeps the claims that no other node has fetched.
             working.epoch = epoch;
             working.is_ready = false;
             working.claims.begin_epoch(epoch.get());
@@ -97,11 +97,14 @@ impl Node {
 
         let mut fetched = ClaimsPage::default();
         if log.has_streams() {
-            if let Some(former) = former.filter(|former| log.supports_passing(former.node)) {
+            for source in log.sources_of_claims(former.map(|former| former.node)) {
                 tokio::select! {
-                    () = self.fetch_claims(former, &mut fetched) => {}
-                    () = log.until_disconnected(former.node) => {}
+                    () = self.fetch_claims(source, epoch, &mut fetched) => {}
+                    () = log.until_disconnected(source) => {}
                     () = sleep_until(deadline) => {}
+                }
+                if !fetched.claims.is_empty() {
+                    break;
                 }
             }
             // Before its first commit, a leader does not see all records that workers have.
@@ -121,12 +124,18 @@ impl Node {
         .await;
     }
 
-    /// Adds the claims of the former leader to `fetched`, page by page. Retries without a limit.
-    async fn fetch_claims(self: &Arc<Self>, former: Leader, fetched: &mut ClaimsPage) {
-        let Some(address) = self.site.address_of(former.node) else { return };
+    /// Adds the claims that `source` has from before `epoch` to `fetched`, page by page. Retries
+    /// without a limit.
+    async fn fetch_claims(
+        self: &Arc<Self>,
+        source: NodeId,
+        epoch: Epoch,
+        fetched: &mut ClaimsPage,
+    ) {
+        let Some(address) = self.site.address_of(source) else { return };
         loop {
             let skip = fetched.claims.len();
-            match self.client().fetch_claims(&address, former.epoch, skip).await {
+            match self.client().fetch_claims(&address, epoch, skip).await {
                 Ok(page) if page.claims.is_empty() => return,
                 Ok(page) => {
                     fetched.claims.extend(page.claims);
@@ -143,7 +152,7 @@ impl Node {
 }
 
 impl Log {
-    /// Responds to the next leader with a page of the claims that this node had in `epoch`.
+    /// Responds to the leader of `epoch` with a page of the claims from an earlier epoch.
     pub(super) async fn pass_claims(
         self: &Arc<Self>,
         epoch: Epoch,
@@ -151,10 +160,10 @@ impl Log {
     ) -> Result<ClaimsPage, Failure> {
         let page = self.in_thread(move |log| {
             let mut working = log.working.lock();
-            if working.epoch != epoch {
+            if working.epoch == Epoch::NONE || working.epoch >= epoch {
                 return Ok(ClaimsPage::default());
             }
-            if !working.is_ready || log.led() == Some(epoch) {
+            if !working.is_ready || log.led() == Some(working.epoch) {
                 let text = "the claims of this node can still change";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text));
             }
@@ -168,27 +177,44 @@ impl Log {
         page.await?
     }
 
+    /// The nodes that a new leader asks for claims, in this order. None after a crash of the
+    /// former leader: the claims are lost, and workers should not wait for them.
+    fn sources_of_claims(&self, former: Option<NodeId>) -> Vec<NodeId> {
+        let former = former.filter(|former| *former != self.site.config.node);
+        if former.is_some_and(|former| !self.can_pass_with(former)) {
+            return Vec::new();
+        }
+        let members = self.handle.status().members;
+        let others = members.into_iter().filter(|member| Some(*member) != former);
+        former.into_iter().chain(others.filter(|member| self.can_pass_with(*member))).collect()
+    }
+
     /// Waits until the next leader has fetched the claims of this node, if there is such a leader.
     pub(crate) async fn wait_until_claims_are_passed(&self) {
-        let leader = *self.handle.leaders().borrow();
-        let Some((_, leader)) = leader.filter(|(_, node)| self.supports_passing(*node)) else {
-            return;
-        };
         let passed = async {
             // The holder of the lock may wait for the disk, and this thread must not.
-            while self.working.try_lock().is_none_or(|working| working.may_have_claims()) {
+            while self.may_have_successor()
+                && self.working.try_lock().is_none_or(|working| working.may_have_claims())
+            {
                 sleep(PAUSE).await;
             }
         };
-        tokio::select! {
-            _ = timeout(PASS_MAX, passed) => {}
-            () = self.until_disconnected(leader) => {}
+        let _late = timeout(PASS_MAX, passed).await;
+    }
+
+    /// Whether a node that would fetch claims leads, or may be about to.
+    fn may_have_successor(&self) -> bool {
+        let leader = *self.handle.leaders().borrow();
+        match leader {
+            Some((_, leader)) => self.can_pass_with(leader),
+            None => self.handle.status().members.into_iter().any(|node| self.can_pass_with(node)),
         }
     }
 
-    /// Whether this is another node, with a version that passes and fetches claims.
-    fn supports_passing(&self, node: NodeId) -> bool {
+    /// Whether this is another node, connected, and with a version that passes and fetches claims.
+    fn can_pass_with(&self, node: NodeId) -> bool {
         node != self.site.config.node
+            && self.site.peers.is_connected(node)
             && self.site.peers.without(CLAIMS_VERSION, std::iter::once(node)).is_empty()
     }
 
