@@ -135,8 +135,23 @@ impl<'a> ClusterHealth<'a> {
                 ));
             }
         }
+        problems.extend(self.other_cluster(node));
         problems.sort_by_key(|problem| problem.log);
         problems
+    }
+
+    /// The problem of a node whose log 1 is not that of most nodes. Each log may look healthy by
+    /// itself, as after an emptied node was started without its peers.
+    fn other_cluster(&self, node: &Value) -> Option<Problem> {
+        let own = node["log_id"].as_str()?;
+        let log_ids = || self.nodes.iter().filter_map(|other| other["log_id"].as_str());
+        let count = |log_id: &str| log_ids().filter(|other| *other == log_id).count();
+        let other = log_ids().find(|other| *other != own && count(other) >= count(own))?;
+        let text = format!(
+            "the node belongs to another cluster: its log has the id {own}, and other nodes have \
+             {other}. Check its directory and its peers"
+        );
+        Some(Problem::new(1, Kind::NotReady, &text))
     }
 }
 
@@ -145,6 +160,18 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_node_of_another_cluster_is_a_problem() {
+        let node = |role: &str, id: &str| json!({"role": role, "ready": true, "log_id": id});
+        let nodes = [node("leader", "0a"), node("leader", "7f"), node("follower", "0a")];
+        let health = ClusterHealth::of(&nodes);
+        assert_eq!(health.problems(&nodes[0]), []);
+        let [problem] = &health.problems(&nodes[1])[..] else { panic!("one problem") };
+        assert!(problem.text.contains("another cluster: its log has the id 7f"), "{problem:?}");
+        let pair = ClusterHealth::of(&nodes[..2]);
+        assert_eq!(pair.problems(&nodes[0]).len(), 1, "either of two may be the wrong one");
+    }
 
     #[test]
     fn a_log_that_a_node_does_not_report_is_a_problem() {
