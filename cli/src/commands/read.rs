@@ -196,6 +196,10 @@ fn print_directory(
             found => found?,
         },
     });
+    // The library would start at LSN 1, and hide that no record has the LSN which the user gave.
+    if from == Lsn::NONE {
+        return Err(ReadError::OutOfRange { lsn: from, range }.into());
+    }
     // After damage at the end of the log there may be more records: start at the damage to find out.
     let is_behind = from > range.end && is_damage(reader.verdict());
     let records = reader.iter(if is_behind { range.end } else { from }..to)?;
