@@ -84,6 +84,7 @@ fn with_mismatches() -> Value {
     let mut streams = StreamsSummary::default();
     streams.slowest = vec![(None, "archive".to_owned(), 3)];
     streams.expiry_paused = true;
+    streams.held_back = Some("stream audit keeps the oldest segment".to_owned());
     status.streams = Some(streams);
     // It has ended long ago.
     status.certificates = vec![CertificateStatus::default()];
