@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde_json::{Value, json};
 
 use super::{ask, ask_with, bodies, event, field, follow, get, open, records, serve};
-use crate::common::Scratch;
 use crate::common::serving::{Node, eventually};
+use crate::common::{Scratch, answer, bare};
 use crate::replicas::{Cluster, Loopback};
 
 /// The whole response, with its head.
@@ -59,6 +59,20 @@ fn a_read_describes_one_state() {
         assert!(tail == next || is_cut, "a reader may continue at the tail: {read:?}");
     };
     race(500, || assert_eq!(append(&node, "ticks", &["tick", "tock"]).0, 200), check);
+}
+
+#[test]
+fn a_read_of_removed_records_is_not_at_the_end() {
+    let scratch = Scratch::new();
+    let node = serve(&scratch, &[]);
+    ask(&node, "PUT", "streams/ticks", Value::Null);
+    assert_eq!(append(&node, "ticks", &["tick", "tock", "tick"]).0, 200);
+    answer(bare("stream trim").args(["ticks", "--before", "3", "--server", &node.quic]));
+    let (status, read) = get(&node, "streams/ticks/records?seq_num=1");
+    assert_eq!(status, 200, "{read}");
+    assert_eq!(read["records"], json!([]));
+    assert_eq!(read["tail"]["seq_num"], 3);
+    assert_eq!(get(&node, "streams/ticks/records?seq_num=3").0, 416);
 }
 
 /// M2.

@@ -211,10 +211,13 @@ async fn once(call: &Call<'_>, mut info: StreamInfo, query: &Query, format: Form
     let from = query.begin(call, &info).await?;
     let wait = Duration::from_secs(query.wait.unwrap_or(0).min(WAIT_MAX));
     if from == info.sequences.end && query.count != Some(0) {
-        if wait.is_zero() {
+        // 416 would tell this reader that it has missed nothing.
+        let were_removed = matches!(query.start, Start::Number(number) if number < from);
+        if !wait.is_zero() {
+            info = wait_for_records(call, info, from, wait).await?;
+        } else if !were_removed {
             return Err(at_end(&tail_of(call.streams, &info).await?));
         }
-        info = wait_for_records(call, info, from, wait).await?;
     }
     for _ in 1..ATTEMPTS_MAX {
         match answer_from(call, &info, from, query, format).await {
