@@ -39,7 +39,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use self::timing::{Intervals, Timing};
+use self::timing::{DELAY_MAX, Intervals, Timing};
 use self::voter::{Candidacy, Voter, hand_over, leader};
 use super::exchange::{Exchange, Voters};
 use super::types::{Answer, Held, Question, Types};
@@ -227,7 +227,8 @@ impl Shared {
         let delay = self.exchange.delay();
         // Distant nodes always have a delay, which their configured interval tolerates.
         let tolerated = Duration::from_millis(self.voter_config.heartbeat_ms());
-        self.voter_config.with_delay(if delay > tolerated { delay } else { Duration::ZERO })
+        let delay = if delay > tolerated { delay.min(DELAY_MAX) } else { Duration::ZERO };
+        self.voter_config.with_delay(delay)
     }
 
     fn request_max(&self) -> Duration {
@@ -469,12 +470,12 @@ impl Shared {
         let (voter_id, log, machine) = opened.map_err(|_| OpenFailure::Other)??;
         let measured = self.measured_config();
         let heartbeat_ms = measured.heartbeat_ms();
+        let configured_ms = self.voter_config.heartbeat_ms();
+        let election_ms = timing::election_timeouts_ms(heartbeat_ms, configured_ms);
         let config = openraft::Config {
             heartbeat_interval: heartbeat_ms,
-            // Tolerates a heartbeat that is late by one interval. No voter votes for another leader
-            // before the longer timeout.
-            election_timeout_min: heartbeat_ms.saturating_mul(2),
-            election_timeout_max: heartbeat_ms.saturating_mul(7) / 2,
+            election_timeout_min: election_ms.start,
+            election_timeout_max: election_ms.end,
             cluster_name: "cairnlog".to_owned(),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_KEPT),
             max_in_snapshot_log_to_keep: ENTRIES_KEPT,

@@ -176,6 +176,25 @@ async fn slow_voters_back_off_and_return() {
     }
 }
 
+/// Q9 of `timing`.
+#[tokio::test]
+async fn a_long_delay_does_not_cause_longer_elections() {
+    let scratch = tempfile::tempdir().unwrap();
+    let (links, _, stores) = start_three(&scratch);
+    *links.delay.lock().unwrap() = Duration::from_secs(1);
+    let mut opened = stores[&NodeId::FIRST].shared.voter.subscribe();
+    let is_slow =
+        |voter: &Option<Voter>| voter.as_ref().is_some_and(|voter| voter.heartbeat_ms() >= 2000);
+    let slow = timeout(Duration::from_secs(90), opened.wait_for(is_slow)).await;
+    let config = Arc::clone(slow.unwrap().unwrap().as_ref().unwrap().raft.config());
+    // A follower waits for the lease and its election timeout, and notices that at its next tick.
+    let leaderless_ms = 2 * config.election_timeout_max + config.heartbeat_interval * 3 / 2;
+    assert!(leaderless_ms <= 11_000, "{config:?}");
+    for store in stores.values() {
+        store.close().await;
+    }
+}
+
 /// Q6: the new voter has another number, so that it cannot vote a second time for the old one.
 #[tokio::test]
 async fn a_voter_without_its_folder_is_replaced() {

@@ -7,7 +7,11 @@
 //!
 //! Invariant Q8: the voters elect a leader although every response is later than the configured
 //! timeouts. Test: `slow_voters_back_off_and_return` in `store_tests`.
+//!
+//! Invariant Q9: the backoff keeps the voters without a leader for at most 11 s after the delays
+//! have ended. Test: `a_long_delay_does_not_cause_longer_elections`.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -15,6 +19,18 @@ use tokio::time::Instant;
 /// The timeouts grow only after the voter has had no leader for this time. An ordinary election is
 /// over sooner, and one slow voter does not slow down the others.
 const UNLED_MAX: Duration = Duration::from_millis(1500);
+
+/// The longest delay that the timeouts follow. Responses may take twice as long.
+pub(super) const DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// The range of the election timeout. No voter votes for another leader before its end.
+pub(super) fn election_timeouts_ms(heartbeat_ms: u64, configured_ms: u64) -> Range<u64> {
+    let configured = configured_ms.saturating_mul(2)..configured_ms.saturating_mul(7) / 2;
+    // The configured range tolerates a heartbeat that is late by one interval. A leader that has
+    // backed off sends additional heartbeats, so its followers need no such margin.
+    let start = configured.start.max(heartbeat_ms.saturating_mul(5) / 4);
+    start..configured.end.max(heartbeat_ms.saturating_mul(2))
+}
 
 /// The heartbeat intervals that a voter could use.
 #[derive(Clone, Copy, Debug)]
@@ -60,8 +76,9 @@ impl Timing {
     /// Whether the voter should restart with the measured interval.
     pub(super) fn needs_restart(&self, intervals: Intervals) -> bool {
         let Intervals { current_ms, configured_ms, measured_ms } = intervals;
-        // The measured interval is two delays, so the current one is too short for a response.
-        let is_too_short = self.unled >= UNLED_MAX && measured_ms > current_ms.saturating_mul(2);
+        // The measured interval is two delays, so responses take most of the current one, or more.
+        let is_too_short =
+            self.unled >= UNLED_MAX && measured_ms > current_ms.saturating_mul(3) / 2;
         let is_too_long =
             intervals.is_backed_off() && measured_ms <= configured_ms.max(current_ms / 4);
         is_too_short || is_too_long
@@ -84,7 +101,7 @@ mod tests {
         assert!(!timing.needs_restart(intervals(400, 3000)));
         timing.note_unled(start + 2 * UNLED_MAX);
         assert!(timing.needs_restart(intervals(400, 3000)));
-        assert!(!timing.needs_restart(intervals(400, 700)), "responses still arrive in time");
+        assert!(!timing.needs_restart(intervals(400, 550)), "responses still arrive in time");
     }
 
     #[test]
