@@ -578,5 +578,4 @@ impl DiskFile for OsFile {
 }
 
 #[cfg(test)]
-#[path = "os_tests.rs"]
 mod tests;

@@ -56,5 +56,4 @@ impl Process {
 
 #[cfg(not(shuttle))]
 #[cfg(test)]
-#[path = "process_tests.rs"]
 mod tests;

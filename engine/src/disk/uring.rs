@@ -301,5 +301,4 @@ impl Drop for UringQueue {
 }
 
 #[cfg(test)]
-#[path = "uring_tests.rs"]
 mod tests;

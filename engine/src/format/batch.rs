@@ -406,5 +406,4 @@ pub(crate) fn record_places(
 }
 
 #[cfg(test)]
-#[path = "batch_tests.rs"]
 mod tests;

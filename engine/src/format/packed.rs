@@ -259,5 +259,4 @@ impl Frame {
 }
 
 #[cfg(test)]
-#[path = "packed_tests.rs"]
 mod tests;

@@ -561,5 +561,4 @@ pub(crate) fn refused(failure: IoFailure) -> AppendError {
 }
 
 #[cfg(all(test, not(shuttle)))]
-#[path = "committer_tests.rs"]
 mod tests;

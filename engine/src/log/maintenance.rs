@@ -9,7 +9,7 @@
 //!  N2. A segment is sealed only after everything in it is durable.         `first_unfinished_segment`
 //!  N4. A file is recycled only if no reader has it open, in this process or another.
 //!  N6. A segment is sealed only after the next one has started for good. If the header of the next one gets lost, the log
-//!      continues in this one.                test `a_segment_is_sealed_after_the_next_header_is_durable` in committer_tests.rs
+//!      continues in this one.                test `a_segment_is_sealed_after_the_next_header_is_durable` in committer/tests.rs
 //!
 //! Crash: a temporary file, an unused prepared segment, a segment without a footer, or a dropped segment that still
 //! has its name. The next open handles each of them. Threads: one at a time, under `LogShared::maintenance`.

@@ -545,5 +545,4 @@ pub(crate) fn read_trailer(
 }
 
 #[cfg(test)]
-#[path = "examine_tests.rs"]
 mod tests;

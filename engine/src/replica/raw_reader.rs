@@ -7,7 +7,7 @@
 //!          test `a_damaged_header_is_fetched_from_another_replica` in tests/segment_repair/headers.rs
 //!  D3. A reader that is kept continues only in a sealed segment that is still part of the log, so that it never returns data
 //!      that was cut or trimmed.
-//!                         test `a_stream_notices_a_truncation` in replication/src/driver/storage_tests.rs
+//!                         test `a_stream_notices_a_truncation` in replication/src/driver/storage/tests.rs
 //!
 //! Bounds: a cursor, the requested bytes, and one batch.
 

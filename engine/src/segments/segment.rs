@@ -350,5 +350,4 @@ impl Segment {
 }
 
 #[cfg(test)]
-#[path = "segment_tests.rs"]
 mod tests;

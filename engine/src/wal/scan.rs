@@ -236,5 +236,4 @@ impl Chain {
 }
 
 #[cfg(test)]
-#[path = "scan_tests.rs"]
 mod tests;

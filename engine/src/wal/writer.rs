@@ -528,5 +528,4 @@ pub(crate) fn payload_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
 }
 
 #[cfg(test)]
-#[path = "writer_tests.rs"]
 mod tests;

@@ -507,5 +507,4 @@ fn unreachable(address: &str, NoLink { text, cause }: NoLink) -> ClientError {
 }
 
 #[cfg(test)]
-#[path = "reach_tests.rs"]
 mod tests;

@@ -262,5 +262,4 @@ fn sequence(response: Response) -> Result<u64, ClientError> {
 }
 
 #[cfg(test)]
-#[path = "client_tests.rs"]
 mod tests;

@@ -422,5 +422,4 @@ fn misfit(misfit: Misfit) -> ClientError {
 }
 
 #[cfg(test)]
-#[path = "reader_tests.rs"]
 mod tests;

@@ -215,5 +215,4 @@ pub(super) fn behind_a_failure() -> ClientError {
 }
 
 #[cfg(test)]
-#[path = "window_tests.rs"]
 mod tests;

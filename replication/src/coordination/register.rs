@@ -356,7 +356,6 @@ impl ConfigStore for MemoryStore {
 }
 
 #[cfg(test)]
-#[path = "register_tests.rs"]
 mod json_tests;
 
 #[cfg(test)]

@@ -331,7 +331,6 @@ impl SnapshotSender {
 }
 
 #[cfg(test)]
-#[path = "catch_up_tests.rs"]
 mod tests;
 
 #[cfg(test)]

@@ -543,7 +543,6 @@ impl NodeStatus {
 }
 
 #[cfg(test)]
-#[path = "node_status_tests.rs"]
 mod status_tests;
 
 #[cfg(test)]

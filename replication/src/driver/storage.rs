@@ -555,5 +555,4 @@ impl Storage {
 }
 
 #[cfg(test)]
-#[path = "storage_tests.rs"]
 mod tests;

@@ -517,5 +517,4 @@ fn text_of(reason: Reason, absent: &[NodeId]) -> String {
 }
 
 #[cfg(test)]
-#[path = "watcher_tests.rs"]
 mod tests;

@@ -392,5 +392,4 @@ fn refused_or_failed(error: AppendError) -> Result<(), AppendError> {
 }
 
 #[cfg(test)]
-#[path = "tables_tests.rs"]
 mod tests;

@@ -136,5 +136,4 @@ impl Numbering {
 }
 
 #[cfg(test)]
-#[path = "numbering_tests.rs"]
 mod tests;

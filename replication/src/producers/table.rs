@@ -498,11 +498,9 @@ fn distance(from: Stretch, to: Stretch) -> Option<(u64, u64)> {
 }
 
 #[cfg(test)]
-#[path = "codec_tests.rs"]
 mod codec_tests;
 
 #[cfg(test)]
-#[path = "table_tests.rs"]
 mod tests;
 
 #[cfg(test)]

@@ -111,7 +111,6 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "alone_tests.rs"]
 mod tests;
 
 #[cfg(test)]

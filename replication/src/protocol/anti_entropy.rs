@@ -569,5 +569,4 @@ impl AntiEntropy {
 }
 
 #[cfg(test)]
-#[path = "anti_entropy_tests.rs"]
 mod tests;

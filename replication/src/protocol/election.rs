@@ -386,5 +386,4 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "election_tests.rs"]
 mod tests;

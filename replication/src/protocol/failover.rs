@@ -551,5 +551,4 @@ pub(super) fn is_behind_of(own: &LogPosition, other: &LogPosition) -> bool {
 }
 
 #[cfg(test)]
-#[path = "failover_tests.rs"]
 mod tests;

@@ -404,7 +404,6 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "resync_tests.rs"]
 mod resync_tests;
 
 #[cfg(test)]

@@ -231,5 +231,4 @@ fn acked_lsn(node: &Node) -> Lsn {
 }
 
 #[cfg(test)]
-#[path = "handover_tests.rs"]
 mod tests;

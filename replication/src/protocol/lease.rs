@@ -147,5 +147,4 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "lease_tests.rs"]
 mod tests;

@@ -214,5 +214,4 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "lineages_tests.rs"]
 mod tests;

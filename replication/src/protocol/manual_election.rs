@@ -93,5 +93,4 @@ impl ManualElection {
 }
 
 #[cfg(test)]
-#[path = "manual_election_tests.rs"]
 mod tests;

@@ -583,8 +583,6 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "rules_tests.rs"]
 mod rules;
 #[cfg(test)]
-#[path = "node_tests.rs"]
 mod tests;

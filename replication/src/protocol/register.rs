@@ -106,5 +106,4 @@ fn counts(members: &Members, leader: LeaderId) -> bool {
 }
 
 #[cfg(test)]
-#[path = "register_tests.rs"]
 mod tests;

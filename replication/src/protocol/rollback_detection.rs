@@ -356,5 +356,4 @@ impl Node {
 }
 
 #[cfg(test)]
-#[path = "rollback_detection_tests.rs"]
 mod tests;

@@ -226,5 +226,4 @@ impl IncomingCheckpoint {
 }
 
 #[cfg(test)]
-#[path = "snapshot_install_tests.rs"]
 mod tests;

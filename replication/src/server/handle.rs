@@ -255,5 +255,4 @@ fn close(mut storage: Arc<Storage>) -> Result<Lsn, StorageError> {
 }
 
 #[cfg(test)]
-#[path = "../server_tests.rs"]
 pub(crate) mod tests;

@@ -70,5 +70,4 @@ pub fn decode(frame: &[u8]) -> Result<Message, Fault> {
 }
 
 #[cfg(test)]
-#[path = "frame_tests.rs"]
 mod tests;

@@ -155,5 +155,4 @@ impl RecordsFrame {
 }
 
 #[cfg(test)]
-#[path = "request_codec_tests.rs"]
 mod tests;

@@ -533,5 +533,4 @@ impl Shared {
 }
 
 #[cfg(test)]
-#[path = "store_tests.rs"]
 mod tests;
