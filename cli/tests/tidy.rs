@@ -11,12 +11,12 @@ const TEST_LINES_MAX: usize = 900;
 
 /// Modules of each crate, lowest first: a module imports only from those before it. A reader who follows a record from
 /// `Log::append` to the disk goes down the engine's list once.
-const ENGINE: &str = "setters sync lsn epoch stats disk format config file_names files error checkpoint
-    wal packed parity segments record batches rewriter fork superblock watermark reader_files epochs recovery log read
-    consumer state_log segment_repair replica streams scrub verify inspect repair raft_log sim";
+const ENGINE: &str = "setters sync lsn epoch stats disk format config error directory checkpoint
+    wal record segment epoch_history recovery log read consumer state_log replica streams scrub
+    offline raft_log sim";
 const REPLICATION: &str =
     "setters layout protocol wire transport coordination events driver producers status
-    lineage backup client node server node_streams sim";
+    lineage backup client node server frontend sim";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

@@ -20,11 +20,12 @@ use std::sync::Arc;
 
 use log_end::{LogEnd, LogState};
 
+use crate::directory::consumer_files;
+use crate::directory::consumer_files::{Opened, PositionFile};
+use crate::directory::files::DirectoryInDoubt;
 use crate::disk::Disk;
-use crate::files::DirectoryInDoubt;
 use crate::format::consumer::{NAME_BYTES_MAX, is_name};
 use crate::read::View;
-use crate::reader_files::{self, Opened, PositionFile};
 use crate::recovery::superblock_of;
 use crate::sync::plain::Mutex;
 use crate::{ConsumerPosition, Fault, IoFailure, Log, LogReader, Lsn, LsnRange};
@@ -151,7 +152,7 @@ impl Consumer {
         };
         let range = view.range_now();
         let committed_lsn = file.position.next_lsn;
-        let next_lsn = reader_files::resume_lsn(&file.position, &truncations).min(range.end);
+        let next_lsn = consumer_files::resume_lsn(&file.position, &truncations).min(range.end);
         let resume = Resume { next_lsn: next_lsn.max(range.start), truncations: truncations.count };
         let missing = (committed_lsn < range.start).then_some(committed_lsn..range.start);
         Ok(Consumer { log_end, file, resume: Mutex::new(resume), missing })
@@ -237,7 +238,7 @@ impl Consumer {
 
 fn list(disk: &dyn Disk) -> Result<Vec<ConsumerPosition>, ConsumerError> {
     let superblock = superblock_of(disk).map_err(|e| e.into_failure("read", &disk.describe()))?;
-    let all = reader_files::read_all(disk);
+    let all = consumer_files::read_all(disk);
     let all = all.map_err(|error| IoFailure::new("read", "the positions of consumers", error))?;
     let mut known = Vec::new();
     for (name, position) in all {
@@ -276,7 +277,7 @@ impl Log {
     /// # Errors
     /// [`ConsumerError::InUse`] while a reader uses it, or [`ConsumerError::Io`].
     pub fn remove_consumer(&self, name: &str) -> Result<(), ConsumerError> {
-        let removed = reader_files::remove(&*self.shared.disk, name);
+        let removed = consumer_files::remove(&*self.shared.disk, name);
         match removed {
             Ok(true) => Ok(()),
             Ok(false) => Err(ConsumerError::InUse(name.to_owned())),

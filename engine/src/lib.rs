@@ -65,6 +65,7 @@
 
 pub mod disk;
 pub mod format;
+pub mod offline;
 #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
 pub mod raft_log;
 pub mod replica;
@@ -72,38 +73,25 @@ pub mod replica;
 pub mod sim;
 pub mod streams;
 
-mod batches;
 mod checkpoint;
 mod config;
 mod consumer;
+mod directory;
 mod epoch;
-mod epochs;
+mod epoch_history;
 mod error;
-mod file_names;
-mod files;
-mod fork;
-mod inspect;
 mod log;
 mod lsn;
-mod packed;
-mod parity;
 mod read;
-mod reader_files;
 mod record;
 mod recovery;
-mod repair;
-mod rewriter;
 mod scrub;
-mod segment_repair;
-mod segments;
+mod segment;
 mod setters;
 mod state_log;
 mod stats;
-mod superblock;
 mod sync;
-mod verify;
 mod wal;
-mod watermark;
 
 pub use config::{Config, RECORD_BYTES_MAX};
 pub use consumer::Consumer;
@@ -127,18 +115,6 @@ pub mod errors {
     pub use crate::state_log::StateError;
 }
 
-/// Tools for a log that no process has open: look into its files, verify them, repair them, and read what a truncation has
-/// removed.
-pub mod offline {
-    pub use crate::fork::{ForkError, ForkReader};
-    pub use crate::inspect::{Inspected, inspect, inspect_on};
-    pub use crate::repair::{
-        RepairError, RepairReport, RepairStep, Salvage, Salvaged, repair, repair_copy,
-        repair_copy_on, repair_on,
-    };
-    pub use crate::verify::{DamagedFile, VerifyReport, verify, verify_on};
-}
-
 /// What the methods of the main types return besides records.
 pub mod answers {
     pub use crate::checkpoint::CheckpointReader;
@@ -154,7 +130,7 @@ pub mod answers {
 #[doc(hidden)]
 pub use checkpoint::CheckpointSchedule;
 #[doc(hidden)]
-pub use file_names::leaves_directory_empty;
+pub use directory::file_names::leaves_directory_empty;
 #[doc(hidden)]
 pub use wal::scan::LogPosition;
 #[doc(hidden)]

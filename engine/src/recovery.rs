@@ -25,9 +25,9 @@ pub(crate) use observe::{
     superblock_of, verdict_of,
 };
 
-use crate::epochs::EpochHistory;
+use crate::epoch_history::EpochHistory;
 use crate::format::Superblock;
-use crate::segments::Segment;
+use crate::segment::Segment;
 use crate::wal::scan::Chain;
 use crate::{Corruption, Fault, LogPosition, Lsn, Verdict};
 

@@ -18,6 +18,7 @@
 
 mod appending;
 mod raw_reader;
+mod segment_repair;
 mod snapshot;
 
 use std::io::{self, Write};
@@ -40,7 +41,9 @@ pub use raw_reader::{DirectoryReader, Raw, RawReader};
 pub use snapshot::{LogStart, TransferWriter};
 
 pub use crate::format::superblock::{LeaderId, Missing};
-pub use crate::segment_repair::{RepairedSegment, SegmentRepair, SegmentRepairError, Wanted};
+pub use crate::replica::segment_repair::{
+    RepairedSegment, SegmentRepair, SegmentRepairError, Wanted,
+};
 pub use crate::wal::replication_buffer::{BufferRead, BufferedPiece, LogEvent};
 pub use crate::wal::scan::LogPosition;
 

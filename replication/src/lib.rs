@@ -91,11 +91,11 @@ mod driver;
 #[cfg(feature = "server")]
 pub mod events;
 #[cfg(feature = "server")]
+mod frontend;
+#[cfg(feature = "server")]
 pub mod lineage;
 #[cfg(feature = "server")]
 mod node;
-#[cfg(feature = "server")]
-mod node_streams;
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub mod producers;
@@ -134,15 +134,15 @@ pub use driver::storage::StorageError;
 #[cfg(feature = "server")]
 pub use events::{Event, EventKind};
 #[cfg(feature = "server")]
-pub use node::ServerError;
-#[cfg(feature = "server")]
-pub use node::config::{Coordination, ServerConfig};
-#[cfg(feature = "server")]
 #[doc(hidden)]
-pub use node_streams::{
+pub use frontend::{
     FolderPlace, FolderReader, FolderRecord, NodeStreams, StreamPart, StreamRecords, StreamUse,
     StreamWatch,
 };
+#[cfg(feature = "server")]
+pub use node::ServerError;
+#[cfg(feature = "server")]
+pub use node::config::{Coordination, ServerConfig};
 pub use protocol::members::MembershipChange;
 pub use protocol::node_id::NodeId;
 #[cfg(feature = "server")]

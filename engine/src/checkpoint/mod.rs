@@ -22,10 +22,10 @@ use std::io::{self, Read, Write};
 use std::sync::Arc;
 
 use crate::config::CHECKPOINTS_KEPT_MIN;
+use crate::directory::file_names::{Name, TEMPORARY_SUFFIX, classify, transfer_name};
+use crate::directory::files::{DirectoryInDoubt, NewFile, read_blocks, remove_if_there};
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry, EntryKind};
 use crate::error::fault_of;
-use crate::file_names::{Name, TEMPORARY_SUFFIX, classify, transfer_name};
-use crate::files::{DirectoryInDoubt, NewFile, read_blocks, remove_if_there};
 use crate::format::checkpoint::{
     HEADER_BYTES, Kind, PIECE_BYTES, PIECE_CONTENT_BYTES, file_name, open_piece, piece_bytes,
     piece_offset, seal_piece,

@@ -1,6 +1,6 @@
 //! Packed segments: the content of a sealed segment in compressed frames. Objects of backups have the same frames.
 //!
-//! Layout: FORMAT.md, "Packed segments" and "Backups". `crate::packed` reads such a file, `crate::rewriter` writes it.
+//! Layout: FORMAT.md, "Packed segments" and "Backups". `crate::segment::packed` reads such a file, `crate::segment::rewriter` writes it.
 //!
 //! Invariants
 //!  K1. Only bytes with the right checksum are unpacked, into [`FRAME_BYTES`] at most.

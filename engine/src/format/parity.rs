@@ -1,7 +1,7 @@
 //! Parity files: the data to find and rebuild damaged blocks of a sealed segment.
 //!
 //! Layout: FORMAT.md, "Digest and parity". This module also computes the digest over the records of a segment.
-//! `crate::parity` computes the parity.
+//! `crate::segment::parity` computes the parity.
 //!
 //! Invariant Y1: header and checksums are stored at both ends of the file, so that damage at one place does not make
 //! the parity units useless.

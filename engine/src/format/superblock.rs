@@ -1,6 +1,6 @@
 //! The superblock: the identity of the log, and state that must survive every crash.
 //!
-//! This module encodes one copy. The file `superblock` has two, [`COPY_BYTES`] apart. `crate::superblock` chooses the
+//! This module encodes one copy. The file `superblock` has two, [`COPY_BYTES`] apart. `crate::directory::superblock` chooses the
 //! valid copy and orders the writes. Layout: FORMAT.md, "Superblock".
 
 use super::batch::EpochStart;

@@ -24,7 +24,7 @@ use super::shared::{LogShared, State, StateGuard, WritingThread};
 use crate::disk::{Completion, WriteQueue};
 use crate::format::stream_runs::{StreamRun, space_use};
 use crate::format::{BatchHeader, ProducerRun};
-use crate::segments::{Extent, Index, Segment};
+use crate::segment::{Extent, Index, Segment};
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, Instant, MutexGuard, thread};
 use crate::wal::commit::{Commit, FinishedCommits, Wake};

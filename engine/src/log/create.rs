@@ -7,10 +7,10 @@ use std::any::Any;
 use std::io;
 use std::time::Duration;
 
+use crate::directory::file_names::{Name, classify, leaves_directory_empty};
+use crate::directory::superblock::{FILE_NAME, SuperblockStore};
 use crate::disk::{Access, Disk, Entry, EntryKind};
-use crate::file_names::{Name, classify, leaves_directory_empty};
 use crate::format::{Superblock, file_name, parse_file_name};
-use crate::superblock::{FILE_NAME, SuperblockStore};
 use crate::sync::thread;
 use crate::{Config, Fault, IoFailure, Lsn, OpenError};
 

@@ -19,12 +19,12 @@ use std::time::Duration;
 use rustix::io::Errno;
 
 use super::open::Opening;
+use crate::directory::file_names::{Name, classify};
+use crate::directory::superblock::SuperblockStore;
 use crate::disk::Entry;
-use crate::file_names::{Name, classify};
 use crate::format::checkpoint::Kind;
 use crate::format::{Cut, CutKind, Missing, Superblock, Truncations, file_name};
 use crate::recovery::{Examined, verdict_of};
-use crate::superblock::SuperblockStore;
 use crate::sync::Arc;
 use crate::{IoFailure, Lsn, OpenError};
 

@@ -18,18 +18,21 @@ use std::io;
 use std::time::Duration;
 
 use super::shared::{LogShared, Maintenance};
+use crate::directory::consumer_files;
+use crate::directory::file_names::spare_name;
+use crate::directory::files::NewFile;
+use crate::directory::superblock::SuperblockStore;
 use crate::disk::{Access, Aligned, DiskFile};
-use crate::file_names::spare_name;
-use crate::files::NewFile;
 use crate::format::superblock::CELL_BYTES_MAX;
 use crate::format::{Watermark, file_name, pieces, to_u64, to_usize};
 use crate::recovery::renew;
-use crate::segments::{Segment, footer};
-use crate::superblock::SuperblockStore;
+use crate::segment::Segment;
+use crate::segment::footer;
+use crate::segment::fork;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, Instant, MutexGuard};
 use crate::wal::steps::PreparedSegment;
-use crate::{ChangeError, IoFailure, LogPosition, fork, is_of_the_medium, reader_files};
+use crate::{ChangeError, IoFailure, LogPosition, is_of_the_medium};
 
 /// Pause between two rounds while appends continue. A new segment ends the pause.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
@@ -82,7 +85,7 @@ impl LogShared {
         if std::mem::take(&mut maintenance.consumers_pending) {
             let truncations = maintenance.superblock.current().truncations;
             // Otherwise they move when they are opened. After several truncations that is to the oldest record.
-            let _ = reader_files::note_truncation(&*self.disk, self.log_id, &truncations);
+            let _ = consumer_files::note_truncation(&*self.disk, self.log_id, &truncations);
         }
         let done = self
             .seal_finished(&mut maintenance)
@@ -358,7 +361,9 @@ impl LogShared {
         };
         // While appends continue, their syncs also make the watermark durable. At rest it is synced.
         let written = maintenance.watermark.write(watermark, !moved);
-        written.map_err(|error| IoFailure::new("write", crate::watermark::FILE_NAME, error))?;
+        written.map_err(|error| {
+            IoFailure::new("write", crate::directory::watermark::FILE_NAME, error)
+        })?;
         maintenance.noted_lsn = durable_lsn;
         maintenance.noted_durably = !moved;
         // A durable watermark stays until the log moves again.

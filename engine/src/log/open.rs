@@ -18,18 +18,20 @@ use super::shared::{LogShared, Maintenance, Scrub, State, ThreadSignals};
 use super::tasks::Tasks;
 use super::watch::DiskWatch;
 use crate::config::BUFFER_BATCHES;
+use crate::directory::file_names::{Name, classify};
+use crate::directory::files::remove_if_there;
+use crate::directory::superblock::SuperblockStore;
+use crate::directory::watermark::WatermarkStore;
 use crate::disk::{ALIGNMENT, Access, Disk, Entry, EntryKind, OsDisk, Pool, Process};
 use crate::error::not_found;
-use crate::file_names::{Name, classify};
-use crate::files::remove_if_there;
 use crate::format::checkpoint::Kind;
 use crate::format::{Cut, Restore, Superblock};
 use crate::recovery::{
     Examination, Examined, examine, finish_cut, lower_watermark, read_back, renew_tail, sync_tail,
     verdict_of,
 };
-use crate::segments::{Segment, Segments};
-use crate::superblock::SuperblockStore;
+use crate::segment::fork;
+use crate::segment::{Segment, Segments};
 use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use crate::sync::{Arc, Condvar, Mutex};
 use crate::wal::progress::Progress;
@@ -38,10 +40,7 @@ use crate::wal::replication_buffer::ReplicationBuffer;
 use crate::wal::steps::{ActiveSegment, Start};
 use crate::wal::tail_cache::TailCache;
 use crate::wal::writer::Writer;
-use crate::watermark::WatermarkStore;
-use crate::{
-    Config, IoFailure, LogPosition, Lsn, OpenError, RecoveryReport, Verdict, checkpoint, fork,
-};
+use crate::{Config, IoFailure, LogPosition, Lsn, OpenError, RecoveryReport, Verdict, checkpoint};
 
 pub(super) fn open(directory: &Path, config: Config) -> Result<(Log, RecoveryReport), OpenError> {
     config.check()?;
@@ -161,8 +160,9 @@ impl Opening {
         if let Some(entry) = ours.find(|entry| entry.kind == EntryKind::Other) {
             return Err(OpenError::NotAFile(entry.name.clone()));
         }
-        let watermark = WatermarkStore::read(disk)
-            .map_err(|error| IoFailure::new("read", crate::watermark::FILE_NAME, error))?;
+        let watermark = WatermarkStore::read(disk).map_err(|error| {
+            IoFailure::new("read", crate::directory::watermark::FILE_NAME, error)
+        })?;
         let current = self.superblock.current();
         let how = Examination {
             access: Access::Write,
@@ -347,8 +347,9 @@ impl Opening {
         found: Examined,
         cleaned: CleanedUp,
     ) -> Result<(Vec<Segment>, Maintenance), OpenError> {
-        let watermark = WatermarkStore::open(&*self.disk)
-            .map_err(|error| IoFailure::new("open", crate::watermark::FILE_NAME, error))?;
+        let watermark = WatermarkStore::open(&*self.disk).map_err(|error| {
+            IoFailure::new("open", crate::directory::watermark::FILE_NAME, error)
+        })?;
         let first_segment = self.superblock.current().first_segment;
         let maintenance = Maintenance {
             superblock: self.superblock,

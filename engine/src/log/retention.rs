@@ -23,15 +23,16 @@ use std::io;
 
 use super::shared::{LogShared, Maintenance};
 use crate::config::CHECKPOINTS_KEPT_MIN;
+use crate::directory::consumer_files;
+use crate::directory::file_names::spare_name;
+use crate::directory::files::remove_if_there;
 use crate::disk::Access;
-use crate::file_names::spare_name;
-use crate::files::remove_if_there;
 use crate::format::superblock::StoredLogStart;
 use crate::format::{Superblock, file_name, parity};
-use crate::segments::{Extent, Segment};
+use crate::segment::{Extent, Segment};
 use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::sync::{Arc, Mutex};
-use crate::{ChangeError, IoFailure, Lsn, LsnRange, reader_files};
+use crate::{ChangeError, IoFailure, Lsn, LsnRange};
 
 /// A wall clock may jump ahead by this much before retention by age ignores it.
 const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
@@ -340,7 +341,7 @@ impl LogShared {
         self.check_poison()?;
         // Keep everything if the positions cannot be read.
         let truncations = maintenance.superblock.current().truncations;
-        let needed_lsn = reader_files::oldest_lsn(&*self.disk, self.log_id, &truncations);
+        let needed_lsn = consumer_files::oldest_lsn(&*self.disk, self.log_id, &truncations);
         let needed_lsn = needed_lsn.unwrap_or(Lsn::FIRST);
         let lsn = lsn.min(self.trim_limit(&maintenance)).min(needed_lsn);
         let trimmed = self.seal_finished(&mut maintenance).and_then(|()| {

@@ -18,12 +18,13 @@ use super::committer::check_open;
 use super::retention::{CheckpointTurn, DatedAhead, DroppedList, FollowerRetention};
 use super::tasks::Tasks;
 use super::watch::DiskWatch;
+use crate::directory::superblock::SuperblockStore;
+use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Disk, Process, WriteQueue};
-use crate::epochs::EpochHistory;
+use crate::epoch_history::EpochHistory;
 use crate::format::version::LEVEL_STREAMS;
-use crate::segments::Segments;
+use crate::segment::Segments;
 use crate::stats::Counters;
-use crate::superblock::SuperblockStore;
 use crate::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use crate::sync::thread::{self, ThreadId};
 use crate::sync::{Arc, Condvar, Instant, Mutex, MutexGuard, pause};
@@ -33,7 +34,6 @@ use crate::wal::raw::ReceiveBuffer;
 use crate::wal::replication_buffer::ReplicationBuffer;
 use crate::wal::tail_cache::TailCache;
 use crate::wal::writer::{Placed, Writer};
-use crate::watermark::WatermarkStore;
 use crate::{AppendError, Config, Corruption, Epoch, Fault, IoFailure, LogPosition, Lsn};
 
 /// Pause between two checks whether a lock is free or a thread has ended.

@@ -23,10 +23,9 @@
 
 use super::open::Opening;
 use super::shared::{LogShared, Maintenance, WritingThread};
-use crate::batches::{Cursor, ReadMode, ScanEnd, Window};
+use crate::directory::files::DirectoryInDoubt;
+use crate::directory::superblock::SuperblockStore;
 use crate::disk::Access;
-use crate::files::DirectoryInDoubt;
-use crate::fork::{self, ForkReader, Part};
 use crate::format::batch::{record_places, runs_within};
 use crate::format::checkpoint::Kind;
 use crate::format::fork::ForkHeader;
@@ -34,10 +33,12 @@ use crate::format::stream_runs::whole_appends;
 use crate::format::{
     BatchHeader, Cut, CutKind, Restore, Superblock, Truncations, file_name, to_usize,
 };
-use crate::parity::{Parity, open_segment, rebuilt};
 use crate::recovery::read_header;
-use crate::segments::Segment;
-use crate::superblock::SuperblockStore;
+use crate::segment::Segment;
+use crate::segment::batches::{Cursor, ReadMode, ScanEnd, Window};
+use crate::segment::fork;
+use crate::segment::fork::{ForkReader, Part};
+use crate::segment::parity::{Parity, open_segment, rebuilt};
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, MutexGuard, thread};
 use crate::wal::scan::Chain;

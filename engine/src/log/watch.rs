@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use super::shared::{LogShared, Maintenance, WritingThread};
 use crate::IoFailure;
+use crate::directory::superblock::FILE_NAME;
 use crate::format::file_name;
-use crate::superblock::FILE_NAME;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Longest pause between two checks. It is shorter than the gap that the clock treats as a suspension.

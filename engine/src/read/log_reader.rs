@@ -16,15 +16,15 @@ use std::sync::Arc;
 
 use super::log_methods::range_of;
 use super::records::{Records, View};
+use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::format::Superblock;
 use crate::recovery::{
     ATTEMPTS_MAX, DirectoryState, Examined, REFRESH_INTERVAL, observe, open_existing,
     superblock_of, sync_tail,
 };
-use crate::segments::{Segment, Segments};
+use crate::segment::{Segment, Segments};
 use crate::sync::plain::Mutex;
-use crate::watermark::WatermarkStore;
 use crate::{IoFailure, Lsn, LsnRange, OpenError, ReadError, Verdict};
 
 /// Changes soon after a writer made records durable, dropped some, or ended.

@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::log_reader::Snapshot;
-use crate::batches::{Cursor, ReadMode, read_failed};
 use crate::format::batch::producer_runs;
 use crate::format::stream_runs::streams_of;
 use crate::format::{BatchHeader, ProducerRun, to_u64};
 use crate::log::shared::LogShared;
 use crate::record::{BatchBytes, BatchRecords};
 use crate::recovery::superblock_of;
-use crate::segments::{Index, Segment, Segments};
+use crate::segment::batches::{Cursor, ReadMode, read_failed};
+use crate::segment::{Index, Segment, Segments};
 use crate::{Corruption, Epoch, Fault, Lsn, LsnRange, ReadError, Record, RecordRef};
 
 /// The source: a log that this process has open, or the state of a directory at one moment.

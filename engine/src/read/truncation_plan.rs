@@ -1,10 +1,10 @@
 //! What a truncation would do: its possible targets, and the disk space that it needs. Also appends what one has removed.
 
 use super::log_reader::LogReader;
-use crate::batches::{Cursor, ReadMode};
 use crate::format::batch;
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::whole_appends;
+use crate::segment::batches::{Cursor, ReadMode};
 use crate::{Fault, ForkError, ForkReader, IoFailure, Log, Lsn, ReadError, checkpoint};
 
 impl LogReader {

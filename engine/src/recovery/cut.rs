@@ -18,19 +18,21 @@ use std::sync::Arc;
 
 use super::examine::read_trailer;
 use super::{Examined, Verdict};
-use crate::batches::Window;
+use crate::directory::file_names::{Name, classify};
+use crate::directory::files::{
+    NewFile, are_blank, keep_original, read_blocks, remove_if_there, rename_aside,
+};
+use crate::directory::superblock::SuperblockStore;
+use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry};
 use crate::error::if_readable;
-use crate::file_names::{Name, classify};
-use crate::files::{NewFile, are_blank, keep_original, read_blocks, remove_if_there, rename_aside};
 use crate::format::checkpoint::Kind;
 use crate::format::{Cut, CutKind, Superblock, Watermark, file_name, pieces, to_u64, to_usize};
-use crate::packed::PackedFile;
-use crate::parity::open_segment;
-use crate::rewriter::Rewriter;
-use crate::segments::Segment;
-use crate::superblock::SuperblockStore;
-use crate::watermark::WatermarkStore;
+use crate::segment::Segment;
+use crate::segment::batches::Window;
+use crate::segment::packed::PackedFile;
+use crate::segment::parity::open_segment;
+use crate::segment::rewriter::Rewriter;
 use crate::{IoFailure, Lsn};
 
 /// Zeros are written and compared in pieces of this size.
@@ -192,7 +194,7 @@ pub(crate) fn lower_watermark(
     end_lsn: Lsn,
     commit_lsn: Lsn,
 ) -> Result<(), IoFailure> {
-    let failed = |error| IoFailure::new("lower", crate::watermark::FILE_NAME, error);
+    let failed = |error| IoFailure::new("lower", crate::directory::watermark::FILE_NAME, error);
     let mut store = WatermarkStore::open(disk).map_err(failed)?;
     for _ in 0..2 {
         let lowered = Watermark {

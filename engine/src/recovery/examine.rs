@@ -16,19 +16,19 @@ use std::sync::Arc;
 use unreadable::UnreadableBlocks;
 
 use super::Examined;
-use crate::batches::{ScanEnd, Window};
 use crate::checkpoint::{self, Table};
+use crate::directory::files::read_blocks;
 use crate::disk::{Access, Disk, DiskFile, Entry, EntryKind};
 use crate::error::{if_readable, is_of_the_file};
-use crate::files::read_blocks;
 use crate::format::batch::HEADER_BYTES;
 use crate::format::{
     BatchHeader, SegmentHeader, Superblock, TableEntry, Trailer, Watermark, file_name,
     parse_file_name, segment_bytes_are_possible, to_usize,
 };
-use crate::packed::PackedFile;
-use crate::parity::{Parity, open_segment, rebuilt};
-use crate::segments::{Extent, Index, Segment};
+use crate::segment::batches::{ScanEnd, Window};
+use crate::segment::packed::PackedFile;
+use crate::segment::parity::{Parity, open_segment, rebuilt};
+use crate::segment::{Extent, Index, Segment};
 use crate::wal::scan::Chain;
 use crate::{Corruption, Fault, IoFailure, LogPosition, Lsn, OpenError};
 

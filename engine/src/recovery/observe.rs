@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Examination, Examined, decide, examine, read_header};
-use crate::batches::Window;
+use crate::directory::file_names::{Name, classify};
+use crate::directory::superblock::SuperblockStore;
+use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Access, BackendChoice, Disk, Entry, OsDisk};
 use crate::error::not_found;
-use crate::file_names::{Name, classify};
 use crate::format::{Cut, Superblock, Truncations, file_name};
-use crate::superblock::SuperblockStore;
-use crate::watermark::WatermarkStore;
+use crate::segment::batches::Window;
 use crate::{Fault, IoFailure, OpenError, Verdict};
 
 /// Attempts to read a consistent state while a writer changes the directory.

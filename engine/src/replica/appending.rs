@@ -14,7 +14,7 @@ use crate::format::{EpochStart, segment_bytes_are_possible, to_usize};
 use crate::log::commit_thread::awaits_commit_thread;
 use crate::log::committer::{check_open, is_paused, refused};
 use crate::log::shared::{StateGuard, WritingThread};
-use crate::rewriter::lost_range;
+use crate::segment::rewriter::lost_range;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::wal::commit::Commit;

@@ -14,16 +14,16 @@
 use std::path::Path;
 
 use super::{Identity, LogStart, Replica};
-use crate::batches::Cursor;
 use crate::checkpoint::newest;
+use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::format::checkpoint::Kind;
 use crate::format::to_usize;
 use crate::log::shared::LogShared;
 use crate::read::View;
-use crate::segments::Segment;
+use crate::segment::Segment;
+use crate::segment::batches::Cursor;
 use crate::sync::Arc;
-use crate::watermark::WatermarkStore;
 use crate::{
     CheckpointReader, Epoch, Fault, IoFailure, LogPosition, LogReader, Lsn, OpenError, ReadError,
 };

@@ -19,7 +19,7 @@ use std::io::{self, Write};
 
 use super::Replica;
 use crate::checkpoint::{self, PieceWriter, remove_transfers};
-use crate::file_names::{TEMPORARY_SUFFIX, transfer_name};
+use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
 use crate::format::superblock::StoredLogStart as Kept;
 use crate::format::{

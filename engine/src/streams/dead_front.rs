@@ -29,7 +29,7 @@ use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::log::DropReason;
 use crate::log::shared::LogShared;
-use crate::segments::Segment;
+use crate::segment::Segment;
 
 /// Shortest time between two looks, and between two checkpoints. The longest time between two looks is a minute.
 const LOOK_MS: u64 = 1000;

@@ -21,8 +21,8 @@ use std::sync::Arc;
 
 use self::file::IndexFile;
 pub(super) use self::file::merge;
+use crate::directory::file_names::{Name, classify};
 use crate::disk::Disk;
-use crate::file_names::{Name, classify};
 use crate::format::batch::{BatchHeader, ProducerRun, RECORD_PREFIX_BYTES};
 use crate::format::bytes::to_u64;
 use crate::format::stream_runs::StreamRun;

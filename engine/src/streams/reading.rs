@@ -18,12 +18,12 @@ use super::shared::{Streams, stored_table};
 use super::table::{ConsumerInfo, StreamInfo};
 use crate::Lsn;
 use crate::checkpoint::{CheckpointReader, newest};
+use crate::directory::superblock::SuperblockStore;
 use crate::disk::Disk;
 use crate::format::checkpoint::Kind;
 use crate::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
 use crate::read::{LogReader, View};
 use crate::record::Record;
-use crate::superblock::SuperblockStore;
 
 pub use tail::StreamTail;
 

@@ -13,11 +13,10 @@ use super::index::{ENTRIES_IN_MEMORY, Entry, Index, Key, merge};
 use super::operation::Operation;
 use super::reading::StreamRecord;
 use super::table::{ConsumerInfo, Stream, StreamInfo, StreamTable};
-use crate::batches::read_batch;
 use crate::checkpoint::CheckpointReader;
+use crate::directory::files::remove_if_there;
 use crate::disk::Disk;
 use crate::error::{Corruption, IoFailure, ReadError};
-use crate::files::remove_if_there;
 use crate::format::batch::{
     BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, record_places,
 };
@@ -27,6 +26,7 @@ use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::record::{BatchBytes, KeptBytes};
 use crate::replica::RawReader;
+use crate::segment::batches::read_batch;
 use crate::sync::plain::{Mutex, MutexGuard};
 use crate::wal::scan::LogPosition;
 use crate::{Epoch, Lsn, LsnRange};

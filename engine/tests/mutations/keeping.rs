@@ -6,7 +6,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "parity: the checksum of a rebuilt unit is not checked",
         edits: &[(
-            "parity.rs",
+            "segment/parity.rs",
             "if !self.checksums.data_is_whole(slab, unit, rebuilt) {",
             "if false && !self.checksums.data_is_whole(slab, unit, rebuilt) {",
         )],
@@ -15,7 +15,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "parity: the checksum of a parity unit is not checked",
         edits: &[(
-            "parity.rs",
+            "segment/parity.rs",
             "filled == UNIT_BYTES && self.checksums.parity_is_whole(slab, unit, &unit_bytes);",
             "filled == UNIT_BYTES; let _ = UnitChecksums::parity_is_whole;",
         )],
@@ -23,7 +23,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "parity: the file is renamed before it is synced",
-        edits: &[("parity.rs", "        self.file.sync()\n", "        Ok(())\n")],
+        edits: &[("segment/parity.rs", "        self.file.sync()\n", "        Ok(())\n")],
         test: "all::parity::a_power_cut_while_parity_is_written",
     },
     Mutation {
@@ -38,7 +38,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "parity: the units of a slab are written at the offset of another one",
         edits: &[(
-            "parity.rs",
+            "segment/parity.rs",
             "self.file.write_at(&units, self.start + layout.parity_offset(slab, 0))?;",
             "self.file.write_at(&units, self.start + layout.parity_offset(0, 0))?;",
         )],
@@ -47,7 +47,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "parity: a slab is read at the offset of another one",
         edits: &[(
-            "parity.rs",
+            "segment/parity.rs",
             "let start = to_u64(slab * SLAB_BYTES);\n        let mut bytes",
             "let start = to_u64(slab.saturating_sub(1) * SLAB_BYTES);\n        let mut bytes",
         )],
@@ -56,7 +56,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "parity: the parity of another log is accepted",
         edits: &[(
-            "parity.rs",
+            "segment/parity.rs",
             "header if header.log_id != log_id =>",
             "header if header.log_id != log_id && false =>",
         )],
@@ -66,11 +66,11 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "parity: the parity of another segment is accepted",
         edits: &[
             (
-                "parity.rs",
+                "segment/parity.rs",
                 "header if header.segment != segment =>",
                 "header if header.segment != segment && false =>",
             ),
-            ("parity.rs", "if its_lsns == lsns {", "if its_lsns == lsns || true {"),
+            ("segment/parity.rs", "if its_lsns == lsns {", "if its_lsns == lsns || true {"),
         ],
         test: "all::parity::d16_",
     },
@@ -86,7 +86,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "scrub: a repaired segment is not read back",
         edits: &[(
-            "parity.rs",
+            "segment/parity.rs",
             "if self.matches(file, progress) { Ok(()) } else { Err(changed()) }",
             "Ok(())",
         )],
@@ -94,7 +94,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "scrub: a repaired segment is renamed before it is synced",
-        edits: &[("parity.rs", "        file.sync()?;\n", "")],
+        edits: &[("segment/parity.rs", "        file.sync()?;\n", "")],
         test: "all::parity::a_power_cut_while_a_segment_is_repaired",
     },
     Mutation {
@@ -113,13 +113,13 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "scrub: parity is computed from batches that were not verified",
-        edits: &[("batches.rs", "match header.body_is_whole(batch) {", "match true {")],
+        edits: &[("segment/batches.rs", "match header.body_is_whole(batch) {", "match true {")],
         test: "all::parity::a_damaged_segment_gets_no_parity",
     },
     Mutation {
         what: "verify: the digest is not compared",
         edits: &[(
-            "verify.rs",
+            "offline/verify.rs",
             ".any(|known| *known != digest)",
             ".any(|known| *known != digest && false)",
         )],
@@ -156,7 +156,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "repair: it changes files without confirmation",
         edits: &[(
-            "repair.rs",
+            "offline/repair.rs",
             "    if confirmed {\n        report.kept",
             "    {\n        report.kept",
         )],
@@ -165,7 +165,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "repair: replaced files are not kept",
         edits: &[(
-            "repair/rebuild.rs",
+            "offline/repair/rebuild.rs",
             "    if !is_mended_in_part {\n        keep(disk, &name, kept)?;\n    }\n",
             "",
         )],
@@ -174,7 +174,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "repair: parity is removed before the repaired segment is durable",
         edits: &[(
-            "repair/rebuild.rs",
+            "offline/repair/rebuild.rs",
             "let is_mended_in_part = source.is_some() && parity.is_none();",
             "let is_mended_in_part = false;",
         )],
@@ -182,18 +182,22 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "repair: segments after a torn tail count as a loss",
-        edits: &[("repair.rs", "files.retain(|number, _| number <= segment);", "_ = segment;")],
+        edits: &[(
+            "offline/repair.rs",
+            "files.retain(|number, _| number <= segment);",
+            "_ = segment;",
+        )],
         test: "all::repair::a_torn_tail_is_no_loss",
     },
     Mutation {
         what: "repair: a first segment without a header counts as trimmed",
-        edits: &[("repair/rebuild.rs", ".range(..first.segment)", ".range(..0)")],
+        edits: &[("offline/repair/rebuild.rs", ".range(..first.segment)", ".range(..0)")],
         test: "all::repair::d9_the_superblock_and_the_first_header_are_damaged",
     },
     Mutation {
         what: "repair: the copy of a replaced file is not synced",
         edits: &[(
-            "files.rs",
+            "directory/files.rs",
             "    new.publish()?;\n",
             "    new.rename()?;\n    disk.sync_directory()?;\n",
         )],
@@ -201,13 +205,17 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "repair: the original is removed before the name of its copy is durable",
-        edits: &[("files.rs", "    new.publish()?;\n", "    new.sync()?;\n    new.rename()?;\n")],
+        edits: &[(
+            "directory/files.rs",
+            "    new.publish()?;\n",
+            "    new.sync()?;\n    new.rename()?;\n",
+        )],
         test: "all::repair::a_power_cut_during_a_repair_from_parity",
     },
     Mutation {
         what: "repair: a new segment is renamed before it is synced",
         edits: &[(
-            "rewriter.rs",
+            "segment/rewriter.rs",
             "        file.sync()?;\n        let mut read",
             "        let mut read",
         )],
@@ -216,7 +224,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "repair: a new segment is not read back",
         edits: &[(
-            "rewriter.rs",
+            "segment/rewriter.rs",
             "if read == self.extent && check_ends(&*file, header, &read, index)?.is_none() {",
             "if (check_ends, index, read).1.is_some() || true {",
         )],
@@ -226,12 +234,12 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: it returns before its names are durable",
         edits: &[
             (
-                "repair/rebuild.rs",
+                "offline/repair/rebuild.rs",
                 "    file.rename()?;\n    disk.sync_directory()\n",
                 "    file.rename().map(drop)\n",
             ),
             (
-                "repair/rebuild.rs",
+                "offline/repair/rebuild.rs",
                 "    disk.sync_directory().map_err(|error| IoFailure::new(\"sync\", &disk.describe(), \
                  error))?;\n",
                 "",
@@ -243,12 +251,12 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "repair: the LSNs of lost records are assigned again",
         edits: &[
             (
-                "repair/survey.rs",
+                "offline/repair/survey.rs",
                 "if self.evidence_lsn > end_lsn {",
                 "if self.evidence_lsn > end_lsn && false {",
             ),
             (
-                "repair/survey.rs",
+                "offline/repair/survey.rs",
                 "if lost_lsn > walk.chain.lsn {",
                 "if lost_lsn > walk.chain.lsn && false {",
             ),
@@ -258,7 +266,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "repair: the parity of a replaced segment is kept",
         edits: &[(
-            "repair/rebuild.rs",
+            "offline/repair/rebuild.rs",
             "remove_if_there(disk, &parity::file_name(number))?;",
             "let _ = parity::file_name;",
         )],
@@ -267,7 +275,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "repair: the table with a replaced segment is kept",
         edits: &[(
-            "repair/rebuild.rs",
+            "offline/repair/rebuild.rs",
             "remove_if_there(disk, &checkpoint_name(Kind::Segments, lsn))?;",
             "let _ = lsn;",
         )],
@@ -276,7 +284,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "repair: damaged checkpoints are kept",
         edits: &[(
-            "repair/rebuild.rs",
+            "offline/repair/rebuild.rs",
             "for name in &plan.damaged_files {",
             "for name in plan.damaged_files.iter().filter(|_| false) {",
         )],
@@ -284,7 +292,11 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "repair: the epochs of checkpoints are ignored",
-        edits: &[("repair/rebuild.rs", "epoch = epoch.max(found.header.epoch);", "let _ = found;")],
+        edits: &[(
+            "offline/repair/rebuild.rs",
+            "epoch = epoch.max(found.header.epoch);",
+            "let _ = found;",
+        )],
         test: "all::repair::d9_an_epoch",
     },
     Mutation {
@@ -376,7 +388,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "consumers: a truncation does not move them back",
         edits: &[(
-            "reader_files.rs",
+            "directory/consumer_files.rs",
             "1 => position.next_lsn.min(truncations.last_lsn),",
             "1 => position.next_lsn,",
         )],
@@ -449,7 +461,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "superblock: the older copy is used",
         edits: &[(
-            "superblock.rs",
+            "directory/superblock.rs",
             ".max_by_key(|copy| copy.sequence)",
             ".min_by_key(|copy| copy.sequence)",
         )],

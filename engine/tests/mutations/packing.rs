@@ -11,7 +11,7 @@ pub(super) const PACKING: &[Mutation] = &[
     Mutation {
         what: "packing: the new file is not read back",
         edits: &[(
-            "rewriter.rs",
+            "segment/rewriter.rs",
             "if read == self.extent && check_ends(&*file, header, &read, index)?.is_none() {",
             "if (check_ends, index, read).1.is_some() || true {",
         )],

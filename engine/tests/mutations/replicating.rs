@@ -210,13 +210,13 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: a damaged epoch start is skipped",
-        edits: &[("epochs.rs", "            self.lose(extent.last_epoch);\n", "")],
+        edits: &[("epoch_history.rs", "            self.lose(extent.last_epoch);\n", "")],
         test: "all::replica::divergence::a_damaged_epoch_start_hides_earlier_epochs",
     },
     Mutation {
         what: "replica: an epoch start with a damaged body is skipped",
         edits: &[(
-            "epochs.rs",
+            "epoch_history.rs",
             "if batch.record_count == 0 && !batch.body_is_whole(bytes) {",
             "if false && !batch.body_is_whole(bytes) {",
         )],

@@ -6,7 +6,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: received batches are accepted at any position",
         edits: &[(
-            "segment_repair.rs",
+            "replica/segment_repair.rs",
             "        self.rewriter.chain.accept(header).map_err(SegmentRepairError::Refused)?;\n",
             "",
         )],
@@ -16,12 +16,12 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: a segment with another last batch is accepted",
         edits: &[
             (
-                "segment_repair.rs",
+                "replica/segment_repair.rs",
                 "_ if extent != self.segment.extent() => Some(Fault::Chain),",
                 "_ if extent.end_lsn > self.segment.extent().end_lsn => Some(Fault::Chain),",
             ),
             (
-                "segment_repair.rs",
+                "replica/segment_repair.rs",
                 "_ if sealed != Some(trailer.clone()) => Some(Fault::Field),",
                 "_ if sealed.is_none() => Some(Fault::Field),",
             ),
@@ -31,7 +31,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: the digest is not checked",
         edits: &[(
-            "segment_repair.rs",
+            "replica/segment_repair.rs",
             "Some(known) if known != digest",
             "Some(known) if known != known",
         )],
@@ -40,7 +40,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: a segment with a wrong digest is accepted the next time",
         edits: &[(
-            "segment_repair.rs",
+            "replica/segment_repair.rs",
             "if shared.scrub.fault_of(number) == Some(Fault::Digest) {",
             "if false && shared.scrub.fault_of(number) == Some(Fault::Digest) {",
         )],
@@ -50,12 +50,12 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: a segment is repaired in place",
         edits: &[
             (
-                "segment_repair.rs",
+                "replica/segment_repair.rs",
                 ".and_then(|()| shared.disk.create(&name, segment.header.segment_bytes));",
                 ".and_then(|()| shared.disk.open(&file_name(number), Access::Write));",
             ),
             (
-                "segment_repair.rs",
+                "replica/segment_repair.rs",
                 "shared.disk.rename(&temporary, &name).map_err(failed(\"replace\", number))?;",
                 "let _ = (&temporary, &name);",
             ),
@@ -65,7 +65,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: the new file is renamed before it is synced",
         edits: &[(
-            "rewriter.rs",
+            "segment/rewriter.rs",
             "        file.sync()?;\n        let mut read",
             "        let mut read",
         )],
@@ -74,7 +74,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: the new file is not read back",
         edits: &[(
-            "rewriter.rs",
+            "segment/rewriter.rs",
             "if read == self.extent && check_ends(&*file, header, &read, index)?.is_none() {",
             "if (check_ends, index, read).1.is_some() || true {",
         )],
@@ -83,7 +83,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: the replaced file is not kept",
         edits: &[(
-            "segment_repair.rs",
+            "replica/segment_repair.rs",
             "        keep_once(shared, &name).map_err(failed(\"keep a copy of\", number))?;\n",
             "        let _ = keep_once;\n",
         )],
@@ -92,7 +92,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: a dropped segment comes back",
         edits: &[(
-            "segment_repair.rs",
+            "replica/segment_repair.rs",
             "if shared.lock_state().closed || !shared.segments.has(&self.segment) {",
             "if shared.lock_state().closed {",
         )],
@@ -101,7 +101,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: two segments are repaired at once",
         edits: &[(
-            "segment_repair.rs",
+            "replica/segment_repair.rs",
             "if shared.scrub.is_splicing.swap(true, Ordering::SeqCst) {",
             "if shared.scrub.is_splicing.swap(false, Ordering::SeqCst) {",
         )],
@@ -182,7 +182,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "segment repair: epochs that could not be read stay unknown",
         edits: &[(
-            "segment_repair.rs",
+            "replica/segment_repair.rs",
             "            if !epochs.has_gap() && !epochs.may_have_older(first_lsn) {\n",
             "            if first.is_none() || !epochs.has_gap() {\n",
         )],

@@ -9,7 +9,7 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     Mutation {
         what: "a fork is renamed before it is synced",
         edits: &[(
-            "fork.rs",
+            "segment/fork.rs",
             "file.write_at(&block, 0)?;\n    file.sync()",
             "file.write_at(&block, 0)",
         )],
@@ -114,7 +114,7 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     Mutation {
         what: "a segment that was truncated meanwhile is repaired",
         edits: &[(
-            "segments.rs",
+            "segment/list.rs",
             "self.get(segment.number()).is_some_and(|current| Arc::ptr_eq(&current, segment))",
             "self.get(segment.number()).is_some()",
         )],

@@ -53,7 +53,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "the superblock is not synced",
         edits: &[(
-            "superblock.rs",
+            "directory/superblock.rs",
             "self.file.write_durable_at(&copy,",
             "self.file.write_at(&copy,",
         )],
@@ -61,12 +61,12 @@ pub(super) const WRITING: &[Mutation] = &[
     },
     Mutation {
         what: "only one copy of the superblock is written",
-        edits: &[("superblock.rs", ".and_then(|()| self.write_copy(1))", "")],
+        edits: &[("directory/superblock.rs", ".and_then(|()| self.write_copy(1))", "")],
         test: "all::explorer::",
     },
     Mutation {
         what: "a new file is renamed before it is synced",
-        edits: &[("files.rs", "self.file.sync()?;", "")],
+        edits: &[("directory/files.rs", "self.file.sync()?;", "")],
         test: "all::explorer::",
     },
     Mutation {

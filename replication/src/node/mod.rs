@@ -18,30 +18,16 @@
 //! Threads: those of the log and of `driver`. Everything else runs as tasks of the caller's runtime. A runtime
 //! with one thread is fastest, because most tasks only pass data on.
 
-pub(crate) mod answers;
 pub(crate) mod append;
-mod backing_up;
-pub(crate) mod calling;
-mod claims;
-mod clocks;
 pub(crate) mod config;
-mod duplicates;
-mod facts;
-mod latencies;
 pub(crate) mod leader;
-pub(crate) mod look;
-mod membership;
-mod numbered;
-mod observing;
 pub(crate) mod opening;
-mod peers;
-pub(crate) mod prefix;
-mod promoting;
+mod operator;
+pub(crate) mod peers;
 pub(crate) mod read;
 pub(crate) mod streams;
 mod tables;
-pub(crate) mod watch;
-pub(crate) mod working;
+pub(crate) mod work;
 
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
@@ -62,9 +48,9 @@ use crate::events::{Event, EventKind};
 use crate::protocol::node_id::NodeId;
 use crate::transport::{Endpoint, TransportError};
 use crate::wire::request::{Failure, Outcome, Reason};
-use answers::Answers;
+use append::answers::Answers;
+use append::numbered::LogEnd;
 use config::ServerConfig;
-use numbered::LogEnd;
 use peers::{PeerHandler, Peers};
 
 /// Why a server did not start or had to stop.
@@ -155,14 +141,14 @@ pub(crate) struct Log {
     /// Notified when the log gets its first stream.
     streams_on: Notify,
     /// What the workers of consumers have, while this node leads.
-    working: Mutex<working::Working>,
-    turns: working::Turns,
+    working: Mutex<work::Working>,
+    turns: work::Turns,
     /// Limits scans of the whole log for a producer to one at a time.
     look_backs: Arc<Semaphore>,
     /// Of appends that this node has answered.
-    latencies: latencies::Latencies,
+    latencies: append::latencies::Latencies,
     /// What this node knows of the backup.
-    backup: Mutex<backing_up::Known>,
+    backup: Mutex<operator::backup::Known>,
     /// Number of membership changes that were requested.
     changes: AtomicU64,
     /// The last epoch that an operator gave this node.
@@ -266,14 +252,14 @@ impl Log {
             streams: OnceLock::new(),
             streams_on: Notify::new(),
             working: Mutex::default(),
-            turns: working::Turns::default(),
+            turns: work::Turns::default(),
             look_backs: Arc::new(Semaphore::new(1)),
-            latencies: latencies::Latencies::default(),
+            latencies: append::latencies::Latencies::default(),
             backup: Mutex::default(),
             changes: AtomicU64::new(0),
             promoted: AtomicU64::new(0),
         });
-        let answering = tokio::spawn(answers::answer(Arc::downgrade(&log), queue, true));
+        let answering = tokio::spawn(append::answers::answer(Arc::downgrade(&log), queue, true));
         (log, answering)
     }
 

@@ -21,8 +21,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::config::{Coordination, ServerConfig};
+use super::operator::backup;
 use super::peers::{PeerEvent, PeerHandler};
-use super::{Log, Node, ServerError, backing_up, calling, clocks, stopped, tables, working};
+use super::peers::{clocks, dial};
+use super::{Log, Node, ServerError, stopped, tables, work};
 use crate::coordination::ConfigStore;
 use crate::coordination::quorum::{Exchange, Keeper, QuorumStore};
 use crate::driver::event_loop::start;
@@ -162,7 +164,7 @@ impl Opening {
             None if config.is_witness() => self.witness()?,
             found => _ = tokio::spawn(self.open_and_start(found)),
         }
-        calling::spawn(&node.site);
+        dial::spawn(&node.site);
         clocks::spawn(&node);
         Ok(())
     }
@@ -384,10 +386,10 @@ impl Opening {
         self.node.site.peers.set_handler(handler, Some(ids));
         let (log, answering) = Log::new(&self.node.site, storage, handle);
         tokio::spawn(tables::run(Arc::clone(&log)));
-        backing_up::spawn(&log)?;
+        backup::spawn(&log)?;
         let is_first = self.node.log.set(log).is_ok();
         assert!(is_first, "the log is opened once");
-        tokio::spawn(working::passing::follow_leaders(Arc::downgrade(&self.node)));
+        tokio::spawn(work::passing::follow_leaders(Arc::downgrade(&self.node)));
         let failing = self.failing.clone();
         tokio::spawn(async move {
             // After a panic, no append would be answered.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError};
 
 use super::append::{Append, Content};
-use super::look::Stopped;
+use super::read::look::Stopped;
 use super::{Log, failure};
 use crate::client::error::ClientError;
 use crate::driver::node_status::list_of;

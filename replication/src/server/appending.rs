@@ -24,7 +24,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use super::group::Group;
 use super::memory::{Client, Holds, RequestBudget};
 use super::session::receive;
-use crate::node::answers::unanswered;
+use crate::node::append::answers::unanswered;
 use crate::node::append::{Append, Content};
 use crate::node::{Log, failure};
 use crate::transport::{LaneReceiver, LaneSender, TransportError};

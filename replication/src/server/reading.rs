@@ -15,7 +15,7 @@ use cairnlog_engine::{Lsn, RecordRef};
 
 use super::memory::{Client, Holds, PART_BYTES, ResponseBudget};
 use super::session::{answer, while_connected};
-use crate::node::look::{Stopped, json};
+use crate::node::read::look::{Stopped, json};
 use crate::node::read::{Cursor, Reached, Supply, Take, out_of_range};
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};

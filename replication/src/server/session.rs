@@ -18,8 +18,8 @@ use super::{Process, appending, copying, reading};
 use crate::client::prefix::PrefixRequest;
 use crate::driver::handle;
 use crate::events::{Event, EventKind};
-use crate::node::calling::lifetime;
-use crate::node::look::json;
+use crate::node::peers::dial::lifetime;
+use crate::node::read::look::json;
 use crate::node::{Log, failure};
 use crate::protocol::lineages::Lineages;
 use crate::transport::{

@@ -167,8 +167,8 @@ pub(super) const DURABILITY: &[Mutation] = &[
         what: "a heartbeat is answered before the promise to the leader is durable",
         edits: &[(
             "protocol/follower.rs",
-            "if self.promising.is_none() {\n                self.send",
-            "if self.leader().is_some() {\n                self.send",
+            "if self.promising.is_none() { self.send(from, Message::Heard",
+            "if self.leader().is_some() { self.send(from, Message::Heard",
         )],
         test: "unit::lease::tests::heartbeats_are_answered_after",
     },

@@ -6,18 +6,18 @@ use std::io;
 
 use super::Examiner;
 use crate::checkpoint::Table;
+use crate::directory::files::read_blocks;
+use crate::directory::superblock::SuperblockStore;
 use crate::disk::{Access, DiskFile};
-use crate::epochs::EpochHistory;
-use crate::files::read_blocks;
+use crate::epoch_history::EpochHistory;
 use crate::format::batch::Kind;
 use crate::format::packed::may_be_packed;
 use crate::format::{
     BatchHeader, SegmentHeader, Superblock, TableEntry, Trailer, parity, to_usize,
 };
-use crate::packed::PackedFile;
-use crate::parity::open_segment;
-use crate::segments::{Extent, Segment};
-use crate::superblock::SuperblockStore;
+use crate::segment::packed::PackedFile;
+use crate::segment::parity::open_segment;
+use crate::segment::{Extent, Segment};
 
 impl Examiner<'_> {
     /// Takes the listed segments without opening their files, up to the first whose file is missing or has

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::directory::superblock::SuperblockStore;
 use crate::disk::sim::SimDisk;
 use crate::format::superblock::LeaderId;
-use crate::superblock::SuperblockStore;
 use crate::{Config, Log};
 
 /// Of many segments only a few are searched, and the last one still shows what was durable.

@@ -15,12 +15,12 @@ use std::io;
 use rustix::io::Errno;
 
 use super::{Examined, Examiner};
-use crate::batches::ScanEnd;
+use crate::directory::files::{are_blank, read_blocks};
 use crate::disk::DiskFile;
-use crate::files::{are_blank, read_blocks};
 use crate::format::{file_name, to_usize};
 use crate::recovery::decide;
-use crate::segments::Segment;
+use crate::segment::Segment;
+use crate::segment::batches::ScanEnd;
 use crate::{Fault, IoFailure, Verdict, is_of_the_medium};
 
 /// An unsealed segment has at most two files after it: the one being written, and a prepared one.

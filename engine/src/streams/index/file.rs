@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use super::{Entry, Key};
 use crate::Lsn;
+use crate::directory::file_names::stream_index_name;
+use crate::directory::files::NewFile;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
-use crate::file_names::stream_index_name;
-use crate::files::NewFile;
 use crate::format::COUNT_MAX;
 use crate::format::bytes::{open_block, put_block, seal_block, to_u64, to_usize};
 use crate::format::layout::{Decoder, put};

@@ -1,0 +1,276 @@
+//! Whole files of a log's directory: creating, replacing, keeping and removing them, and reading them from a failing disk.
+//!
+//! Does not decide what is written, nor which copy of an old file is kept.
+//!
+//! Invariants
+//!  W1. A file has its final name only after its content is durable.
+//!                                       test `a_power_cut_leaves_the_old_or_the_new_file`
+//!
+//! Crash: a temporary file, which the next open removes.
+
+use std::any::Any;
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use crate::directory::file_names::{TEMPORARY_SUFFIX, replaced_name};
+use crate::disk::{Access, Aligned, Disk, DiskFile};
+use crate::format::{to_u64, to_usize};
+
+const COPY_BYTES: usize = 1 << 20;
+/// Size of each read if part of the file is unreadable.
+const KEEP_BLOCK_BYTES: usize = 4096;
+
+/// A sync of the directory failed, so it is unknown which names are durable.
+#[derive(Debug, thiserror::Error)]
+#[error("sync of the directory: {0}")]
+pub(crate) struct DirectoryInDoubt(pub(crate) io::Error);
+
+/// Removes a file if it exists.
+pub(crate) fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
+    match disk.remove(name) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Reads whole blocks past the page cache; fewer bytes only at the end of the file.
+pub(crate) fn read_blocks(file: &dyn DiskFile, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
+    let mut read = Aligned::zeroed(bytes);
+    let filled = file.read_direct_at(&mut read, offset)?;
+    Ok(read[..filled].to_vec())
+}
+
+/// Whether bytes were never written, or cleared.
+pub(crate) fn are_blank(bytes: &[u8]) -> bool {
+    bytes.iter().all(|byte| *byte == 0)
+}
+
+/// A file that has a temporary name until it is complete; dropping it earlier removes it.
+#[derive(Debug)]
+pub(crate) struct NewFile<'a> {
+    disk: &'a dyn Disk,
+    file: Arc<dyn DiskFile>,
+    name: String,
+    temporary: String,
+    is_temporary: bool,
+}
+
+impl<'a> NewFile<'a> {
+    /// Creates the file that will be called `name`.
+    pub(crate) fn create(disk: &'a dyn Disk, name: &str, bytes: u64) -> io::Result<NewFile<'a>> {
+        NewFile::create_with_suffix(disk, name, TEMPORARY_SUFFIX, bytes)
+    }
+
+    /// As [`NewFile::create`], if two threads may replace the same file: each uses its own suffix.
+    pub(crate) fn create_with_suffix(
+        disk: &'a dyn Disk,
+        name: &str,
+        suffix: &str,
+        bytes: u64,
+    ) -> io::Result<NewFile<'a>> {
+        let temporary = format!("{name}{suffix}");
+        remove_if_there(disk, &temporary)?;
+        let file = disk.create(&temporary, bytes).inspect_err(|_| {
+            // On a full disk a part of the file exists.
+            let _ = remove_if_there(disk, &temporary);
+        })?;
+        Ok(NewFile { disk, file, name: name.to_owned(), temporary, is_temporary: true })
+    }
+
+    /// Turns the open file `old_name` into the new file, which takes over its disk space.
+    pub(crate) fn reuse(
+        disk: &'a dyn Disk,
+        old_name: &str,
+        file: Arc<dyn DiskFile>,
+        name: &str,
+    ) -> io::Result<NewFile<'a>> {
+        let temporary = format!("{name}{TEMPORARY_SUFFIX}");
+        disk.rename(old_name, &temporary)?;
+        Ok(NewFile { disk, file, name: name.to_owned(), temporary, is_temporary: true })
+    }
+
+    /// Syncs the file, renames it, and syncs the directory.
+    pub(crate) fn publish(self) -> io::Result<Arc<dyn DiskFile>> {
+        self.file.sync()?;
+        let disk = self.disk;
+        let file = self.rename()?;
+        disk.sync_directory()?;
+        Ok(file)
+    }
+
+    /// Only renames the file. The caller has synced it, and syncs the directory afterwards.
+    pub(crate) fn rename(mut self) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.rename(&self.temporary, &self.name)?;
+        self.is_temporary = false;
+        Ok(Arc::clone(&self.file))
+    }
+}
+
+impl Deref for NewFile<'_> {
+    type Target = Arc<dyn DiskFile>;
+
+    fn deref(&self) -> &Arc<dyn DiskFile> {
+        &self.file
+    }
+}
+
+impl Drop for NewFile<'_> {
+    fn drop(&mut self) {
+        if self.is_temporary {
+            // Best effort: the next open removes it.
+            let _ = remove_if_there(self.disk, &self.temporary);
+        }
+    }
+}
+
+/// Copies a file that is about to be replaced, and adds the name of the copy to `kept`. Does nothing if there
+/// is no file.
+pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::Result<()> {
+    let file = match disk.open(name, Access::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        other => LenientFile::new(other?, KEEP_BLOCK_BYTES),
+    };
+    let copied = free_name(disk, name)?;
+    let new = NewFile::create(disk, &copied, file.len()?.max(1))?;
+    copy(&file, &**new)?;
+    new.publish()?;
+    kept.push(copied);
+    Ok(())
+}
+
+/// Copies the content of a file. The length of a truncated file may not be a whole number of blocks; zeros fill up the copy.
+pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile) -> io::Result<()> {
+    let (bytes, mut offset) = (from.len()?, 0);
+    let mut buffer = Aligned::zeroed(COPY_BYTES);
+    while offset < bytes {
+        buffer.fill(0);
+        let filled = from.read_direct_at(&mut buffer, offset)?.max(1);
+        let filled = filled.next_multiple_of(to.direct_block_bytes());
+        to.write_at(&buffer[..filled], offset)?;
+        offset += to_u64(filled);
+    }
+    Ok(())
+}
+
+/// Gives a file a second name, so that it survives when the caller replaces it. Copies it if the file system
+/// has no hard links. The caller must not modify the file afterwards.
+pub(crate) fn keep_original(disk: &dyn Disk, name: &str) -> io::Result<()> {
+    match disk.link(name, &free_name(disk, name)?) {
+        Ok(()) => disk.sync_directory(),
+        Err(_) => keep(disk, name, &mut Vec::new()),
+    }
+}
+
+/// Renames a file and returns its new name. The caller syncs the directory.
+pub(crate) fn rename_aside(disk: &dyn Disk, name: &str) -> io::Result<String> {
+    let aside = free_name(disk, name)?;
+    disk.rename(name, &aside).map(|()| aside)
+}
+
+/// The first unused name for a copy of the file.
+fn free_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
+    let taken: BTreeSet<String> = disk.list()?.into_iter().map(|entry| entry.name).collect();
+    let mut names = (1..).map(|nth| replaced_name(name, nth));
+    Ok(names.find(|name| !taken.contains(name)).expect("names do not run out"))
+}
+
+/// Returns zeros for unreadable blocks in `read_direct_at`; `read_at` returns the error. No structure of the format
+/// consists of zeros.
+#[derive(Debug)]
+pub(crate) struct LenientFile {
+    file: Arc<dyn DiskFile>,
+    block_bytes: usize,
+}
+
+impl LenientFile {
+    pub(crate) fn new(file: Arc<dyn DiskFile>, block_bytes: usize) -> LenientFile {
+        LenientFile { file, block_bytes }
+    }
+}
+
+impl DiskFile for LenientFile {
+    fn as_any(&self) -> &dyn Any {
+        self.file.as_any()
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.file.read_at(bytes, offset)
+    }
+
+    fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
+        if let Ok(filled) = self.file.read_direct_at(bytes, offset) {
+            return Ok(filled);
+        }
+        let end = self.file.len()?.min(offset + to_u64(bytes.len()));
+        let mut block = Aligned::zeroed(self.block_bytes);
+        bytes.fill(0);
+        for start in (0..bytes.len()).step_by(self.block_bytes) {
+            let place = &mut bytes[start..][..self.block_bytes];
+            if self.file.read_direct_at(&mut block, offset + to_u64(start)).is_ok() {
+                place.copy_from_slice(&block);
+            }
+        }
+        Ok(to_usize(end.saturating_sub(offset)))
+    }
+
+    fn direct_block_bytes(&self) -> usize {
+        self.file.direct_block_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Aligned;
+    use crate::disk::sim::SimDisk;
+
+    const NAME: &str = "superblock";
+    const BYTES: usize = 8192;
+
+    fn write(disk: &SimDisk, byte: u8) -> io::Result<()> {
+        let file = NewFile::create(disk, NAME, BYTES as u64)?;
+        let mut content = Aligned::zeroed(BYTES);
+        content.fill(byte);
+        file.write_at(&content, 0)?;
+        file.publish().map(drop)
+    }
+
+    #[test]
+    fn a_power_cut_leaves_the_old_or_the_new_file() {
+        let whole = SimDisk::new(1);
+        write(&whole, 1).unwrap();
+        let before = whole.operations();
+        write(&whole, 2).unwrap();
+        let after = whole.operations();
+        let mut found = [0, 0];
+        for cut in before + 1..=after + 1 {
+            for seed in 0..32 {
+                let disk = SimDisk::new(1);
+                write(&disk, 1).unwrap();
+                disk.cut_at(cut);
+                let written = write(&disk, 2);
+                disk.restart(seed);
+                let content = disk.read_file(NAME);
+                let is_new = content == [2; BYTES];
+                assert!(is_new || written.is_err() && content == [1; BYTES], "cut {cut}: {seed}");
+                found[usize::from(is_new)] += 1;
+            }
+        }
+        assert!(found.iter().all(|count| *count > 0), "both outcomes occur: {found:?}");
+    }
+
+    #[test]
+    fn an_unfinished_file_is_removed() {
+        let disk = SimDisk::new(1);
+        drop(NewFile::create(&disk, NAME, BYTES as u64).unwrap());
+        disk.set_free_bytes(Some(0));
+        write(&disk, 1).expect_err("the disk is full");
+        assert_eq!(disk.files(), Vec::<String>::new());
+    }
+}

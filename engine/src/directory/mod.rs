@@ -1,0 +1,9 @@
+//! The directory of a log: its file names, and its small files.
+//!
+//! Segments are in `segment`, and checkpoints in `checkpoint`.
+
+pub(crate) mod consumer_files;
+pub(crate) mod file_names;
+pub(crate) mod files;
+pub(crate) mod superblock;
+pub(crate) mod watermark;

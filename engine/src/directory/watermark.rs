@@ -1,0 +1,125 @@
+//! The watermark file: two blocks that are written alternately.
+//!
+//! Owns the file `watermark`. It is only evidence: nothing waits for it, and if it is lost, nothing else is.
+//! Layout: FORMAT.md, "Watermark".
+//!
+//! Crash: the block that was being written may be torn; the other one is whole.
+
+use std::io;
+use std::sync::Arc;
+
+use crate::Fault;
+use crate::directory::files::NewFile;
+use crate::directory::superblock::read_both;
+use crate::disk::{Access, Aligned, Disk, DiskFile};
+use crate::format::Watermark;
+use crate::format::watermark::BLOCK_BYTES;
+
+pub(crate) use crate::directory::file_names::WATERMARK_FILE_NAME as FILE_NAME;
+const FILE_BYTES: u64 = 2 * BLOCK_BYTES as u64;
+
+#[derive(Debug)]
+pub(crate) struct WatermarkStore {
+    file: Arc<dyn DiskFile>,
+    sequence: u64,
+}
+
+impl WatermarkStore {
+    /// Opens the file. Replaces it if it is missing, too short, or has an unreadable block, which may not accept
+    /// writes either, or if reads may return an old version of it.
+    pub(crate) fn open(disk: &dyn Disk) -> io::Result<WatermarkStore> {
+        let mut known = None;
+        match disk.open(FILE_NAME, Access::Write) {
+            Ok(file) if file.len()? >= FILE_BYTES => {
+                let blocks = read_blocks(&*file)?;
+                let is_readable = !blocks.contains(&Err(Fault::Unreadable));
+                known = newest(blocks);
+                if is_readable && !file.may_read_old_copies() {
+                    let sequence = known.map_or(0, |watermark| watermark.sequence);
+                    return Ok(WatermarkStore { file, sequence });
+                }
+            }
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        WatermarkStore::create(disk, known)
+    }
+
+    /// Creates the file with the last known content.
+    fn create(disk: &dyn Disk, known: Option<Watermark>) -> io::Result<WatermarkStore> {
+        let file = NewFile::create(disk, FILE_NAME, FILE_BYTES)?;
+        file.write_at(&Aligned::zeroed(2 * BLOCK_BYTES), 0)?;
+        let mut store = WatermarkStore { file: Arc::clone(&file), sequence: 0 };
+        if let Some(known) = known {
+            store.write(known, false)?;
+        }
+        file.publish()?;
+        Ok(store)
+    }
+
+    /// Reads the newest valid block; `None` if there is none.
+    pub(crate) fn read(disk: &dyn Disk) -> io::Result<Option<Watermark>> {
+        match disk.open(FILE_NAME, Access::Read) {
+            Ok(file) => read_blocks(&*file).map(newest),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes the next block. Unless `durable`, it becomes durable with a later sync of the device.
+    pub(crate) fn write(&mut self, mut watermark: Watermark, durable: bool) -> io::Result<()> {
+        self.sequence += 1;
+        watermark.sequence = self.sequence;
+        let mut block = Aligned::zeroed(BLOCK_BYTES);
+        watermark.encode(&mut block);
+        let offset = self.sequence % 2 * BLOCK_BYTES as u64;
+        let written = if durable {
+            self.file.write_durable_at(&block, offset)
+        } else {
+            self.file.write_at(&block, offset)
+        };
+        // The other block is whole, so the next write must go to this one again.
+        written.inspect_err(|_| self.sequence -= 1)
+    }
+}
+
+/// Both blocks; each is valid or has a fault.
+pub(crate) type Blocks = [Result<Watermark, Fault>; 2];
+
+fn newest(blocks: Blocks) -> Option<Watermark> {
+    blocks.into_iter().flatten().max_by_key(|watermark| watermark.sequence)
+}
+
+pub(crate) fn read_blocks(file: &dyn DiskFile) -> io::Result<Blocks> {
+    read_both(file, BLOCK_BYTES, Watermark::decode)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::{Epoch, Lsn};
+
+    fn at(durable: u64) -> Watermark {
+        let lsn = Lsn::new(durable);
+        let epoch = Epoch::new(1);
+        Watermark { sequence: 0, log_id: 1, epoch, durable_lsn: lsn, commit_lsn: lsn, checksum: 0 }
+    }
+
+    #[test]
+    fn one_damaged_block_leaves_the_other() {
+        let disk = SimDisk::new(1);
+        let mut store = WatermarkStore::open(&disk).unwrap();
+        assert_eq!(WatermarkStore::read(&disk).unwrap(), None);
+        for durable in 1..=3 {
+            store.write(at(durable), true).unwrap();
+        }
+        let newest = WatermarkStore::read(&disk).unwrap().unwrap();
+        assert_eq!((newest.durable_lsn, newest.sequence), (Lsn::new(3), 3));
+        disk.flip_bit(FILE_NAME, 8 * (4096 + 50));
+        assert_eq!(WatermarkStore::read(&disk).unwrap().unwrap().durable_lsn, Lsn::new(2));
+        drop(store);
+        WatermarkStore::open(&disk).unwrap().write(at(9), true).unwrap();
+        assert_eq!(WatermarkStore::read(&disk).unwrap().unwrap().durable_lsn, Lsn::new(9));
+    }
+}

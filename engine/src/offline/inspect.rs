@@ -1,0 +1,253 @@
+//! Shows the content of a log's files, damaged or not.
+//!
+//! Owns [`inspect`]. It never writes. It shows the fault of everything that it cannot decode, and continues at the
+//! next valid block.
+//!
+//! Bounds: one window of memory.
+
+use std::io;
+use std::ops::ControlFlow;
+use std::path::Path;
+
+use crate::directory::consumer_files;
+use crate::directory::consumer_files::Stored;
+use crate::directory::file_names::{Name, classify};
+use crate::directory::files::read_blocks;
+use crate::directory::{superblock, watermark};
+use crate::disk::{ALIGNMENT, Access, Disk, Entry, EntryKind};
+use crate::error::if_whole;
+use crate::format::checkpoint::HEADER_BYTES;
+use crate::format::fork::ForkHeader;
+use crate::format::parity::ParityHeader;
+use crate::format::{
+    BatchHeader, CheckpointHeader, SegmentHeader, Superblock, Trailer, Watermark, to_usize,
+};
+use crate::recovery::{open_existing, read_header};
+use crate::segment::batches::Window;
+use crate::segment::parity::open_segment;
+use crate::{ConsumerPosition, Corruption, Fault, IoFailure, Lsn, OpenError};
+
+/// Assumed if both copies of the superblock are damaged.
+const BLOCK_BYTES_GUESS: u32 = 4096;
+
+/// One item of a directory, in the order superblock, watermark, other files by name.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Inspected {
+    /// A copy of the superblock.
+    Superblock {
+        /// 0 or 1.
+        copy: u8,
+        /// Its content, or what is wrong with it.
+        content: Result<Superblock, Fault>,
+    },
+    /// A block of the watermark.
+    Watermark {
+        /// 0 or 1.
+        block: u8,
+        /// Its content, or what is wrong with it.
+        content: Result<Watermark, Fault>,
+    },
+    /// A segment file. Its batches follow.
+    Segment {
+        /// The number in its name.
+        number: u64,
+        /// Length of the file.
+        bytes: u64,
+        /// Its header.
+        header: Result<SegmentHeader, Fault>,
+        /// Its trailer. Without a valid one the segment is not sealed, or its end is damaged.
+        trailer: Result<Trailer, Fault>,
+    },
+    /// A batch in its proper place.
+    Batch {
+        /// Its header.
+        header: BatchHeader,
+        /// Whether its body matches its checksum.
+        body_is_whole: bool,
+    },
+    /// A damaged area in front of a valid batch: its bytes are no batch of this place.
+    Damage(Corruption),
+    /// A checkpoint.
+    Checkpoint {
+        /// Name of the file.
+        name: String,
+        /// Its header. The content is not checked.
+        content: Result<CheckpointHeader, Fault>,
+    },
+    /// The parity of a sealed segment.
+    Parity {
+        /// Name of the file.
+        name: String,
+        /// The first copy of its header. The rest is not checked.
+        content: Result<ParityHeader, Fault>,
+    },
+    /// Records that a truncation discarded.
+    Fork {
+        /// Name of the file.
+        name: String,
+        /// Its header. The batches are not checked.
+        content: Result<ForkHeader, Fault>,
+    },
+    /// How far a consumer has read.
+    Consumer {
+        /// Name of the file.
+        name: String,
+        /// The position.
+        content: Result<ConsumerPosition, Fault>,
+    },
+    /// Any other file.
+    Other {
+        /// Its name.
+        name: String,
+    },
+}
+
+/// Receives each item, and returns whether to continue.
+type See<'a> = &'a mut dyn FnMut(Inspected) -> ControlFlow<()>;
+
+/// Passes each item of a directory to `see`, until that returns [`ControlFlow::Break`].
+///
+/// # Errors
+/// If the directory holds no log, or if it or one of its files cannot be read. Damage is not an error.
+pub fn inspect(
+    directory: &Path,
+    see: &mut dyn FnMut(Inspected) -> ControlFlow<()>,
+) -> Result<(), OpenError> {
+    inspect_on(&open_existing(directory)?, see)
+}
+
+/// Passes each item on a disk to `see`; see [`inspect`].
+///
+/// # Errors
+/// As for [`inspect`].
+pub fn inspect_on(
+    disk: &dyn Disk,
+    see: &mut dyn FnMut(Inspected) -> ControlFlow<()>,
+) -> Result<(), OpenError> {
+    let failed = |error| IoFailure::new("inspect", &disk.describe(), error);
+    let mut entries = disk.list().map_err(failed)?;
+    entries.sort_by(|a, b| a.name.cmp(&b.name));
+    if !entries.iter().any(|entry| classify(&entry.name) != Name::Foreign) {
+        return Err(OpenError::NotFound(disk.describe()));
+    }
+    let mut viewer = Viewer { see, is_done: false };
+    inspect_roots(disk, &mut viewer).map_err(failed)?;
+    for entry in &entries {
+        if viewer.is_done {
+            break;
+        }
+        match inspect_entry(disk, entry, &mut viewer) {
+            // The writer has dropped it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            other => other.map_err(|error| IoFailure::new("read", &entry.name, error))?,
+        }
+    }
+    Ok(())
+}
+
+/// The caller's function, and whether it returned `Break`.
+struct Viewer<'a> {
+    see: See<'a>,
+    is_done: bool,
+}
+
+impl Viewer<'_> {
+    fn show(&mut self, found: Inspected) {
+        self.is_done = self.is_done || (self.see)(found).is_break();
+    }
+}
+
+fn inspect_roots(disk: &dyn Disk, viewer: &mut Viewer<'_>) -> io::Result<()> {
+    for (copy, content) in (0..).zip(superblock_copies(disk)?) {
+        viewer.show(Inspected::Superblock { copy, content });
+    }
+    let blocks = match if_whole(disk.open(watermark::FILE_NAME, Access::Read))? {
+        Some(file) => watermark::read_blocks(&*file)?,
+        None => [Err(Fault::Missing), Err(Fault::Missing)],
+    };
+    for (block, content) in (0..).zip(blocks) {
+        viewer.show(Inspected::Watermark { block, content });
+    }
+    Ok(())
+}
+
+fn superblock_copies(disk: &dyn Disk) -> io::Result<superblock::Copies> {
+    match if_whole(disk.open(superblock::FILE_NAME, Access::Read))? {
+        Some(file) => superblock::read_copies(&*file),
+        None => Ok([Err(Fault::Missing), Err(Fault::Missing)]),
+    }
+}
+
+fn inspect_entry(disk: &dyn Disk, entry: &Entry, viewer: &mut Viewer<'_>) -> io::Result<()> {
+    let name = entry.name.clone();
+    let EntryKind::File(bytes) = entry.kind else {
+        viewer.show(Inspected::Other { name });
+        return Ok(());
+    };
+    // Their headers have this length.
+    let first = || read_blocks(&*disk.open(&entry.name, Access::Read)?, 0, HEADER_BYTES);
+    let content = match classify(&name) {
+        Name::Superblock | Name::Watermark => return Ok(()),
+        Name::Segment(number) => return inspect_segment(disk, number, bytes, viewer),
+        Name::Checkpoint(..) => {
+            Inspected::Checkpoint { content: CheckpointHeader::decode(&first()?), name }
+        }
+        Name::Parity(_) => Inspected::Parity { content: ParityHeader::decode(&first()?), name },
+        Name::Fork(..) => Inspected::Fork { content: ForkHeader::decode(&first()?), name },
+        Name::Consumer(_) => match consumer_files::read_file(disk, &name)? {
+            Stored::Position(position) => Inspected::Consumer { content: Ok(position), name },
+            Stored::Damaged(fault) => Inspected::Consumer { content: Err(fault), name },
+            Stored::Unfinished => Inspected::Other { name },
+        },
+        _ => Inspected::Other { name },
+    };
+    viewer.show(content);
+    Ok(())
+}
+
+fn inspect_segment(
+    disk: &dyn Disk,
+    number: u64,
+    bytes: u64,
+    viewer: &mut Viewer<'_>,
+) -> io::Result<()> {
+    let file = open_segment(disk, number, Access::Read)?;
+    let plain_bytes = file.len()?;
+    let mut superblocks = superblock_copies(disk)?.into_iter().flatten();
+    let block_bytes = superblocks.next().map_or(BLOCK_BYTES_GUESS, |valid| valid.block_bytes);
+    let header = read_header(&*file, block_bytes)?;
+    let length = u64::from(block_bytes);
+    let last_start = (plain_bytes / length * length).saturating_sub(length);
+    let trailer = Trailer::decode(&read_blocks(&*file, last_start, to_usize(length))?);
+    // Without a valid header of this segment its content is stale, and no damage is shown.
+    let is_started = header.as_ref().is_ok_and(|header| header.segment == number);
+    let data_end = header.as_ref().map_or(plain_bytes, |header| header.data_end().min(plain_bytes));
+    viewer.show(Inspected::Segment { number, bytes, header, trailer });
+    let mut window = Window::new(file, true);
+    let (mut offset, mut lsn, mut damage) = (length, Lsn::NONE, None);
+    while !viewer.is_done && offset + length <= data_end {
+        let accept = |header: &BatchHeader| match (header.segment, header.offset) {
+            place if place == (number, offset) => Ok(()),
+            _ => Err(Fault::Misplaced),
+        };
+        match window.batch_at(offset, ALIGNMENT, accept)? {
+            Ok((header, batch)) => {
+                let body_is_whole = header.body_is_whole(batch);
+                if let Some(damage) = damage.take() {
+                    viewer.show(Inspected::Damage(damage));
+                }
+                (offset, lsn) = (header.end_offset().max(offset + length), header.end_lsn());
+                viewer.show(Inspected::Batch { header, body_is_whole });
+            }
+            Err(fault) => {
+                if is_started && damage.is_none() {
+                    damage = Some(Corruption { segment: number, offset, lsn, fault });
+                }
+                offset += length;
+            }
+        }
+    }
+    // Damage after the last batch is not shown: it looks like the unused rest of the file.
+    Ok(())
+}

@@ -1,0 +1,333 @@
+//! Verifies a log without changing it.
+//!
+//! Owns [`verify`]. It reads every batch of every segment, bypassing the page cache, and checks its checksums, its
+//! chain and its address. It compares footers with batches, and reports the verdict of recovery. It continues after
+//! damage as far as it can.
+//!
+//! Bounds: one window of memory.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::directory::file_names::{Name, classify, is_unknown};
+use crate::directory::files::LenientFile;
+use crate::directory::superblock;
+use crate::disk::{Access, Disk, DiskFile, Entry};
+use crate::error::{fault_of, is_of_the_file};
+use crate::format::{BatchHeader, Cut, DigestWriter, Superblock, file_name, to_usize};
+use crate::recovery::{
+    DirectoryState, observe, open_existing, read_header, read_trailer, segment_files, superblock_of,
+};
+use crate::segment::batches::Window;
+use crate::segment::fork;
+use crate::segment::parity::open_segment;
+use crate::segment::{Extent, Segment, read_index};
+use crate::wal::scan::Chain;
+use crate::{CheckpointReader, Corruption, Fault, IoFailure, Lsn, LsnRange, OpenError, Verdict};
+
+/// What [`verify`] found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct VerifyReport {
+    /// The verdict of recovery on the end of the log. While a writer is active, a torn tail is only a write in
+    /// progress.
+    pub verdict: Verdict,
+    /// The oldest record kept.
+    pub first_lsn: Lsn,
+    /// The LSN after the last valid record.
+    pub end_lsn: Lsn,
+    /// Segments of the log.
+    pub segments: u64,
+    /// Valid batches.
+    pub batches: u64,
+    /// Records in them.
+    pub records: u64,
+    /// Their length in bytes.
+    pub bytes: u64,
+    /// Every damaged place except the one in `verdict`. If parity can rebuild it, readers do not notice it: see
+    /// `notes`.
+    pub damage: Vec<Corruption>,
+    /// Checkpoint files, the engine's and the embedder's.
+    pub checkpoints: u64,
+    /// Parity files.
+    pub parity_files: u64,
+    /// Files with records that truncations discarded. A damaged one affects nothing else: remove it.
+    pub forks: u64,
+    /// Damaged checkpoint, parity and fork files. An older checkpoint replaces a damaged one, and the scrub of an
+    /// open log writes parity again.
+    pub damaged_files: Vec<DamagedFile>,
+    /// Records that an earlier repair gave up.
+    pub lost: Vec<LsnRange>,
+    /// Files that do not belong to the log.
+    pub foreign: Vec<String>,
+    /// Other findings.
+    pub notes: Vec<String>,
+    /// Whether a writer had the log open.
+    pub writer_lives: bool,
+}
+
+/// A damaged file beside the segments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DamagedFile {
+    /// Its name.
+    pub name: String,
+    /// What is wrong with it.
+    pub fault: Fault,
+}
+
+impl VerifyReport {
+    /// Whether everything that was durable is valid, except for records that a repair gave up.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        let torn_at_worst = matches!(self.verdict, Verdict::Clean | Verdict::TornTail { .. });
+        torn_at_worst && self.damage.is_empty() && self.damaged_files.is_empty()
+    }
+}
+
+/// Verifies the log in a directory. Calls `progress` with the number of bytes done and the total.
+///
+/// # Errors
+/// If there is no log, if it cannot be read, or if both copies of the superblock are damaged. Other damage is in
+/// the report.
+pub fn verify(
+    directory: &Path,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<VerifyReport, OpenError> {
+    verify_on(&open_existing(directory)?, progress)
+}
+
+/// Verifies the log on a disk; see [`verify`].
+///
+/// # Errors
+/// As for [`verify`].
+pub fn verify_on(
+    disk: &dyn Disk,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<VerifyReport, OpenError> {
+    let DirectoryState { superblock, entries, found, verdict, writer_lives } = observe(disk)?;
+    let foreign = entries.iter().filter(|entry| is_unknown(&entry.name));
+    let mut report = VerifyReport {
+        verdict,
+        first_lsn: found.segments.first().map_or(found.end.lsn, |s| s.header.base_lsn),
+        end_lsn: found.end.lsn,
+        segments: found.segments.len() as u64,
+        batches: 0,
+        records: 0,
+        bytes: 0,
+        damage: Vec::new(),
+        checkpoints: 0,
+        parity_files: 0,
+        forks: 0,
+        damaged_files: Vec::new(),
+        lost: Vec::new(),
+        foreign: foreign.map(|entry| entry.name.clone()).collect(),
+        notes: found.notes,
+        writer_lives,
+    };
+    note_superblock(disk, &mut report)?;
+    let total: u64 = found.segments.iter().map(|s| s.extent().end_offset).sum();
+    let mut done = 0;
+    for segment in &found.segments {
+        let verified = verify_segment(disk, segment, superblock.cut, &mut report, &mut |bytes| {
+            progress(done + bytes, total);
+        });
+        if writer_lives && superblock_of(disk)?.first_segment > segment.number() {
+            // The writer may have reused the file.
+            report.damage.retain(|damage| damage.segment != segment.number());
+            report.notes.push(format!("segment {}: dropped during the check", segment.number()));
+        } else if let Err(error) = verified {
+            if !is_of_the_file(&error) {
+                return Err(IoFailure::new("read", &file_name(segment.number()), error).into());
+            }
+            let is_missing = error.kind() == std::io::ErrorKind::NotFound;
+            let fault = if is_missing { Fault::Missing } else { Fault::Unreadable };
+            report.damage.push(segment.damage(0, fault));
+        }
+        done += segment.extent().end_offset;
+    }
+    verify_files(disk, &superblock, &entries, &found.segments, &mut report);
+    verify_after_damage(disk, &superblock, &entries, &mut report)
+        .map_err(|error| IoFailure::new("verify", &disk.describe(), error))?;
+    Ok(report)
+}
+
+fn note_superblock(disk: &dyn Disk, report: &mut VerifyReport) -> Result<(), OpenError> {
+    let failed = |error| IoFailure::new("read", superblock::FILE_NAME, error);
+    let file = disk.open(superblock::FILE_NAME, Access::Read).map_err(failed)?;
+    for (number, copy) in superblock::read_copies(&*file).map_err(failed)?.iter().enumerate() {
+        if let Err(fault) = copy {
+            let note = format!("superblock copy {number}: {fault}; the other copy is valid");
+            report.notes.push(note);
+        }
+    }
+    Ok(())
+}
+
+/// Reads every batch of a segment, and compares its footer with them.
+fn verify_segment(
+    disk: &dyn Disk,
+    segment: &Segment,
+    cut: Cut,
+    report: &mut VerifyReport,
+    progress: &mut dyn FnMut(u64),
+) -> std::io::Result<()> {
+    let file = segment.file(disk)?;
+    let mut window = Window::new(Arc::clone(&file), true);
+    let mut chain = Chain::at_segment(&segment.header, cut);
+    let mut extent = Extent::empty(&segment.header);
+    let mut digest = DigestWriter::new();
+    let expected = segment.extent();
+    let mut damage = Vec::new();
+    let see = |batch: &BatchHeader, bytes: &[u8]| {
+        extent.extend(batch);
+        // Lengths in a valid batch are right, unless its writer was wrong.
+        let _ = digest.add(batch, bytes);
+        report.lost.extend(batch.lost.map(|lost| batch.base_lsn..lost.end_lsn));
+        report.batches += 1;
+        report.records += u64::from(batch.record_count);
+        report.bytes += u64::from(batch.length);
+        progress(batch.end_offset());
+    };
+    let miss = |chain: &Chain, fault| damage.push(chain.damage(fault));
+    window.scan_over(&mut chain, expected.end_offset, see, miss)?;
+    if !damage.is_empty() {
+        // A footer cannot be compared with damaged batches.
+        extent = expected;
+    } else if segment.is_sealed() {
+        // Those that were taken when the segment was sealed.
+        let known = [segment.digest(), segment.digest_in_parity(disk)?];
+        let digest = digest.finish();
+        if known.iter().flatten().any(|known| *known != digest) {
+            damage.push(segment.damage(0, Fault::Digest));
+        }
+    }
+    report.damage.extend(damage);
+    check_footer(&*file, segment, extent, report)?;
+    let number = segment.number();
+    let is_damaged = report.damage.iter().any(|damage| damage.segment == number);
+    if is_damaged && segment.parity(disk).is_ok_and(|parity| parity.can_rebuild(&*file)) {
+        report.notes.push(format!(
+            "segment {number}: parity can rebuild the damage; the scrub of an open log does it, or \
+             `repair`"
+        ));
+    }
+    Ok(())
+}
+
+/// Reads checkpoints, parity files and forks.
+fn verify_files(
+    disk: &dyn Disk,
+    superblock: &Superblock,
+    entries: &[Entry],
+    segments: &[Segment],
+    report: &mut VerifyReport,
+) {
+    for entry in entries {
+        let checked = match classify(&entry.name) {
+            Name::Checkpoint(kind, lsn) => {
+                report.checkpoints += 1;
+                let opened = CheckpointReader::open(disk, kind, lsn, superblock.log_id);
+                opened.and_then(|mut reader| reader.check(&|| ()))
+            }
+            Name::Parity(number) => {
+                report.parity_files += 1;
+                let mut sealed = segments.iter().filter(|segment| segment.is_sealed());
+                // If the segment was dropped or truncated, the next open removes this file.
+                let found = sealed.find(|segment| segment.number() == number);
+                found.map_or(Ok(()), |segment| check_parity(disk, segment))
+            }
+            Name::Segment(number) => {
+                let is_known = report.damage.iter().any(|damage| damage.segment == number);
+                let mut packed = segments.iter().filter(|s| s.packed_bytes().is_some());
+                let found = packed.find(|segment| segment.number() == number && !is_known);
+                found.map_or(Ok(()), |segment| check_parity(disk, segment))
+            }
+            Name::Fork(lsn, epoch) => {
+                report.forks += 1;
+                fork::check(disk, superblock.log_id, lsn, epoch)
+            }
+            _ => Ok(()),
+        };
+        if let Err(error) = checked
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            let (name, fault) = (entry.name.clone(), fault_of(&error));
+            let fault = fault.unwrap_or(Fault::Unreadable);
+            report.damaged_files.push(DamagedFile { name, fault });
+        }
+    }
+}
+
+fn check_parity(disk: &dyn Disk, segment: &Segment) -> std::io::Result<()> {
+    let parity = segment.parity(disk)?;
+    // A packed file also has bytes outside of all batches.
+    let matches = !parity.is_inside() || parity.matches(&*segment.file(disk)?, &|| ());
+    if matches && parity.is_whole() { Ok(()) } else { Err(Fault::Checksum.into()) }
+}
+
+/// Compares header and footer with what was found.
+fn check_footer(
+    file: &dyn DiskFile,
+    segment: &Segment,
+    found: Extent,
+    report: &mut VerifyReport,
+) -> std::io::Result<()> {
+    let (header, expected) = (&segment.header, segment.extent());
+    let trailer = read_trailer(file, header.segment_bytes, header.block_bytes)?;
+    let Some(trailer) = trailer.filter(|_| segment.is_sealed()) else { return Ok(()) };
+    let at_the_end = |offset, fault| {
+        let damage = segment.damage(offset, fault);
+        Corruption { lsn: trailer.end_lsn, ..damage }
+    };
+    if read_header(file, header.block_bytes)?.as_ref() != Ok(header) {
+        report.damage.push(segment.damage(0, Fault::Checksum));
+    }
+    if read_index(file, header, &trailer)?.is_none() {
+        report.damage.push(at_the_end(header.data_end(), Fault::Checksum));
+    }
+    if found.end_offset == expected.end_offset && found != expected {
+        let offset = header.segment_bytes - u64::from(header.block_bytes);
+        report.damage.push(at_the_end(offset, Fault::Field));
+    }
+    Ok(())
+}
+
+/// Counts the valid records after damage that ended the examination.
+fn verify_after_damage(
+    disk: &dyn Disk,
+    superblock: &Superblock,
+    entries: &[Entry],
+    report: &mut VerifyReport,
+) -> std::io::Result<()> {
+    let Verdict::Damaged(corruption) = &report.verdict else { return Ok(()) };
+    let (damaged, damaged_offset) = (corruption.segment, corruption.offset);
+    for number in segment_files(entries).range(damaged..).map(|(number, _)| number) {
+        let file = open_segment(disk, *number, Access::Read)?;
+        let bytes = file.len()?;
+        let block_bytes = to_usize(u64::from(superblock.block_bytes));
+        let file: Arc<dyn DiskFile> = Arc::new(LenientFile::new(file, block_bytes));
+        let Ok(header) = read_header(&*file, superblock.block_bytes)? else { continue };
+        let own = header.log_id == superblock.log_id && header.segment == *number;
+        if !own || header.segment_bytes != bytes {
+            continue;
+        }
+        let mut chain = Chain::at_segment(&header, superblock.cut);
+        let mut window = Window::new(file, true);
+        let (mut records, mut lsns) = (0, None);
+        let see = |batch: &BatchHeader, _: &[u8]| {
+            if *number > damaged || batch.offset > damaged_offset {
+                records += u64::from(batch.record_count);
+                let first = lsns.map_or(batch.base_lsn, |(first, _)| first);
+                lsns = Some((first, batch.end_lsn()));
+            }
+        };
+        window.scan_over(&mut chain, header.data_end(), see, |_, _| {})?;
+        if let Some((first, end)) = lsns {
+            report.notes.push(format!(
+                "segment {number}, after the damage, holds {records} valid records with LSNs {first}..{end}: \
+                 `read --salvage` shows them"
+            ));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,429 @@
+//! Repairs a damaged sealed segment with data of other replicas, while the log stays in use.
+//!
+//! Owns [`SegmentRepair`], which writes a new file for one segment: what this replica still has, and batches of
+//! other replicas for the rest. Does not talk to them: the caller fetches what [`SegmentRepair::wanted`] names.
+//! `scrub` repairs what parity can rebuild, and `repair` works on logs that no process has open.
+//!
+//! Invariants
+//!  Q1. A foreign batch is accepted only if it continues this log: log, segment, offset, LSN, checksum, epoch and
+//!      time.
+//!                                                            test `batches_that_do_not_fit_are_refused`
+//!  Q2. The new file replaces the old one only if it holds what was sealed: the same last batch, the same trailer
+//!      and, if known, the same digest.
+//!                                                            test `batches_of_another_history_are_refused`
+//!  Q3. Before that it is synced and read back, and the old file is copied, once for each segment.
+//!                                                            tests `a_power_cut_while_a_segment_is_repaired`,
+//!                                                            `d11_a_lost_write_while_a_segment_is_repaired`
+//!  Q4. One segment is repaired at a time.                     test `one_segment_is_repaired_at_a_time`
+//!
+//! Bounds: one window, a rewriter, and what the caller passes; one copy of the old file for each
+//! segment. The local file is read at the pace of the scrub.
+//! Crash: the old or the new file, and a temporary file that the next open removes.
+//! Threads: that of the owner; reads and appends continue.
+
+use std::sync::atomic::Ordering;
+
+use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, is_replaced};
+use crate::directory::files::{LenientFile, keep, remove_if_there};
+use crate::disk::{Access, DiskFile};
+use crate::epoch_history::EpochHistory;
+use crate::format::{
+    BatchHeader, Cut, DigestWriter, SegmentHeader, TableEntry, file_name, to_u64, to_usize,
+};
+use crate::log::shared::LogShared;
+use crate::segment::batches::Window;
+use crate::segment::footer;
+use crate::segment::parity::{open_segment, rebuilt};
+use crate::segment::rewriter::Rewriter;
+use crate::segment::{Segment, check_ends};
+use crate::sync::Arc;
+use crate::wal::raw::{RawPiece, copy_alone, parse};
+use crate::{EpochEntry, Fault, IoFailure, LogPosition, Lsn};
+
+/// Size of each read if part of the file is unreadable.
+const CAREFUL_BYTES: usize = 512;
+
+/// Why a segment was not repaired, or data not accepted. The log stays usable, and its file is unchanged.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum SegmentRepairError {
+    /// The segment is not sealed, or was dropped or truncated, or the log is closed. Check
+    /// [`Log::damage`](crate::Log::damage) again.
+    #[error("segment {0} is not sealed, or was dropped or truncated, or the log is closed")]
+    NoSuchSegment(u64),
+    /// Another segment is being repaired. Wait for it.
+    #[error("another segment is being repaired")]
+    Busy,
+    /// The supplied data does not continue this log, or does not result in what was sealed. Ask another replica, or
+    /// start again.
+    #[error("the data from the other replica does not match the sealed segment: {0}")]
+    Refused(Fault),
+    /// The disk failed or is full. Try again later.
+    #[error(transparent)]
+    Io(#[from] IoFailure),
+}
+
+/// The range that other replicas have to supply next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    /// The place where it starts. With offset 0, the header of the segment is missing.
+    pub at: LogPosition,
+    /// The offset in the same segment at which it ends.
+    pub to: u64,
+}
+
+/// The result of a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RepairedSegment {
+    /// A new and whole file has replaced the segment.
+    Mended,
+    /// The segment could be read completely this time. Nothing was changed.
+    WasWhole,
+}
+
+/// The repair of a damaged segment, started by [`Replica::repair_segment`](crate::Replica::repair_segment). While
+/// [`SegmentRepair::wanted`] returns a range, fetch it and pass it to [`SegmentRepair::supply`]. Then call
+/// [`SegmentRepair::finish`]. Dropping it changes nothing.
+#[derive(Debug)]
+pub struct SegmentRepair {
+    shared: Arc<LogShared>,
+    segment: Arc<Segment>,
+    /// The local data; `None` if it is missing or not reliable.
+    local: Option<Window>,
+    /// The new file.
+    rewriter: Rewriter,
+    /// `None` until another replica has supplied it, if it is not known.
+    header: Option<SegmentHeader>,
+    digest: DigestWriter,
+    wanted: Option<Wanted>,
+    /// Bytes of batches from other replicas.
+    taken_bytes: u64,
+}
+
+fn failed<'a>(operation: &'static str, segment: u64) -> impl Fn(std::io::Error) -> IoFailure + 'a {
+    move |error| IoFailure::new(operation, &file_name(segment), error)
+}
+
+fn temporary_name(segment: u64) -> String {
+    format!("{}{SEGMENT_REPAIR_SUFFIX}", file_name(segment))
+}
+
+impl SegmentRepair {
+    /// Starts with the local data of a sealed segment.
+    pub(crate) fn begin(
+        shared: &Arc<LogShared>,
+        number: u64,
+    ) -> Result<SegmentRepair, SegmentRepairError> {
+        shared.check_health()?;
+        let segment = shared.segments.get(number).filter(|segment| segment.is_sealed());
+        let segment = segment.ok_or(SegmentRepairError::NoSuchSegment(number))?;
+        if shared.scrub.is_splicing.swap(true, Ordering::SeqCst) {
+            return Err(SegmentRepairError::Busy);
+        }
+        let made = SegmentRepair::make(shared, segment);
+        if made.is_err() {
+            shared.scrub.is_splicing.store(false, Ordering::SeqCst);
+        }
+        let mut repair = made?;
+        repair.copy_local()?;
+        Ok(repair)
+    }
+
+    fn make(
+        shared: &Arc<LogShared>,
+        segment: Arc<Segment>,
+    ) -> Result<SegmentRepair, SegmentRepairError> {
+        let number = segment.number();
+        let name = temporary_name(number);
+        let made = remove_if_there(&*shared.disk, &name)
+            .and_then(|()| shared.disk.create(&name, segment.header.segment_bytes));
+        let file = made.map_err(failed("make a copy of", number))?;
+        let local = local_file(shared, &segment).map(|file| Window::new(file, true));
+        let header = (!segment.header_is_derived).then(|| segment.header.clone());
+        Ok(SegmentRepair {
+            shared: Arc::clone(shared),
+            local,
+            rewriter: Rewriter::new(file, &segment.header, Cut::default()),
+            header,
+            digest: DigestWriter::new(),
+            wanted: None,
+            taken_bytes: 0,
+            segment,
+        })
+    }
+
+    /// The number of the segment.
+    #[must_use]
+    pub fn segment(&self) -> u64 {
+        self.segment.number()
+    }
+
+    /// The range that is needed next; `None` if nothing is missing.
+    #[must_use]
+    pub fn wanted(&self) -> Option<Wanted> {
+        self.wanted
+    }
+
+    /// Accepts the header if that is wanted, or else whole batches from the start of the wanted range on, as
+    /// [`Replica::read_range`](crate::Replica::read_range) returns them. They may cover only a part of it.
+    ///
+    /// # Errors
+    /// [`SegmentRepairError::Refused`]: batches before the fault were accepted, so [`SegmentRepair::wanted`] may
+    /// have changed.
+    pub fn supply(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
+        let taken = self.take(bytes);
+        self.copy_local()?;
+        taken
+    }
+
+    fn take(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
+        let pieces = parse(bytes, self.rewriter.chain.block_bytes, usize::MAX, copy_alone);
+        let pieces = pieces.map_err(SegmentRepairError::Refused)?;
+        for piece in pieces {
+            match piece {
+                RawPiece::Segment(header, _) => self.take_header(header)?,
+                RawPiece::Batches(headers, bytes) => {
+                    let start = headers.first().map_or(0, |first| first.offset);
+                    for header in headers {
+                        let from = to_usize(header.offset.saturating_sub(start));
+                        let bytes = bytes.get(from..from + to_usize(header.length.into()));
+                        self.take_batch(&header, bytes.unwrap_or_default())?;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks only the fields that are also known from elsewhere.
+    fn take_header(&mut self, header: SegmentHeader) -> Result<(), SegmentRepairError> {
+        let known = &self.segment.header;
+        let is_first =
+            self.shared.segments.first().is_none_or(|first| first.number() == known.segment);
+        let is_same = SegmentHeader {
+            epoch: known.epoch,
+            time_ms: known.time_ms,
+            prev_end_offset: if is_first { known.prev_end_offset } else { header.prev_end_offset },
+            ..header.clone()
+        } == *known;
+        if !is_same || self.header.is_some() {
+            return Err(SegmentRepairError::Refused(Fault::Misplaced));
+        }
+        self.taken_bytes += u64::from(header.block_bytes);
+        self.header = Some(header);
+        Ok(())
+    }
+
+    fn take_batch(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), SegmentRepairError> {
+        if self.wanted.is_none_or(|wanted| wanted.at.offset == 0) {
+            return Err(SegmentRepairError::Refused(Fault::Misplaced));
+        }
+        self.rewriter.chain.accept(header).map_err(SegmentRepairError::Refused)?;
+        if header.end_offset() > self.segment.extent().end_offset {
+            return Err(SegmentRepairError::Refused(Fault::Misplaced));
+        }
+        self.put(header, bytes)?;
+        self.taken_bytes += to_u64(bytes.len());
+        Ok(())
+    }
+
+    /// Copies local batches as long as they are valid, and then notes which range is missing.
+    fn copy_local(&mut self) -> Result<(), SegmentRepairError> {
+        self.wanted = None;
+        if self.header.is_none() {
+            let at = LogPosition { offset: 0, ..self.rewriter.chain.place() };
+            self.wanted = Some(Wanted { at, to: u64::from(self.segment.header.block_bytes) });
+            return Ok(());
+        }
+        let end_offset = self.segment.extent().end_offset;
+        while self.rewriter.chain.offset < end_offset {
+            let Some((header, bytes)) = self.next_local(end_offset) else {
+                let to = self.next_recognized(end_offset).unwrap_or(end_offset);
+                self.wanted = Some(Wanted { at: self.rewriter.chain.place(), to });
+                return Ok(());
+            };
+            self.put(&header, &bytes)?;
+            self.shared.pace_scrub(&self.segment, &self.rewriter.file, to_u64(bytes.len()));
+        }
+        Ok(())
+    }
+
+    fn next_local(&mut self, end_offset: u64) -> Option<(BatchHeader, Vec<u8>)> {
+        let (header, bytes) = self.local.as_mut()?.next_batch(&self.rewriter.chain).ok()?.ok()?;
+        (header.end_offset() <= end_offset).then(|| (header, bytes.to_vec()))
+    }
+
+    /// The next offset at which the local data has a header of this segment.
+    fn next_recognized(&mut self, end_offset: u64) -> Option<u64> {
+        let chain = &self.rewriter.chain;
+        let start = chain.offset + u64::from(chain.block_bytes);
+        Some(self.local.as_mut()?.recognize(chain, start, end_offset).ok()??.offset)
+    }
+
+    /// Appends a batch to the new file.
+    fn put(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), SegmentRepairError> {
+        self.digest.add(header, bytes).map_err(SegmentRepairError::Refused)?;
+        let written = self.rewriter.put(header, bytes);
+        Ok(written.map_err(failed("make a copy of", header.segment))?)
+    }
+
+    /// Call this if no other replica has the wanted range: the local data before it may be wrong. The next repair
+    /// of the segment takes everything from others.
+    pub fn ignore_local_copy(self) {
+        self.shared.note_wrong_content(&self.segment);
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "use `ignore_local_copy`"]
+    pub fn distrust(self) {
+        self.ignore_local_copy();
+    }
+
+    /// Replaces the damaged file by the new one.
+    ///
+    /// # Errors
+    /// [`SegmentRepairError::Refused`] if a range is still wanted, or if the result is not what was sealed here. In
+    /// the second case the next repair of the segment takes everything from others.
+    pub fn finish(mut self) -> Result<RepairedSegment, SegmentRepairError> {
+        if self.wanted.is_some() {
+            return Err(SegmentRepairError::Refused(Fault::Short));
+        }
+        // The digest that was taken when the segment was sealed, if it is still known.
+        let known = match self.segment.digest() {
+            None => self.segment.digest_in_parity(&*self.shared.disk),
+            known => Ok(known),
+        };
+        let known = known.map_err(failed("read the parity of", self.segment.number()))?;
+        let header = self.header.take().expect("it would be wanted");
+        let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
+        let extent = self.rewriter.extent;
+        let (_, trailer) = footer(&header, &extent, &self.rewriter.index);
+        let sealed = self.segment.table_entry().map(|entry| entry.trailer);
+        let fault = match known {
+            _ if extent != self.segment.extent() => Some(Fault::Chain),
+            _ if sealed != Some(trailer.clone()) => Some(Fault::Field),
+            Some(known) if known != digest => Some(Fault::Digest),
+            _ => None,
+        };
+        if let Some(fault) = fault {
+            self.shared.note_wrong_content(&self.segment);
+            return Err(SegmentRepairError::Refused(fault));
+        }
+        if self.taken_bytes == 0 && self.is_whole_as_it_is()? {
+            self.shared.scrub.forget(self.segment.number());
+            return Ok(RepairedSegment::WasWhole);
+        }
+        let written = self.rewriter.finish(&header, true, &|_| ());
+        written.map_err(failed("make a copy of", header.segment))?;
+        self.publish(TableEntry { header, trailer, digest: known })?;
+        Ok(RepairedSegment::Mended)
+    }
+
+    /// Whether the old file can stay, because all of it is valid.
+    fn is_whole_as_it_is(&self) -> Result<bool, SegmentRepairError> {
+        let number = self.segment.number();
+        if self.segment.header_is_derived || self.segment.has_parity() {
+            return Ok(false);
+        }
+        let Ok(file) = open_segment(&*self.shared.disk, number, Access::Read) else {
+            return Ok(false);
+        };
+        let (extent, index) = (self.segment.extent(), &self.rewriter.index);
+        let fault = check_ends(&*file, &self.segment.header, &extent, Some(index));
+        Ok(matches!(fault, Ok(None)))
+    }
+
+    fn publish(&self, entry: TableEntry) -> Result<(), SegmentRepairError> {
+        let (shared, number) = (&self.shared, self.segment.number());
+        let (name, temporary) = (file_name(number), temporary_name(number));
+        keep_once(shared, &name).map_err(failed("keep a copy of", number))?;
+        // The scrub must not replace the segment meanwhile.
+        let _turn = shared.take_scrub_turn()?;
+        let maintenance = shared.lock_maintenance_in_time()?;
+        // The directory of a closed log may belong to another process.
+        if shared.lock_state().closed || !shared.segments.has(&self.segment) {
+            return Err(SegmentRepairError::NoSuchSegment(number));
+        }
+        shared.disk.rename(&temporary, &name).map_err(failed("replace", number))?;
+        shared.sync_directory().map_err(failed("replace", number))?;
+        if self.segment.header_is_derived {
+            shared.segments.replace(&self.segment, entry);
+        } else {
+            self.segment.handle_replaced();
+            shared.segments.handle_file(&self.segment, self.segment.header.segment_bytes);
+        }
+        shared.find_older_epochs(maintenance.superblock.current().first_epoch);
+        shared.scrub.forget(number);
+        let mut counters = shared.counters.lock();
+        counters.segments_spliced += 1;
+        counters.spliced_bytes += self.taken_bytes;
+        drop(counters);
+        shared.scrub.signal.raise();
+        Ok(())
+    }
+}
+
+impl Drop for SegmentRepair {
+    fn drop(&mut self) {
+        // Best effort: the next open removes what is left. The directory of a closed log may belong to another
+        // process.
+        if !self.shared.lock_state().closed {
+            let _ = remove_if_there(&*self.shared.disk, &temporary_name(self.segment.number()));
+        }
+        self.shared.scrub.is_splicing.store(false, Ordering::SeqCst);
+    }
+}
+
+/// The local data of a segment, read with the help of parity; `None` if it is missing or not reliable.
+fn local_file(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>> {
+    let number = segment.number();
+    if shared.scrub.fault_of(number) == Some(Fault::Digest) {
+        return None;
+    }
+    let file = open_segment(&*shared.disk, number, Access::Read).ok()?;
+    if segment.has_parity()
+        && let Ok(parity) = segment.parity(&*shared.disk)
+    {
+        return Some(rebuilt(file, parity));
+    }
+    Some(Arc::new(LenientFile::new(file, CAREFUL_BYTES)))
+}
+
+/// Copies the old file, unless an earlier copy of this segment exists: repeated damage must not fill the disk.
+fn keep_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
+    let entries = shared.disk.list()?;
+    if entries.iter().any(|entry| is_replaced(&entry.name, name)) {
+        return Ok(());
+    }
+    keep(&*shared.disk, name, &mut Vec::new())
+}
+
+impl LogShared {
+    /// Searches for epochs before the known ones; `first` is the epoch in which the log starts. The caller holds
+    /// `maintenance`, so nothing is truncated meanwhile.
+    fn find_older_epochs(&self, first: Option<EpochEntry>) {
+        let first_lsn = self.segments.first().map_or(Lsn::FIRST, |first| first.header.base_lsn);
+        let known_from = {
+            let epochs = self.epochs.lock();
+            // A table that was written with such a gap does not mention it.
+            if !epochs.has_gap() && !epochs.may_have_older(first_lsn) {
+                return;
+            }
+            epochs.list().first().map(|first| first.segment)
+        };
+        let mut found = EpochHistory::of_table(first, Vec::new(), 0..0, Cut::default());
+        for segment in self.segments.all() {
+            let place = (&segment.header, &segment.extent());
+            found.read(&*self.disk, place, &|| self.note_maintained());
+            if known_from == Some(segment.number()) {
+                break;
+            }
+        }
+        self.epochs.lock().complete(found);
+    }
+
+    /// Records that the local batches are valid, but not those that were sealed.
+    fn note_wrong_content(&self, segment: &Arc<Segment>) {
+        self.note_damage(segment, segment.damage(0, Fault::Digest));
+    }
+}

@@ -1,0 +1,157 @@
+//! The footer of a sealed segment: a sparse index of its batches, and the trailer.
+//!
+//! The index is derived from the batches. A reader that follows an entry verifies the batch that it finds.
+//!
+//! Invariants
+//!  X1. Entries ascend in LSN, offset and time.                     asserted in `note`
+//!  X2. The first batch has an entry, so every record is at or after one.
+//!
+//! Bounds: one entry for every [`INDEX_INTERVAL_BYTES`] of a segment, the footer, and one piece.
+
+use std::io;
+
+use super::handle::Extent;
+use crate::directory::files::{are_blank, read_blocks};
+use crate::disk::{Aligned, DiskFile};
+use crate::format::bytes::{checksum, round_up, to_u32};
+use crate::format::segment::{
+    INDEX_INTERVAL_BYTES, IndexEntry, decode_index, encode_index, index_bytes,
+};
+use crate::format::{BatchHeader, SegmentHeader, Trailer, pieces, to_u64, to_usize};
+use crate::{Fault, Lsn};
+
+/// A sparse index of one segment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Index {
+    entries: Vec<IndexEntry>,
+}
+
+impl Index {
+    /// Adds a batch if it has records.
+    pub(crate) fn add(&mut self, batch: &BatchHeader) {
+        if batch.record_count > 0 {
+            self.note(batch.base_lsn, batch.offset, batch.time_ms);
+        }
+    }
+
+    /// Adds a batch with records, unless the last entry is in the same interval of the segment.
+    fn note(&mut self, lsn: Lsn, offset: u64, time_ms: u64) {
+        if let Some(last) = self.entries.last() {
+            assert!(last.lsn < lsn && last.offset < offset && last.time_ms <= time_ms);
+            if offset / INDEX_INTERVAL_BYTES == last.offset / INDEX_INTERVAL_BYTES {
+                return;
+            }
+        }
+        self.entries.push(IndexEntry { lsn, offset, time_ms });
+    }
+
+    /// The last entry at or before a record; `None` if the record precedes all entries.
+    pub(crate) fn find(&self, lsn: Lsn) -> Option<IndexEntry> {
+        let after = self.entries.partition_point(|entry| entry.lsn <= lsn);
+        Some(self.entries[after.checked_sub(1)?])
+    }
+
+    /// The last entry before an offset, if any.
+    pub(crate) fn find_before_offset(&self, offset: u64) -> Option<IndexEntry> {
+        let after = self.entries.partition_point(|entry| entry.offset < offset);
+        Some(self.entries[after.checked_sub(1)?])
+    }
+
+    /// The last entry of a batch closed before `time_ms`, if any.
+    pub(crate) fn find_before_time(&self, time_ms: u64) -> Option<IndexEntry> {
+        let after = self.entries.partition_point(|entry| entry.time_ms < time_ms);
+        Some(self.entries[after.checked_sub(1)?])
+    }
+}
+
+/// The footer of a segment in which everything is durable: index and trailer.
+pub(crate) fn footer(header: &SegmentHeader, extent: &Extent, index: &Index) -> (Aligned, Trailer) {
+    let mut zone = Aligned::zeroed(to_usize(header.segment_bytes - header.data_end()));
+    let index_count = to_u32(index.entries.len());
+    let index_end = index_bytes(index_count);
+    let trailer_start = zone.len() - to_usize(u64::from(header.block_bytes));
+    assert!(index_end <= trailer_start, "an interval of the segment has one entry");
+    encode_index(&index.entries, &mut zone);
+    let trailer = Trailer {
+        log_id: header.log_id,
+        segment: header.segment,
+        base_lsn: header.base_lsn,
+        end_lsn: extent.end_lsn,
+        end_offset: extent.end_offset,
+        first_time_ms: extent.first_time_ms,
+        last_time_ms: extent.last_time_ms,
+        last_epoch: extent.last_epoch,
+        batch_count: extent.batch_count,
+        last_checksum: extent.checksum,
+        index_count,
+        index_checksum: checksum(&zone[..index_end]),
+    };
+    trailer.encode(&mut zone[trailer_start..]);
+    (zone, trailer)
+}
+
+/// Reads the index from the footer of a sealed segment; `None` if it is damaged.
+pub(crate) fn read_index(
+    file: &dyn DiskFile,
+    header: &SegmentHeader,
+    trailer: &Trailer,
+) -> io::Result<Option<Index>> {
+    let bytes = index_bytes(trailer.index_count);
+    let room = header.segment_bytes - header.data_end();
+    if to_u64(bytes) > room {
+        return Ok(None);
+    }
+    let block = to_usize(u64::from(header.block_bytes));
+    let mut read = read_blocks(file, header.data_end(), round_up(bytes.max(1), block))?;
+    read.truncate(bytes);
+    Ok(decode_index(trailer, &read).ok().map(|entries| Index { entries }))
+}
+
+/// Bytes read at once.
+const PIECE_BYTES: usize = 1 << 20;
+
+/// Compares the header and, with the `index` of a sealed segment, zeros and footer with what follows from the batches.
+/// Returns the offset and the fault of the first difference, or `None`.
+pub(crate) fn check_ends(
+    file: &dyn DiskFile,
+    header: &SegmentHeader,
+    extent: &Extent,
+    index: Option<&Index>,
+) -> io::Result<Option<(u64, Fault)>> {
+    let mut block = Aligned::zeroed(to_usize(header.block_bytes.into()));
+    header.encode(&mut block);
+    if read_blocks(file, 0, block.len())? != *block {
+        return Ok(Some((0, Fault::Checksum)));
+    }
+    let Some(index) = index else { return Ok(None) };
+    for (offset, length) in pieces(extent.end_offset..header.data_end(), PIECE_BYTES) {
+        if !are_blank(&read_blocks(file, offset, length)?) {
+            return Ok(Some((offset, Fault::Field)));
+        }
+    }
+    let (zone, _) = footer(header, extent, index);
+    let is_whole = read_blocks(file, header.data_end(), zone.len())? == *zone;
+    Ok((!is_whole).then_some((header.data_end(), Fault::Checksum)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_entry_before() {
+        let mut index = Index::default();
+        for batch in 0..64_u64 {
+            index.note(Lsn::new(10 + batch * 5), 4096 + batch * 8192, 100 + batch);
+        }
+        assert_eq!(index.find(Lsn::new(9)), None);
+        assert_eq!(index.find(Lsn::new(10)).unwrap().offset, 4096);
+        let found = index.find(Lsn::new(200)).unwrap();
+        assert!(found.lsn <= Lsn::new(200) && Lsn::new(200).since(found.lsn) <= 8 * 5 + 5);
+        assert_eq!(index.find_before_offset(4096), None);
+        assert_eq!(index.find_before_offset(4097).unwrap().offset, 4096);
+        assert_eq!(index.find_before_time(100), None);
+        assert!(index.find_before_time(u64::MAX).unwrap().time_ms > 150);
+        assert!(index.entries.len() <= 9, "one entry per interval");
+    }
+}

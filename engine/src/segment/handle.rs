@@ -1,0 +1,353 @@
+//! One segment of an open log: its facts, and the handles to its file.
+//!
+//! `wal::writer` writes segments, `log::maintenance` makes and drops them.
+//!
+//! Invariants
+//!  T2. A retired segment returns no new handle, so its file is reused only after the last reader of this process has
+//!      finished.                                                          test `retiring_waits_for_readers`
+//!  T3. Facts are returned without waiting for the disk, also while another thread opens the file: callers must send
+//!      heartbeats.                                                         test `a_slow_open_hides_nothing`
+//!
+//! Bounds: a sealed segment holds no file descriptor unless it is read. Threads: any. Of the two locks, the one
+//! around the handles is taken first; it is held during disk operations.
+
+use std::io;
+
+use super::footer::{Index, read_index};
+use crate::directory::files::{are_blank, read_blocks};
+use crate::disk::{Access, Disk, DiskFile};
+use crate::error::{if_readable, if_whole};
+use crate::format::{BatchHeader, Digest, SegmentHeader, TableEntry, Trailer, file_name, to_usize};
+use crate::segment::parity::{Parity, open_segment};
+use crate::sync::atomic::AtomicBool;
+use crate::sync::{Arc, Mutex, Weak};
+use crate::{Corruption, Epoch, Fault, Lsn};
+
+/// The end of the batches in a segment.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extent {
+    pub(crate) end_lsn: Lsn,
+    pub(crate) end_offset: u64,
+    pub(crate) first_time_ms: u64,
+    pub(crate) last_time_ms: u64,
+    pub(crate) last_epoch: Epoch,
+    pub(crate) batch_count: u64,
+    /// Checksum of the last batch.
+    pub(crate) checksum: u32,
+}
+
+impl Extent {
+    /// The extent of an empty segment.
+    pub(crate) fn empty(header: &SegmentHeader) -> Extent {
+        Extent {
+            end_lsn: header.base_lsn,
+            end_offset: u64::from(header.block_bytes),
+            first_time_ms: header.time_ms,
+            last_time_ms: header.time_ms,
+            last_epoch: header.epoch,
+            batch_count: 0,
+            checksum: header.prev_checksum,
+        }
+    }
+
+    /// Adds a batch.
+    pub(crate) fn extend(&mut self, batch: &BatchHeader) {
+        if self.batch_count == 0 {
+            self.first_time_ms = batch.time_ms;
+        }
+        self.end_lsn = batch.end_lsn();
+        self.end_offset = batch.end_offset();
+        if batch.lost.is_none() {
+            self.last_time_ms = batch.time_ms;
+            self.last_epoch = batch.epoch;
+        }
+        self.batch_count += 1;
+        self.checksum = batch.link();
+    }
+
+    /// The extent that a footer states.
+    pub(crate) fn sealed(trailer: &Trailer) -> Extent {
+        Extent {
+            end_lsn: trailer.end_lsn,
+            end_offset: trailer.end_offset,
+            first_time_ms: trailer.first_time_ms,
+            last_time_ms: trailer.last_time_ms,
+            last_epoch: trailer.last_epoch,
+            batch_count: trailer.batch_count,
+            checksum: trailer.last_checksum,
+        }
+    }
+}
+
+/// One segment of the log.
+#[derive(Debug)]
+pub(crate) struct Segment {
+    pub(crate) header: SegmentHeader,
+    /// The header was unreadable and was derived from the footer, so it may differ from other replicas.
+    pub(crate) header_is_derived: bool,
+    /// Packing it would save less than a tenth.
+    pub(crate) stays_plain: AtomicBool,
+    facts: Mutex<Facts>,
+    handles: Mutex<Handles>,
+}
+
+/// The facts of a segment. No thread waits for the disk under this lock.
+#[derive(Debug, Default)]
+struct Facts {
+    extent: Extent,
+    trailer: Option<Trailer>,
+    /// Complete if the segment is not sealed; `None` if it is.
+    index: Option<Arc<Index>>,
+    /// Held until the segment is sealed.
+    writer: Option<Arc<dyn DiskFile>>,
+    /// Digest of the records; `None` until all of them were read after sealing.
+    digest: Option<Digest>,
+    /// A parity file exists. It may be damaged.
+    has_parity: bool,
+    /// Length of the file if it is a packed one, which has its parity in itself.
+    packed_bytes: Option<u64>,
+    retired: bool,
+}
+
+/// Handles that the readers of this process share.
+#[derive(Debug, Default)]
+struct Handles {
+    /// `None` if no thread of this process has opened the current file yet.
+    file: Option<Weak<dyn DiskFile>>,
+    /// The handle in `file` is marked as read; see `mark_as_read`.
+    is_marked: bool,
+    /// The index of a sealed segment, while [`Segments`] keeps it.
+    sealed_index: Weak<Index>,
+}
+
+impl Segment {
+    /// A segment that is being written, with the extent and the index of its batches so far.
+    pub(crate) fn unsealed(
+        header: SegmentHeader,
+        file: Arc<dyn DiskFile>,
+        extent: Extent,
+        index: Index,
+    ) -> Segment {
+        let handles = Handles { file: Some(Arc::downgrade(&file)), ..Handles::default() };
+        let (index, writer) = (Some(Arc::new(index)), Some(file));
+        Segment::new(header, Facts { extent, index, writer, ..Facts::default() }, handles)
+    }
+
+    fn new(header: SegmentHeader, facts: Facts, handles: Handles) -> Segment {
+        let (facts, handles) = (Mutex::new(facts), Mutex::new(handles));
+        let stays_plain = AtomicBool::new(false);
+        Segment { header, header_is_derived: false, stays_plain, facts, handles }
+    }
+
+    /// A segment with a valid footer. Its file is opened for the first reader.
+    pub(crate) fn sealed(entry: TableEntry) -> Segment {
+        let TableEntry { header, trailer, digest } = entry;
+        let (extent, trailer) = (Extent::sealed(&trailer), Some(trailer));
+        let facts = Facts { extent, trailer, digest, ..Facts::default() };
+        Segment::new(header, facts, Handles::default())
+    }
+
+    /// The same segment, unsealed and with another file.
+    pub(crate) fn on_file(self, file: Arc<dyn DiskFile>) -> Segment {
+        let facts = self.facts.into_inner();
+        let index = facts.index.map(Arc::unwrap_or_clone).unwrap_or_default();
+        Segment::unsealed(self.header, file, facts.extent, index)
+    }
+
+    pub(crate) fn number(&self) -> u64 {
+        self.header.segment
+    }
+
+    /// Damage at an offset, as it is reported.
+    pub(crate) fn damage(&self, offset: u64, fault: Fault) -> Corruption {
+        Corruption { segment: self.number(), offset, lsn: self.header.base_lsn, fault }
+    }
+
+    pub(crate) fn extent(&self) -> Extent {
+        self.facts.lock().extent
+    }
+
+    /// The entry for the engine's checkpoint; `None` if the segment is not sealed.
+    pub(crate) fn table_entry(&self) -> Option<TableEntry> {
+        let facts = self.facts.lock();
+        let trailer = facts.trailer.clone()?;
+        Some(TableEntry { header: self.header.clone(), trailer, digest: facts.digest })
+    }
+
+    /// The digest taken after sealing, if it is known.
+    pub(crate) fn digest(&self) -> Option<Digest> {
+        self.facts.lock().digest
+    }
+
+    /// Whether the segment has its digest and, if wanted, its parity.
+    pub(crate) fn is_protected(&self, wants_parity: bool) -> bool {
+        let facts = self.facts.lock();
+        let has_parity = facts.has_parity || facts.packed_bytes.is_some();
+        facts.digest.is_some() && (!wants_parity || has_parity)
+    }
+
+    /// Stores the digest and whether there is a parity file.
+    pub(super) fn handle_protected(&self, digest: Digest, has_parity: bool) {
+        let mut facts = self.facts.lock();
+        facts.digest = Some(digest);
+        facts.has_parity = has_parity;
+    }
+
+    pub(crate) fn has_parity(&self) -> bool {
+        let facts = self.facts.lock();
+        facts.has_parity || facts.packed_bytes.is_some()
+    }
+
+    /// The parity of the segment, as [`Parity::with`].
+    pub(crate) fn parity(&self, disk: &dyn Disk) -> io::Result<Parity> {
+        Parity::with(disk, &self.header, self.extent().end_lsn)
+    }
+
+    /// The digest that was taken when the segment was sealed; `None` without valid parity.
+    pub(crate) fn digest_in_parity(&self, disk: &dyn Disk) -> io::Result<Option<Digest>> {
+        Ok(if_whole(self.parity(disk))?.map(|parity| parity.header.digest))
+    }
+
+    /// Length of the file if it is a packed one.
+    pub(crate) fn packed_bytes(&self) -> Option<u64> {
+        self.facts.lock().packed_bytes
+    }
+
+    /// Stores the length of the file, and with it whether it is a packed one.
+    pub(crate) fn set_file_bytes(&self, bytes: u64) {
+        self.facts.lock().packed_bytes =
+            Some(bytes).filter(|bytes| *bytes != self.header.segment_bytes);
+    }
+
+    /// Stores whether there is a parity file. It may be damaged.
+    pub(crate) fn set_has_parity(&self, has_parity: bool) {
+        self.facts.lock().has_parity = has_parity;
+    }
+
+    /// Another file has taken the segment's name: new readers open that one.
+    pub(crate) fn handle_replaced(&self) {
+        let mut handles = self.handles.lock();
+        handles.file = None;
+        handles.sealed_index = Weak::new();
+    }
+
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.facts.lock().trailer.is_some()
+    }
+
+    /// Adds a durable batch.
+    pub(crate) fn note(&self, batch: &BatchHeader) {
+        let mut facts = self.facts.lock();
+        if let Some(index) = &mut facts.index {
+            Arc::make_mut(index).add(batch);
+        }
+        facts.extent.extend(batch);
+    }
+
+    /// The file that the segment is written through; `None` once the segment is sealed, released or retired.
+    pub(crate) fn writer(&self) -> Option<Arc<dyn DiskFile>> {
+        self.facts.lock().writer.clone()
+    }
+
+    /// Marks the segment as sealed. From now on its index is read from the footer.
+    pub(super) fn handle_sealed(&self, trailer: Trailer) {
+        let mut facts = self.facts.lock();
+        facts.trailer = Some(trailer);
+        facts.index = None;
+        facts.writer = None;
+    }
+
+    /// A handle for reading. Fails with `NotFound` if the segment was dropped or its file was reused.
+    pub(crate) fn file(&self, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
+        self.shared_file(&mut self.handles.lock(), disk)
+    }
+
+    fn shared_file(&self, handles: &mut Handles, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
+        if self.facts.lock().retired {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        if let Some(file) = handles.file.as_ref().and_then(Weak::upgrade) {
+            if !handles.is_marked {
+                // A reader may keep the writer's handle after the log was closed.
+                file.lock_shared()?;
+                handles.is_marked = true;
+            }
+            return Ok(file);
+        }
+        let file = open_segment(disk, self.number(), Access::Read)?;
+        self.mark_as_read(disk, &*file)?;
+        handles.is_marked = true;
+        handles.file = Some(Arc::downgrade(&file));
+        Ok(file)
+    }
+
+    /// Marks the file as read while the handle exists, so that other processes and later opens do not reuse it.
+    /// Returns `NotFound` if it was reused first.
+    fn mark_as_read(&self, disk: &dyn Disk, file: &dyn DiskFile) -> io::Result<()> {
+        match file.lock_shared() {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Err(io::ErrorKind::NotFound.into());
+            }
+            other => other?,
+        }
+        let block = read_blocks(file, 0, to_usize(u64::from(self.header.block_bytes)));
+        // An unreadable header says as little as a damaged one.
+        let Some(block) = if_readable(block)? else { return Ok(()) };
+        match SegmentHeader::decode(&block) {
+            Ok(header) if header.segment != self.number() => Err(io::ErrorKind::NotFound.into()),
+            // The file is about to be reused, or the header is damaged.
+            Err(_) if are_blank(&block) => {
+                let name = file_name(self.number());
+                disk.open(&name, Access::Read)?;
+                disk.has_file(&name, file).then_some(()).ok_or(io::ErrorKind::NotFound.into())
+            }
+            // The header is damaged. Batches are verified one by one, so the segment can still be read.
+            _ => Ok(()),
+        }
+    }
+
+    /// Marks an unsealed segment as read, for a reader in another process.
+    pub(crate) fn mark_unsealed_as_read(&self, disk: &dyn Disk) -> io::Result<()> {
+        self.writer().map_or(Ok(()), |file| self.mark_as_read(disk, &*file))
+    }
+
+    /// Releases the writer's handle, because the file is about to be removed.
+    pub(crate) fn release(&self) {
+        self.facts.lock().writer = None;
+    }
+
+    /// The index. For a sealed segment it is read from the footer, unless it is still in memory. `None` if that index
+    /// is damaged: the reader then starts at the first batch.
+    pub(super) fn index(&self, disk: &dyn Disk) -> io::Result<Option<Arc<Index>>> {
+        let trailer = {
+            let facts = self.facts.lock();
+            if facts.index.is_some() {
+                return Ok(facts.index.clone());
+            }
+            facts.trailer.clone().expect("a segment without an index is sealed")
+        };
+        let mut handles = self.handles.lock();
+        if let Some(index) = handles.sealed_index.upgrade() {
+            return Ok(Some(index));
+        }
+        let file = self.shared_file(&mut handles, disk)?;
+        let index = read_index(&*file, &self.header, &trailer)?.map(Arc::new);
+        handles.sealed_index = index.as_ref().map(Arc::downgrade).unwrap_or_default();
+        Ok(index)
+    }
+
+    /// Ends reading by new readers. Returns true if no reader of this process is left.
+    pub(crate) fn retire(&self) -> bool {
+        // Wait for threads that are opening the file.
+        let handles = self.handles.lock();
+        {
+            let mut facts = self.facts.lock();
+            facts.retired = true;
+            facts.writer = None;
+        }
+        handles.file.as_ref().is_none_or(|file| file.strong_count() == 0)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,229 @@
+//! The segments of an open log.
+//!
+//! Maps segment numbers to [`Segment`]. Writing them is the work of `wal::writer`; `log::maintenance` makes and drops
+//! them.
+//!
+//! Invariants
+//!  T1. Numbers in the table are dense.                                    asserted in `add`
+//!
+//! Bounds: [`INDEXES_MAX`] indexes of sealed segments are kept, about 24 KiB for each 64 MiB of segment.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+
+use super::{Index, Segment};
+use crate::Lsn;
+use crate::disk::Disk;
+use crate::format::{Digest, TableEntry, Trailer};
+use crate::sync::atomic::Ordering;
+use crate::sync::{Arc, Mutex, RwLock};
+
+/// Number of indexes of sealed segments kept in memory, for random reads.
+const INDEXES_MAX: usize = 64;
+
+/// The table of segments.
+#[derive(Debug, Default)]
+pub(crate) struct Segments {
+    table: RwLock<BTreeMap<u64, Arc<Segment>>>,
+    /// Segments without a footer.
+    unsealed: Mutex<BTreeSet<u64>>,
+    /// Sealed segments without digest or parity.
+    unprotected: Mutex<BTreeSet<u64>>,
+    /// Recently used indexes, newest first.
+    indexes: Mutex<VecDeque<Arc<Index>>>,
+}
+
+impl Segments {
+    /// Appends a segment.
+    pub(crate) fn add(&self, segment: Segment) {
+        self.add_to(&mut self.table.write(), segment);
+    }
+
+    fn add_to(&self, table: &mut BTreeMap<u64, Arc<Segment>>, segment: Segment) {
+        if let Some((last, _)) = table.last_key_value() {
+            assert_eq!(last + 1, segment.number(), "segment numbers are dense");
+        }
+        if segment.is_sealed() {
+            self.unprotected.lock().insert(segment.number());
+        } else {
+            self.unsealed.lock().insert(segment.number());
+        }
+        table.insert(segment.number(), Arc::new(segment));
+    }
+
+    /// The segments without a footer, oldest first.
+    pub(crate) fn unsealed(&self) -> Vec<Arc<Segment>> {
+        let numbers = self.unsealed.lock().clone();
+        numbers.into_iter().filter_map(|number| self.get(number)).collect()
+    }
+
+    /// The index of a segment, or `None` if the index is damaged. Indexes of sealed segments are kept for the next
+    /// reader.
+    pub(crate) fn index(
+        &self,
+        segment: &Segment,
+        disk: &dyn Disk,
+    ) -> io::Result<Option<Arc<Index>>> {
+        let Some(index) = segment.index(disk)? else { return Ok(None) };
+        if segment.is_sealed() {
+            let mut indexes = self.indexes.lock();
+            indexes.retain(|kept| !Arc::ptr_eq(kept, &index));
+            indexes.push_front(Arc::clone(&index));
+            indexes.truncate(INDEXES_MAX);
+        }
+        Ok(Some(index))
+    }
+
+    /// Marks a segment as sealed: its footer is durable.
+    pub(crate) fn handle_sealed(&self, segment: &Segment, trailer: Trailer) {
+        segment.handle_sealed(trailer);
+        self.unprotected.lock().insert(segment.number());
+        self.unsealed.lock().remove(&segment.number());
+    }
+
+    /// Removes the oldest segment.
+    pub(crate) fn remove_first(&self) -> Option<Arc<Segment>> {
+        let mut table = self.table.write();
+        let (number, segment) = table.pop_first()?;
+        self.unprotected.lock().remove(&number);
+        Some(segment)
+    }
+
+    /// Replaces all segments by those that a truncation left. Sealed segments that did not change stay the same for
+    /// their readers. The others are retired.
+    pub(crate) fn handle_truncated(&self, found: Vec<Segment>) {
+        let mut table = self.table.write();
+        let behind = found.last().map_or(0, |last| last.number() + 1);
+        let unsealed = found.iter().find(|segment| !segment.is_sealed());
+        let first_changed = unsealed.map_or(behind, Segment::number);
+        let changed = table.split_off(&first_changed);
+        for number in changed.keys() {
+            self.unprotected.lock().remove(number);
+            self.unsealed.lock().remove(number);
+        }
+        for segment in found.into_iter().filter(|segment| segment.number() >= first_changed) {
+            self.add_to(&mut table, segment);
+        }
+        drop(table);
+        // Outside the lock: a reader may be opening one of them and wait for the disk.
+        for segment in changed.values() {
+            segment.retire();
+        }
+    }
+
+    /// Replaces the facts of a sealed segment by those in `entry`. Readers that have the old segment keep it. Has no
+    /// effect if the table holds another segment under this number by now.
+    pub(crate) fn replace(&self, segment: &Arc<Segment>, entry: TableEntry) {
+        let mut table = self.table.write();
+        let number = segment.number();
+        if table.get(&number).is_some_and(|current| Arc::ptr_eq(current, segment)) {
+            let renewed = Segment::sealed(entry);
+            renewed.set_has_parity(segment.has_parity());
+            table.insert(number, Arc::new(renewed));
+            self.unprotected.lock().insert(number);
+        }
+    }
+
+    /// Stores the length of the new file of a sealed segment. A plain file that replaces a packed one needs parity.
+    pub(crate) fn handle_file(&self, segment: &Segment, bytes: u64) {
+        let was_packed = segment.packed_bytes().is_some();
+        segment.set_file_bytes(bytes);
+        if was_packed && segment.packed_bytes().is_none() {
+            self.unprotected.lock().insert(segment.number());
+        }
+    }
+
+    /// Sealed segments that need a digest or parity, oldest first.
+    pub(crate) fn unprotected(&self) -> Vec<Arc<Segment>> {
+        let numbers = self.unprotected.lock().clone();
+        numbers.into_iter().filter_map(|number| self.get(number)).collect()
+    }
+
+    pub(crate) fn unprotected_count(&self) -> u64 {
+        self.unprotected.lock().len() as u64
+    }
+
+    /// Stores the digest of a sealed segment, and whether it has a parity file.
+    pub(crate) fn handle_protected(
+        &self,
+        segment: &Arc<Segment>,
+        digest: Digest,
+        has_parity: bool,
+    ) {
+        let table = self.table.read();
+        // A truncation may have replaced the segment meanwhile.
+        if table.get(&segment.number()).is_some_and(|current| Arc::ptr_eq(current, segment)) {
+            segment.handle_protected(digest, has_parity);
+            self.unprotected.lock().remove(&segment.number());
+        }
+    }
+
+    /// Packing does not make the segment shorter, so it needs a parity file.
+    pub(crate) fn leave_plain(&self, segment: &Segment) {
+        segment.stays_plain.store(true, Ordering::Relaxed);
+        if !segment.has_parity() {
+            self.unprotected.lock().insert(segment.number());
+        }
+    }
+
+    /// The first unsealed segment, or the number after the last one if all are sealed.
+    pub(crate) fn sealed_end(&self) -> u64 {
+        let unsealed = self.unsealed.lock().first().copied();
+        unsealed.unwrap_or_else(|| self.last().map_or(0, |segment| segment.number() + 1))
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<Arc<Segment>> {
+        self.table.read().get(&number).cloned()
+    }
+
+    /// Whether the table still has this segment under its number.
+    pub(crate) fn has(&self, segment: &Arc<Segment>) -> bool {
+        self.get(segment.number()).is_some_and(|current| Arc::ptr_eq(&current, segment))
+    }
+
+    pub(crate) fn first(&self) -> Option<Arc<Segment>> {
+        self.table.read().values().next().cloned()
+    }
+
+    pub(crate) fn last(&self) -> Option<Arc<Segment>> {
+        self.table.read().values().next_back().cloned()
+    }
+
+    /// Length of all segment files.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.table.read().values().map(|segment| segment.header.segment_bytes).sum()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.table.read().len()
+    }
+
+    /// All segments, oldest first.
+    pub(crate) fn all(&self) -> Vec<Arc<Segment>> {
+        self.table.read().values().cloned().collect()
+    }
+
+    /// The segments from a number on, oldest first.
+    pub(crate) fn from(&self, number: u64) -> Vec<Arc<Segment>> {
+        self.table.read().range(number..).map(|(_, segment)| Arc::clone(segment)).collect()
+    }
+
+    /// The segment that holds the record `lsn`. For LSNs past the end of the log, the last segment; for LSNs before
+    /// the first segment, `None`.
+    pub(crate) fn find(&self, lsn: Lsn) -> Option<Arc<Segment>> {
+        let table = self.table.read();
+        let mut low = *table.first_key_value()?.0;
+        let mut high = table.last_key_value()?.0 + 1;
+        // A segment may hold no record, so take the last one whose first LSN is not greater.
+        while high - low > 1 {
+            let middle = low + (high - low) / 2;
+            let segment = table.get(&middle).expect("segment numbers are dense");
+            if segment.header.base_lsn <= lsn {
+                low = middle;
+            } else {
+                high = middle;
+            }
+        }
+        table.get(&low).filter(|segment| segment.header.base_lsn <= lsn).cloned()
+    }
+}

@@ -1,0 +1,26 @@
+//! Segments: the files that hold the batches of a log.
+//!
+//! | module | owns |
+//! | --- | --- |
+//! | `list`, `handle` | the segments of an open log, and the state of each |
+//! | `footer` | the index and trailer of a sealed segment |
+//! | `packed` | reading a compressed segment as a plain one |
+//! | `parity` | the parity of a sealed segment, and repair from it |
+//! | `batches` | reading validated batches in order |
+//! | `rewriter` | writing a segment to a new file |
+//! | `fork` | copies of the batches that a truncation discards |
+//!
+//! `wal` writes the active segment. `log::maintenance` creates and drops segments.
+
+pub(crate) mod batches;
+mod footer;
+pub(crate) mod fork;
+mod handle;
+mod list;
+pub(crate) mod packed;
+pub(crate) mod parity;
+pub(crate) mod rewriter;
+
+pub(crate) use footer::{Index, check_ends, footer, read_index};
+pub(crate) use handle::{Extent, Segment};
+pub(crate) use list::Segments;

@@ -1,0 +1,293 @@
+//! Writes a segment to a new file, batch by batch: a plain or a packed one.
+//!
+//! Owns [`Rewriter`]. The caller passes the batches, from the old file, its parity, another replica, or as marks of lost
+//! records. After [`Rewriter::finish`] it gives the file the name of the segment.
+//!
+//! Invariants
+//!  R1. A finished file was synced and read back.     test `d11_a_lost_write_while_a_segment_is_repaired`
+//!
+//! Bounds: one piece of [`GATHER_BYTES`], and one batch; for a packed file also its table, and a `ParityWriter`.
+
+use std::io;
+
+use zstd::bulk::Compressor;
+
+use crate::directory::file_names::MEND_SUFFIX;
+use crate::directory::files::{NewFile, are_blank};
+use crate::disk::{Aligned, Disk, DiskFile};
+use crate::format::batch::{Kind, Lost, finish};
+use crate::format::bytes::to_u32;
+use crate::format::packed::{FRAME_BYTES, Frame, HEADER_BYTES, LEVEL, PackedHeader, put_table};
+use crate::format::{
+    BatchHeader, Cut, Digest, DigestWriter, SegmentHeader, file_name, pieces, to_u64, to_usize,
+};
+use crate::segment::batches::Window;
+use crate::segment::footer;
+use crate::segment::packed::PackedFile;
+use crate::segment::parity::ParityWriter;
+use crate::segment::{Extent, Index, Segment, check_ends};
+use crate::sync::Arc;
+use crate::wal::scan::Chain;
+
+/// Size of each write.
+const GATHER_BYTES: usize = 1 << 20;
+
+/// A segment that is written to a new file.
+#[derive(Debug)]
+pub(crate) struct Rewriter {
+    pub(crate) file: Arc<dyn DiskFile>,
+    /// What the next batch must be like.
+    pub(crate) chain: Chain,
+    pub(crate) extent: Extent,
+    pub(crate) index: Index,
+    /// Bytes to write at `gathered_at`.
+    gathered: Vec<u8>,
+    gathered_at: u64,
+    /// Compresses what is written; `None` for a plain file.
+    packer: Option<Packer>,
+}
+
+/// Writes a sealed segment to a new file, packed or plain, from one that shows the same batches. Calls `progress` with the
+/// length of each batch, when it is written and when it is read back. The file has a temporary name.
+pub(crate) fn rewrite<'a>(
+    disk: &'a dyn Disk,
+    segment: &Segment,
+    from: Arc<dyn DiskFile>,
+    is_packed: bool,
+    progress: &dyn Fn(u64) -> io::Result<()>,
+) -> io::Result<NewFile<'a>> {
+    let (header, extent) = (&segment.header, segment.extent());
+    // A packed file grows while it is written.
+    let bytes = if is_packed { to_u64(HEADER_BYTES) } else { header.segment_bytes };
+    let file = NewFile::create_with_suffix(disk, &file_name(header.segment), MEND_SUFFIX, bytes)?;
+    let mut rewriter = Rewriter::new(Arc::clone(&file), header, Cut::default());
+    rewriter.packer = if is_packed { Some(Packer::new(segment.digest())?) } else { None };
+    rewriter.copy(&mut Window::new(from, true), extent.end_offset, progress)?;
+    if rewriter.extent != extent {
+        return Err(io::Error::other("the batches differ from those that were sealed"));
+    }
+    rewriter.finish(header, true, &|bytes| drop(progress(bytes)))?;
+    Ok(file)
+}
+
+impl Rewriter {
+    pub(crate) fn new(file: Arc<dyn DiskFile>, header: &SegmentHeader, cut: Cut) -> Rewriter {
+        Rewriter {
+            file,
+            chain: Chain::at_segment(header, cut),
+            extent: Extent::empty(header),
+            index: Index::default(),
+            gathered: Vec::new(),
+            gathered_at: 0,
+            packer: None,
+        }
+    }
+
+    /// Copies the next batches of another file up to an offset. Calls `progress` with the length of each, and ends with its
+    /// error.
+    pub(crate) fn copy(
+        &mut self,
+        from: &mut Window,
+        end_offset: u64,
+        progress: &dyn Fn(u64) -> io::Result<()>,
+    ) -> io::Result<()> {
+        while self.chain.offset < end_offset {
+            let Ok((header, bytes)) = from.next_batch(&self.chain)? else {
+                return Err(io::Error::other("the segment has changed since it was verified"));
+            };
+            self.put(&header, bytes)?;
+            progress(header.length.into())?;
+        }
+        Ok(())
+    }
+
+    /// Adds the next batch, which must continue the segment.
+    pub(crate) fn put(&mut self, header: &BatchHeader, bytes: &[u8]) -> io::Result<()> {
+        self.index.add(header);
+        self.extent.extend(header);
+        self.chain.advance(header);
+        let mut piece_bytes = GATHER_BYTES;
+        if let Some(packer) = &mut self.packer {
+            packer.digest.add(header, bytes).map_err(io::Error::other)?;
+            // So that a reader finds each short batch in one frame.
+            piece_bytes = FRAME_BYTES;
+        }
+        if self.gathered.len() + bytes.len() > piece_bytes {
+            self.flush()?;
+        }
+        if self.gathered.is_empty() {
+            self.gathered_at = header.offset;
+        }
+        self.gathered.extend_from_slice(bytes);
+        // A lost range covers more of the file than its batch.
+        if header.end_offset() > header.bytes_end() { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        if !self.gathered.is_empty() {
+            let mut bytes = Aligned::zeroed(self.gathered.len());
+            bytes.copy_from_slice(&self.gathered);
+            self.gathered.clear();
+            self.write(&bytes, self.gathered_at)?;
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        match &mut self.packer {
+            Some(packer) => packer.add(&*self.file, bytes, offset),
+            None => self.file.write_at(bytes, offset),
+        }
+    }
+
+    /// Writes the header, zeros after the last batch and, if the segment is sealed, its footer. Then syncs the file, and
+    /// reads it back, because the disk may have lost a write. Calls `progress` with the length of each piece.
+    pub(crate) fn finish(
+        &mut self,
+        header: &SegmentHeader,
+        is_sealed: bool,
+        progress: &dyn Fn(u64),
+    ) -> io::Result<()> {
+        self.flush()?;
+        let mut block = Aligned::zeroed(to_usize(header.block_bytes.into()));
+        header.encode(&mut block);
+        self.write(&block, 0)?;
+        let end = if is_sealed { header.data_end() } else { header.segment_bytes };
+        let zeros = Aligned::zeroed(GATHER_BYTES);
+        for (offset, length) in pieces(self.extent.end_offset..end, GATHER_BYTES) {
+            self.write(&zeros[..length], offset)?;
+            progress(to_u64(length));
+        }
+        if is_sealed {
+            let (zone, _) = footer(header, &self.extent, &self.index);
+            self.write(&zone, end)?;
+        }
+        let file = match self.packer.take() {
+            Some(packer) => packer.finish(&self.file, header, &self.extent, progress)?,
+            None => Arc::clone(&self.file),
+        };
+        file.sync()?;
+        let mut read = Extent::empty(header);
+        let mut chain = Chain::at_segment(header, self.chain.cut);
+        Window::new(Arc::clone(&file), true).scan(&mut chain, |batch, _| {
+            read.extend(batch);
+            progress(batch.length.into());
+        })?;
+        let index = is_sealed.then_some(&self.index);
+        if read == self.extent && check_ends(&*file, header, &read, index)?.is_none() {
+            return Ok(());
+        }
+        Err(io::Error::other("the new file differs from what was written"))
+    }
+}
+
+/// The control batch that marks the next records of a chain as lost, and its block.
+pub(crate) fn lost_range(chain: &Chain, lost: Lost) -> (BatchHeader, Vec<u8>) {
+    let mut header = BatchHeader { lost: Some(lost), ..chain.batch_header(Kind::LostRange) };
+    let mut block = vec![0; to_usize(u64::from(chain.block_bytes))];
+    finish(&mut block, 0, &mut header);
+    (header, block)
+}
+
+/// Bytes written at once, and read for the parity.
+const PIECE_BYTES: usize = 1 << 20;
+
+struct Packer {
+    compressor: Compressor<'static>,
+    frames: Vec<Frame>,
+    /// What the file gets at `pending_at`.
+    pending: Vec<u8>,
+    pending_at: u64,
+    digest: DigestWriter,
+    /// The digest that the records must have.
+    known: Option<Digest>,
+}
+
+impl std::fmt::Debug for Packer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Packer({} frames)", self.frames.len())
+    }
+}
+
+impl Packer {
+    fn new(known: Option<Digest>) -> io::Result<Packer> {
+        Ok(Packer {
+            compressor: Compressor::new(LEVEL)?,
+            frames: Vec::new(),
+            pending: Vec::new(),
+            pending_at: to_u64(HEADER_BYTES),
+            digest: DigestWriter::new(),
+            known,
+        })
+    }
+
+    /// Adds a part of the segment. Zeros need no frame.
+    fn add(&mut self, file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<()> {
+        for (plain, offset) in bytes.chunks(FRAME_BYTES).zip((offset..).step_by(FRAME_BYTES)) {
+            if !are_blank(plain) {
+                let out = (&mut self.pending, self.pending_at);
+                self.frames.push(Frame::pack(&mut self.compressor, plain, offset, out)?);
+            }
+        }
+        if self.pending.len() >= PIECE_BYTES { self.write(file) } else { Ok(()) }
+    }
+
+    /// Writes the whole blocks of what is pending.
+    fn write(&mut self, file: &dyn DiskFile) -> io::Result<()> {
+        let mut piece = Aligned::zeroed(self.pending.len() / HEADER_BYTES * HEADER_BYTES);
+        let rest = self.pending.split_off(piece.len());
+        piece.copy_from_slice(&self.pending);
+        file.write_at(&piece, self.pending_at)?;
+        self.pending_at += to_u64(piece.len());
+        self.pending = rest;
+        Ok(())
+    }
+
+    /// Completes the file, and opens it as its readers do. Calls `progress` with the length of each piece that it reads back.
+    fn finish(
+        mut self,
+        file: &Arc<dyn DiskFile>,
+        segment: &SegmentHeader,
+        extent: &Extent,
+        progress: &dyn Fn(u64),
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
+        if self.known.is_some_and(|known| known != digest) {
+            return Err(io::Error::other("the records differ from those that were sealed"));
+        }
+        self.frames.sort_unstable_by_key(|frame| frame.offset);
+        let table_at = self.pending_at + to_u64(self.pending.len());
+        put_table(&self.frames, &mut self.pending);
+        let data_end = self.pending_at + to_u64(self.pending.len());
+        let parity_at = data_end.next_multiple_of(to_u64(HEADER_BYTES));
+        self.pending.resize(to_usize(parity_at - self.pending_at), 0);
+        self.write(&**file)?;
+        let header = PackedHeader {
+            log_id: segment.log_id,
+            segment: segment.segment,
+            segment_bytes: segment.segment_bytes,
+            table_at,
+            parity_at,
+            frame_count: to_u32(self.frames.len()),
+            removed: [0; 40],
+        };
+        let mut block = Aligned::zeroed(HEADER_BYTES);
+        header.encode(&mut block);
+        file.write_at(&block, 0)?;
+        (self.pending, self.pending_at) = (header.tail(&self.frames), header.tail_at());
+        self.write(&**file)?;
+        file.sync()?;
+        let mut parity = ParityWriter::new(Arc::clone(file), parity_at, parity_at);
+        for (offset, length) in pieces(0..parity_at, PIECE_BYTES) {
+            let mut piece = Aligned::zeroed(length);
+            file.read_direct_at(&mut piece, offset)?;
+            parity.add(&piece)?;
+            progress(to_u64(length));
+        }
+        parity.finish(segment, extent.end_lsn, digest)?;
+        match PackedFile::open(Arc::clone(file)) {
+            Some(packed) if packed.has_tail() => Ok(Arc::new(packed)),
+            _ => Err(io::Error::other("the packed file differs from what was written")),
+        }
+    }
+}
