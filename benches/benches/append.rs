@@ -1,6 +1,7 @@
 //! Appends of the engine, to compare with an earlier run on the same machine.
 //!
-//! Each benchmark has its own log, which recycles its segments. Use `compare` to measure beside other logs.
+//! Each benchmark has its own log, which recycles its segments. Use `compare` to measure beside
+//! other logs.
 
 use std::hint::black_box;
 use std::path::Path;

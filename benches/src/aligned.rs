@@ -1,6 +1,7 @@
 //! Aligned memory for `O_DIRECT`.
 //!
-//! Invariant: the slice starts at a multiple of `BLOCK_BYTES`. Its vector is never resized, so it does not move.
+//! Invariant: the slice starts at a multiple of `BLOCK_BYTES`. Its vector is never resized, so it
+//! does not move.
 
 use std::ops::{Deref, DerefMut};
 

@@ -1,7 +1,8 @@
 //! A Cairnlog cluster: nodes started with `cairnlog serve`, and loads by `cairnlog bench`.
 //!
-//! Node 1 is the leader, unless the nodes elect one. All options have their defaults, except `--coordination` and `--retain-bytes`. Nodes talk QUIC
-//! with certificates of `cairnlog cert dev`. When a `Cluster` is dropped, its nodes are killed and their files removed.
+//! Node 1 is the leader, unless the nodes elect one. All options have their defaults, except
+//! `--coordination` and `--retain-bytes`. Nodes talk QUIC with certificates of `cairnlog cert dev`.
+//! When a `Cluster` is dropped, its nodes are killed and their files removed.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -83,7 +84,8 @@ pub struct Follower {
 }
 
 impl Cluster {
-    /// Makes certificates and starts the nodes. Returns when node 1 leads and all other nodes follow.
+    /// Makes certificates and starts the nodes. Returns when node 1 leads and all other nodes
+    /// follow.
     pub fn start(
         supervisor: &Arc<Supervisor>,
         program: &Path,

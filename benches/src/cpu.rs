@@ -1,7 +1,8 @@
 //! CPU time of servers and their children, from `/proc/PID/stat`.
 //!
-//! User and system time, in steps of 10 ms. Includes children that have ended, if their parent has waited for them. Includes io_uring
-//! workers, which are threads of the process. The kernel charges soft interrupts to the thread that they interrupt.
+//! User and system time, in steps of 10 ms. Includes children that have ended, if their parent has
+//! waited for them. Includes io_uring workers, which are threads of the process. The kernel charges
+//! soft interrupts to the thread that they interrupt.
 
 use std::fs;
 
@@ -42,8 +43,8 @@ fn ticks_below(roots: &[u32], stats: &[Stat]) -> u64 {
     ticks
 }
 
-/// Parses `PID (NAME) STATE PPID ...`. The name may contain spaces and brackets. Fields 14 and 15, counted from 1, are user and system
-/// time, fields 16 and 17 those of children that have ended.
+/// Parses `PID (NAME) STATE PPID ...`. The name may contain spaces and brackets. Fields 14 and 15,
+/// counted from 1, are user and system time, fields 16 and 17 those of children that have ended.
 fn parse(line: &str) -> Option<Stat> {
     let (before, after) = line.rsplit_once(") ")?;
     let id = before.split(' ').next()?.parse().ok()?;

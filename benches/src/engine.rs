@@ -1,7 +1,8 @@
-//! The Cairnlog engine as a target, through its public API and with default settings except `retain_bytes`.
+//! The Cairnlog engine as a target, through its public API and with default settings except
+//! `retain_bytes`.
 //!
-//! Durability: `append` and `Ticket::wait` return when the record is on disk. `append_buffered` returns when the record is in
-//! memory, so a crash can lose it.
+//! Durability: `append` and `Ticket::wait` return when the record is on disk. `append_buffered`
+//! returns when the record is in memory, so a crash can lose it.
 
 use std::collections::VecDeque;
 use std::path::Path;
@@ -22,7 +23,8 @@ pub struct Engine {
 }
 
 impl Engine {
-    /// Opens a new log in `dir`, and appends twice the bytes that it retains. From then on it recycles segments.
+    /// Opens a new log in `dir`, and appends twice the bytes that it retains. From then on it
+    /// recycles segments.
     pub fn open(dir: &Path) -> Result<Self> {
         let mut config = Config::default();
         config.retain_bytes = Some(RECYCLE_BYTES);
@@ -108,7 +110,8 @@ pub fn write_log(dir: &Path, record_bytes: usize, payload_bytes: u64) -> Result<
     Ok(())
 }
 
-/// Opens the log in `dir` and reads every record. Returns the payload bytes, and the time without closing the log.
+/// Opens the log in `dir` and reads every record. Returns the payload bytes, and the time without
+/// closing the log.
 pub fn open_and_scan(dir: &Path) -> Result<(u64, Duration)> {
     let started = Instant::now();
     let (log, _report) = Log::open(dir, Config::default())?;

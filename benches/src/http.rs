@@ -1,4 +1,5 @@
-//! A minimal HTTP client for the status of a local node: one GET request per connection, without redirects or chunks.
+//! A minimal HTTP client for the status of a local node: one GET request per connection, without
+//! redirects or chunks.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -1,8 +1,9 @@
 //! Latencies of appends: bounded samples and their percentiles.
 //!
 //! Invariants
-//!  L1. A recorder holds at most `samples_max` samples. A full one drops every other sample, and from then on
-//!      records only every 2nd, 4th, 8th ... append.      test `a_full_recorder_thins_out_evenly`
+//!  L1. A recorder holds at most `samples_max` samples. A full one drops every other sample, and
+//!      from then on records only every 2nd, 4th, 8th ... append.
+//!      test `a_full_recorder_thins_out_evenly`
 //!  L2. In a merge, each append has the same weight, however many samples its recorder kept.
 //!                                                       test `merge_weighs_by_appends`
 //!

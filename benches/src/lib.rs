@@ -6,12 +6,13 @@
 //! - The binary `streams` measures a log with many streams beside one without.
 //! - The criterion benches `append` and `read` compare the engine with its own previous run.
 //!
-//! All binaries take turns in rounds ([`rounds`]) and print the same table ([`report`]). `README.md` has the results and the method.
+//! All binaries take turns in rounds ([`rounds`]) and print the same table ([`report`]).
+//! `README.md` has the results and the method.
 //!
 //! # Features
 //!
-//! - `peers`: raft-engine, okaywal, fjall and commitlog. Without it, `compare` measures only the engine and the bare
-//!   loop [`peers::direct`].
+//! - `peers`: raft-engine, okaywal, fjall and commitlog. Without it, `compare` measures only the
+//!   engine and the bare loop [`peers::direct`].
 
 pub mod aligned;
 pub mod cluster;

@@ -1,8 +1,9 @@
 //! Load on a target: threads that append for a given time, and measure rate and latency.
 //!
-//! Each writer waits for its append before it starts the next one (a closed loop). Its latency is the time between
-//! two returns, so each append reads the clock once. With `Load::InFlight`, appends overlap, and a latency is the
-//! time from the submission to the return. The elapsed time is from the first start to the last return.
+//! Each writer waits for its append before it starts the next one (a closed loop). Its latency is
+//! the time between two returns, so each append reads the clock once. With `Load::InFlight`,
+//! appends overlap, and a latency is the time from the submission to the return. The elapsed time
+//! is from the first start to the last return.
 //!
 //! Threads: one for each writer. They start together. The calling thread runs `tick` every 10 ms.
 //! Bounds: `SAMPLES_MAX` latencies over all writers.
@@ -97,7 +98,8 @@ struct WriterResult {
     recorder: Recorder,
 }
 
-/// A record of random bytes, which cannot be compressed. Some peers compress by default, and a disk may.
+/// A record of random bytes, which cannot be compressed. Some peers compress by default, and a disk
+/// may.
 #[must_use]
 pub fn record_of(record_bytes: usize) -> Vec<u8> {
     let mut state = 0x9E37_79B9_7F4A_7C15_u64;
@@ -110,7 +112,8 @@ pub fn record_of(record_bytes: usize) -> Vec<u8> {
     (0..record_bytes).map(|_| next_byte()).collect()
 }
 
-/// Runs `load` on `target` for `duration`. Records at most `samples_max` latencies, and calls `tick` every 10 ms.
+/// Runs `load` on `target` for `duration`. Records at most `samples_max` latencies, and calls
+/// `tick` every 10 ms.
 pub fn drive(
     target: &dyn Target,
     load: Load,

@@ -1,7 +1,8 @@
-//! Kernel counters of the disk, the file system's journal and a process, and control of the page cache.
+//! Kernel counters of the disk, the file system's journal and a process, and control of the page
+//! cache.
 //!
-//! Reads `/sys/dev/block`, `/proc/fs/jbd2` and `/proc/PID/status`. The disk's counters include the writes of all other
-//! processes.
+//! Reads `/sys/dev/block`, `/proc/fs/jbd2` and `/proc/PID/status`. The disk's counters include the
+//! writes of all other processes.
 
 use std::fs::{self, File};
 use std::io;
@@ -100,7 +101,8 @@ fn vm_rss_bytes(status: &str) -> Option<u64> {
     Some(kib * 1024)
 }
 
-/// Writes all dirty pages of the file system to disk, so that they do not slow down the next measurement.
+/// Writes all dirty pages of the file system to disk, so that they do not slow down the next
+/// measurement.
 pub fn sync_file_system(dir: &Path) -> Result<()> {
     Ok(syncfs(File::open(dir)?)?)
 }

@@ -15,12 +15,13 @@ use clap::Parser;
 
 /// Measure the Cairnlog engine beside other embedded logs.
 ///
-/// Prints one Markdown table of medians, ratios and goals. In each round, each target has one turn in a new
-/// directory, after a warm-up of 0.3 s. The peers need a build with `--features peers`. Run it on an idle
-/// machine, and compare only ratios from one run.
+/// Prints one Markdown table of medians, ratios and goals. In each round, each target has one turn
+/// in a new directory, after a warm-up of 0.3 s. The peers need a build with `--features peers`.
+/// Run it on an idle machine, and compare only ratios from one run.
 ///
-/// An append counts when it is durable, except in buffered workloads. `direct` is not a log but a bare loop of
-/// one thread: `pwritev2` with `O_DIRECT` and `RWF_DSYNC`, or for a scan four reads of 1 MiB at a time.
+/// An append counts when it is durable, except in buffered workloads. `direct` is not a log but a
+/// bare loop of one thread: `pwritev2` with `O_DIRECT` and `RWF_DSYNC`, or for a scan four reads of
+/// 1 MiB at a time.
 /// `src/peers` states what each peer guarantees.
 #[derive(Parser)]
 #[command(name = "compare")]

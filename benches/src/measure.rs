@@ -1,7 +1,7 @@
 //! Runs the workloads of `compare`: each turn opens, warms up, measures and closes one target.
 //!
-//! Each turn has a new directory. It is removed, and the file system synced, before the next turn. Scans all read the
-//! same log instead.
+//! Each turn has a new directory. It is removed, and the file system synced, before the next turn.
+//! Scans all read the same log instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};

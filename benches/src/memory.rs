@@ -1,8 +1,8 @@
 //! Resident memory that a target adds to a process.
 //!
-//! Measured in a child process, so that memory of earlier workloads does not count. The child first runs the load on
-//! a target that does nothing, and subtracts that memory. The figure is the highest of one sample every 10 ms. Mapped
-//! files count.
+//! Measured in a child process, so that memory of earlier workloads does not count. The child first
+//! runs the load on a target that does nothing, and subtracts that memory. The figure is the
+//! highest of one sample every 10 ms. Mapped files count.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -20,7 +20,8 @@ pub const CHILD_OPTION: &str = "resident-of";
 
 const IDLE_TIME: Duration = Duration::from_millis(200);
 
-/// Starts a child process, and returns the bytes that `kind` adds to it under the load of `workload`.
+/// Starts a child process, and returns the bytes that `kind` adds to it under the load of
+/// `workload`.
 pub fn growth_bytes(kind: Kind, workload: &str, dir: &Path, duration: Duration) -> Result<u64> {
     let output = Command::new(std::env::current_exe()?)
         .arg(format!("--{CHILD_OPTION}={}", kind.name()))

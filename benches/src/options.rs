@@ -1,8 +1,9 @@
 //! Command-line options and exit codes that the three programs share.
 //!
-//! Exit codes: 0 the table is complete; 1 a measurement failed (the table shows the error) or the program could not
-//! run; 2 wrong usage; 130 stopped by Ctrl-C or SIGTERM. The table, the versions of the servers and the answer to
-//! `--list` go to standard output, everything else to standard error.
+//! Exit codes: 0 the table is complete; 1 a measurement failed (the table shows the error) or the
+//! program could not run; 2 wrong usage; 130 stopped by Ctrl-C or SIGTERM. The table, the versions
+//! of the servers and the answer to `--list` go to standard output, everything else to standard
+//! error.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -29,7 +30,8 @@ pub struct Options {
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
 
-    /// A directory on the disk to measure. Files are written to a new subdirectory, which is removed at the end.
+    /// A directory on the disk to measure. Files are written to a new subdirectory, which is
+    /// removed at the end.
     #[arg(long, default_value = ".")]
     pub dir: PathBuf,
 
@@ -39,8 +41,8 @@ pub struct Options {
 }
 
 impl Options {
-    /// The selected workloads, in their order. `describe` returns name and title. Ends the program after `--list`, and if a
-    /// name in `--only` is unknown.
+    /// The selected workloads, in their order. `describe` returns name and title. Ends the program
+    /// after `--list`, and if a name in `--only` is unknown.
     pub fn select<T>(
         &self,
         workloads: &'static [T],
@@ -80,7 +82,8 @@ pub struct ServerOptions {
 }
 
 impl ServerOptions {
-    /// Calls `measure` with a supervisor and the path of `cairnlog`. Afterwards stops all servers and prints the table.
+    /// Calls `measure` with a supervisor and the path of `cairnlog`. Afterwards stops all servers
+    /// and prints the table.
     pub fn run(
         &self,
         program: &'static str,

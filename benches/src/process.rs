@@ -1,11 +1,12 @@
 //! Child processes of a benchmark, and the directory for their files.
 //!
 //! Invariants
-//!  N1. `Supervisor::stop_all` stops every started process, with its children: each process leads a process group. The
-//!      programs call it before they exit, and on Ctrl-C and SIGTERM.
+//!  N1. `Supervisor::stop_all` stops every started process, with its children: each process leads a
+//!      process group. The programs call it before they exit, and on Ctrl-C and SIGTERM.
 //!                                                       test `no_process_outlives_the_supervisor`
 //!  N2. No process starts after `stop_all`.              test `no_process_starts_after_the_end`
-//!  N3. Only a child that was not waited for gets a signal, so the process id cannot belong to another process.
+//!  N3. Only a child that was not waited for gets a signal, so the process id cannot belong to
+//!      another process.
 //!                                                       test `a_server_is_killed_once`
 
 use std::fs::{self, File, Permissions};
@@ -48,8 +49,8 @@ struct Children {
 }
 
 impl Supervisor {
-    /// Makes a new directory in `parent`. All users can enter it, because PostgreSQL does not run as root. `program` is the name
-    /// of the benchmark.
+    /// Makes a new directory in `parent`. All users can enter it, because PostgreSQL does not run
+    /// as root. `program` is the name of the benchmark.
     pub fn new(parent: &Path, program: &'static str) -> Result<Arc<Self>> {
         let dir = parent.join(format!("cairnlog-{program}-{}", std::process::id()));
         fs::create_dir(&dir)?;
@@ -104,8 +105,8 @@ impl Supervisor {
         Ok(id)
     }
 
-    /// Starts a helper process. It writes a line when it is ready, and then answers each line with a line. It ends when the
-    /// `Helper` is dropped.
+    /// Starts a helper process. It writes a line when it is ready, and then answers each line with
+    /// a line. It ends when the `Helper` is dropped.
     pub fn start_helper(&self, command: &mut Command) -> Result<Helper> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut children = self.children();
@@ -136,8 +137,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Runs a command and returns its output. If the command fails, the error has the last line of its standard
-    /// error.
+    /// Runs a command and returns its output. If the command fails, the error has the last line of
+    /// its standard error.
     pub fn run(&self, command: &mut Command) -> Result<String> {
         let output = self.output(command)?;
         if output.status.success() {
@@ -168,8 +169,8 @@ impl Supervisor {
             return;
         }
         let groups: Vec<Pid> = children.servers.iter().map(group_of).collect();
-        // SIGINT is a fast, orderly shutdown for PostgreSQL, and the same as SIGTERM for the others. An error means that the group
-        // has already ended.
+        // SIGINT is a fast, orderly shutdown for PostgreSQL, and the same as SIGTERM for the
+        // others. An error means that the group has already ended.
         for group in groups.iter().chain(&children.commands) {
             let _ended = kill_process_group(*group, Signal::INT);
         }
@@ -178,7 +179,8 @@ impl Supervisor {
         while children.servers.iter_mut().any(is_running) && started.elapsed() < STOP_TIME_MAX {
             thread::sleep(POLL_INTERVAL);
         }
-        // Commands too: `output` waits until no child holds the pipe, and a child may ignore SIGINT.
+        // Commands too: `output` waits until no child holds the pipe, and a child may ignore
+        // SIGINT.
         for group in groups.iter().chain(&children.commands) {
             let _ended = kill_process_group(*group, Signal::KILL);
         }
@@ -253,7 +255,8 @@ pub fn wait_until(what: &str, mut is_ready: impl FnMut() -> Result<bool>) -> Res
     }
 }
 
-/// Finds a port of 127.0.0.1 that is free for TCP and UDP. If another process takes it first, the server does not start.
+/// Finds a port of 127.0.0.1 that is free for TCP and UDP. If another process takes it first, the
+/// server does not start.
 pub fn free_port() -> Result<u16> {
     loop {
         let listener = TcpListener::bind("127.0.0.1:0")?;

@@ -1,7 +1,7 @@
 //! Results: the figures of each target, the goals, and the Markdown table that all binaries print.
 //!
-//! The first row of a report is Cairnlog. Ratios are its figure divided by that of another row. `rounds` takes the
-//! measurements.
+//! The first row of a report is Cairnlog. Ratios are its figure divided by that of another row.
+//! `rounds` takes the measurements.
 
 /// The columns of the table. A column without content is left out.
 const COLUMNS: [&str; 10] = [
@@ -138,7 +138,8 @@ pub struct Goal {
     pub unit: Unit,
     /// What a ratio refers to. Empty: the row.
     pub of: &'static str,
-    /// Computes the value from the report and the name of the row. `None`: something was not measured.
+    /// Computes the value from the report and the name of the row. `None`: something was not
+    /// measured.
     pub value: fn(&Report, &str) -> Option<f64>,
 }
 

@@ -1,7 +1,7 @@
 //! Rounds: every target has one turn in each round, and each round starts with another target.
 //!
-//! The position of each target changes from round to round, so that no target is always first or last. If a target
-//! fails, it has no further turns, and the other targets go on.
+//! The position of each target changes from round to round, so that no target is always first or
+//! last. If a target fails, it has no further turns, and the other targets go on.
 
 use crate::Result;
 use crate::report::{Figures, Summary};

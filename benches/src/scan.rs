@@ -1,7 +1,8 @@
 //! Reads a whole log, with the engine or with a bare loop.
 //!
-//! The bare loop reads the same files as bytes, like `fio --rw=read --direct=1 --bs=1M`, with one thread for each of
-//! `READS_IN_FLIGHT` requests. A cold scan starts with an empty page cache. The host of a virtual disk may still cache the files.
+//! The bare loop reads the same files as bytes, like `fio --rw=read --direct=1 --bs=1M`, with one
+//! thread for each of `READS_IN_FLIGHT` requests. A cold scan starts with an empty page cache. The
+//! host of a virtual disk may still cache the files.
 
 use std::fs::File;
 use std::os::fd::OwnedFd;

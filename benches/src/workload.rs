@@ -4,8 +4,8 @@ use crate::load::Load;
 use crate::report::{Bound, Goal, Unit};
 use crate::target::Kind;
 
-/// Bytes that the engine and the bare loop keep on disk. Both write all of them before the clock starts, and so only
-/// overwrite allocated blocks afterwards.
+/// Bytes that the engine and the bare loop keep on disk. Both write all of them before the clock
+/// starts, and so only overwrite allocated blocks afterwards.
 pub const RECYCLE_BYTES: u64 = 256 << 20;
 
 /// Size of a record in the scanned log.

@@ -1,7 +1,7 @@
 //! The exit codes, and the exit code of each error.
 //!
-//! Errors of the engine already say what is wrong and what to do next, so their texts are mostly used as
-//! they are.
+//! Errors of the engine already say what is wrong and what to do next, so their texts are mostly
+//! used as they are.
 
 use std::fmt::Display;
 use std::io;
@@ -132,7 +132,8 @@ impl<T, E: Display> Context<T> for Result<T, E> {
     }
 }
 
-/// Whether the damage may come from copying a log in use. Such a copy lacks the newest records, not a whole file.
+/// Whether the damage may come from copying a log in use. Such a copy lacks the newest records, not
+/// a whole file.
 pub(crate) fn may_be_copy(verdict: &Verdict) -> bool {
     match verdict {
         Verdict::Damaged(damage) => damage.fault != Fault::Missing,

@@ -1,7 +1,7 @@
 //! Standard output for data, standard error for messages.
 //!
-//! Standard output bypasses the line buffer of `std`, which would split large writes. Errors on standard
-//! error are ignored.
+//! Standard output bypasses the line buffer of `std`, which would split large writes. Errors on
+//! standard error are ignored.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -23,7 +23,8 @@ const PROGRESS_DELAY: Duration = Duration::from_secs(1);
 /// Interval between two lines of progress, if standard error is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Prints a message to standard error. Text in it that comes from users, files and servers cannot control the terminal.
+/// Prints a message to standard error. Text in it that comes from users, files and servers cannot
+/// control the terminal.
 pub(crate) fn print_message(message: impl Display) {
     let message = without_controls(&message.to_string());
     // An error on standard error cannot be reported anywhere.
@@ -96,7 +97,8 @@ pub(crate) fn has_event(file: &impl AsFd, event: PollFlags) -> bool {
 pub(crate) struct Progress {
     /// Hidden for the first second, but counts from the start.
     bar: Option<ProgressBar>,
-    /// What a long job does with bytes, in the past tense. Without a terminal, it prints a line every 10 s.
+    /// What a long job does with bytes, in the past tense. Without a terminal, it prints a line
+    /// every 10 s.
     job: Option<&'static str>,
     start: Instant,
     printed: Instant,

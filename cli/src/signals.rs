@@ -1,7 +1,7 @@
 //! How this process was started to treat signals.
 
-/// Whether this process was started with the signal of this number ignored, as `nohup` and background jobs of scripts do.
-/// Only Linux tells.
+/// Whether this process was started with the signal of this number ignored, as `nohup` and
+/// background jobs of scripts do. Only Linux tells.
 pub(crate) fn is_ignored(number: i32) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

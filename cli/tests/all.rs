@@ -1,5 +1,6 @@
-//! Runs the `cairnlog` command as users do. All tests are one program: most of them wait for disks, networks and leaders, and so
-//! they wait side by side. `cargo test -p cairnlog --test all failover::` runs those of one file.
+//! Runs the `cairnlog` command as users do. All tests are one program: most of them wait for disks,
+//! networks and leaders, and so they wait side by side.
+//! `cargo test -p cairnlog --test all failover::` runs those of one file.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod backup;

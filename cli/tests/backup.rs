@@ -1,4 +1,5 @@
-//! `backup` and `restore`: a directory, a server and a cluster are copied while they grow, also to a bucket.
+//! `backup` and `restore`: a directory, a server and a cluster are copied while they grow, also to
+//! a bucket.
 
 mod restoring;
 mod several_logs;

@@ -1,4 +1,5 @@
-//! The commands on a directory: records are returned unchanged, exit codes are right, and each error is one line.
+//! The commands on a directory: records are returned unchanged, exit codes are right, and each
+//! error is one line.
 
 use std::path::Path;
 

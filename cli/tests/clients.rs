@@ -1,8 +1,8 @@
-//! Programs of others use servers: the examples of the manual, every ordinary client, also behind proxies, the conformance suite
-//! of the Durable Streams protocol, and the page in a browser.
+//! Programs of others use servers: the examples of the manual, every ordinary client, also behind
+//! proxies, the conformance suite of the Durable Streams protocol, and the page in a browser.
 //!
-//! `.ci/clients DIR` installs these programs, and the variable `TEST_CLIENTS` names the folder. Without it, the tests are skipped,
-//! and say so.
+//! `.ci/clients DIR` installs these programs, and the variable `TEST_CLIENTS` names the folder.
+//! Without it, the tests are skipped, and say so.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod common;
@@ -62,7 +62,8 @@ fn examples<'a>(page: &'a str, headline: &str, language: &str) -> Vec<&'a str> {
     blocks.filter_map(|block| block.strip_prefix(language)?.strip_prefix('\n')).collect()
 }
 
-/// Runs a script with a `cairnlog` whose server has a free port in place of 7480. Returns what it prints.
+/// Runs a script with a `cairnlog` whose server has a free port in place of 7480. Returns what it
+/// prints.
 fn run_script(scratch: &Scratch, script: &str) -> String {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let program = bare("serve").get_program().to_owned();

@@ -1,5 +1,6 @@
-//! Three nodes with certificates, on this machine. Acknowledged records survive the loss of a follower (row K2), of a
-//! leader (K1, K7), and of all nodes at once (K4). The sealed segments of all nodes are identical.
+//! Three nodes with certificates, on this machine. Acknowledged records survive the loss of a
+//! follower (row K2), of a leader (K1, K7), and of all nodes at once (K4). The sealed segments of
+//! all nodes are identical.
 
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -253,8 +254,8 @@ fn inspected(command: &mut Command) -> Value {
     found.find(|found| found["kind"] == "superblock").unwrap()
 }
 
-/// The follower replaces its log by the leader's. It also gets the table of producers: when it leads, it recognizes
-/// appends that are sent again.
+/// The follower replaces its log by the leader's. It also gets the table of producers: when it
+/// leads, it recognizes appends that are sent again.
 #[test]
 fn k2_a_follower_too_far_behind_replaces_its_log() {
     let mut cluster = Cluster::new(Loopback, &KEEPING_LITTLE);
@@ -298,7 +299,8 @@ fn k2_a_follower_too_far_behind_replaces_its_log() {
     let from = *mine.keys().next().unwrap().max(theirs.keys().next().unwrap());
     assert!(mine.range(from..).eq(theirs.range(from..)), "from {from} on");
     assert!(mine.range(from..).count() > 20);
-    // When it leads, no record is stored twice, whether it was appended while the node was down or before.
+    // When it leads, no record is stored twice, whether it was appended while the node was down or
+    // before.
     cluster.kill(1);
     cluster.promote(3);
     let end_lsn = number(&cluster.status(3), "end_lsn");
@@ -323,8 +325,8 @@ fn k2_a_follower_too_far_behind_replaces_its_log() {
     assert!(text.contains("started from another replica's state at LSN"), "{text}");
 }
 
-/// Rows D6 and K9: damage beyond parity on one node, the leader included, is repaired from the other nodes, while the
-/// node runs or after a restart.
+/// Rows D6 and K9: damage beyond parity on one node, the leader included, is repaired from the
+/// other nodes, while the node runs or after a restart.
 #[test]
 fn d6_damage_on_one_node_is_repaired_from_the_others() {
     for (parity, number, restarts) in [("on", 2, false), ("off", 1, false), ("on", 3, true)] {
@@ -377,8 +379,8 @@ fn d6_damage_on_one_node_is_repaired_from_the_others() {
     }
 }
 
-/// Rows D7 and D11 in a cluster: a node whose newest records are damaged or lost keeps running, and does not count
-/// until it has fetched them. The damaged files stay beside its log.
+/// Rows D7 and D11 in a cluster: a node whose newest records are damaged or lost keeps running, and
+/// does not count until it has fetched them. The damaged files stay beside its log.
 #[test]
 fn d7_a_damaged_node_fetches_lost_records() {
     for (damaged, is_lost) in [(3, false), (1, true)] {
@@ -430,7 +432,8 @@ fn d7_a_damaged_node_fetches_lost_records() {
                 path.file_name().unwrap().to_str().unwrap()
             )));
         assert!(kept.unwrap() == rotten, "the damaged file is not kept");
-        // The damaged node and one other node are no quorum: a committed record might be missing on both.
+        // The damaged node and one other node are no quorum: a committed record might be missing on
+        // both.
         cluster.start(others[0]);
         let refused = cluster.client("promote", &[others[0]]).output().unwrap();
         assert!(!refused.status.success(), "{refused:?}");
@@ -492,7 +495,8 @@ fn events_are_written_to_standard_error() {
     }
 }
 
-/// The leader keeps removed records for a member that is away, and the followers keep what their leader keeps.
+/// The leader keeps removed records for a member that is away, and the followers keep what their
+/// leader keeps.
 #[test]
 fn removed_records_wait_for_a_member() {
     let flags =
@@ -541,7 +545,8 @@ fn removed_records_wait_for_a_member() {
     assert!(!cluster.nodes[&3].log_lines().iter().any(is_replaced));
 }
 
-/// Each of three nodes leads a log, and is killed once. One loses its disk for another log. All streams stay where they are.
+/// Each of three nodes leads a log, and is killed once. One loses its disk for another log. All
+/// streams stay where they are.
 #[test]
 fn streams_of_three_logs_survive_each_node() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);

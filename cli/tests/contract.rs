@@ -13,7 +13,8 @@ use serde_json::Value;
 
 const PAGE: &str = include_str!("../OBSERVING.md");
 
-/// The table under a headline: its rows, each a list of cells. The first cell is without backquotes.
+/// The table under a headline: its rows, each a list of cells. The first cell is without
+/// backquotes.
 fn rows(headline: &str) -> Vec<Vec<String>> {
     let section = PAGE.split("\n## ").find(|section| section.starts_with(headline)).unwrap();
     let rows = section.lines().filter(|line| line.starts_with("| `"));
@@ -35,8 +36,8 @@ fn every_event_is_on_the_page() {
     assert_eq!(told, kinds.collect::<Vec<_>>());
 }
 
-/// Collects the type of each field, by name. Fields of an object have its name in front, and of objects in a list its name
-/// and `[]`.
+/// Collects the type of each field, by name. Fields of an object have its name in front, and of
+/// objects in a list its name and `[]`.
 fn fields(value: &Value, front: &str, found: &mut BTreeMap<String, BTreeSet<&'static str>>) {
     for (name, value) in value.as_object().unwrap() {
         let kind = match value {
@@ -165,7 +166,8 @@ fn every_field_and_metric_is_on_the_page() {
     assert!(found.is_empty(), "not on the page: {found:?}");
 }
 
-/// Each rule for Prometheus is whole, asks for metrics and labels that a server has, and names a section of the manual.
+/// Each rule for Prometheus is whole, asks for metrics and labels that a server has, and names a
+/// section of the manual.
 fn alerts_ask_for(known: &BTreeSet<&str>) {
     let rules = PAGE.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap();
     let rules: Vec<&str> = rules.split("      - alert: ").skip(1).collect();

@@ -385,7 +385,8 @@ fn without_a_superblock_nothing_opens() {
     assert_eq!(contents(&log), before);
 }
 
-/// An append that fails when a file grows over 512 KiB or 1 MiB (`ulimit` units differ), like a failing disk.
+/// An append that fails when a file grows over 512 KiB or 1 MiB (`ulimit` units differ), like a
+/// failing disk.
 fn limited_append(log: &Path, args: &[&str]) -> Command {
     let mut limited = Command::new("sh");
     let script = "trap '' XFSZ; ulimit -f 1024; exec \"$@\"";
@@ -425,7 +426,8 @@ fn a_failed_write_poisons() {
         let mut stdin = limited.stdin.take().unwrap();
         let mut stdout = BufReader::new(limited.stdout.take().unwrap());
         let mut printed = String::new();
-        // The first line is stored alone. On a slow machine, the others may be one batch, which fails as a whole.
+        // The first line is stored alone. On a slow machine, the others may be one batch, which
+        // fails as a whole.
         stdin.write_all(b"2\n").unwrap();
         stdout.read_line(&mut printed).unwrap();
         let rest = &numbers.as_bytes()[2..];

@@ -1,10 +1,10 @@
-//! Three nodes that elect their leader. The leader is killed under load several times (row K1), also with etcd and with
-//! a witness, and all nodes are killed at once (K4).
+//! Three nodes that elect their leader. The leader is killed under load several times (row K1),
+//! also with etcd and with a witness, and all nodes are killed at once (K4).
 //!
 //! With three logs, the death of a node pauses only the log that it leads.
 //!
-//! For measurements, `CAIRNLOG_ROUNDS` sets how often the leader is killed, with segments of the default size. Each
-//! test prints the longest times without an acknowledgement.
+//! For measurements, `CAIRNLOG_ROUNDS` sets how often the leader is killed, with segments of the
+//! default size. Each test prints the longest times without an acknowledgement.
 
 mod starved;
 
@@ -18,8 +18,8 @@ use crate::load::{Load, check};
 use crate::replicas::{Cluster, Loopback, NODES};
 use rustix::process::Signal;
 
-/// The longest allowed time without an acknowledgement. An idle machine needs a twentieth of it. On a slow disk, nodes first
-/// store the records that they have received.
+/// The longest allowed time without an acknowledgement. An idle machine needs a twentieth of it. On
+/// a slow disk, nodes first store the records that they have received.
 const GAP_MAX: Duration = Duration::from_secs(50);
 /// For measurements the leader leads this long before it is killed.
 const SETTLED: Duration = Duration::from_secs(2);
@@ -152,8 +152,8 @@ fn kill_leaders(cluster: &mut Cluster<Loopback>) -> Vec<u64> {
     load.end()
 }
 
-/// Waits until every node is in service, and records of this epoch are committed: until then only a node that was alone can
-/// lead. On a slow disk, a leader may be alone again meanwhile.
+/// Waits until every node is in service, and records of this epoch are committed: until then only a
+/// node that was alone can lead. On a slow disk, a leader may be alone again meanwhile.
 fn leader_of_all(cluster: &Cluster<Loopback>) -> usize {
     eventually("every node in service", || {
         let leader = cluster.leader();
@@ -236,7 +236,8 @@ fn hand_over(cluster: &Cluster<Loopback>, leader: usize) {
     });
 }
 
-/// Row K10: each node is stopped and started again, as for an upgrade. A leader hands over first. No append fails.
+/// Row K10: each node is stopped and started again, as for an upgrade. A leader hands over first.
+/// No append fails.
 #[test]
 fn k10_nodes_are_restarted_one_after_the_other() {
     let mut cluster = Cluster::automatic(Loopback, &SEGMENT);

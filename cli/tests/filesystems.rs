@@ -68,7 +68,8 @@ fn d5_a_mirrored_btrfs_is_full() {
     mirrored.with_devices(2, |folder| appends_resume_in(folder, "mirrored btrfs"));
 }
 
-/// D12. A device was missing while records were appended. Its copies are old, and still valid in themselves.
+/// D12. A device was missing while records were appended. Its copies are old, and still valid in
+///      themselves.
 #[test]
 fn a_mirrored_btrfs_returns_no_old_copies() {
     let scratch = Scratch::new();

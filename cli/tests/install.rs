@@ -1,4 +1,5 @@
-//! What an installation consists of: the files of `cli/packaging/`, the manual pages, `cairnlog ready`, and the server's user.
+//! What an installation consists of: the files of `cli/packaging/`, the manual pages,
+//! `cairnlog ready`, and the server's user.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -136,7 +137,8 @@ fn owners(folder: &Path, found: &mut Vec<(PathBuf, u32, u32)>) {
     }
 }
 
-/// An operator repairs the log of a server as root. The server runs as another user, and has to read the log afterwards.
+/// An operator repairs the log of a server as root. The server runs as another user, and has to
+/// read the log afterwards.
 #[test]
 fn files_of_root_belong_to_the_user_of_the_server() {
     const SERVER: (u32, u32) = (7401, 7402);

@@ -1,5 +1,5 @@
-//! `kill -9` at random moments. Afterwards every printed LSN has the right record, and the log has no gaps, no
-//! duplicates and no foreign records.
+//! `kill -9` at random moments. Afterwards every printed LSN has the right record, and the log has
+//! no gaps, no duplicates and no foreign records.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Two of three nodes are lost for good: the third one continues as a new cluster. When the lost nodes return after
-//! all, they join that cluster.
+//! Two of three nodes are lost for good: the third one continues as a new cluster. When the lost
+//! nodes return after all, they join that cluster.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::Path;
@@ -83,8 +83,8 @@ fn a_survivor_continues_and_old_nodes_join_it() {
     another_cluster_is_given_up(cluster, &scratch.log());
 }
 
-/// Another operator has continued a copy of the log. Both clusters stop when a client knows both. Then one of them goes on, with
-/// all its nodes and records.
+/// Another operator has continued a copy of the log. Both clusters stop when a client knows both.
+/// Then one of them goes on, with all its nodes and records.
 fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
     answer(cairnlog("promote", copy).arg("--force"));
     let mut serve = cairnlog("serve", copy);

@@ -1,5 +1,5 @@
-//! Clients that send and do not read, or stop in the middle of a request, cannot take more memory from a server than
-//! its limit, and other clients are still served.
+//! Clients that send and do not read, or stop in the middle of a request, cannot take more memory
+//! from a server than its limit, and other clients are still served.
 
 use std::time::{Duration, Instant};
 
@@ -96,7 +96,8 @@ fn a_storm_stays_below_the_bound() {
         let endpoint = Endpoint::client(&security, &Limits::default()).unwrap();
         let mut stormers = Vec::new();
         while stormers.len() < STORM {
-            // On a busy machine, a handshake may take longer than 2 s, and a connection ends after 1.5 s of silence.
+            // On a busy machine, a handshake may take longer than 2 s, and a connection ends after
+            // 1.5 s of silence.
             match storm(&endpoint, &node.quic, stormers.len()).await {
                 Ok(stormer) => stormers.push(stormer),
                 Err(error) => println!("{error}"),
@@ -105,7 +106,8 @@ fn a_storm_stays_below_the_bound() {
         tokio::time::sleep(Duration::from_secs(3)).await;
         (endpoint, stormers)
     });
-    // Well-behaved clients are served: short appends at once, reads of long records when there is room.
+    // Well-behaved clients are served: short appends at once, reads of long records when there is
+    // room.
     let start = Instant::now();
     text(feed(&mut to("append"), b"one\ntwo\n"));
     let appended = start.elapsed();

@@ -551,7 +551,8 @@ fn events_belong_to_one_stream() {
     assert_eq!(bodies_of(&event(&mut events)), ["newer"]);
 }
 
-/// Two logs can give their streams the same id. Readers that wait share a read only within one of them.
+/// Two logs can give their streams the same id. Readers that wait share a read only within one of
+/// them.
 #[test]
 fn live_readers_of_two_logs_are_apart() {
     let scratch = Scratch::new();

@@ -1,4 +1,5 @@
-//! A single server: records are returned unchanged, as with a directory. Health checks, signals, and `kill -9`.
+//! A single server: records are returned unchanged, as with a directory. Health checks, signals,
+//! and `kill -9`.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixDatagram;
@@ -52,7 +53,8 @@ fn numbers_come_back() {
     answer(&mut cairnlog("verify", &scratch.log()));
 }
 
-/// A producer that lost the printed LSNs gets the same ones again, also if other records are between them.
+/// A producer that lost the printed LSNs gets the same ones again, also if other records are
+/// between them.
 #[test]
 fn a_named_input_gets_its_lsns_again() {
     let scratch = Scratch::new();
@@ -194,7 +196,8 @@ fn signals_end_the_server_cleanly() {
         assert_eq!(hear(), "READY=1");
         // Records in memory become durable when the server ends.
         text(feed(to(&node, "append").args(["--ack", "buffered"]), b"one\ntwo\n"));
-        // `timeout` signals the process and its process group: two signals at the same time count as one.
+        // `timeout` signals the process and its process group: two signals at the same time count
+        // as one.
         (0..2).for_each(|_| node.signal(signal));
         assert_eq!(hear(), "STOPPING=1");
         node.wait_for_log(&[" info stopped: "]);
@@ -346,7 +349,8 @@ fn the_environment_takes_precedence_over_the_file() {
     assert_eq!(contents(scratch.path()).len(), 1);
 }
 
-/// Without a certificate, or with one of another authority, a command fails at once and says what to do.
+/// Without a certificate, or with one of another authority, a command fails at once and says what
+/// to do.
 #[test]
 fn wrong_certificates_are_reported() {
     let scratch = Scratch::new();

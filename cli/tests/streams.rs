@@ -44,7 +44,8 @@ fn said(command: &mut Command) -> String {
     complaint(&output)
 }
 
-/// Consumers of `orders/eu`, which begins with number 2990 and has `mailer` at 2995, and of the log.
+/// Consumers of `orders/eu`, which begins with number 2990 and has `mailer` at 2995, and of the
+/// log.
 fn consumers_hear_what_they_miss(place: &[&str]) {
     let at = |command: &str, name: &str, args: &str| {
         let args: Vec<&str> = args.split(' ').collect();

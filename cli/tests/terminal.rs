@@ -1,4 +1,5 @@
-//! What `append` tells a person at a terminal, that a script hears none of it, and what it does for a service.
+//! What `append` tells a person at a terminal, that a script hears none of it, and what it does for
+//! a service.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -301,7 +302,8 @@ fn to(address: &str, command: &str, args: &[&str]) -> Command {
     command
 }
 
-/// The lines for a place: each begins with the number of its arguments, because the log has those of its stream, too.
+/// The lines for a place: each begins with the number of its arguments, because the log has those
+/// of its stream, too.
 fn lines_for(place: &[&str], numbers: Range<u64>) -> String {
     numbers.map(|number| format!("{} {number}\n", place.len())).collect()
 }

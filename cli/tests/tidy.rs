@@ -1,5 +1,6 @@
-//! House rules that the compiler does not check: every file starts with a module comment, files stay short, imports point
-//! downward, and links lead to something that a clone has. Clippy checks the length of functions, `unsafe` and `unwrap` (see the root manifest).
+//! House rules that the compiler does not check: every file starts with a module comment, files
+//! stay short, imports point downward, and links lead to something that a clone has. Clippy checks
+//! the length of functions, `unsafe` and `unwrap` (see the root manifest).
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,8 +10,8 @@ use std::path::{Path, PathBuf};
 const FILE_LINES_MAX: usize = 600;
 const TEST_LINES_MAX: usize = 900;
 
-/// Modules of each crate, lowest first: a module imports only from those before it. A reader who follows a record from
-/// `Log::append` to the disk goes down the engine's list once.
+/// Modules of each crate, lowest first: a module imports only from those before it. A reader who
+/// follows a record from `Log::append` to the disk goes down the engine's list once.
 const ENGINE: &str = "setters sync lsn epoch stats disk format config error directory checkpoint
     wal record segment epoch_history recovery log read consumer state_log replica streams scrub
     offline raft_log sim";
@@ -149,7 +150,8 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
 }
 
-/// The first name behind each `crate::`, in code and outside of inline tests: of a group, the first name of each member.
+/// The first name behind each `crate::`, in code and outside of inline tests: of a group, the first
+/// name of each member.
 fn imports(text: &str) -> Vec<String> {
     let end = text.find("\n#[cfg(test)]\nmod tests {").unwrap_or(text.len());
     let code = text[..end].lines().map(|line| line.split("//").next().unwrap_or_default());
@@ -187,7 +189,8 @@ fn only_the_disk_folder_is_unsafe() {
     }
 }
 
-/// Each row of the table in `FAULTS.md` names tests that exist, and each of these tests (or its file) names the row.
+/// Each row of the table in `FAULTS.md` names tests that exist, and each of these tests (or its
+/// file) names the row.
 #[test]
 fn faults_have_their_tests() {
     let page = fs::read_to_string(root().join("cli/tests/FAULTS.md")).expect("cli/tests/FAULTS.md");
@@ -248,7 +251,8 @@ fn links_between_pages_resolve() {
     assert!(links > 100, "the links were found");
 }
 
-/// The code map names files that exist. A name stands for itself, or for a neighbour or content of the one before it.
+/// The code map names files that exist. A name stands for itself, or for a neighbour or content of
+/// the one before it.
 #[test]
 fn the_code_map_is_right() {
     let page = fs::read_to_string(root().join(".github/CONTRIBUTING.md")).expect("the page");

@@ -20,7 +20,8 @@ use crate::common::{
 use crate::load::{Load, check};
 use crate::replicas::{Cluster, Loopback, NODES};
 
-/// Numbered appends to a stream, over HTTP at each node in turn. Each is repeated until a node confirms it.
+/// Numbered appends to a stream, over HTTP at each node in turn. Each is repeated until a node
+/// confirms it.
 struct Posts {
     nodes: Arc<Mutex<Vec<String>>>,
     stop: Arc<AtomicBool>,
@@ -149,7 +150,8 @@ fn an_old_server_takes_what_it_can() {
     node.stop();
 }
 
-/// The old node keeps records that the new ones have dropped. Each kind leads once, and fills the other.
+/// The old node keeps records that the new ones have dropped. Each kind leads once, and fills the
+/// other.
 #[test]
 fn only_new_nodes_drop_dead_records() {
     let Some(released) = release_of_format_3() else { return };

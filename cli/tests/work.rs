@@ -1,4 +1,5 @@
-//! Workers that share the records of streams: over HTTP, by the command `work`, and while nodes die.
+//! Workers that share the records of streams: over HTTP, by the command `work`, and while nodes
+//! die.
 
 mod claims;
 mod command;
@@ -308,7 +309,8 @@ fn work_badly(worker: u64, addresses: &Mutex<Vec<String>>, is_over: &AtomicBool)
     }
 }
 
-/// Runs the example of the manual in several threads: it stores results in a database. Some of them die, or are late.
+/// Runs the example of the manual in several threads: it stores results in a database. Some of them
+/// die, or are late.
 const DATABASE: &str = r#"
 import json, random, sys, threading, time, urllib.error, urllib.request
 def ask(path, body):
@@ -344,7 +346,8 @@ for _ in range(int(sys.argv[2])):
     threading.Thread(target=work).start()
 "#;
 
-/// Each record has one result in the log, and one in a database, though workers die or are late, and the leader is killed twice.
+/// Each record has one result in the log, and one in a database, though workers die or are late,
+/// and the leader is killed twice.
 #[test]
 fn each_record_has_one_result() {
     // The variable `TEST_WORK_STREAMS` chooses another number, for example 200.

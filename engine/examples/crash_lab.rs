@@ -1,28 +1,29 @@
-//! A tutorial for crash tests with [`cairnlog_engine::sim`]: a small store with a bug that ordinary tests do not
-//! find.
+//! A tutorial for crash tests with [`cairnlog_engine::sim`]: a small store with a bug that ordinary
+//! tests do not find.
 //!
 //! ```text
 //! cargo run -p cairnlog-engine --example crash_lab
 //! ```
 //!
-//! The store is a ledger with accounts and transfers. It keeps the transfers in a [`Log`] and the balances in memory.
-//! There are two versions. The hasty one acknowledges a transfer when it has an LSN ([`Log::append_buffered`]). That
-//! is fast, and passes every test without a power cut. The careful one waits until the transfer is durable
-//! ([`Log::append`]).
+//! The store is a ledger with accounts and transfers. It keeps the transfers in a [`Log`] and the
+//! balances in memory. There are two versions. The hasty one acknowledges a transfer when it has an
+//! LSN ([`Log::append_buffered`]). That is fast, and passes every test without a power cut. The
+//! careful one waits until the transfer is durable ([`Log::append`]).
 //!
 //! To test your own state machine:
 //!
-//! 1. Run it on a [`SimDisk`]. Code that uses the engine opens its log with [`Log::open_on`]. Code with its own files
-//!    uses the trait [`cairnlog_engine::disk::Disk`].
-//! 2. Write the work as [`Scenario::run`]. It continues until the disk returns an error, and returns what was promised
-//!    until then: here, the balances after the last acknowledged transfer.
-//! 3. Write what must be true after a power cut as [`Scenario::check`]. It opens the store as after any restart, and
-//!    checks that every acknowledged transfer is there.
-//! 4. Run it with an [`Explorer`]. It cuts the power at every operation, and for each cut checks many possible states of
-//!    the disk: unsynced sectors survive, are lost, or are torn.
+//! 1. Run it on a [`SimDisk`]. Code that uses the engine opens its log with [`Log::open_on`]. Code
+//!    with its own files uses the trait [`cairnlog_engine::disk::Disk`].
+//! 2. Write the work as [`Scenario::run`]. It continues until the disk returns an error, and
+//!    returns what was promised until then: here, the balances after the last acknowledged
+//!    transfer.
+//! 3. Write what must be true after a power cut as [`Scenario::check`]. It opens the store as after
+//!    any restart, and checks that every acknowledged transfer is there.
+//! 4. Run it with an [`Explorer`]. It cuts the power at every operation, and for each cut checks
+//!    many possible states of the disk: unsynced sectors survive, are lost, or are torn.
 //!
-//! A failure is reported with a command that reproduces the state, for a debugger: `CAIRNLOG_REPLAY=1:23:0 cargo run
-//! -p cairnlog-engine --example crash_lab`.
+//! A failure is reported with a command that reproduces the state, for a debugger:
+//! `CAIRNLOG_REPLAY=1:23:0 cargo run -p cairnlog-engine --example crash_lab`.
 //!
 //! The exit code is 0 if the bug was found and the careful ledger passed, otherwise 1.
 

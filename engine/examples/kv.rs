@@ -1,8 +1,8 @@
 //! A small key-value store whose only storage is the log.
 //!
-//! Each change is one record. It is durable before it is applied to the map in memory. The map is saved as a
-//! checkpoint every 16 MiB of records. An open restores the newest checkpoint and replays only the later records. If
-//! that checkpoint is damaged, the previous one is used.
+//! Each change is one record. It is durable before it is applied to the map in memory. The map is
+//! saved as a checkpoint every 16 MiB of records. An open restores the newest checkpoint and
+//! replays only the later records. If that checkpoint is damaged, the previous one is used.
 //!
 //! ```text
 //! cargo run -p cairnlog-engine --example kv -- /tmp/kv set color blue

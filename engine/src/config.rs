@@ -1,5 +1,5 @@
-//! The settings and limits of a log, with their defaults and the checks between them. The name of each size or time
-//! contains its unit.
+//! The settings and limits of a log, with their defaults and the checks between them. The name of
+//! each size or time contains its unit.
 
 use crate::disk::{BackendChoice, DurableWrite};
 use crate::format::batch::{HEADER_BYTES, LENGTH_MAX, RECORD_PREFIX_BYTES};
@@ -8,107 +8,118 @@ use crate::format::{ProducerRun, block_bytes_are_possible, segment_bytes_are_pos
 
 /// Settings for opening a log.
 ///
-/// `Config::default()` makes every append durable, keeps all records, and uses at most 64 MiB of memory. The struct
-/// is `#[non_exhaustive]`: start with the default and change fields.
+/// `Config::default()` makes every append durable, keeps all records, and uses at most 64 MiB of
+/// memory. The struct is `#[non_exhaustive]`: start with the default and change fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Config {
     /// Create the directory and the log if they do not exist. Default: true.
     pub create: bool,
-    /// Length of a segment file: 64 KiB to 4 GiB, in whole blocks, at least 8 of them. It may change between opens;
-    /// existing segments keep their length. Default: 64 MiB.
+    /// Length of a segment file: 64 KiB to 4 GiB, in whole blocks, at least 8 of them. It may
+    /// change between opens; existing segments keep their length. Default: 64 MiB.
     pub segment_bytes: u64,
-    /// Alignment of batches: a power of two from 512 to 65536, at least the atomic write unit of the device. Set when
-    /// the log is created, ignored later. Default: 4096.
+    /// Alignment of batches: a power of two from 512 to 65536, at least the atomic write unit of
+    /// the device. Set when the log is created, ignored later. Default: 4096.
     pub block_bytes: u32,
-    /// Largest record: at most 16 MiB, and it must fit into a segment; see [`Config::with_segment_bytes`]. Default:
-    /// 16 MiB.
+    /// Largest record: at most 16 MiB, and it must fit into a segment; see
+    /// [`Config::with_segment_bytes`]. Default: 16 MiB.
     pub record_bytes_max: usize,
-    /// Records are gathered into a batch until it has this many bytes. A larger record makes a larger batch. Default:
-    /// 1 MiB.
+    /// Records are gathered into a batch until it has this many bytes. A larger record makes a
+    /// larger batch. Default: 1 MiB.
     pub batch_bytes_max: usize,
-    /// Most bytes in flight, that is accepted but not durable yet; appends wait beyond it. At least 256 KiB more than
-    /// the largest batch. An open after a crash searches twice as many bytes after the end of the log. Default: 17
-    /// MiB.
+    /// Most bytes in flight, that is accepted but not durable yet; appends wait beyond it. At least
+    /// 256 KiB more than the largest batch. An open after a crash searches twice as many bytes
+    /// after the end of the log. Default: 17 MiB.
     pub inflight_bytes_max: usize,
-    /// Memory for the newest durable batches, which readers at the tail get without I/O. Default: 8 MiB.
+    /// Memory for the newest durable batches, which readers at the tail get without I/O. Default: 8
+    /// MiB.
     pub hot_bytes_max: usize,
     /// Wait this long before writing a batch, so that more records join it. Default: 0.
     pub commit_delay_us: u32,
-    /// Shortest time between two updates of the watermark, the file that stores the durable LSN. Default: 25.
+    /// Shortest time between two updates of the watermark, the file that stores the durable LSN.
+    /// Default: 25.
     pub watermark_interval_ms: u32,
-    /// If the disk does not answer for this long, the log is poisoned: waiting threads get an error, and nothing more
-    /// is acknowledged. A thread inside the system call itself still waits for it. 0: wait forever. Default: 30
-    /// seconds.
+    /// If the disk does not answer for this long, the log is poisoned: waiting threads get an
+    /// error, and nothing more is acknowledged. A thread inside the system call itself still waits
+    /// for it. 0: wait forever. Default: 30 seconds.
     pub stall_deadline_ms: u32,
-    /// Write a parity file beside each sealed segment, off the write path. It takes 3.3 % of the segment's length, and
-    /// can rebuild any 32 damaged blocks of 4 KiB in each 4 MiB. Default: true.
+    /// Write a parity file beside each sealed segment, off the write path. It takes 3.3 % of the
+    /// segment's length, and can rebuild any 32 damaged blocks of 4 KiB in each 4 MiB. Default:
+    /// true.
     pub parity: bool,
-    /// Most bytes that the scrub, which also writes parity, reads in a second. While records are appended it reads a
-    /// 32nd of that, and more if many sealed segments wait for parity or for being packed. 0 turns the scrub and parity off.
-    /// Default: 64 MiB.
+    /// Most bytes that the scrub, which also writes parity, reads in a second. While records are
+    /// appended it reads a 32nd of that, and more if many sealed segments wait for parity or for
+    /// being packed. 0 turns the scrub and parity off. Default: 64 MiB.
     pub scrub_bytes_per_second: u64,
-    /// Time between two scrubs of all sealed segments, and between the open and the first one. Default: one day.
+    /// Time between two scrubs of all sealed segments, and between the open and the first one.
+    /// Default: one day.
     pub scrub_interval_seconds: u64,
-    /// Most bytes of batches that a truncation may remove. They are first copied to a file beside the log. Default: 1
-    /// GiB.
+    /// Most bytes of batches that a truncation may remove. They are first copied to a file beside
+    /// the log. Default: 1 GiB.
     pub fork_bytes_max: u64,
-    /// Space that is reserved on the disk, so that a truncation of up to this many bytes works on a full disk. 0:
-    /// none. Default: 16 MiB.
+    /// Space that is reserved on the disk, so that a truncation of up to this many bytes works on a
+    /// full disk. 0: none. Default: 16 MiB.
     pub fork_reserve_bytes: u64,
-    /// Number of the embedder's checkpoints to keep, at least 2: if the newest one is damaged, the one before it is
-    /// used. Default: 2.
+    /// Number of the embedder's checkpoints to keep, at least 2: if the newest one is damaged, the
+    /// one before it is used. Default: 2.
     pub checkpoints_kept: usize,
-    /// Trim nothing, by retention either, before there are two checkpoints; one is enough if the first record is gone
-    /// already. For states that cannot be rebuilt without the first record if the only checkpoint is damaged. A
-    /// [`StateLog`](crate::StateLog) sets this. Default: false.
+    /// Trim nothing, by retention either, before there are two checkpoints; one is enough if the
+    /// first record is gone already. For states that cannot be rebuilt without the first record if
+    /// the only checkpoint is damaged. A [`StateLog`](crate::StateLog) sets this. Default: false.
     pub trim_needs_checkpoint: bool,
-    /// Retention drops nothing before the first [`Replica::retain_from`](crate::Replica::retain_from). Default: false.
+    /// Retention drops nothing before the first
+    /// [`Replica::retain_from`](crate::Replica::retain_from). Default: false.
     pub awaits_retain_from: bool,
-    /// Drop the oldest segments while the log is larger than this, at least 1. Those that the oldest checkpoint kept
-    /// needs stay, and so does the newest segment. Default: `None`, keep everything.
+    /// Drop the oldest segments while the log is larger than this, at least 1. Those that the
+    /// oldest checkpoint kept needs stay, and so does the newest segment. Default: `None`, keep
+    /// everything.
     pub retain_bytes: Option<u64>,
-    /// Drop segments whose last record is older than this, at least 1, also while nothing is appended. The newest
-    /// segment stays, and so do those that the oldest checkpoint kept needs. The age follows the wall clock, but grows at
-    /// most twice as fast as time passes while the log is open. A clock that jumps ahead drops nothing more than an hour
-    /// early. Default: `None`, keep everything.
+    /// Drop segments whose last record is older than this, at least 1, also while nothing is
+    /// appended. The newest segment stays, and so do those that the oldest checkpoint kept needs.
+    /// The age follows the wall clock, but grows at most twice as fast as time passes while the log
+    /// is open. A clock that jumps ahead drops nothing more than an hour early. Default: `None`,
+    /// keep everything.
     pub retain_seconds: Option<u64>,
-    /// In a log with [`streams`](crate::streams), drop the oldest segments if all their records belong to streams and were
-    /// deleted, expired or trimmed at least this long ago. Until then, a truncation brings them back. A trim, the settings
-    /// `retain_*` and a full disk do not wait for it. Default: `None`, drop none for this reason.
+    /// In a log with [`streams`](crate::streams), drop the oldest segments if all their records
+    /// belong to streams and were deleted, expired or trimmed at least this long ago. Until then, a
+    /// truncation brings them back. A trim, the settings `retain_*` and a full disk do not wait for
+    /// it. Default: `None`, drop none for this reason.
     pub undo_seconds: Option<u64>,
-    /// Write zeros to a new segment before it is used, so that a durable append changes no metadata of the file system.
-    /// Turn it off to fill a log with existing data in half the time. Default: true.
+    /// Write zeros to a new segment before it is used, so that a durable append changes no metadata
+    /// of the file system. Turn it off to fill a log with existing data in half the time. Default:
+    /// true.
     pub prewrites_segments: bool,
-    /// Pack old segments: their files are replaced by compressed ones. Readers and other replicas notice nothing, but engines
-    /// without packing refuse the log until [`Log::unpack`](crate::Log::unpack). Default: false.
+    /// Pack old segments: their files are replaced by compressed ones. Readers and other replicas
+    /// notice nothing, but engines without packing refuse the log until
+    /// [`Log::unpack`](crate::Log::unpack). Default: false.
     pub pack: bool,
     /// Number of dropped segment files to keep for reuse. Default: 2.
     pub spare_segments_max: usize,
-    /// The id that the log must have, or gets if this open creates it: the id of its other replicas. Default: any, or
-    /// random.
+    /// The id that the log must have, or gets if this open creates it: the id of its other
+    /// replicas. Default: any, or random.
     pub log_id: Option<u128>,
     /// The lineage that the log gets if this open creates it. Default: random.
     pub lineage_id: Option<u128>,
     /// Memory for batches that are being written, for sending them to other replicas. Default: 0.
     pub feed_bytes_max: usize,
-    /// Whether the log is one of several replicas. [`Replica`](crate::Replica) sets this. The open then starts no
-    /// epoch, and the log takes records only after one was started. Default: false.
+    /// Whether the log is one of several replicas. [`Replica`](crate::Replica) sets this. The open
+    /// then starts no epoch, and the log takes records only after one was started. Default: false.
     pub is_replica: bool,
-    /// Open a replica although durable records are damaged or missing, without them and everything after them. They
-    /// stay in the directory under another name, and [`Replica::missing`](crate::Replica::missing) reports the loss.
-    /// Blocks at the end of the log that cannot be read for 10 seconds count as damaged. Only for embedders that
-    /// fetch the records from another replica, and do not count this replica until then. Default: false.
+    /// Open a replica although durable records are damaged or missing, without them and everything
+    /// after them. They stay in the directory under another name, and
+    /// [`Replica::missing`](crate::Replica::missing) reports the loss. Blocks at the end of the log
+    /// that cannot be read for 10 seconds count as damaged. Only for embedders that fetch the
+    /// records from another replica, and do not count this replica until then. Default: false.
     pub gives_up_damage: bool,
-    /// No other replica has the records of this one, so a missing segment file is damage, as in a log that is not
-    /// replicated. By default such a replica opens without a segment that the engine's checkpoint lists, and fetches it
-    /// from another one. Default: false.
+    /// No other replica has the records of this one, so a missing segment file is damage, as in a
+    /// log that is not replicated. By default such a replica opens without a segment that the
+    /// engine's checkpoint lists, and fetches it from another one. Default: false.
     pub is_only_copy: bool,
     /// The driver for concurrent writes. Default: io_uring if the kernel allows it.
     pub backend: BackendChoice,
-    /// How writes become durable. `None` measures both ways when the log is opened and takes the faster one. On file
-    /// systems that are not known to sync a write that requests it, every write is followed by a sync. Default:
-    /// `None`.
+    /// How writes become durable. `None` measures both ways when the log is opened and takes the
+    /// faster one. On file systems that are not known to sync a write that requests it, every write
+    /// is followed by a sync. Default: `None`.
     pub durable_write: Option<DurableWrite>,
 }
 
@@ -178,8 +189,8 @@ pub struct ConfigError {
 }
 
 impl Config {
-    /// A configuration for small segments. The limits for records and batches, and the reserve, are lowered to what
-    /// fits.
+    /// A configuration for small segments. The limits for records and batches, and the reserve, are
+    /// lowered to what fits.
     #[must_use]
     pub fn with_segment_bytes(segment_bytes: u64) -> Config {
         let mut config = Config { segment_bytes, ..Config::default() };
@@ -212,8 +223,8 @@ impl Config {
         self.batch_bytes_max.max(self.record_bytes_max + RECORD_PREFIX_BYTES)
     }
 
-    /// The same for an append to streams: it has room for operations beside the longest record, as far as the other settings
-    /// allow.
+    /// The same for an append to streams: it has room for operations beside the longest record, as
+    /// far as the other settings allow.
     pub(crate) fn stream_payload_bytes_max(&self) -> usize {
         let allowed = self.inflight_bytes_max.saturating_sub(INFLIGHT_ROOM);
         let allowed = allowed.min(self.payload_bytes_in_segment());

@@ -3,10 +3,13 @@
 //! Owns the meaning of a position. Its file is in `reader_files`.
 //!
 //! Invariants
-//!  P1. A trim keeps every record that a consumer has not committed. Retention by bytes and age does not wait.
-//!                                                    test `a_trim_waits_for_consumers` in tests/consumers.rs
-//!  P2. A consumer gets every record at least once, or learns which ones were dropped. After a truncation it starts
-//!      again at the cut.                             tests `a_late_consumer_learns_what_is_missing`,
+//!  P1. A trim keeps every record that a consumer has not committed. Retention by bytes and age
+//!      does not wait.
+//!                                                    test `a_trim_waits_for_consumers` in
+//!                                                    tests/consumers.rs
+//!  P2. A consumer gets every record at least once, or learns which ones were dropped. After a
+//!      truncation it starts again at the cut.
+//!      tests `a_late_consumer_learns_what_is_missing`,
 //!                                                          `a_truncation_moves_consumers_back`
 //!  P3. A commit never covers records that did not exist when the consumer could have read them.
 //!      tests `a_commit_past_the_end_is_refused`, `a_commit_of_removed_records_is_refused`
@@ -42,8 +45,8 @@ pub enum ConsumerError {
     /// Another reader uses this name at the moment. Give each reader its own.
     #[error("the consumer {0:?} is in use")]
     InUse(String),
-    /// The position is damaged. No records are trimmed until you remove the consumer; it then starts again at the oldest
-    /// record.
+    /// The position is damaged. No records are trimmed until you remove the consumer; it then
+    /// starts again at the oldest record.
     #[error("the position of consumer {name:?} is damaged: {fault}")]
     Damaged {
         /// The consumer. In a list of all consumers, its file.
@@ -77,14 +80,16 @@ pub enum ConsumerError {
     Io(#[from] IoFailure),
 }
 
-/// A reader with a name. The log keeps its position, and keeps the records that it has not committed.
+/// A reader with a name. The log keeps its position, and keeps the records that it has not
+/// committed.
 ///
 /// Read from [`Consumer::next_lsn`], in any way. After processing records, store the position with
 /// [`Consumer::commit`]. A reader that was stopped between the two gets these records again.
 ///
 /// Only [`Config::retain_bytes`](crate::Config::retain_bytes) and
-/// [`Config::retain_seconds`](crate::Config::retain_seconds) drop records that a consumer needs. Without them a consumer
-/// that never returns keeps everything: remove it with [`Log::remove_consumer`].
+/// [`Config::retain_seconds`](crate::Config::retain_seconds) drop records that a consumer needs.
+/// Without them a consumer that never returns keeps everything: remove it with
+/// [`Log::remove_consumer`].
 ///
 /// ```
 /// # use cairnlog_engine::{Config, Log, LogReader};
@@ -181,14 +186,15 @@ impl Consumer {
         resume.next_lsn
     }
 
-    /// Records that were dropped before this consumer had committed them, when it was opened. For a new consumer, all
-    /// records before the oldest one.
+    /// Records that were dropped before this consumer had committed them, when it was opened. For a
+    /// new consumer, all records before the oldest one.
     #[must_use]
     pub fn missing(&self) -> Option<LsnRange> {
         self.missing.clone()
     }
 
-    /// Stores that every record before `next_lsn` is processed. This waits for the disk: commit once for many records.
+    /// Stores that every record before `next_lsn` is processed. This waits for the disk: commit
+    /// once for many records.
     ///
     /// # Errors
     /// [`ConsumerError::OutOfRange`] past the durable end, [`ConsumerError::Truncated`] if the
@@ -250,8 +256,9 @@ fn list(disk: &dyn Disk) -> Result<Vec<ConsumerPosition>, ConsumerError> {
 }
 
 impl Log {
-    /// Opens the consumer with this name, or makes a new one that begins with the oldest record. Names have 1 to 1024
-    /// bytes. Any number of consumers can read a log, here or in other processes: see [`LogReader::consumer`].
+    /// Opens the consumer with this name, or makes a new one that begins with the oldest record.
+    /// Names have 1 to 1024 bytes. Any number of consumers can read a log, here or in other
+    /// processes: see [`LogReader::consumer`].
     ///
     /// # Errors
     /// See [`ConsumerError`].
@@ -264,10 +271,12 @@ impl Log {
             .inspect_err(|error| self.poison_if_in_doubt(error))
     }
 
-    /// The positions of all consumers, by name. [`ConsumerPosition::time_ms`] tells when each last committed.
+    /// The positions of all consumers, by name. [`ConsumerPosition::time_ms`] tells when each last
+    /// committed.
     ///
     /// # Errors
-    /// [`ConsumerError::Damaged`] or [`ConsumerError::Io`]. Until that is mended, nothing is trimmed.
+    /// [`ConsumerError::Damaged`] or [`ConsumerError::Io`]. Until that is mended, nothing is
+    /// trimmed.
     pub fn consumers(&self) -> Result<Vec<ConsumerPosition>, ConsumerError> {
         list(&*self.shared.disk)
     }

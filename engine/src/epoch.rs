@@ -1,12 +1,12 @@
-//! The number of a leadership. Without replication, every open starts the next epoch, so that unfinished batches of
-//! an earlier process cannot be mistaken for current ones.
+//! The number of a leadership. Without replication, every open starts the next epoch, so that
+//! unfinished batches of an earlier process cannot be mistaken for current ones.
 
 use std::fmt;
 
 /// The number of a leadership, written in every batch. The first is 1, and 0 means none.
 ///
-/// An epoch belongs to one open of one process. Opening the log again starts a greater one; a replica starts one only
-/// when it leads.
+/// An epoch belongs to one open of one process. Opening the log again starts a greater one; a
+/// replica starts one only when it leads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Epoch(u64);
 

@@ -1,14 +1,15 @@
 //! The epochs of the log, and where each of them started.
 //!
-//! Owns [`EpochHistory`], which two replicas compare to find where their logs diverge. It follows from the log: the
-//! engine's checkpoint lists the epochs, and open adds those of later batches.
+//! Owns [`EpochHistory`], which two replicas compare to find where their logs diverge. It follows
+//! from the log: the engine's checkpoint lists the epochs, and open adds those of later batches.
 //!
 //! Invariants
-//!  O1. Epochs and LSNs increase, even in a forged log.                       test `only_growing_epochs`
-//!  O2. No epoch between the oldest and the newest known one is missing. Otherwise an epoch would seem to last
-//!      until the start of a later one, and two replicas would take that for the place where they diverge. An epoch
-//!      that started and ended in records that a repair gave up may be missing: there the checksums tell the logs
-//!      apart.
+//!  O1. Epochs and LSNs increase, even in a forged log.
+//!      test `only_growing_epochs`
+//!  O2. No epoch between the oldest and the newest known one is missing. Otherwise an epoch would
+//!      seem to last until the start of a later one, and two replicas would take that for the place
+//!      where they diverge. An epoch that started and ended in records that a repair gave up may be
+//!      missing: there the checksums tell the logs apart.
 //!                                                      test `nothing_is_known_in_front_of_a_gap`
 //!
 //! Bounds: [`EPOCHS_MAX`]; the oldest are removed first.
@@ -30,15 +31,15 @@ use crate::{Epoch, EpochEntry, Lsn};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EpochHistory {
     started: VecDeque<EpochEntry>,
-    /// The newest epoch that may have started where the log is unreadable; 0 if there is none. All of `started` are
-    /// newer.
+    /// The newest epoch that may have started where the log is unreadable; 0 if there is none. All
+    /// of `started` are newer.
     unknown: Epoch,
 }
 
 impl EpochHistory {
-    /// The epochs of a table that started before the end of `segments`, without those that `cut` made void. The log
-    /// starts in epoch `first`. If a table lists segments but not `first`, some epochs were unknown when it was
-    /// written, and `first` is left out.
+    /// The epochs of a table that started before the end of `segments`, without those that `cut`
+    /// made void. The log starts in epoch `first`. If a table lists segments but not `first`, some
+    /// epochs were unknown when it was written, and `first` is left out.
     pub(crate) fn of_table(
         first: Option<EpochEntry>,
         listed: Vec<EpochEntry>,
@@ -67,8 +68,8 @@ impl EpochHistory {
         self.started.iter().rev().find(|started| started.epoch == epoch)
     }
 
-    /// Adds a batch that continues the log. A newer epoch without an epoch start shows that its start was lost. A
-    /// lost range shows nothing, because it was written long after its epoch.
+    /// Adds a batch that continues the log. A newer epoch without an epoch start shows that its
+    /// start was lost. A lost range shows nothing, because it was written long after its epoch.
     pub(crate) fn note(&mut self, header: &BatchHeader, batch: &[u8]) {
         let Some(start) = EpochStart::decode(header, batch) else {
             if header.lost.is_none() && header.epoch > self.last() {
@@ -87,8 +88,8 @@ impl EpochHistory {
         }
     }
 
-    /// Adds the epochs that start in a segment. If it is unreadable, even with parity, no epoch before its end is known,
-    /// and the answer is false. Calls `progress` after each batch.
+    /// Adds the epochs that start in a segment. If it is unreadable, even with parity, no epoch
+    /// before its end is known, and the answer is false. Calls `progress` after each batch.
     pub(crate) fn read(
         &mut self,
         disk: &dyn Disk,
@@ -148,8 +149,8 @@ impl EpochHistory {
         self.started.clear();
     }
 
-    /// Adds older epochs from a second look at the log, in which more of it was readable. Known epochs stay,
-    /// because newer ones may have been added since.
+    /// Adds older epochs from a second look at the log, in which more of it was readable. Known
+    /// epochs stay, because newer ones may have been added since.
     pub(crate) fn complete(&mut self, found: EpochHistory) {
         let Some(first) = self.started.front() else {
             if found.last() >= self.unknown {
@@ -170,16 +171,16 @@ impl EpochHistory {
         self.unknown > Epoch::NONE
     }
 
-    /// Whether a log with this first LSN may show epochs before the known ones. If many are known, the answer is
-    /// no: older ones were probably evicted, and are not worth reading the log again. Half of [`EPOCHS_MAX`] counts
-    /// as many, because a table omits epochs that started after it.
+    /// Whether a log with this first LSN may show epochs before the known ones. If many are known,
+    /// the answer is no: older ones were probably evicted, and are not worth reading the log again.
+    /// Half of [`EPOCHS_MAX`] counts as many, because a table omits epochs that started after it.
     pub(crate) fn may_have_older(&self, first_lsn: Lsn) -> bool {
         let goes_back = self.started.front().is_some_and(|oldest| oldest.lsn <= first_lsn);
         !goes_back && self.started.len() < EPOCHS_MAX / 2
     }
 
-    /// Removes epochs that ended before `first_lsn` and before the first segment. The last epoch before that
-    /// segment stays, because the log starts in it.
+    /// Removes epochs that ended before `first_lsn` and before the first segment. The last epoch
+    /// before that segment stays, because the log starts in it.
     pub(crate) fn trim(&mut self, first_lsn: Lsn, first_segment: u64) {
         while let (Some(first), Some(next)) = (self.started.front(), self.started.get(1))
             && first.segment.max(next.segment) < first_segment
@@ -308,7 +309,8 @@ mod tests {
         assert_eq!(epochs(&history), [5, 6]);
     }
 
-    /// If it looked for epochs that were removed over the limit, every open of such a log would read it from the start.
+    /// If it looked for epochs that were removed over the limit, every open of such a log would
+    /// read it from the start.
     #[test]
     fn epochs_that_were_let_go_are_not_looked_for() {
         let mut history = EpochHistory::default();

@@ -1,5 +1,5 @@
-//! One error type for each kind of operation. Each variant says what the caller should do next. Bad bytes from disks
-//! and users become errors, never panics.
+//! One error type for each kind of operation. Each variant says what the caller should do next. Bad
+//! bytes from disks and users become errors, never panics.
 
 use std::error::Error;
 use std::fmt;
@@ -71,7 +71,8 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether a read error concerns the content of the file. Missing permissions, descriptors or memory do not.
+/// Whether a read error concerns the content of the file. Missing permissions, descriptors or
+/// memory do not.
 pub(crate) fn is_of_the_file(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let own = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::ACCESS, Errno::PERM];
@@ -94,14 +95,16 @@ pub fn is_of_the_medium(error: &io::Error) -> bool {
     refusals.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// Why a log could not be opened. Nothing was acknowledged, and no file that is not part of the log was touched.
+/// Why a log could not be opened. Nothing was acknowledged, and no file that is not part of the log
+/// was touched.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// The configuration contradicts itself. Change the field.
     #[error("configuration: {0}")]
     Config(#[from] ConfigError),
-    /// Another process or handle writes to this directory. Wait for it, or read with [`LogReader`](crate::LogReader).
+    /// Another process or handle writes to this directory. Wait for it, or read with
+    /// [`LogReader`](crate::LogReader).
     #[error("{0}: another writer holds this log; wait for it to end, or only read")]
     Locked(String),
     /// There is no log, and this open does not create one. Check the path, or set `create`.
@@ -115,7 +118,8 @@ pub enum OpenError {
         /// One of the names in it.
         found: String,
     },
-    /// A name of the log belongs to something that is no regular file. Check it and remove it by hand.
+    /// A name of the log belongs to something that is no regular file. Check it and remove it by
+    /// hand.
     #[error("{0}: not a regular file; remove it by hand if it is not wanted")]
     NotAFile(String),
     /// A newer version wrote the file. Use that version.
@@ -126,9 +130,9 @@ pub enum OpenError {
         /// Its format version.
         version: u16,
     },
-    /// Both copies of the superblock are damaged or missing, so that the promises of this log are unknown. Nothing
-    /// was changed. Repair the directory. Do not restore an older copy of the file: it would bring back older
-    /// promises.
+    /// Both copies of the superblock are damaged or missing, so that the promises of this log are
+    /// unknown. Nothing was changed. Repair the directory. Do not restore an older copy of the
+    /// file: it would bring back older promises.
     #[error(
         "{file}: the superblock cannot be used ({fault}); nothing was changed; repair the directory, do not restore an older copy of this file"
     )]
@@ -138,8 +142,8 @@ pub enum OpenError {
         /// The damage of the first copy, or an unreadable block of either copy.
         fault: Fault,
     },
-    /// Durable records are damaged or missing; see the verdict. Nothing was changed. Read the rest with
-    /// [`LogReader`](crate::LogReader), then restore or repair the directory.
+    /// Durable records are damaged or missing; see the verdict. Nothing was changed. Read the rest
+    /// with [`LogReader`](crate::LogReader), then restore or repair the directory.
     #[error("{directory}: {}; nothing was changed", .report.verdict)]
     Damaged {
         /// The directory.
@@ -147,8 +151,8 @@ pub enum OpenError {
         /// The findings of recovery.
         report: Box<RecoveryReport>,
     },
-    /// The directory holds another log than [`Config::log_id`](crate::Config::log_id). Nothing was changed. Choose
-    /// another directory.
+    /// The directory holds another log than [`Config::log_id`](crate::Config::log_id). Nothing was
+    /// changed. Choose another directory.
     #[error("{directory}: this is log {found:032x}, not {expected:032x}")]
     AnotherLog {
         /// The directory.
@@ -158,8 +162,8 @@ pub enum OpenError {
         /// The expected id.
         expected: u128,
     },
-    /// The directory belongs to a replica. Records appended here would never reach the other replicas. Nothing was
-    /// changed. Start its server, or only read.
+    /// The directory belongs to a replica. Records appended here would never reach the other
+    /// replicas. Nothing was changed. Start its server, or only read.
     #[error(
         "{0}: this log belongs to a server; append through that, or to its leader, or only read"
     )]
@@ -208,23 +212,24 @@ pub enum AppendError {
     },
     /// The batch has no records. Nothing was written.
     Empty,
-    /// The log itself uses this number. Nothing was written. Choose another one, for example a random one.
+    /// The log itself uses this number. Nothing was written. Choose another one, for example a
+    /// random one.
     ReservedProducer {
         /// The number.
         producer_id: u128,
     },
-    /// The disk is full. The record is not in the log and has no LSN; reads continue. Free some space and append
-    /// again, without reopening.
+    /// The disk is full. The record is not in the log and has no LSN; reads continue. Free some
+    /// space and append again, without reopening.
     Full(IoFailure),
-    /// No segment could be prepared, though the disk is not full. The record is not in the log and has no LSN; reads
-    /// continue. Check the system's error and append again.
+    /// No segment could be prepared, though the disk is not full. The record is not in the log and
+    /// has no LSN; reads continue. Check the system's error and append again.
     NoSegment(IoFailure),
-    /// The disk is full, and this replica no longer leads or is being closed. Another replica may have the record.
-    /// Ask the leader before you append it again.
+    /// The disk is full, and this replica no longer leads or is being closed. Another replica may
+    /// have the record. Ask the leader before you append it again.
     InDoubt(IoFailure),
-    /// A write or sync failed, or the directory was removed, moved or replaced, and nothing more is acknowledged. The
-    /// record may or may not be in the log. Close the log, check the disk, and open it again: recovery decides by what is
-    /// on the disk.
+    /// A write or sync failed, or the directory was removed, moved or replaced, and nothing more is
+    /// acknowledged. The record may or may not be in the log. Close the log, check the disk, and
+    /// open it again: recovery decides by what is on the disk.
     Poisoned(IoFailure),
     /// Another replica leads. The record is not in the log; append it there.
     NotLeading,
@@ -283,9 +288,9 @@ pub enum ReadError {
         /// The LSNs in the log.
         range: LsnRange,
     },
-    /// The log was truncated behind this reader: records that it has returned, from `lsn` on, may have been removed.
-    /// Start again at `lsn`. A [`LogReader`](crate::LogReader) of another process needs a
-    /// [`refresh`](crate::LogReader::refresh) first.
+    /// The log was truncated behind this reader: records that it has returned, from `lsn` on, may
+    /// have been removed. Start again at `lsn`. A [`LogReader`](crate::LogReader) of another
+    /// process needs a [`refresh`](crate::LogReader::refresh) first.
     #[error("the log was truncated to LSN {lsn}; the reader is at {next} and must start again")]
     Truncated {
         /// The end of the log after the truncation.
@@ -296,8 +301,8 @@ pub enum ReadError {
     /// The records are damaged. Others stay readable: read from a later LSN, and restore or repair.
     #[error(transparent)]
     Corrupt(#[from] Corruption),
-    /// A repair gave these records up, and this node no longer has them. Continue at `range.end`. Restore them from
-    /// elsewhere if you need them.
+    /// A repair gave these records up, and this node no longer has them. Continue at `range.end`.
+    /// Restore them from elsewhere if you need them.
     #[error("records {}..{} were lost and given up by a repair", .range.start, .range.end)]
     Lost {
         /// The missing records, starting with the requested one.
@@ -324,7 +329,8 @@ pub enum ReadError {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// The LSN is past the durable end, or a checkpoint was requested at LSN 0. Use at most `durable_lsn`.
+    /// The LSN is past the durable end, or a checkpoint was requested at LSN 0. Use at most
+    /// `durable_lsn`.
     #[error("LSN {lsn} {}", outside_of_log(*.lsn, *.durable_lsn))]
     OutOfRange {
         /// The requested LSN.
@@ -348,11 +354,12 @@ pub enum ChangeError {
         /// The LSN of the newest checkpoint.
         newest_lsn: Lsn,
     },
-    /// The checkpoint could not be written. Earlier ones are still there. Free some space or check the system's
-    /// error, then take it again.
+    /// The checkpoint could not be written. Earlier ones are still there. Free some space or check
+    /// the system's error, then take it again.
     #[error("the checkpoint could not be written: {0}")]
     NotTaken(#[source] IoFailure),
-    /// Records from this LSN on were trimmed, so the log cannot end there, and no checkpoint can be taken there.
+    /// Records from this LSN on were trimmed, so the log cannot end there, and no checkpoint can be
+    /// taken there.
     #[error("LSN {lsn} is before the first record kept, {first_lsn}")]
     Trimmed {
         /// The requested LSN.
@@ -360,8 +367,8 @@ pub enum ChangeError {
         /// The limit.
         first_lsn: Lsn,
     },
-    /// Every whole checkpoint covers records from this LSN on, and the log no longer has its first record: no state
-    /// could be restored. Truncate to `oldest_lsn` or later.
+    /// Every whole checkpoint covers records from this LSN on, and the log no longer has its first
+    /// record: no state could be restored. Truncate to `oldest_lsn` or later.
     #[error("LSN {lsn} is before the oldest checkpoint kept, at {oldest_lsn}")]
     BeforeCheckpoints {
         /// The requested LSN.
@@ -369,8 +376,9 @@ pub enum ChangeError {
         /// The limit.
         oldest_lsn: Lsn,
     },
-    /// The truncation would remove more than [`Config::fork_bytes_max`](crate::Config::fork_bytes_max), which limits
-    /// the copy. Raise that setting, or truncate less.
+    /// The truncation would remove more than
+    /// [`Config::fork_bytes_max`](crate::Config::fork_bytes_max), which limits the copy. Raise that
+    /// setting, or truncate less.
     #[error("truncation would discard {bytes} bytes; the limit (`fork_bytes_max`) is {bytes_max}")]
     ForkTooLarge {
         /// Length of the batches to remove.
@@ -378,8 +386,8 @@ pub enum ChangeError {
         /// The limit.
         bytes_max: u64,
     },
-    /// Records from this LSN on are committed: a quorum of replicas has them. Removing them is wrong; check which
-    /// node leads.
+    /// Records from this LSN on are committed: a quorum of replicas has them. Removing them is
+    /// wrong; check which node leads.
     #[error("records from LSN {lsn} on are committed, up to {commit_lsn}")]
     Committed {
         /// The requested LSN.
@@ -398,8 +406,8 @@ pub enum ChangeError {
     /// The records around the LSN cannot be read, so the log cannot be cut there. Repair it.
     #[error("the place of the cut cannot be read: {0}")]
     Unreadable(#[source] ReadError),
-    /// The records to remove could not be copied, and nothing was changed. Free some space or check the system's
-    /// error, then truncate again.
+    /// The records to remove could not be copied, and nothing was changed. Free some space or check
+    /// the system's error, then truncate again.
     #[error("nothing was truncated, because the records could not be copied: {0}")]
     NotTruncated(#[source] IoFailure),
     /// The disk is full, and nothing was changed. Free some space, then try again.
@@ -512,7 +520,8 @@ pub struct RecoveryReport {
     pub first_lsn: Lsn,
     /// The LSN of the next record.
     pub end_lsn: Lsn,
-    /// Records below this LSN were durable, according to the watermark, the checkpoints, and batches after the end.
+    /// Records below this LSN were durable, according to the watermark, the checkpoints, and
+    /// batches after the end.
     pub evidence_lsn: Lsn,
     /// The epoch of this open; for a replica, the latest promised one.
     pub epoch: Epoch,
@@ -526,7 +535,8 @@ pub struct RecoveryReport {
     pub segments_scanned: u64,
     /// Number of batches read in them.
     pub batches_scanned: u64,
-    /// The driver that writes for tickets: `io_uring` or `blocking`. Worth a line in your application's log.
+    /// The driver that writes for tickets: `io_uring` or `blocking`. Worth a line in your
+    /// application's log.
     pub backend: &'static str,
     /// Why the driver is not io_uring. Empty if it is, or if `blocking` was configured.
     pub backend_reason: String,

@@ -3,27 +3,29 @@
 //! # Guarantees
 //!
 //! - A record survives a power cut at any instruction once its append has returned.
-//! - Opening a log yields exactly a prefix of what was appended: every acknowledged record, possibly some others, never a gap,
-//!   a reordering or a duplicate.
-//! - A torn write is told apart from damage by evidence. An unacknowledged torn tail is cut off. Damage to durable records is
-//!   reported, never cut away.
-//! - Sealed segments have parity: damaged blocks are rebuilt while they are read, and repaired in the background. Reading
-//!   records that cannot be rebuilt is an error, until you [`repair`] the log.
+//! - Opening a log yields exactly a prefix of what was appended: every acknowledged record,
+//!   possibly some others, never a gap, a reordering or a duplicate.
+//! - A torn write is told apart from damage by evidence. An unacknowledged torn tail is cut off.
+//!   Damage to durable records is reported, never cut away.
+//! - Sealed segments have parity: damaged blocks are rebuilt while they are read, and repaired in
+//!   the background. Reading records that cannot be rebuilt is an error, until you [`repair`] the
+//!   log.
 //! - After a failed write or sync nothing more is acknowledged. Reads continue.
 //! - Memory is bounded by [`Config`], at most 64 MiB by default.
 //! - No content of the disk causes a panic.
 //!
 //! # Main types
 //!
-//! - [`Log`] writes to a directory, from any number of threads and tasks. [`Log::append`] returns when the record is durable,
-//!   [`Log::append_async`] does the same in async code.
-//! - [`Records`] iterates over records, and [`Tail`] waits for new ones. [`LogReader`] reads a log that another process writes,
-//!   and a [`Consumer`] remembers how far it has read.
+//! - [`Log`] writes to a directory, from any number of threads and tasks. [`Log::append`] returns
+//!   when the record is durable, [`Log::append_async`] does the same in async code.
+//! - [`Records`] iterates over records, and [`Tail`] waits for new ones. [`LogReader`] reads a log
+//!   that another process writes, and a [`Consumer`] remembers how far it has read.
 //! - [`StreamLog`] keeps any number of named streams of records in one log.
-//! - [`StateLog`] keeps a [`StateMachine`], such as a map, with its log, and restores it from checkpoints.
+//! - [`StateLog`] keeps a [`StateMachine`], such as a map, with its log, and restores it from
+//!   checkpoints.
 //!
-//! Errors are in [`errors`], tools for logs that are not open in [`offline`], and the types that only a log with several
-//! replicas needs in [`replica`].
+//! Errors are in [`errors`], tools for logs that are not open in [`offline`], and the types that
+//! only a log with several replicas needs in [`replica`].
 //!
 //! # Example
 //!
@@ -54,10 +56,12 @@
 //!
 //! # Features
 //!
-//! - `uring` (default): writes for tickets through io_uring if the kernel allows it. Otherwise the blocking driver keeps the same
-//!   guarantees. [`Stats::backend`] names the driver in use.
-//! - `openraft-0-10`, `openraft`: module `raft_log`, the log storage of a Raft node built on openraft 0.10 or 0.9.
-//! - `sim`: module `sim`, a simulated disk whose power can be cut at any operation, for testing your own state machine.
+//! - `uring` (default): writes for tickets through io_uring if the kernel allows it. Otherwise the
+//!   blocking driver keeps the same guarantees. [`Stats::backend`] names the driver in use.
+//! - `openraft-0-10`, `openraft`: module `raft_log`, the log storage of a Raft node built on
+//!   openraft 0.10 or 0.9.
+//! - `sim`: module `sim`, a simulated disk whose power can be cut at any operation, for testing
+//!   your own state machine.
 //!
 //! # Format
 //!

@@ -1,10 +1,11 @@
 //! The open log: what an embedder holds.
 //!
-//! Opens and closes a log and owns its threads. Appending is in `committer`, reading in `read`, background work in
-//! `maintenance`.
+//! Opens and closes a log and owns its threads. Appending is in `committer`, reading in `read`,
+//! background work in `maintenance`.
 //!
-//! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, it has threads of its own that
-//! write for tickets, maintain segments, scrub them and watch the disk. They end when the log is dropped.
+//! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, it has
+//! threads of its own that write for tickets, maintain segments, scrub them and watch the disk.
+//! They end when the log is dropped.
 
 mod buffering;
 mod checkpoints;
@@ -53,8 +54,8 @@ pub use truncate::Truncated;
 
 /// A durable log. One process writes to a directory, from any number of threads.
 ///
-/// Clones are cheap and are the same log: give one to each thread or task. Dropping the last one makes appended records
-/// durable if the disk allows it; [`Log::close`] reports whether it did.
+/// Clones are cheap and are the same log: give one to each thread or task. Dropping the last one
+/// makes appended records durable if the disk allows it; [`Log::close`] reports whether it did.
 #[derive(Clone, Debug)]
 pub struct Log {
     pub(crate) shared: Arc<LogShared>,
@@ -63,8 +64,9 @@ pub struct Log {
 
 /// Records on their way to the disk, with the LSNs they will have.
 ///
-/// Wait with [`Ticket::wait`], or `.await` it in any runtime. The records are written even if the ticket is dropped,
-/// except while the embedder defers writes (see [`Replica::defer_writes`](crate::Replica::defer_writes)).
+/// Wait with [`Ticket::wait`], or `.await` it in any runtime. The records are written even if the
+/// ticket is dropped, except while the embedder defers writes (see
+/// [`Replica::defer_writes`](crate::Replica::defer_writes)).
 #[derive(Debug)]
 #[must_use = "the records are durable only when the ticket says so"]
 pub struct Ticket {
@@ -73,11 +75,11 @@ pub struct Ticket {
     lsns: LsnRange,
 }
 
-/// The LSN of a record that is only in memory so far. `Log::append_buffered` says when the log writes it. If the
-/// process or the power fails before that, the record is lost.
+/// The LSN of a record that is only in memory so far. `Log::append_buffered` says when the log
+/// writes it. If the process or the power fails before that, the record is lost.
 ///
-/// This is not an [`Lsn`], so that it cannot be mistaken for a durable one. [`Log::sync`] makes all buffered records
-/// durable.
+/// This is not an [`Lsn`], so that it cannot be mistaken for a durable one. [`Log::sync`] makes all
+/// buffered records durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Buffered(Lsn);
 
@@ -90,12 +92,12 @@ impl Buffered {
 }
 
 impl Log {
-    /// Opens the log in a directory, cuts off a torn tail, and reports what was found. With `Config::create`, creates
-    /// the log if there is none.
+    /// Opens the log in a directory, cuts off a torn tail, and reports what was found. With
+    /// `Config::create`, creates the log if there is none.
     ///
-    /// Open the log in the process that uses it. After a fork without `exec`, the child has none of the log's
-    /// threads, and would overwrite what its parent writes. So the log is poisoned in the child:
-    /// appends and changes fail there, and dropping the log leaves it to the parent.
+    /// Open the log in the process that uses it. After a fork without `exec`, the child has none of
+    /// the log's threads, and would overwrite what its parent writes. So the log is poisoned in the
+    /// child: appends and changes fail there, and dropping the log leaves it to the parent.
     ///
     /// ```no_run
     /// # use cairnlog_engine::{Config, Log, Verdict};
@@ -110,8 +112,8 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// See [`OpenError`]; each variant says what to do. A directory stays unchanged if it holds no log, has another
-    /// writer, or has damage to durable records.
+    /// See [`OpenError`]; each variant says what to do. A directory stays unchanged if it holds no
+    /// log, has another writer, or has damage to durable records.
     pub fn open(
         directory: impl AsRef<Path>,
         config: Config,
@@ -119,9 +121,9 @@ impl Log {
         open::open(directory.as_ref(), config)
     }
 
-    /// Opens the log on any [`Disk`], such as a simulated one, without threads of its own. All work happens inside
-    /// the calls, so that runs are repeatable. A ticket's records are written when a caller waits for the ticket, or
-    /// by a later call that makes records durable.
+    /// Opens the log on any [`Disk`], such as a simulated one, without threads of its own. All work
+    /// happens inside the calls, so that runs are repeatable. A ticket's records are written when a
+    /// caller waits for the ticket, or by a later call that makes records durable.
     ///
     /// # Errors
     /// As for [`Log::open`].
@@ -155,7 +157,8 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// See [`AppendError`]. After any error except [`AppendError::Poisoned`], the record is not in the log.
+    /// See [`AppendError`]. After any error except [`AppendError::Poisoned`], the record is not in
+    /// the log.
     pub fn append(&self, record: &[u8]) -> Result<Lsn, AppendError> {
         self.append_record(record)
     }
@@ -168,8 +171,9 @@ impl Log {
         self.shared.append(&[record], &[])
     }
 
-    /// Appends several records, all or none: they are durable when this returns, and a crash never leaves only some
-    /// of them. Together they must fit into one batch; see [`AppendError::BatchTooLarge`].
+    /// Appends several records, all or none: they are durable when this returns, and a crash never
+    /// leaves only some of them. Together they must fit into one batch; see
+    /// [`AppendError::BatchTooLarge`].
     ///
     /// ```
     /// # use cairnlog_engine::Log;
@@ -188,8 +192,9 @@ impl Log {
         Ok(first..first.plus(records.len() as u64))
     }
 
-    /// Appends a record and returns a ticket that reports when it is durable. Does not wait for that. Blocks while
-    /// `inflight_bytes_max` bytes are in flight, while the next segment is being prepared, and during a truncation.
+    /// Appends a record and returns a ticket that reports when it is durable. Does not wait for
+    /// that. Blocks while `inflight_bytes_max` bytes are in flight, while the next segment is being
+    /// prepared, and during a truncation.
     ///
     /// ```
     /// # use cairnlog_engine::Log;
@@ -217,10 +222,11 @@ impl Log {
         Ok(Ticket::new(&self.shared, submitted, records.len()))
     }
 
-    /// Like [`Log::submit_batch`], and stores the producer of the records: `producer_id` gave the first record the
-    /// number `first_sequence`, and the others the numbers after it. After a crash, [`Log::next_sequence`] returns
-    /// the number to continue with. The log checks nothing: the producer must not repeat or skip records. With
-    /// several batches in flight, use [`Log::in_order`].
+    /// Like [`Log::submit_batch`], and stores the producer of the records: `producer_id` gave the
+    /// first record the number `first_sequence`, and the others the numbers after it. After a
+    /// crash, [`Log::next_sequence`] returns the number to continue with. The log checks nothing:
+    /// the producer must not repeat or skip records. With several batches in flight, use
+    /// [`Log::in_order`].
     ///
     /// # Errors
     /// As for [`Log::submit`].
@@ -235,10 +241,11 @@ impl Log {
         Ok(Ticket::new(&self.shared, submitted, records.len()))
     }
 
-    /// Appends a record in memory. It becomes durable with the next durable append, with [`Log::sync`], or when
-    /// enough records are buffered. If no segment can be made for them, for example on a full disk, buffered records
-    /// are dropped, and one call of [`Log::sync`] returns the error. If several threads buffer records, or later
-    /// records depend on earlier ones, use [`Log::in_order`].
+    /// Appends a record in memory. It becomes durable with the next durable append, with
+    /// [`Log::sync`], or when enough records are buffered. If no segment can be made for them, for
+    /// example on a full disk, buffered records are dropped, and one call of [`Log::sync`] returns
+    /// the error. If several threads buffer records, or later records depend on earlier ones, use
+    /// [`Log::in_order`].
     ///
     /// Blocks in the same cases as [`Log::submit`]. [`Log::try_append_buffered`] and
     /// [`Log::append_buffered_async`] do not.
@@ -258,12 +265,12 @@ impl Log {
         Ok(self.shared.try_buffer(record, None)?.map(Buffered))
     }
 
-    /// Waits until the log accepts records that [`OrderedAppender::try_submit_batch`] did not accept. Try again
-    /// afterwards; other threads may have been faster.
+    /// Waits until the log accepts records that [`OrderedAppender::try_submit_batch`] did not
+    /// accept. Try again afterwards; other threads may have been faster.
     ///
     /// # Errors
-    /// As for [`Log::submit`]. If the next segment cannot be prepared, for example on a full disk, this returns the
-    /// reason.
+    /// As for [`Log::submit`]. If the next segment cannot be prepared, for example on a full disk,
+    /// this returns the reason.
     pub fn wait_for_room(&self) -> Result<(), AppendError> {
         self.shared.wait_for_room()
     }
@@ -299,17 +306,18 @@ impl Log {
         self.shared.lock_state().writer.end_lsn()
     }
 
-    /// The durable epochs of the log, oldest first, starting with the epoch of the first record. Two replicas of one
-    /// log have the same epochs up to the point where they diverge. At most the newest 65,536 are known. Without
-    /// replication, each open starts an epoch with its first append.
+    /// The durable epochs of the log, oldest first, starting with the epoch of the first record.
+    /// Two replicas of one log have the same epochs up to the point where they diverge. At most the
+    /// newest 65,536 are known. Without replication, each open starts an epoch with its first
+    /// append.
     #[must_use]
     pub fn epochs(&self) -> Vec<EpochEntry> {
         self.shared.epochs.lock().list()
     }
 
-    /// Drops records before `lsn` and returns the new first LSN. Only whole segments are dropped, so some of the
-    /// records may stay. Records also stay if a checkpoint, a follower or a [`Consumer`](crate::Consumer) needs
-    /// them. A replica keeps what is not known to be committed.
+    /// Drops records before `lsn` and returns the new first LSN. Only whole segments are dropped,
+    /// so some of the records may stay. Records also stay if a checkpoint, a follower or a
+    /// [`Consumer`](crate::Consumer) needs them. A replica keeps what is not known to be committed.
     ///
     /// ```
     /// # use cairnlog_engine::{Log, Lsn};
@@ -321,13 +329,14 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`ChangeError::OutOfRange`] if `lsn` is past `durable_lsn`, `ChangeError::Poisoned` if the log has failed.
+    /// [`ChangeError::OutOfRange`] if `lsn` is past `durable_lsn`, `ChangeError::Poisoned` if the
+    /// log has failed.
     pub fn trim(&self, lsn: Lsn) -> Result<Lsn, ChangeError> {
         self.shared.trim_for(lsn, DropReason::Trim)
     }
 
-    /// Changes [`Config::retain_bytes`] and [`Config::retain_seconds`] until the log is closed. The background work then drops
-    /// what is over the limits.
+    /// Changes [`Config::retain_bytes`] and [`Config::retain_seconds`] until the log is closed. The
+    /// background work then drops what is over the limits.
     ///
     /// # Errors
     /// A limit is 0.
@@ -341,33 +350,37 @@ impl Log {
         Ok(())
     }
 
-    /// What retention and [`Log::trim`] have dropped since the last call, oldest first. Several segments that were
-    /// dropped in a row for one reason are one entry. Only the newest 64 entries are kept. Does not wait for the disk.
+    /// What retention and [`Log::trim`] have dropped since the last call, oldest first. Several
+    /// segments that were dropped in a row for one reason are one entry. Only the newest 64 entries
+    /// are kept. Does not wait for the disk.
     #[must_use]
     pub fn take_dropped(&self) -> Vec<Dropped> {
         self.shared.dropped.take()
     }
 
-    /// Removes every record from `lsn` on, so that the next append gets this LSN. Use this when the end of the log is
-    /// not what was agreed upon. The removed records are first copied to a file beside the log ([`Truncated::fork`]),
-    /// which stays until you delete it. Records appended before the call are made durable first, and appends wait.
-    /// The embedder's checkpoints past `lsn` are removed. Readers past it get [`ReadError::Truncated`](crate::ReadError::Truncated).
+    /// Removes every record from `lsn` on, so that the next append gets this LSN. Use this when the
+    /// end of the log is not what was agreed upon. The removed records are first copied to a file
+    /// beside the log ([`Truncated::fork`]), which stays until you delete it. Records appended
+    /// before the call are made durable first, and appends wait. The embedder's checkpoints past
+    /// `lsn` are removed. Readers past it get
+    /// [`ReadError::Truncated`](crate::ReadError::Truncated).
     ///
-    /// After a crash, the log is either unchanged or fully truncated. It continues in a new epoch, so that removed
-    /// records cannot come back.
+    /// After a crash, the log is either unchanged or fully truncated. It continues in a new epoch,
+    /// so that removed records cannot come back.
     ///
     /// # Errors
-    /// See [`ChangeError`]. Nothing was changed, except after [`ChangeError::Poisoned`]: then the next open finishes
-    /// a truncation that had begun.
+    /// See [`ChangeError`]. Nothing was changed, except after [`ChangeError::Poisoned`]: then the
+    /// next open finishes a truncation that had begun.
     pub fn truncate(&self, lsn: Lsn) -> Result<Truncated, ChangeError> {
         // A replica cannot append the rest of a split batch again: the others have the whole batch.
         self.shared.truncate_with(lsn, !self.shared.config.is_replica, |_| ())
     }
 
-    /// Takes a checkpoint: a state of the embedder that covers exactly the records below `lsn`. `save` writes the
-    /// state, while appends continue. The checkpoint is checksummed and survives a power cut when this returns; a
-    /// crash before that leaves the earlier ones. [`Config::checkpoints_kept`] of them are kept, and trimming and
-    /// retention never pass the oldest one.
+    /// Takes a checkpoint: a state of the embedder that covers exactly the records below `lsn`.
+    /// `save` writes the state, while appends continue. The checkpoint is checksummed and survives
+    /// a power cut when this returns; a crash before that leaves the earlier ones.
+    /// [`Config::checkpoints_kept`] of them are kept, and trimming and retention never pass the
+    /// oldest one.
     ///
     /// At the LSN of the newest checkpoint, the new one replaces it atomically. Readers that have
     /// the old one open continue to read it. [`Log::checkpoint_unless_taken`] keeps it instead.
@@ -381,8 +394,8 @@ impl Log {
     /// ```
     ///
     /// # Errors
-    /// [`ChangeError::OutOfRange`] past `durable_lsn` (sync first), [`ChangeError::Outdated`] before the newest
-    /// checkpoint, [`ChangeError::NotTaken`] if `save` or the disk failed.
+    /// [`ChangeError::OutOfRange`] past `durable_lsn` (sync first), [`ChangeError::Outdated`]
+    /// before the newest checkpoint, [`ChangeError::NotTaken`] if `save` or the disk failed.
     pub fn checkpoint(
         &self,
         lsn: Lsn,
@@ -410,32 +423,36 @@ impl Log {
         self.shared.lock_maintenance().superblock.current().cell.clone()
     }
 
-    /// Replaces the durable user cell. The new content survives a power cut when this returns; a crash leaves the old
-    /// or the new content, never a mix.
+    /// Replaces the durable user cell. The new content survives a power cut when this returns; a
+    /// crash leaves the old or the new content, never a mix.
     ///
     /// # Errors
-    /// [`ChangeError::CellTooLarge`] above 1024 bytes, `ChangeError::Poisoned` if the log has failed.
+    /// [`ChangeError::CellTooLarge`] above 1024 bytes, `ChangeError::Poisoned` if the log has
+    /// failed.
     pub fn set_cell(&self, cell: &[u8]) -> Result<(), ChangeError> {
         check_cell(cell)?;
         self.shared.change_superblock(|store| store.change(|s| s.cell = cell.to_vec()))
     }
 
-    /// The first damaged place of each sealed segment that this node cannot repair itself. Get these records from
-    /// another replica (see [`Replica::repair_segment`](crate::Replica::repair_segment)), restore them, or close the
-    /// log and repair the directory.
+    /// The first damaged place of each sealed segment that this node cannot repair itself. Get
+    /// these records from another replica (see
+    /// [`Replica::repair_segment`](crate::Replica::repair_segment)), restore them, or close the log
+    /// and repair the directory.
     #[must_use]
     pub fn damage(&self) -> Vec<Corruption> {
         self.shared.scrub.damage()
     }
 
-    /// Dates records and measures their age by this clock from now on: milliseconds since 1970. Default: the system's
-    /// clock. For replicas that compare their clocks. It is called for each batch, under a lock of the log, so it must
-    /// not use the log. Only the first call has an effect.
+    /// Dates records and measures their age by this clock from now on: milliseconds since 1970.
+    /// Default: the system's clock. For replicas that compare their clocks. It is called for each
+    /// batch, under a lock of the log, so it must not use the log. Only the first call has an
+    /// effect.
     pub fn set_wall_clock(&self, now_ms: impl Fn() -> u64 + Send + Sync + 'static) {
         let _is_set = self.shared.wall_clock.set(WallClock(Box::new(now_ms)));
     }
 
-    /// The date of the newest batch, in milliseconds since 1970; 0 if there is none. No later batch gets an earlier date.
+    /// The date of the newest batch, in milliseconds since 1970; 0 if there is none. No later batch
+    /// gets an earlier date.
     #[must_use]
     pub fn newest_time_ms(&self) -> u64 {
         self.shared.lock_state().writer.time_ms
@@ -470,8 +487,8 @@ impl Log {
         }
     }
 
-    /// Makes all appended records durable and closes the log, for every clone: their appends then fail with
-    /// [`AppendError::Closed`]. Closing another clone returns the same result.
+    /// Makes all appended records durable and closes the log, for every clone: their appends then
+    /// fail with [`AppendError::Closed`]. Closing another clone returns the same result.
     ///
     /// # Errors
     /// The reason why the last records may not be durable.

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The log sequence number of a record: 1, 2, 3 ... without gaps.
 ///
-/// As the end of a range (`end_lsn`, `durable_lsn`, `commit_lsn`) it is the first LSN after the range.
+/// As the end of a range (`end_lsn`, `durable_lsn`, `commit_lsn`) it is the first LSN after the
+/// range.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]

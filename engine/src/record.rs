@@ -1,5 +1,6 @@
-//! Records as readers get them. A record shares the memory that its batch was read into, and keeps it alive.
-//! Records of the newest batches are copied instead: these are in write buffers of several MiB.
+//! Records as readers get them. A record shares the memory that its batch was read into, and keeps
+//! it alive. Records of the newest batches are copied instead: these are in write buffers of
+//! several MiB.
 
 use std::fmt;
 use std::ops::{Deref, Range};
@@ -22,7 +23,8 @@ pub struct Record {
     pub lsn: Lsn,
     /// The epoch in which it was written.
     pub epoch: Epoch,
-    /// Wall clock of its batch, in milliseconds since 1970. Never less than that of an earlier record.
+    /// Wall clock of its batch, in milliseconds since 1970. Never less than that of an earlier
+    /// record.
     pub time_ms: u64,
     pub(crate) batch: BatchBytes,
     pub(crate) place: Range<usize>,
@@ -63,7 +65,8 @@ pub struct RecordRef<'a> {
     pub lsn: Lsn,
     /// The epoch in which it was written.
     pub epoch: Epoch,
-    /// Wall clock of its batch, in milliseconds since 1970. Never less than that of an earlier record.
+    /// Wall clock of its batch, in milliseconds since 1970. Never less than that of an earlier
+    /// record.
     pub time_ms: u64,
     pub(crate) bytes: &'a [u8],
 }

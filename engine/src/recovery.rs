@@ -7,10 +7,11 @@
 //!  V1. A tail is called torn only if it lies after all evidence of durability, and within
 //!      `inflight_bytes_max`.
 //!                                                               test `the_table_is_complete`
-//!  V2. Nothing is changed before the verdict. After `Damaged` or `LostDurable` nothing is changed at all,
-//!      unless a replica may discard the damage (`log::damage`).
+//!  V2. Nothing is changed before the verdict. After `Damaged` or `LostDurable` nothing is changed
+//!      at all, unless a replica may discard the damage (`log::damage`).
 //!  V3. If recovery crashes at any step, the next recovery has the same outcome.
-//!                                                 test `crash_during_recovery` in tests/power_cut.rs
+//!                                                 test `crash_during_recovery` in
+//!                                                 tests/power_cut.rs
 
 mod cut;
 mod examine;
@@ -65,17 +66,19 @@ pub(crate) struct Examined {
     pub(crate) before_loss: Option<LogPosition>,
     /// Damage that is certain without the decision table.
     pub(crate) corruption: Option<Corruption>,
-    /// The highest `durable_lsn` in any scanned batch, or the end of the last sealed segment if that is higher.
+    /// The highest `durable_lsn` in any scanned batch, or the end of the last sealed segment if
+    /// that is higher.
     pub(crate) newest_durable_lsn: Lsn,
     /// The facts about the end, for the decision table.
     pub(crate) facts: TailFacts,
-    /// Blocks (segment, offset) after the end that a cut has to zero: a batch or header of this log starts
-    /// there, possibly one that an earlier cut made void.
+    /// Blocks (segment, offset) after the end that a cut has to zero: a batch or header of this log
+    /// starts there, possibly one that an earlier cut made void.
     pub(crate) remains: Vec<(u64, u64)>,
-    /// Unreadable blocks (segment, offset) after the end: in an unused segment, in `remains`, or after an
-    /// unfinished cut.
+    /// Unreadable blocks (segment, offset) after the end: in an unused segment, in `remains`, or
+    /// after an unfinished cut.
     pub(crate) unreadable: Vec<(u64, u64)>,
-    /// Whether a replica would discard data because a block was unreadable. A later read may succeed.
+    /// Whether a replica would discard data because a block was unreadable. A later read may
+    /// succeed.
     pub(crate) is_in_doubt: bool,
     /// Segment files older than the oldest segment of the log.
     pub(crate) trimmed: Vec<u64>,
@@ -116,7 +119,8 @@ pub(crate) fn decide(facts: &TailFacts) -> Verdict {
     let recognized = facts.recognized > 0;
     let within = facts.farthest_bytes <= facts.inflight_bytes_max;
     let TailFacts { segment, offset, lsn, .. } = *facts;
-    // An operator has to look at the file that does not continue the log, or else at the end of the chain.
+    // An operator has to look at the file that does not continue the log, or else at the end of the
+    // chain.
     let place = match facts.suspect {
         Some((segment, fault)) => (segment, 0, fault),
         None => (segment, offset, facts.fault.unwrap_or(Fault::Chain)),

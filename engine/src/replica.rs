@@ -1,20 +1,25 @@
-//! The log as one of several replicas: promises, epochs that start on request, and pieces of the log for and from
-//! other replicas. The replication crate decides who leads and what is sent.
+//! The log as one of several replicas: promises, epochs that start on request, and pieces of the
+//! log for and from other replicas. The replication crate decides who leads and what is sent.
 //!
 //! Invariants
-//!  A1. A promise is in both copies of the superblock before it is answered, and promised epochs only increase.
-//!                                             tests `a_promise_survives_a_power_cut`, `promised_epochs_only_increase`
+//!  A1. A promise is in both copies of the superblock before it is answered, and promised epochs
+//!      only increase.
+//!                                             tests `a_promise_survives_a_power_cut`,
+//!                                             `promised_epochs_only_increase`
 //!  A2. Nothing is appended in an epoch that was not promised, by this replica or another.
-//!                                                                  test `a_follower_accepts_only_the_promised_epoch`
+//!                                                                  test
+//!                                                                  `a_follower_accepts_only_the_promised_epoch`
 //!  A3. Data of another replica is stored byte for byte at the same place.
 //!                                                                  test `replicas_are_identical`
 //!
 //!
-//! A new lineage starts if one replica continues alone, because the others are lost for good, or without the newest records. An
-//! operator decides that.
+//! A new lineage starts if one replica continues alone, because the others are lost for good, or
+//! without the newest records. An operator decides that.
 //!
-//! Crash: as for any log. An open starts no epoch. The directory has the old lineage and all its records, or the new one.
-//!                       tests `a_new_lineage_survives_a_power_cut`, `a_power_cut_at_every_operation_of_a_rollback`
+//! Crash: as for any log. An open starts no epoch. The directory has the old lineage and all its
+//! records, or the new one.
+//!                       tests `a_new_lineage_survives_a_power_cut`,
+//!                       `a_power_cut_at_every_operation_of_a_rollback`
 
 mod appending;
 mod raw_reader;
@@ -47,8 +52,8 @@ pub use crate::replica::segment_repair::{
 pub use crate::wal::replication_buffer::{BufferRead, BufferedPiece, LogEvent};
 pub use crate::wal::scan::LogPosition;
 
-/// A log that is one of several replicas. For reading, checkpoints, trimming, and appending while it leads, use its
-/// [`Log`](Replica::log).
+/// A log that is one of several replicas. For reading, checkpoints, trimming, and appending while
+/// it leads, use its [`Log`](Replica::log).
 #[derive(Debug)]
 pub struct Replica {
     log: Log,
@@ -89,15 +94,16 @@ impl Identity {
 }
 
 layout! {
-    /// An epoch and the position where it began. Replicas compare these to find where their logs diverge.
+    /// An epoch and the position where it began. Replicas compare these to find where their logs
+    /// diverge.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct EpochBoundary {
         /// The epoch.
         pub epoch: Epoch,
         /// The leader of the epoch.
         pub start: EpochStart,
-        /// End of the preceding batch as segment and offset; both are 0 at the start of the log. If that batch was
-        /// trimmed, the place of the epoch start.
+        /// End of the preceding batch as segment and offset; both are 0 at the start of the log. If
+        /// that batch was trimmed, the place of the epoch start.
         pub after: (u64, u64),
     }
 }
@@ -119,8 +125,9 @@ layout! {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PromiseError {
-    /// The promise that stands, which was not changed, does not allow this. A new promise needs a later epoch and a
-    /// leader. An epoch is started only if it was promised to this open, and not started before.
+    /// The promise that stands, which was not changed, does not allow this. A new promise needs a
+    /// later epoch and a leader. An epoch is started only if it was promised to this open, and not
+    /// started before.
     #[error("the current promise is epoch {} to node {}; a later epoch is needed", .0.epoch, .0.leader.node)]
     Promised(Promise),
     /// The disk failed; see [`AppendError::Poisoned`].
@@ -205,9 +212,9 @@ impl Replica {
         self.shared().epoch()
     }
 
-    /// Promises an epoch to a leader, durably. The epoch must be later than all promised ones; repeating the latest
-    /// promise changes nothing. Before a new promise is stored, this replica stops leading, and everything it has
-    /// accepted becomes durable.
+    /// Promises an epoch to a leader, durably. The epoch must be later than all promised ones;
+    /// repeating the latest promise changes nothing. Before a new promise is stored, this replica
+    /// stops leading, and everything it has accepted becomes durable.
     ///
     /// # Errors
     /// [`PromiseError::Promised`] if another promise stands.
@@ -239,8 +246,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Stops accepting records: appends fail with [`AppendError::NotLeading`]. Accepted records are still written;
-    /// [`Log::sync`] waits for them.
+    /// Stops accepting records: appends fail with [`AppendError::NotLeading`]. Accepted records are
+    /// still written; [`Log::sync`] waits for them.
     pub fn follow(&self) {
         self.shared().lock_state().writer.stop_leading();
     }
@@ -251,17 +258,18 @@ impl Replica {
         self.shared().lock_state().writer.leads()
     }
 
-    /// The durable records that this directory has lost, as found by an open that was allowed to continue without
-    /// them; `None` if nothing is missing. This persists until [`clear_data_loss`](Replica::clear_data_loss). Such a
-    /// replica may promise, but must not count for anything else: it may have acknowledged what it lacks.
+    /// The durable records that this directory has lost, as found by an open that was allowed to
+    /// continue without them; `None` if nothing is missing. This persists until
+    /// [`clear_data_loss`](Replica::clear_data_loss). Such a replica may promise, but must not
+    /// count for anything else: it may have acknowledged what it lacks.
     #[must_use]
     pub fn missing(&self) -> Option<Missing> {
         let maintenance = self.shared().lock_maintenance();
         Some(maintenance.superblock.current().missing).filter(|m| m.end_lsn > Lsn::NONE)
     }
 
-    /// Records durably that nothing is missing anymore: this replica has fetched everything that it had acknowledged
-    /// and that is part of the log.
+    /// Records durably that nothing is missing anymore: this replica has fetched everything that it
+    /// had acknowledged and that is part of the log.
     ///
     /// # Errors
     /// As for [`Log::set_cell`]. The change may or may not be stored.
@@ -276,8 +284,8 @@ impl Replica {
         self.shared().lock_state().writer.end
     }
 
-    /// The durable end of the log. If a repair marked the last records as lost, the position before them: another
-    /// replica may have them.
+    /// The durable end of the log. If a repair marked the last records as lost, the position before
+    /// them: another replica may have them.
     #[must_use]
     pub fn durable_place(&self) -> LogPosition {
         let place = self.shared().lock_state().writer.durable;
@@ -287,15 +295,15 @@ impl Replica {
         }
     }
 
-    /// Records below this LSN are committed, as far as this replica knows, and are never removed. After an open this
-    /// is the last stored value, which may be lower than the real one.
+    /// Records below this LSN are committed, as far as this replica knows, and are never removed.
+    /// After an open this is the last stored value, which may be lower than the real one.
     #[must_use]
     pub fn commit_lsn(&self) -> Lsn {
         self.shared().commit_lsn()
     }
 
-    /// Notes that records below this LSN are committed. This is not durable yet when the call returns. A lower value
-    /// has no effect.
+    /// Notes that records below this LSN are committed. This is not durable yet when the call
+    /// returns. A lower value has no effect.
     pub fn set_commit_lsn(&self, lsn: Lsn) {
         let shared = self.shared();
         let before = shared.commit_lsn.fetch_max(lsn.get(), Ordering::AcqRel);
@@ -317,34 +325,38 @@ impl Replica {
         self.shared().segments.last().map_or(Lsn::NONE, |last| last.header.base_lsn)
     }
 
-    /// The position before the first segment. Its epoch is 0 at the start of a log, and if it is unknown.
+    /// The position before the first segment. Its epoch is 0 at the start of a log, and if it is
+    /// unknown.
     #[must_use]
     pub fn front_place(&self) -> LogPosition {
         self.shared().front()
     }
 
-    /// Keeps this segment and later ones for other replicas, as long as that costs at most `bytes_max` bytes of
-    /// segments that would otherwise be dropped. Beyond that the oldest ones go. [`u64::MAX`] keeps nothing; this is
-    /// the initial state without [`Config::awaits_retain_from`].
+    /// Keeps this segment and later ones for other replicas, as long as that costs at most
+    /// `bytes_max` bytes of segments that would otherwise be dropped. Beyond that the oldest ones
+    /// go. [`u64::MAX`] keeps nothing; this is the initial state without
+    /// [`Config::awaits_retain_from`].
     pub fn retain_from(&self, segment: u64, bytes_max: u64) {
         self.shared().retention.set(segment, bytes_max);
     }
 
-    /// Keeps the dead records of streams from this LSN on, because another replica may need them; see
-    /// [`Config::undo_seconds`]. There is no limit in bytes. [`Lsn::MAX`] keeps none; this is the initial state.
+    /// Keeps the dead records of streams from this LSN on, because another replica may need them;
+    /// see [`Config::undo_seconds`]. There is no limit in bytes. [`Lsn::MAX`] keeps none; this is
+    /// the initial state.
     pub fn retain_dead_from(&self, lsn: Lsn) {
         self.shared().retention.dead_lsn.store(lsn.get(), Ordering::Release);
     }
 
-    /// The pieces after a position (segment and offset), durable or not: at least one, and at most `bytes_max` bytes
-    /// if there are several.
+    /// The pieces after a position (segment and offset), durable or not: at least one, and at most
+    /// `bytes_max` bytes if there are several.
     #[must_use]
     pub fn read_buffer(&self, from: (u64, u64), bytes_max: usize) -> BufferRead {
         self.shared().replication_buffer.read(from, bytes_max)
     }
 
-    /// Sets a callback for [`LogEvent`]s. Appending threads and threads of the log call it: it must be quick and must
-    /// not call the log. One call may stand for several events. Returns false if a callback was set before.
+    /// Sets a callback for [`LogEvent`]s. Appending threads and threads of the log call it: it must
+    /// be quick and must not call the log. One call may stand for several events. Returns false if
+    /// a callback was set before.
     pub fn notify(&self, notify: Box<dyn Fn(LogEvent) + Send + Sync>) -> bool {
         self.shared().replication_buffer.set_notify(notify)
     }
@@ -376,8 +388,9 @@ impl Replica {
         self.shared().holds(place)
     }
 
-    /// The digests of sealed segments from number `from` on, oldest first, at most `max`. Only segments before a
-    /// committed record are included, and only if the scrub has computed the digest. Does not wait for the disk.
+    /// The digests of sealed segments from number `from` on, oldest first, at most `max`. Only
+    /// segments before a committed record are included, and only if the scrub has computed the
+    /// digest. Does not wait for the disk.
     #[must_use]
     pub fn digests(&self, from: u64, max: usize) -> Vec<SealedDigest> {
         let shared = self.shared();
@@ -392,17 +405,18 @@ impl Replica {
         known.take(max).collect()
     }
 
-    /// Damaged sealed segments that this node cannot repair itself, oldest first; see [`Log::damage`]. Includes
-    /// segments that are not known to be committed: the leader may have to say so, and cannot be followed while an
-    /// epoch start is damaged. Does not wait for the disk.
+    /// Damaged sealed segments that this node cannot repair itself, oldest first; see
+    /// [`Log::damage`]. Includes segments that are not known to be committed: the leader may have
+    /// to say so, and cannot be followed while an epoch start is damaged. Does not wait for the
+    /// disk.
     #[must_use]
     pub fn damaged_segments(&self) -> Vec<u64> {
         self.shared().scrub.damage().iter().map(|damage| damage.segment).collect()
     }
 
-    /// Starts the repair of a damaged sealed segment with data of other replicas. [`SegmentRepair::wanted`] returns
-    /// the missing range, and [`Replica::read_range`] reads it on another node. Reads this replica's copy of the
-    /// segment.
+    /// Starts the repair of a damaged sealed segment with data of other replicas.
+    /// [`SegmentRepair::wanted`] returns the missing range, and [`Replica::read_range`] reads it on
+    /// another node. Reads this replica's copy of the segment.
     ///
     /// # Errors
     /// See [`SegmentRepairError`].
@@ -419,8 +433,8 @@ impl Replica {
         newest.map(|started| begun(shared, started)).collect()
     }
 
-    /// Removes everything after a position and keeps it in a fork. Like [`Log::truncate`], but cuts at the end of a
-    /// batch, also if batches without records follow.
+    /// Removes everything after a position and keeps it in a fork. Like [`Log::truncate`], but cuts
+    /// at the end of a batch, also if batches without records follow.
     ///
     /// # Errors
     /// As for [`Log::truncate`]; [`ChangeError::NoSuchPlace`] if no batch of this log ends there.
@@ -456,14 +470,16 @@ pub struct NewLineage {
 }
 
 impl Replica {
-    /// Makes this replica the first one of a new lineage, with `cell` as its user cell, in one durable change.
-    /// Nothing counts as missing anymore ([`Replica::missing`]). A state of another replica ([`Replica::state_lsn`])
-    /// that is ahead of this log is removed, because its records are lost.
+    /// Makes this replica the first one of a new lineage, with `cell` as its user cell, in one
+    /// durable change. Nothing counts as missing anymore ([`Replica::missing`]). A state of another
+    /// replica ([`Replica::state_lsn`]) that is ahead of this log is removed, because its records
+    /// are lost.
     ///
     /// The open log keeps its old ids: close it and open it again.
     ///
     /// # Errors
-    /// As for [`Log::set_cell`](crate::Log::set_cell), and for [`Replica::truncate_to`] if a state is removed.
+    /// As for [`Log::set_cell`](crate::Log::set_cell), and for [`Replica::truncate_to`] if a state
+    /// is removed.
     pub fn begin_lineage(&self, new: NewLineage, cell: &[u8]) -> Result<(), ChangeError> {
         self.change_lineage(change_to(new, cell)?)
     }
@@ -490,12 +506,13 @@ impl Replica {
         shared.change_superblock(|store| store.change(change))
     }
 
-    /// Like [`Replica::begin_lineage`], and removes every record from `lsn` on, committed or not, in the same durable
-    /// change. The removed records are kept in a fork, as by [`Log::truncate`](crate::Log::truncate).
+    /// Like [`Replica::begin_lineage`], and removes every record from `lsn` on, committed or not,
+    /// in the same durable change. The removed records are kept in a fork, as by
+    /// [`Log::truncate`](crate::Log::truncate).
     ///
     /// # Errors
-    /// As for [`Log::truncate`](crate::Log::truncate). After [`ChangeError::BeforeCheckpoints`], make a checkpoint there
-    /// with [`Replica::checkpoint_earlier`].
+    /// As for [`Log::truncate`](crate::Log::truncate). After [`ChangeError::BeforeCheckpoints`],
+    /// make a checkpoint there with [`Replica::checkpoint_earlier`].
     pub fn roll_back(
         &self,
         lsn: Lsn,
@@ -517,8 +534,8 @@ impl Replica {
         })
     }
 
-    /// Takes a checkpoint of a state before the newest checkpoint. [`Replica::roll_back`] to `lsn` then keeps it. The
-    /// next regular checkpoint may remove it.
+    /// Takes a checkpoint of a state before the newest checkpoint. [`Replica::roll_back`] to `lsn`
+    /// then keeps it. The next regular checkpoint may remove it.
     ///
     /// # Errors
     /// As for [`Log::checkpoint`](crate::Log::checkpoint), except [`ChangeError::Outdated`].

@@ -1,25 +1,31 @@
-//! Scrubs sealed segments: gives each a digest and parity, and later finds and repairs damage before a reader does. Its
-//! thread also packs old segments (`packing`).
+//! Scrubs sealed segments: gives each a digest and parity, and later finds and repairs damage
+//! before a reader does. Its thread also packs old segments (`packing`).
 //!
-//! Owns the scrub of an open log: its pace, its rounds, its findings, and the replacement of damaged segment files.
-//! `parity` owns the parity files. `repair` works on logs that no process has open.
+//! Owns the scrub of an open log: its pace, its rounds, its findings, and the replacement of
+//! damaged segment files. `parity` owns the parity files. `repair` works on logs that no process
+//! has open.
 //!
 //! Invariants
-//!  B1. Parity is computed only from batches that were verified in the same pass, so damage is never protected.
+//!  B1. Parity is computed only from batches that were verified in the same pass, so damage is
+//!      never protected.
 //!                                                          test `a_damaged_segment_gets_no_parity`
-//!  B2. Records that differ from those whose digest was taken are damage, even with valid checksums. They get no
-//!      new parity.
+//!  B2. Records that differ from those whose digest was taken are damage, even with valid
+//!      checksums. They get no new parity.
 //!                                                          test `d12_changed_records_are_detected`
 //!  B3. A damaged segment is replaced only by a file that was synced and read back.
-//!                                                          test `a_power_cut_while_a_segment_is_repaired`
-//!  B4. A finding counts only if the log still has the segment, checked while no file changes. The scrub does not
-//!      keep files from being recycled or cut.
-//!                              tests `a_scrubbed_segment_can_be_recycled`, `a_scrub_ignores_truncated_blocks`
-//!  B5. One thread at a time scrubs a segment.                 test `a_power_cut_while_two_scrub_at_once`
+//!                                                          test
+//!                                                          `a_power_cut_while_a_segment_is_repaired`
+//!  B4. A finding counts only if the log still has the segment, checked while no file changes. The
+//!      scrub does not keep files from being recycled or cut.
+//!                              tests `a_scrubbed_segment_can_be_recycled`,
+//!                              `a_scrub_ignores_truncated_blocks`
+//!  B5. One thread at a time scrubs a segment.
+//!      test `a_power_cut_while_two_scrub_at_once`
 //!
-//! Bounds: one piece, one batch and the parity encoder; slabs only during a repair; `scrub_bytes_per_second`.
-//! Threads: the scrub thread, and callers that ask for a scrub; they take turns. A log without threads scrubs only
-//! on request.
+//! Bounds: one piece, one batch and the parity encoder; slabs only during a repair;
+//! `scrub_bytes_per_second`.
+//! Threads: the scrub thread, and callers that ask for a scrub; they take turns. A log without
+//! threads scrubs only on request.
 //! Crash: temporary files, which the next open removes.
 
 mod packing;
@@ -45,11 +51,11 @@ use crate::{ChangeError, Corruption, Fault, IoFailure, Log, Lsn, ReadError};
 
 /// The lowest priority, so that the scrub does not delay other threads.
 const NICE: i32 = 19;
-/// While records are appended, the scrub runs at its rate divided by this number. An append may have to wait until a piece
-/// is read and checked. If 1 in 100 does, p99 shows it.
+/// While records are appended, the scrub runs at its rate divided by this number. An append may
+/// have to wait until a piece is read and checked. If 1 in 100 does, p99 shows it.
 const BUSY_DIVISOR: u64 = 32;
-/// With so many segments that wait for parity or for being packed, the scrub runs at its full rate, and with half of them at
-/// half of it. So it keeps up with the load.
+/// With so many segments that wait for parity or for being packed, the scrub runs at its full rate,
+/// and with half of them at half of it. So it keeps up with the load.
 const BACKLOG_SEGMENTS: u64 = 256;
 const PIECE_BYTES: usize = 32 << 10;
 /// Pause before the scrub takes its turn while a repair or a truncation waits for it.
@@ -58,10 +64,12 @@ const YIELD_PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Pause between two checks for work.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two searches for missing files. Listing the 32,768 files of a log of 1 TiB takes about 20 ms.
+/// Time between two searches for missing files. Listing the 32,768 files of a log of 1 TiB takes
+/// about 20 ms.
 const LIST_INTERVAL_MS: u64 = 10_000;
 
-/// A file that is read in small pieces at a limited rate, so that other requests do not wait behind a long read.
+/// A file that is read in small pieces at a limited rate, so that other requests do not wait behind
+/// a long read.
 struct PacedFile<'a> {
     shared: &'a LogShared,
     segment: &'a Arc<Segment>,
@@ -101,7 +109,8 @@ impl PacedFile<'_> {
         let rate = if is_free { rate } else { rate / BACKLOG_SEGMENTS * part };
         let takes = Duration::from_micros(read.saturating_mul(1_000_000) / rate.max(1));
         self.due.set(self.due.get().max(Instant::now()) + takes);
-        // Nothing waits for the disk meanwhile. A repair or a truncation that waits for the turn ends the pause.
+        // Nothing waits for the disk meanwhile. A repair or a truncation that waits for the turn
+        // ends the pause.
         while !self.shared.threads.is_stopping()
             && self.shared.scrub.wanted.load(Ordering::SeqCst) == 0
             && let Some(rest) = self.due.get().checked_duration_since(Instant::now())
@@ -112,8 +121,8 @@ impl PacedFile<'_> {
         }
     }
 
-    /// False if the log stops or has failed, or if it dropped the segment, whose file may be overwritten by now. Call
-    /// this after each read, before using the bytes.
+    /// False if the log stops or has failed, or if it dropped the segment, whose file may be
+    /// overwritten by now. Call this after each read, before using the bytes.
     fn should_continue(&self) -> bool {
         !self.shared.threads.is_stopping()
             && self.shared.segments.has(self.segment)
@@ -125,7 +134,8 @@ impl LogShared {
     /// The scrub thread. Runs until the log stops.
     pub(crate) fn run_scrub_thread(&self) {
         let _guard = self.poison_on_panic();
-        // On Linux this applies to this thread only. If it is refused, the scrub competes with appends.
+        // On Linux this applies to this thread only. If it is refused, the scrub competes with
+        // appends.
         let _ = rustix::process::nice(NICE);
         let interval = Duration::from_secs(self.config.scrub_interval_seconds);
         let mut round_ended = Instant::now();
@@ -151,8 +161,8 @@ impl LogShared {
         }
     }
 
-    /// Protects every sealed segment that is not protected yet, except those with known damage. On a full disk, they only get
-    /// the digests that they need to be packed.
+    /// Protects every sealed segment that is not protected yet, except those with known damage. On
+    /// a full disk, they only get the digests that they need to be packed.
     pub(crate) fn protect_all(&self) {
         for segment in self.segments.unprotected() {
             let is_known_damaged = self.scrub.damage.lock().contains_key(&segment.number());
@@ -223,7 +233,8 @@ impl LogShared {
         }
     }
 
-    /// Finds sealed segments whose files were removed by others, long before the next scrub of all segments.
+    /// Finds sealed segments whose files were removed by others, long before the next scrub of all
+    /// segments.
     fn find_missing(&self) {
         let Ok(names) = self.disk.names() else { return };
         let there: BTreeSet<u64> = names.iter().filter_map(|name| parse_file_name(name)).collect();
@@ -247,8 +258,8 @@ impl LogShared {
         self.note_damage(segment, segment.damage(0, Fault::Missing));
     }
 
-    /// Records the error that a reader got from a sealed segment at or before `lsn`, unless damage of that segment
-    /// is known.
+    /// Records the error that a reader got from a sealed segment at or before `lsn`, unless damage
+    /// of that segment is known.
     pub(crate) fn note_unread(&self, lsn: Lsn, error: &ReadError) {
         let found = match error {
             ReadError::Corrupt(corruption) => self.segments.get(corruption.segment),
@@ -271,7 +282,8 @@ impl LogShared {
         }
     }
 
-    /// Takes the turn to replace segments. Fails if the disk does not answer the thread that has it.
+    /// Takes the turn to replace segments. Fails if the disk does not answer the thread that has
+    /// it.
     pub(crate) fn take_scrub_turn(&self) -> Result<MutexGuard<'_, ()>, IoFailure> {
         self.scrub.wanted.fetch_add(1, Ordering::SeqCst);
         let turn = self.lock_in_time(&self.scrub.turn, &self.scrub.answered_ms);
@@ -293,14 +305,15 @@ impl LogShared {
         self.paced(segment, &**file).pause(read);
     }
 
-    /// A separate handle, which does not keep the file from being recycled. The scrub is slow, and the log may drop
-    /// the segment meanwhile. Without a file to recycle, the next segment would be written twice.
+    /// A separate handle, which does not keep the file from being recycled. The scrub is slow, and
+    /// the log may drop the segment meanwhile. Without a file to recycle, the next segment would be
+    /// written twice.
     fn open_for_scrub(&self, segment: &Segment) -> io::Result<Arc<dyn DiskFile>> {
         open_segment(&*self.disk, segment.number(), Access::Read)
     }
 
-    /// Compares a segment with its parity, and repairs the segment. `None` if new parity has to be written, because
-    /// there is none or it is damaged.
+    /// Compares a segment with its parity, and repairs the segment. `None` if new parity has to be
+    /// written, because there is none or it is damaged.
     fn check_parity(&self, segment: &Arc<Segment>) -> io::Result<Option<Found>> {
         if !segment.has_parity() {
             return Ok(None);
@@ -330,7 +343,8 @@ impl LogShared {
                     return Ok(match self.read_once(segment, &file, None)? {
                         // The parity belongs to other bytes, and is useless.
                         Ok(digest) if digest == parity.header.digest => None,
-                        // The records are valid, but not those that were sealed. Only the parity shows that, so it stays.
+                        // The records are valid, but not those that were sealed. Only the parity
+                        // shows that, so it stays.
                         Ok(_) => Some(not_sealed(segment)),
                         Err(found) => Some(found),
                     });
@@ -355,8 +369,8 @@ impl LogShared {
         Ok(Some(Found::Whole))
     }
 
-    /// Whether the log still has the segment, so that the bytes were read from it. Takes the lock, because a
-    /// truncation writes to files before it changes the table of segments.
+    /// Whether the log still has the segment, so that the bytes were read from it. Takes the lock,
+    /// because a truncation writes to files before it changes the table of segments.
     fn still_has(&self, segment: &Arc<Segment>) -> io::Result<bool> {
         let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
         Ok(self.segments.has(segment))
@@ -479,9 +493,10 @@ impl LogShared {
 }
 
 impl Log {
-    /// Reads every sealed segment, repairs damage that parity covers, and returns when it is done. It reads at most
-    /// [`Config::scrub_bytes_per_second`](crate::Config::scrub_bytes_per_second), and less while records are appended; with 0
-    /// there, it does not pause. [`Log::stats`] and [`Log::damage`] have the result.
+    /// Reads every sealed segment, repairs damage that parity covers, and returns when it is done.
+    /// It reads at most [`Config::scrub_bytes_per_second`](crate::Config::scrub_bytes_per_second),
+    /// and less while records are appended; with 0 there, it does not pause. [`Log::stats`] and
+    /// [`Log::damage`] have the result.
     ///
     /// # Errors
     /// [`ChangeError::Poisoned`].

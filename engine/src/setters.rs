@@ -1,6 +1,7 @@
 //! `setters!`: chained setters for the public fields of an options type.
 
-/// Writes one method for each line: `with_name(field: Type)`, or `with_name(field: Type => value)` to convert it.
+/// Writes one method for each line: `with_name(field: Type)`, or `with_name(field: Type => value)`
+/// to convert it.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! setters {

@@ -53,9 +53,11 @@ pub struct Stats {
     pub units_mended: u64,
     /// Batches that readers got only with the help of parity.
     pub mended_reads: u64,
-    /// Segments with damage that this node cannot repair itself; see [`Log::damage`](crate::Log::damage).
+    /// Segments with damage that this node cannot repair itself; see
+    /// [`Log::damage`](crate::Log::damage).
     pub segments_damaged: u64,
-    /// How often the scrub or a reader found such damage. A segment that was repaired in between counts again.
+    /// How often the scrub or a reader found such damage. A segment that was repaired in between
+    /// counts again.
     pub damage_found: u64,
     /// Segments repaired with data of other replicas; see
     /// [`Replica::repair_segment`](crate::Replica::repair_segment).

@@ -1,10 +1,12 @@
-//! What the threads of an open log meet at: locks, atomics, threads, the clock of waits, and the futex.
+//! What the threads of an open log meet at: locks, atomics, threads, the clock of waits, and the
+//! futex.
 //!
-//! Chooses their implementation. Every normal build takes locks from `parking_lot`, which have no lock poisoning,
-//! atomics and threads from `std`, and the kernel's futex. A test build with `--cfg shuttle` takes those of a model
-//! checker, which runs one thread at a time and picks the next one at each of these calls: see `log::interleavings`.
-//! [`plain`] has locks that the model checker does not see: for data that no thread holds or waits for across such a
-//! call, such as the pool of buffers.
+//! Chooses their implementation. Every normal build takes locks from `parking_lot`, which have no
+//! lock poisoning, atomics and threads from `std`, and the kernel's futex. A test build with
+//! `--cfg shuttle` takes those of a model checker, which runs one thread at a time and picks the
+//! next one at each of these calls: see `log::interleavings`. [`plain`] has locks that the model
+//! checker does not see: for data that no thread holds or waits for across such a call, such as the
+//! pool of buffers.
 //!
 //! Threads: any.
 
@@ -55,8 +57,8 @@ mod platform {
     pub(crate) struct Futex(atomic::AtomicU32);
 
     impl Futex {
-        /// Sleeps while the word is `expected`, and returns true after a time-out. It may also return early: check
-        /// the word again.
+        /// Sleeps while the word is `expected`, and returns true after a time-out. It may also
+        /// return early: check the word again.
         pub(crate) fn wait(&self, expected: u32, timeout: Option<Duration>) -> bool {
             let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
             let flags = futex::Flags::PRIVATE;

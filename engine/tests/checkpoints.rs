@@ -50,7 +50,8 @@ fn newest_text(log: &Log) -> Option<(Lsn, String)> {
     Some((checkpoint.lsn(), text))
 }
 
-/// With `trim_needs_checkpoint`, the first record stays until two checkpoints exist, because one may be damaged.
+/// With `trim_needs_checkpoint`, the first record stays until two checkpoints exist, because one
+/// may be damaged.
 #[test]
 fn nothing_is_trimmed_before_there_are_two_checkpoints() {
     let disk = SimDisk::new(1);
@@ -94,8 +95,8 @@ fn trim_stops_at_the_oldest_checkpoint() {
     assert!(log.trim(log.durable_lsn()).expect("the records are durable") <= second);
 }
 
-/// D8: a damaged checkpoint is written again if it is taken again. Otherwise it does not count as one of the two that
-/// are kept.
+/// D8: a damaged checkpoint is written again if it is taken again. Otherwise it does not count as
+/// one of the two that are kept.
 #[test]
 fn a_damaged_checkpoint_is_not_counted() {
     for is_taken_again in [false, true] {
@@ -161,7 +162,8 @@ fn retention_stops_at_the_oldest_checkpoint() {
     assert_eq!(log.first_lsn(), Lsn::FIRST, "the records after the checkpoint are needed");
 }
 
-/// The records after a checkpoint must not be dropped while it is being saved, even if it is the first one.
+/// The records after a checkpoint must not be dropped while it is being saved, even if it is the
+/// first one.
 #[test]
 fn the_records_after_an_unfinished_checkpoint_stay() {
     let disk = SimDisk::new(1);
@@ -183,7 +185,8 @@ fn the_records_after_an_unfinished_checkpoint_stay() {
     assert!(log.first_lsn() <= lsn, "the records after the checkpoint exist");
 }
 
-/// A truncation must leave an intact checkpoint. The older one may have been damaged since it was written.
+/// A truncation must leave an intact checkpoint. The older one may have been damaged since it was
+/// written.
 #[test]
 fn a_truncation_leaves_an_intact_checkpoint() {
     for is_damaged in [false, true] {
@@ -212,8 +215,8 @@ fn a_truncation_leaves_an_intact_checkpoint() {
     }
 }
 
-/// A power cut may restore a removed checkpoint file, but not the trimmed records after it. A truncation must not rely
-/// on that checkpoint.
+/// A power cut may restore a removed checkpoint file, but not the trimmed records after it. A
+/// truncation must not rely on that checkpoint.
 #[test]
 fn a_removed_checkpoint_does_not_allow_a_truncation() {
     let disk = SimDisk::new(1);
@@ -337,7 +340,8 @@ fn a_missing_or_truncated_listed_segment_is_detected() {
     }
 }
 
-/// The records before a checkpoint were durable. If all segments are missing, the log does not count as empty.
+/// The records before a checkpoint were durable. If all segments are missing, the log does not
+/// count as empty.
 #[test]
 fn a_checkpoint_is_evidence() {
     let disk = SimDisk::new(1);
@@ -377,8 +381,9 @@ fn a_missing_segment_can_be_trimmed() {
     assert_eq!(log.read(lsn).expect("the same state exists").bytes(), b"more");
 }
 
-/// If a power cut loses the header of the first segment, its unacknowledged batches are truncated at offset 0. A second
-/// power cut during that truncation must not look like an installed snapshot, which would remove the checkpoint.
+/// If a power cut loses the header of the first segment, its unacknowledged batches are truncated
+/// at offset 0. A second power cut during that truncation must not look like an installed snapshot,
+/// which would remove the checkpoint.
 #[test]
 fn a_torn_tail_at_the_start_removes_no_checkpoint() {
     let mut pending = 0;
@@ -408,8 +413,8 @@ fn a_torn_tail_at_the_start_removes_no_checkpoint() {
     assert!(pending > 2, "{pending} unfinished cuts were found");
 }
 
-/// Each open starts an epoch with its first append. The list of epochs is the same from memory, from the engine's
-/// checkpoint, and from the segments. Trims and truncations remove epochs.
+/// Each open starts an epoch with its first append. The list of epochs is the same from memory,
+/// from the engine's checkpoint, and from the segments. Trims and truncations remove epochs.
 #[test]
 fn epochs_are_listed_after_an_open() {
     let disk = SimDisk::new(3);

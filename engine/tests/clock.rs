@@ -1,4 +1,5 @@
-//! D17: jumps of the wall clock do not reorder, lose or trim records. Retention by age works with a normal clock.
+//! D17: jumps of the wall clock do not reorder, lose or trim records. Retention by age works with a
+//! normal clock.
 
 use std::sync::Arc;
 use std::thread::sleep;

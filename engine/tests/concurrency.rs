@@ -1,10 +1,11 @@
 //! Many threads on one log, on a real disk, with each I/O backend.
 //!  P1. Every acknowledged record is read once, in the order of its thread.
 //!  P2. Tails and readers see every record once, in LSN order, while the log is written.
-//!  P8. A slow reader does not stop the log from recycling segments. It gets its records or a typed error.
+//!  P8. A slow reader does not stop the log from recycling segments. It gets its records or a typed
+//!      error.
 //!
-//! `edges` tests the lock, the limits, and tickets that outlive the log. If the kernel has no io_uring,
-//! `BackendChoice::Auto` is the blocking backend again.
+//! `edges` tests the lock, the limits, and tickets that outlive the log. If the kernel has no
+//! io_uring, `BackendChoice::Auto` is the blocking backend again.
 
 mod edges;
 mod mixed_load;

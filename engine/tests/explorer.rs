@@ -1,9 +1,9 @@
-//! Crash tests of the engine: random workloads with a power cut at every operation. Many outcomes of each cut are
-//! checked for the promises P1 to P4 (see `common`).
+//! Crash tests of the engine: random workloads with a power cut at every operation. Many outcomes
+//! of each cut are checked for the promises P1 to P4 (see `common`).
 //!
-//! Each test prints its seeds, their traces and the number of distinct states. A failure names the environment
-//! variable that replays it. `CAIRNLOG_STATES` sets the number of states of the longest test. `CAIRNLOG_STRIDE` sets
-//! the distance between the cuts of the other tests.
+//! Each test prints its seeds, their traces and the number of distinct states. A failure names the
+//! environment variable that replays it. `CAIRNLOG_STATES` sets the number of states of the longest
+//! test. `CAIRNLOG_STRIDE` sets the distance between the cuts of the other tests.
 
 use std::sync::Arc;
 
@@ -35,7 +35,8 @@ fn states_wanted() -> u64 {
     asked.unwrap_or(if cfg!(debug_assertions) { 600 } else { 5000 })
 }
 
-/// The distance between two cuts: 1 in an optimized build, `in_debug` otherwise, unless `CAIRNLOG_STRIDE` is set.
+/// The distance between two cuts: 1 in an optimized build, `in_debug` otherwise, unless
+/// `CAIRNLOG_STRIDE` is set.
 fn stride(in_debug: u64) -> u64 {
     let asked = std::env::var("CAIRNLOG_STRIDE").ok().and_then(|text| text.parse().ok());
     asked.unwrap_or(if cfg!(debug_assertions) { in_debug } else { 1 })
@@ -46,8 +47,8 @@ fn is_replay() -> bool {
     std::env::var_os(cairnlog_engine::sim::REPLAY_VARIABLE).is_some()
 }
 
-/// Checks a disk after a cut: the log opens, keeps its promises, has the format of FORMAT.md, and accepts records.
-/// They must survive a failed write followed by a second power cut.
+/// Checks a disk after a cut: the log opens, keeps its promises, has the format of FORMAT.md, and
+/// accepts records. They must survive a failed write followed by a second power cut.
 fn check(disk: &SimDisk, model: Model) -> Result<(), String> {
     check_with(&config(), disk, model)
 }
@@ -89,8 +90,8 @@ fn check_roots(disk: &SimDisk, report: &RecoveryReport) -> Result<(), String> {
     if one.cut.is_pending() { Err(format!("unfinished: {:?}", one.cut)) } else { Ok(()) }
 }
 
-/// RECOVERY.md, "Truncate": after a cut, no block starts with an old header of the log. An open that finishes a
-/// truncation has appended records there, in its own epoch.
+/// RECOVERY.md, "Truncate": after a cut, no block starts with an old header of the log. An open
+/// that finishes a truncation has appended records there, in its own epoch.
 fn check_cut(disk: &SimDisk, report: &RecoveryReport) -> Result<(), String> {
     let Verdict::TornTail { segment, offset, .. } = report.verdict else { return Ok(()) };
     for name in disk.files() {
@@ -110,8 +111,8 @@ fn check_cut(disk: &SimDisk, report: &RecoveryReport) -> Result<(), String> {
     Ok(())
 }
 
-/// RECOVERY.md, "Append": a file gets the name of a segment only after its header block is zero or belongs to that
-/// segment.
+/// RECOVERY.md, "Append": a file gets the name of a segment only after its header block is zero or
+/// belongs to that segment.
 fn check_headers(disk: &SimDisk) -> Result<(), String> {
     for name in disk.files() {
         let Some(number) = parse_file_name(&name) else { continue };
@@ -215,7 +216,8 @@ impl Scenario for AllOperations {
         disk.set_direct_reads(random.below(4) > 0);
         for _ in 0..4 {
             if AllOperations::run_process(&mut model, disk, &config, &mut random).is_err() {
-                // The next process continues after a kill or a poisoned log. Without power, its open fails too.
+                // The next process continues after a kill or a poisoned log. Without power, its
+                // open fails too.
                 disk.kill_process();
             }
         }
@@ -294,8 +296,8 @@ fn torn_tails_at_every_operation() {
     explore(&explorer.second_cuts(2).cut_every(stride(4)), &TornTails);
 }
 
-/// A sync fails once: of a tail that an earlier process left, or of the directory. Its later success must not be
-/// trusted.
+/// A sync fails once: of a tail that an earlier process left, or of the directory. Its later
+/// success must not be trusted.
 struct FailedSyncs;
 
 impl FailedSyncs {
@@ -434,7 +436,8 @@ fn recycled_files_at_every_operation() {
     explore(&explorer.seeds(1..3).cut_every(stride(12)), &Recycled);
 }
 
-/// Processes with and without packing, which also trim, truncate, reuse files and find the disk full.
+/// Processes with and without packing, which also trim, truncate, reuse files and find the disk
+/// full.
 struct Packing;
 
 impl Packing {

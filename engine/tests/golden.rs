@@ -1,14 +1,15 @@
-//! The format does not change: the directory `fixtures/v1` opens and contains the original records, and the same
-//! appends write the same bytes. `streams` does the same for a log with streams.
+//! The format does not change: the directory `fixtures/v1` opens and contains the original records,
+//! and the same appends write the same bytes. `streams` does the same for a log with streams.
 //!
-//! For an intended change, raise the version (FORMAT.md, "Versions"), keep the old directory, and create a new one:
+//! For an intended change, raise the version (FORMAT.md, "Versions"), keep the old directory, and
+//! create a new one:
 //!
 //! ```text
 //! cargo test -p cairnlog-engine --test all write_the_fixture -- --ignored
 //! ```
 //!
-//! The disk is simulated, with its own clock and ids. So the bytes depend only on the appends, not on the number of
-//! operations.
+//! The disk is simulated, with its own clock and ids. So the bytes depend only on the appends, not
+//! on the number of operations.
 
 mod disk;
 mod streams;
@@ -61,7 +62,8 @@ struct Appended {
     bytes: Vec<u8>,
 }
 
-/// Opens the log twice and appends in every way: an empty record, a large one, and enough for a second segment.
+/// Opens the log twice and appends in every way: an empty record, a large one, and enough for a
+/// second segment.
 fn append_all(still: &Arc<FixedDisk>) -> Vec<Appended> {
     let mut appended: Vec<Appended> = Vec::new();
     for epoch in 1..=2 {
@@ -88,7 +90,8 @@ fn append_all(still: &Arc<FixedDisk>) -> Vec<Appended> {
     appended
 }
 
-/// Each batch has the records of one call, because the format does not define how calls are grouped.
+/// Each batch has the records of one call, because the format does not define how calls are
+/// grouped.
 fn append(log: &Log, method: usize, group: &[Vec<u8>]) {
     if method.is_multiple_of(3) {
         log.append_batch(group).expect("nothing fails");
@@ -200,8 +203,8 @@ fn the_format_of_segments_is_unchanged() {
     }
 }
 
-/// Compares superblock and watermark without their counters and checksums: the format does not define how often they
-/// are written.
+/// Compares superblock and watermark without their counters and checksums: the format does not
+/// define how often they are written.
 #[test]
 fn the_format_of_superblock_and_watermark_is_unchanged() {
     let (disk, _) = written_now();

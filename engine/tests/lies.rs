@@ -1,6 +1,7 @@
-//! Faulty disks: lost and misdirected writes, a cache older than the medium, and bytes of another history. One node
-//! cannot survive all of them, but it must detect them.
-//!  P4. Records that were durable are there, or their loss is reported. They are never removed silently.
+//! Faulty disks: lost and misdirected writes, a cache older than the medium, and bytes of another
+//! history. One node cannot survive all of them, but it must detect them.
+//!  P4. Records that were durable are there, or their loss is reported. They are never removed
+//!      silently.
 //!  P9. Foreign bytes are never returned as records.
 //!
 //! Also tested: short writes and a read-only disk (P5).
@@ -36,7 +37,8 @@ fn append_to(log: &Log, end: u64, history: u8) -> u64 {
     log.durable_lsn().get() - 1
 }
 
-/// Appends all records and closes the log without an error. Returns the number of acknowledged records.
+/// Appends all records and closes the log without an error. Returns the number of acknowledged
+/// records.
 fn fill_log(disk: &SimDisk) -> u64 {
     let Ok(log) = open(disk) else { return 0 };
     let acknowledged = append_to(&log, RECORDS, 7);
@@ -234,7 +236,8 @@ fn a_read_only_disk_poisons() {
     let end_lsn = log.durable_lsn();
     drop(log);
     assert!(matches!(open(&disk), Err(OpenError::Io(_))));
-    // Every acknowledged record can still be read, although nothing can be synced and the watermark is missing.
+    // Every acknowledged record can still be read, although nothing can be synced and the watermark
+    // is missing.
     disk.remove_file("watermark");
     let reader = LogReader::open_on(Arc::new(disk.clone())).expect("a log");
     assert_eq!(reader.range().end, end_lsn);
@@ -243,7 +246,8 @@ fn a_read_only_disk_poisons() {
     model.check(&disk, &config());
 }
 
-/// D12: readers with cached pages from before a file was recycled do not return old records as new ones.
+/// D12: readers with cached pages from before a file was recycled do not return old records as new
+/// ones.
 #[test]
 fn a_stale_cache_returns_no_wrong_records() {
     let (disk, mut right, mut refused) = (SimDisk::new(1), 0, 0);
@@ -282,8 +286,8 @@ fn made(seed: u64, history: u8) -> (SimDisk, Vec<u8>) {
     (disk, bytes)
 }
 
-/// Two logs with the same identity and epoch differ in record 4. A batch of one is valid at its place in the other,
-/// except for the chain of checksums.
+/// Two logs with the same identity and epoch differ in record 4. A batch of one is valid at its
+/// place in the other, except for the chain of checksums.
 #[test]
 fn a_batch_of_another_history_is_detected() {
     let ((disk, ours), (_, theirs)) = (made(1, 7), made(1, 8));

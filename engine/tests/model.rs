@@ -1,10 +1,10 @@
 //! Random operations on a log and on a `Vec` have the same results, across reopens and power cuts.
 //!  P1. Acknowledged records survive every restart.
-//!  P2. The log is exactly a prefix of what was appended, byte for byte. Every way to read it returns the same
-//!      records: by LSN, by range, by time, at the tail, and with a `LogReader`.
+//!  P2. The log is exactly a prefix of what was appended, byte for byte. Every way to read it
+//!      returns the same records: by LSN, by range, by time, at the tail, and with a `LogReader`.
 //!
-//! Each error is the documented one. The disk is simulated, and everything runs in one thread. A failure prints the
-//! shortest list of operations that proptest finds.
+//! Each error is the documented one. The disk is simulated, and everything runs in one thread. A
+//! failure prints the shortest list of operations that proptest finds.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};

@@ -315,7 +315,8 @@ fn packing_frees_a_full_disk() {
     assert!(disk.files().contains(&"fork.reserve".to_owned()));
 }
 
-/// A log that has filled its disk gets room when packing is turned on, although clients take each free byte at once.
+/// A log that has filled its disk gets room when packing is turned on, although clients take each
+/// free byte at once.
 #[test]
 fn packing_goes_on_beside_appends() {
     let disk = SimDisk::new(1);
@@ -415,7 +416,8 @@ fn an_interrupted_unpack_can_be_repeated() {
     }
 }
 
-/// `retain_bytes` counts plain segments. So nodes that pack keep what the others keep, and `unpack` deletes nothing.
+/// `retain_bytes` counts plain segments. So nodes that pack keep what the others keep, and `unpack`
+/// deletes nothing.
 #[test]
 fn retention_keeps_the_same_records() {
     let retained = |pack| {

@@ -1,7 +1,9 @@
 //! Repair of damaged blocks with parity, on a single node.
-//!  D4, D6. Damage to any block of a sealed segment or its parity is corrected while reading, and repaired by the
-//!  scrub. If parity is not enough, reads return a typed error, and the other records can be read.
-//!  C9. After a power cut while parity is written or a segment is repaired, the file is the old or the new one.
+//!  D4, D6. Damage to any block of a sealed segment or its parity is corrected while reading, and
+//!  repaired by the scrub. If parity is not enough, reads return a typed error, and the other
+//!  records can be read.
+//!  C9. After a power cut while parity is written or a segment is repaired, the file is the old or
+//!      the new one.
 
 use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
@@ -17,8 +19,8 @@ use cairnlog_engine::{
 };
 
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// FORMAT.md, "Digest and parity": the offsets of the table's checksum and of the block's checksum in the header
-/// block.
+/// FORMAT.md, "Digest and parity": the offsets of the table's checksum and of the block's checksum
+/// in the header block.
 const TABLE_CHECKSUM_AT: usize = 88;
 const CHECKSUM_AT: usize = 4092;
 
@@ -530,8 +532,9 @@ fn d4_an_unreadable_segment_is_reported() {
     assert_eq!((damage.segment, damage.fault), (2, Fault::Unreadable));
 }
 
-/// All checksums and links in these segments are correct, but the records differ from the sealed ones. Only the
-/// stored digest detects that, so a scrub must not replace it with a digest of the changed records.
+/// All checksums and links in these segments are correct, but the records differ from the sealed
+/// ones. Only the stored digest detects that, so a scrub must not replace it with a digest of the
+/// changed records.
 #[test]
 fn d12_changed_records_are_detected() {
     let made_of = |history: u8| {

@@ -3,7 +3,8 @@
 //!  P2. The log is exactly a prefix of what was appended, byte for byte.
 //!  P3, P4. A torn write damages no acknowledged record, and recovery removes it.
 //!
-//! The disk is simulated: at a cut, each unsynced sector survives, is lost or is torn independently.
+//! The disk is simulated: at a cut, each unsynced sector survives, is lost or is torn
+//! independently.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use cairnlog_engine::{Config, Log, Lsn, Verdict};
 
 use crate::common::{Model, config};
 
-/// Outcomes of each cut: everything unsynced is lost, everything survives, and random mixtures. `CAIRNLOG_OUTCOMES`
-/// sets the number.
+/// Outcomes of each cut: everything unsynced is lost, everything survives, and random mixtures.
+/// `CAIRNLOG_OUTCOMES` sets the number.
 fn outcomes() -> u64 {
     let asked = std::env::var("CAIRNLOG_OUTCOMES").ok().and_then(|text| text.parse().ok());
     asked.unwrap_or(4)
@@ -94,8 +95,8 @@ fn crash_during_recovery() {
     }
 }
 
-/// A process ends after a write that was not synced, and the next process finds the bytes. It must make them durable
-/// before it acknowledges records after them.
+/// A process ends after a write that was not synced, and the next process finds the bytes. It must
+/// make them durable before it acknowledges records after them.
 fn appends_after_recovered_records(direct_reads: bool) {
     let mut kept = 0;
     for seed in 0..40 {
@@ -124,15 +125,15 @@ fn recovered_records_are_synced_before_new_ones() {
     appends_after_recovered_records(true);
 }
 
-/// Like the previous test, on a disk without direct reads. After a failed write-back, the cache shows bytes that are
-/// not on the medium and that no sync writes.
+/// Like the previous test, on a disk without direct reads. After a failed write-back, the cache
+/// shows bytes that are not on the medium and that no sync writes.
 #[test]
 fn records_only_in_the_cache_are_rewritten() {
     appends_after_recovered_records(false);
 }
 
-/// A disk whose process ended with several writes in flight. One batch is only in the cache. With most seeds, a gap
-/// and another batch follow.
+/// A disk whose process ended with several writes in flight. One batch is only in the cache. With
+/// most seeds, a gap and another batch follow.
 fn left_torn_in_the_cache(seed: u64) -> (SimDisk, Model) {
     let (disk, mut model) = (SimDisk::new(seed), Model::default());
     disk.set_direct_reads(false);
@@ -146,8 +147,9 @@ fn left_torn_in_the_cache(seed: u64) -> (SimDisk, Model) {
     (disk, model)
 }
 
-/// A recovery is interrupted while it truncates a torn tail. The next one, which finds the unfinished cut, loses
-/// power at each operation. The cut must not count as evidence that bytes in the cache are durable.
+/// A recovery is interrupted while it truncates a torn tail. The next one, which finds the
+/// unfinished cut, loses power at each operation. The cut must not count as evidence that bytes in
+/// the cache are durable.
 #[test]
 fn an_unfinished_cut_is_not_evidence() {
     let open = |disk: &SimDisk| Log::open_on(Arc::new(disk.clone()), config());

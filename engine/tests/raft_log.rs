@@ -1,5 +1,5 @@
-//! The log of a Raft node: openraft's test suite for storages, power cuts, and refused calls. Each test runs with all
-//! versions of openraft.
+//! The log of a Raft node: openraft's test suite for storages, power cuts, and refused calls. Each
+//! test runs with all versions of openraft.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -97,7 +97,8 @@ for_each_version! {
     gaps_and_other_logs_are_refused
 }
 
-/// More entries than memory keeps, so that most are read from the disk, with a truncation and a purge in between.
+/// More entries than memory keeps, so that most are read from the disk, with a truncation and a
+/// purge in between.
 fn entries_come_back_from_the_disk<S: Store>() {
     let scratch = Scratch::new("disk");
     let open = || S::open(&scratch.0, Config::default()).expect("it opens");

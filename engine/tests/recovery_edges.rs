@@ -80,7 +80,8 @@ fn a_failed_first_open_creates_nothing() {
     assert!(disk.files().is_empty(), "{:?}", disk.files());
 }
 
-/// A log with one acknowledged record, whose process was killed while the next record was in flight.
+/// A log with one acknowledged record, whose process was killed while the next record was in
+/// flight.
 fn killed_with_a_record_in_flight() -> SimDisk {
     const SEGMENT: &str = "00000000000000000001.seg";
     let disk = SimDisk::new(1);
@@ -94,8 +95,8 @@ fn killed_with_a_record_in_flight() -> SimDisk {
     killed
 }
 
-/// Without a writer, a reader must not show a record that was in flight when the writer was killed unless it survives
-/// a power cut.
+/// Without a writer, a reader must not show a record that was in flight when the writer was killed
+/// unless it survives a power cut.
 #[test]
 fn records_seen_by_a_reader_survive_a_power_cut() {
     let disk = killed_with_a_record_in_flight();

@@ -98,8 +98,9 @@ impl Disk for HookedDisk {
     }
 }
 
-/// A process is killed between the rename of a prepared segment and the directory sync. The next process must sync
-/// the directory before it uses the file. Otherwise a power cut would remove the file with its acknowledged records.
+/// A process is killed between the rename of a prepared segment and the directory sync. The next
+/// process must sync the directory before it uses the file. Otherwise a power cut would remove the
+/// file with its acknowledged records.
 #[test]
 fn a_prepared_segment_of_a_killed_process_is_synced() {
     let disk = SimDisk::new(1);
@@ -108,7 +109,8 @@ fn a_prepared_segment_of_a_killed_process_is_synced() {
     log.append(b"first").unwrap();
     // From here on every directory sync fails, as if the process had been killed just before it.
     hooked.skip_directory_syncs.store(true, Ordering::SeqCst);
-    // Segment 2 is prepared already. Fill segment 1, so that segment 3 is prepared and its sync fails.
+    // Segment 2 is prepared already. Fill segment 1, so that segment 3 is prepared and its sync
+    // fails.
     let record = vec![7; 15 << 10];
     // The failed sync poisons the log. Everything acknowledged before is durable.
     while log.append(&record).is_ok() {}
@@ -194,8 +196,8 @@ fn a_sync_reports_dropped_buffered_records() {
     assert_eq!(log.read(later.lsn_if_durable()).unwrap().bytes(), b"later");
 }
 
-/// A power cut while footers are written can leave an unsealed segment between sealed ones. It must be sealed, so
-/// that retention can drop it.
+/// A power cut while footers are written can leave an unsealed segment between sealed ones. It must
+/// be sealed, so that retention can drop it.
 #[test]
 fn an_unsealed_segment_between_sealed_ones_is_sealed() {
     let record = vec![7; 15 << 10];
@@ -232,8 +234,8 @@ fn an_unsealed_segment_between_sealed_ones_is_sealed() {
     assert!(stuck.is_empty(), "a trim to the end leaves whole segments: {stuck:?}");
 }
 
-/// A torn tail across two segments must not be reported as damage. The unused end of a segment does not count as
-/// bytes in flight.
+/// A torn tail across two segments must not be reported as damage. The unused end of a segment does
+/// not count as bytes in flight.
 #[test]
 fn a_torn_tail_across_two_segments_is_not_damage() {
     let mut config = Config::with_segment_bytes(1 << 20);
@@ -248,8 +250,9 @@ fn a_torn_tail_across_two_segments_is_not_damage() {
         for bytes in [300 << 10, 300 << 10, 80_000] {
             log.append(&vec![1; bytes]).unwrap();
         }
-        // Submitted at once: a small batch, the header of segment 2 (the large batch lacks one block of space), the large
-        // batch and another one. Together 395 KiB, well below `inflight_bytes_max`.
+        // Submitted at once: a small batch, the header of segment 2 (the large batch lacks one
+        // block of space), the large batch and another one. Together 395 KiB, well below
+        // `inflight_bytes_max`.
         let tickets: Vec<_> = [16 << 10, 300 << 10, 66 << 10]
             .iter()
             .map(|bytes| log.submit(&vec![2; *bytes]).unwrap())
@@ -327,8 +330,8 @@ fn verify_during_writes_reports_no_damage() {
     assert_eq!(count, 0, "of {checks} verifies and {checks} readers: {damaged:#?}");
 }
 
-/// A reader must not report a segment as missing that was dropped between its reads of the superblock and of the
-/// directory.
+/// A reader must not report a segment as missing that was dropped between its reads of the
+/// superblock and of the directory.
 #[test]
 fn a_trim_during_an_open_of_a_reader_is_not_damage() {
     let disk = SimDisk::new(1);
@@ -348,7 +351,8 @@ fn a_trim_during_an_open_of_a_reader_is_not_damage() {
     assert_eq!(*reader.verdict(), Verdict::Clean, "readable: {:?}", reader.range());
 }
 
-/// A reader in another process marks a file after the writer checked it, and before the writer recycles it.
+/// A reader in another process marks a file after the writer checked it, and before the writer
+/// recycles it.
 #[test]
 fn a_file_marked_by_a_reader_is_not_recycled() {
     let path = scratch("recycle");
@@ -360,7 +364,8 @@ fn a_file_marked_by_a_reader_is_not_recycled() {
     }
     while log.trim(Lsn::new(1)).is_err() {}
     std::thread::sleep(Duration::from_millis(50));
-    // Like `Segment::file_locked`, with the trim at the worst moment: after the open and before the lock.
+    // Like `Segment::file_locked`, with the trim at the worst moment: after the open and before the
+    // lock.
     let file = std::fs::File::open(path.join("00000000000000000001.seg")).unwrap();
     log.trim(Lsn::new(6)).unwrap();
     file.try_lock_shared().expect("a reader marks it, and it is marked from now on");
@@ -473,8 +478,8 @@ fn verify_continues_after_an_unreadable_sector() {
     assert!(ended.is_empty(), "verify gave up: {ended:#?}");
 }
 
-/// The producer runs count for the length of a batch. Otherwise records of many producers make a batch that fits into
-/// no segment.
+/// The producer runs count for the length of a batch. Otherwise records of many producers make a
+/// batch that fits into no segment.
 #[test]
 fn producer_runs_count_for_the_batch_length() {
     let disk = SimDisk::new(1);
@@ -590,7 +595,8 @@ fn an_idle_disk_is_not_stalled() {
     std::fs::remove_dir_all(&scratch).expect("it is there");
 }
 
-/// If root opened the log once, the reserve belongs to root. The log's owner must still be able to open the log.
+/// If root opened the log once, the reserve belongs to root. The log's owner must still be able to
+/// open the log.
 #[test]
 fn a_reserve_of_another_user_is_replaced() {
     let disk = SimDisk::new(1);
@@ -610,7 +616,8 @@ fn a_reserve_of_another_user_is_replaced() {
     assert!(disk.files().iter().all(|file| file != reserve), "{:?}", disk.files());
 }
 
-/// D4. A mapped page that the disk fails to read again is a SIGBUS, as in a file that was shortened.
+/// D4. A mapped page that the disk fails to read again is a SIGBUS, as in a file that was
+///     shortened.
 #[test]
 fn a_failing_disk_kills_no_reader() {
     let path = scratch("sigbus");

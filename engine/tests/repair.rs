@@ -1,7 +1,7 @@
 //! Repair of damaged logs: D7, D9, D13 and D15.
 //!
-//! For each kind of damage, a plan changes nothing. After the repair the log opens, returns all intact records, returns
-//! a typed error for the lost ones, and accepts new records.
+//! For each kind of damage, a plan changes nothing. After the repair the log opens, returns all
+//! intact records, returns a typed error for the lost ones, and accepts new records.
 
 mod copies;
 mod edges;
@@ -40,7 +40,8 @@ fn closed_log(parity: bool) -> (SimDisk, Vec<BatchHeader>, Lsn) {
     closed_log_of(4, parity)
 }
 
-/// The same with another number of segments. With more than four, the engine's checkpoint lists the sealed ones.
+/// The same with another number of segments. With more than four, the engine's checkpoint lists the
+/// sealed ones.
 fn closed_log_of(segments: u64, parity: bool) -> (SimDisk, Vec<BatchHeader>, Lsn) {
     let disk = SimDisk::new(1);
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config(parity)).expect("an empty disk");
@@ -100,7 +101,8 @@ fn repaired(disk: &SimDisk) -> RepairReport {
     report
 }
 
-/// Checks that epochs and times of the segment headers never decrease. Retention and searches by time rely on that.
+/// Checks that epochs and times of the segment headers never decrease. Retention and searches by
+/// time rely on that.
 fn check_segment_order(disk: &SimDisk) {
     let mut newest = (Epoch::NONE, 0);
     let mut see = |seen| {
@@ -311,8 +313,8 @@ fn d9_both_superblock_copies_damaged() {
     assert_lost_only(&disk, &[], end);
 }
 
-/// The next open would truncate a torn tail. A repair reports no loss for it, even if the next segment was started. Released
-/// versions started it while the last batches were written.
+/// The next open would truncate a torn tail. A repair reports no loss for it, even if the next
+/// segment was started. Released versions started it while the last batches were written.
 #[test]
 fn a_torn_tail_is_no_loss() {
     let run = |cut: Option<u64>| {
@@ -359,7 +361,8 @@ fn d9_the_superblock_and_the_first_header_are_damaged() {
     }
 }
 
-/// D7: only the headers of the last batches are intact, and they are the only evidence of the lost records.
+/// D7: only the headers of the last batches are intact, and they are the only evidence of the lost
+/// records.
 #[test]
 fn d7_only_the_headers_of_the_last_batches_are_left() {
     for without_superblock in [false, true] {
@@ -469,8 +472,8 @@ fn a_power_cut_during_a_repair_from_parity() {
     cut_at_every_operation(&damaged, &[2, 3], &[], end);
 }
 
-/// C9: parity can rebuild one part of a segment, but not another. A power cut during the repair loses no further
-/// records.
+/// C9: parity can rebuild one part of a segment, but not another. A power cut during the repair
+/// loses no further records.
 #[test]
 fn a_power_cut_during_a_partial_repair_from_parity() {
     let mut config = config(true);

@@ -326,8 +326,8 @@ fn batches_that_do_not_continue_the_log_are_refused() {
     assert_identical(&leader, &follower);
 }
 
-/// After a power cut a follower may have lost the end of its log. The leader's `durable_lsn` in later batches is no
-/// evidence that these records were durable on the follower.
+/// After a power cut a follower may have lost the end of its log. The leader's `durable_lsn` in
+/// later batches is no evidence that these records were durable on the follower.
 #[test]
 fn a_follower_continues_after_a_power_cut() {
     let mut torn = 0;

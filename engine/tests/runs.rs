@@ -50,7 +50,8 @@ fn producer_runs_are_read_batch_by_batch() {
         assert!(log.stats().segments > 2, "sealed ones too");
         let end = log.end_lsn();
         assert_eq!(runs(&log, Lsn::FIRST..end).expect("they can be read"), expected);
-        // The range may start at the start of a batch. A batch that is only partly in the range is left out.
+        // The range may start at the start of a batch. A batch that is only partly in the range is
+        // left out.
         let (_, _, middle) = expected[expected.len() / 2].clone();
         let later = expected.iter().filter(|(_, _, lsns)| lsns.start >= middle.start);
         let found = runs(&log, middle.start..end).expect("they can be read");

@@ -1,5 +1,6 @@
-//! Repair of a damaged sealed segment from another replica (D6, D11, D15), on simulated disks, in one thread. Whatever
-//! the other replica sends, only the original batches get into the log. Afterwards both files are identical.
+//! Repair of a damaged sealed segment from another replica (D6, D11, D15), on simulated disks, in
+//! one thread. Whatever the other replica sends, only the original batches get into the log.
+//! Afterwards both files are identical.
 
 mod damage;
 mod headers;

@@ -1,4 +1,5 @@
-//! A replica whose next records the leader has trimmed installs a snapshot. On simulated disks, in one thread.
+//! A replica whose next records the leader has trimmed installs a snapshot. On simulated disks, in
+//! one thread.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -24,8 +25,8 @@ fn take_checkpoint(node: &Node) -> Lsn {
     lsn
 }
 
-/// A leader in epoch 3 that has trimmed all but the newest segments and has a checkpoint after its first record. The
-/// follower has the records of epoch 1.
+/// A leader in epoch 3 that has trimmed all but the newest segments and has a checkpoint after its
+/// first record. The follower has the records of epoch 1.
 fn trimmed_leader(random: &mut Random, follower: &Node) -> (Node, Lsn) {
     let leader = Node::new(1, LOG);
     leader.lead(1);
@@ -84,7 +85,8 @@ fn assert_has_state(node: &Node, lsn: Lsn) {
     assert!(content == state(lsn), "wrong state");
 }
 
-/// After the installation, the replica continues like any other, also after restarts and as the leader.
+/// After the installation, the replica continues like any other, also after restarts and as the
+/// leader.
 #[test]
 fn a_snapshot_replaces_a_log() {
     for seed in 0..6 {
@@ -201,8 +203,9 @@ fn the_installed_state_survives_damage_to_later_records() {
     assert_identical(&follower, &leader);
 }
 
-/// A replica starts a new lineage before it has all records that the installed state contains. They are lost, and so
-/// is the state. After a power cut, the replica has the old lineage with the state, or the new one without it.
+/// A replica starts a new lineage before it has all records that the installed state contains. They
+/// are lost, and so is the state. After a power cut, the replica has the old lineage with the
+/// state, or the new one without it.
 #[test]
 fn a_new_lineage_has_no_state_of_lost_records() {
     let (mut old, mut new) = (0, 0);
@@ -330,7 +333,8 @@ fn a_refused_snapshot_changes_nothing() {
     assert!(matches!(error, ChangeError::NoSuchPlace { .. }), "it goes through it: {error}");
 }
 
-/// B2: diverged records are kept in a fork, even if they extend past the start of the installed log.
+/// B2: diverged records are kept in a fork, even if they extend past the start of the installed
+/// log.
 #[test]
 fn diverged_records_are_kept_in_a_fork() {
     for seed in 0..4 {

@@ -107,8 +107,8 @@ fn a_log_can_be_truncated_repeatedly() {
     model.check(&disk, &config());
 }
 
-/// Cuts the power at every operation of a truncation: between batches, in the middle of one, and across segments. Every
-/// second time it also cuts the power during recovery.
+/// Cuts the power at every operation of a truncation: between batches, in the middle of one, and
+/// across segments. Every second time it also cuts the power during recovery.
 #[test]
 fn a_power_cut_at_every_operation_of_a_truncation() {
     let config = config();
@@ -276,8 +276,8 @@ fn checkpoints_after_the_cut_are_removed() {
     assert_eq!(log.checkpoints(), [Lsn::new(4)]);
 }
 
-/// After a power cut, the kept records of a batch may exist only in the fork. If the fork is damaged, the log does not
-/// open, and nothing is changed.
+/// After a power cut, the kept records of a batch may exist only in the fork. If the fork is
+/// damaged, the log does not open, and nothing is changed.
 #[test]
 fn a_log_that_needs_a_damaged_fork_does_not_open() {
     let config = config();
@@ -310,7 +310,8 @@ fn a_log_that_needs_a_damaged_fork_does_not_open() {
     assert!(refusals > 2, "few logs needed the fork: {refusals}");
 }
 
-/// The kept records of a batch are restored even if they exceed the limits of the current configuration.
+/// The kept records of a batch are restored even if they exceed the limits of the current
+/// configuration.
 #[test]
 fn kept_records_are_restored_beyond_the_limits() {
     let mut restored = 0;
@@ -333,7 +334,8 @@ fn kept_records_are_restored_beyond_the_limits() {
     assert!(restored > 2, "few logs restored records: {restored}");
 }
 
-/// A torn tail is zeroed only after the cut was recorded. When the log is open, the superblock contains no cut.
+/// A torn tail is zeroed only after the cut was recorded. When the log is open, the superblock
+/// contains no cut.
 #[test]
 fn the_cut_of_a_torn_tail_is_recorded_first() {
     let config = config();
@@ -381,8 +383,8 @@ fn the_cut_of_a_torn_tail_is_recorded_first() {
     assert!(tails > 2 && zeroed > 2, "{tails} torn tails, {zeroed} partly zeroed");
 }
 
-/// The cut removes so little of a sealed segment that parity could restore it: the last record and the footer, in one
-/// unit.
+/// The cut removes so little of a sealed segment that parity could restore it: the last record and
+/// the footer, in one unit.
 #[test]
 fn parity_restores_no_records_after_a_power_cut() {
     let config = config();
@@ -412,8 +414,8 @@ fn parity_restores_no_records_after_a_power_cut() {
     }
 }
 
-/// A truncation makes the parity of its segment invalid. Damage is therefore repaired first, or the truncation is
-/// refused.
+/// A truncation makes the parity of its segment invalid. Damage is therefore repaired first, or the
+/// truncation is refused.
 #[test]
 fn damage_near_the_cut_is_repaired_first() {
     let places = |disk: &SimDisk, lsn: u64| {

@@ -2,9 +2,10 @@
 //!
 //! Properties
 //!  B1. Decoding never panics.
-//!  B2. The fields of a decoded header are in range, so that readers can size buffers and compute offsets.
-//!  B3. Records lie inside the payload, one after the other, as many as the header says. Otherwise decoding returns an
-//!      error.
+//!  B2. The fields of a decoded header are in range, so that readers can size buffers and compute
+//!      offsets.
+//!  B3. Records lie inside the payload, one after the other, as many as the header says. Otherwise
+//!      decoding returns an error.
 //!  B4. Only an epoch start contains a writer's identity.
 
 use cairnlog_engine::format::batch::{
@@ -20,7 +21,8 @@ use crate::forge;
 const BYTES_MAX: usize = 16 << 10;
 const SECTOR_BYTES: usize = 512;
 
-/// Checks B1 to B4 on the raw bytes, on the bytes with a correct header checksum, and with both checksums correct.
+/// Checks B1 to B4 on the raw bytes, on the bytes with a correct header checksum, and with both
+/// checksums correct.
 pub fn check(bytes: &[u8]) {
     let bytes = &bytes[..bytes.len().min(BYTES_MAX)];
     check_batch(bytes);

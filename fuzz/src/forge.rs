@@ -1,7 +1,7 @@
 //! Correct checksums for arbitrary bytes, so that inputs reach the code behind the checksum checks.
 //!
-//! Owns the offsets of the checksums (FORMAT.md). No crash produces such bytes, only an attacker; the engine must not
-//! panic on them either.
+//! Owns the offsets of the checksums (FORMAT.md). No crash produces such bytes, only an attacker;
+//! the engine must not panic on them either.
 
 /// Magic number at the start of each structure; the version follows.
 pub(crate) const BATCH: &[u8; 4] = b"CLbt";
@@ -50,7 +50,8 @@ pub(crate) fn seal_segment(block: &mut [u8]) {
     seal(block, SEGMENT_CHECKSUM_AT);
 }
 
-/// Sets the checksum of a 4096-byte block: superblock, watermark, or the header of a checkpoint, parity file or fork.
+/// Sets the checksum of a 4096-byte block: superblock, watermark, or the header of a checkpoint,
+/// parity file or fork.
 pub(crate) fn seal_root(block: &mut [u8]) {
     seal(block, ROOT_CHECKSUM_AT);
 }

@@ -3,12 +3,15 @@
 //! Properties
 //!  I1. `LogReader`, `verify` and `inspect` never panic or hang, and change no byte.
 //!  I2. They return the same verdict as `open`.
-//!  I3. If `open` refuses a directory, it changes no byte, except to restore a damaged copy of the superblock.
-//!  I4. Unless checksums were forged, reads return the records that were appended, at their LSNs, without gaps.
-//!  I5. If superblock and watermark are intact, all records below the watermark's `durable_lsn` exist, or `open` refuses.
+//!  I3. If `open` refuses a directory, it changes no byte, except to restore a damaged copy of the
+//!      superblock.
+//!  I4. Unless checksums were forged, reads return the records that were appended, at their LSNs,
+//!      without gaps.
+//!  I5. If superblock and watermark are intact, all records below the watermark's `durable_lsn`
+//!      exist, or `open` refuses.
 //!  I6. After a successful `open` the log accepts a record, and still has it after the next open.
-//!  I7. Planning a repair changes no byte. After a repair the log opens, and reports each lost record. An impossible repair
-//!      returns an error.
+//!  I7. Planning a repair changes no byte. After a repair the log opens, and reports each lost
+//!      record. An impossible repair returns an error.
 //!
 //! Bounds: [`EDITS_MAX`] edits of a log with a few small segments.
 
@@ -32,8 +35,8 @@ use self::edit::{Edit, Files};
 use crate::model::config;
 
 const EDITS_MAX: usize = 8;
-/// Free disk space. A forged header may claim a segment of gigabytes, which a repair would write. The space suffices
-/// for a segment of the default length, which a repair creates if none is left.
+/// Free disk space. A forged header may claim a segment of gigabytes, which a repair would write.
+/// The space suffices for a segment of the default length, which a repair creates if none is left.
 const FREE_BYTES: u64 = 96 << 20;
 /// Number of records that are read one by one.
 const READS_MAX: u64 = 40;

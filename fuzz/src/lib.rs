@@ -1,7 +1,7 @@
 //! The checks of the fuzz targets. The targets themselves are one line each.
 //!
-//! Each module lists the properties that it checks. `cargo test -p cairnlog-fuzz` runs the inputs in `corpus` without
-//! libFuzzer, with any compiler.
+//! Each module lists the properties that it checks. `cargo test -p cairnlog-fuzz` runs the inputs
+//! in `corpus` without libFuzzer, with any compiler.
 
 pub mod batch;
 pub mod frame;

@@ -1,6 +1,8 @@
-//! The expected content of a log: the records that were appended, and how many of them were acknowledged.
+//! The expected content of a log: the records that were appended, and how many of them were
+//! acknowledged.
 //!
-//! Owns [`Model`], the configuration of the tested logs, and the comparison of a log with its model.
+//! Owns [`Model`], the configuration of the tested logs, and the comparison of a log with its
+//! model.
 
 use cairnlog_engine::disk::sim::OperationKind;
 use cairnlog_engine::{Config, Log, Lsn, ReadError, Record};

@@ -4,10 +4,11 @@
 //!  O1. Acknowledged records survive every power cut and disk error, unchanged and at their LSNs.
 //!  O2. The log contains a prefix of the appended records. Recovery never reports damage or loss.
 //!  O3. Every record below `durable_lsn` is readable, unless a read error was injected.
-//!  O4. Trimmed records stay trimmed. A truncation removes all its records or, if a crash interrupts it, all or none. The
-//!      cell has the last value that was set, or one whose `set_cell` was interrupted.
-//!  O5. A ticket succeeds only if its own records are durable. A dropped record is reported: by its ticket or, if it was
-//!      buffered, by the next `sync`.
+//!  O4. Trimmed records stay trimmed. A truncation removes all its records or, if a crash
+//!      interrupts it, all or none. The cell has the last value that was set, or one whose
+//!      `set_cell` was interrupted.
+//!  O5. A ticket succeeds only if its own records are durable. A dropped record is reported: by its
+//!      ticket or, if it was buffered, by the next `sync`.
 //!  O6. Readers never see damage, even if their segment's file is reused.
 //!  O7. A consumer always opens, at its last commit or at the cut of a later truncation. No trim
 //!      passes it. A commit past the end, or of records that a truncation removed, is refused.

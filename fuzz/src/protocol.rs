@@ -1,21 +1,22 @@
-//! One node that receives arbitrary messages from other nodes, and success or failure from its disk.
+//! One node that receives arbitrary messages from other nodes, and success or failure from its
+//! disk.
 //!
-//! The disk is correct: operations finish in order, successfully or refused, and lookups return what the log contains,
-//! late or never. Other nodes may send every message that a frame can carry.
+//! The disk is correct: operations finish in order, successfully or refused, and lookups return
+//! what the log contains, late or never. Other nodes may send every message that a frame can carry.
 //!
 //! Properties
 //!  R1. The node never panics.
 //!  R2. The promised epoch never decreases. The node sends a promise only after it is durable (N1).
-//!  R3. The node accepts batches only from a stream for its current promise, and a follower only from the leader that the
-//!      promise names (N1, N2).
-//!  R4. The commit LSN never decreases (N3). A leader commits only records that a quorum of members, with itself, has
-//!      acknowledged as durable.
-//!  R5. A replica reports a stream as ready only after its log was truncated for it, and acknowledges only durable
-//!      positions that it received.
-//!  R6. A node begins an epoch only after a vote quorum of members promised it, and only if its log contains everything
-//!      that the logs of this quorum contained (S1).
-//!  R7. A replica with data loss begins no epoch and commits nothing. It clears the loss only in a leader's epoch
-//!      (F1, F2).
+//!  R3. The node accepts batches only from a stream for its current promise, and a follower only
+//!      from the leader that the promise names (N1, N2).
+//!  R4. The commit LSN never decreases (N3). A leader commits only records that a quorum of
+//!      members, with itself, has acknowledged as durable.
+//!  R5. A replica reports a stream as ready only after its log was truncated for it, and
+//!      acknowledges only durable positions that it received.
+//!  R6. A node begins an epoch only after a vote quorum of members promised it, and only if its log
+//!      contains everything that the logs of this quorum contained (S1).
+//!  R7. A replica with data loss begins no epoch and commits nothing. It clears the loss only in a
+//!      leader's epoch (F1, F2).
 //!
 //! Bounds: [`INPUTS_MAX`] inputs; five nodes.
 

@@ -1,5 +1,5 @@
-//! Arbitrary bytes as every other structure on disk: superblock, watermark, segment header, trailer, the headers of
-//! checkpoints, parity files and forks, and file names.
+//! Arbitrary bytes as every other structure on disk: superblock, watermark, segment header,
+//! trailer, the headers of checkpoints, parity files and forks, and file names.
 //!
 //! Properties
 //!  R1. Decoding never panics.

@@ -2,7 +2,8 @@
 //!
 //! Properties
 //!  C1. Every change that was acknowledged survives every crash and disk error.
-//!  C2. A change that a crash interrupts is there as a whole or not at all, also one to two streams.
+//!  C2. A change that a crash interrupts is there as a whole or not at all, also one to two
+//!      streams.
 //!  C3. A change that was refused, by a rule or by a full disk, leaves no trace.
 //!  C4. The log always opens again, also after a power cut during its recovery, and its files are
 //!      intact.

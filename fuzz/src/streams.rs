@@ -102,7 +102,8 @@ fn check_table(bytes: &[u8]) {
     }
 }
 
-/// Checks S2. Each four bytes change one byte of the index: its place, the new value, and whether checksums are corrected.
+/// Checks S2. Each four bytes change one byte of the index: its place, the new value, and whether
+/// checksums are corrected.
 fn check_index(edits: &[u8]) {
     let disk = disk_with(|name, bytes| {
         if !name.ends_with(".streams") {

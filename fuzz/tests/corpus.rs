@@ -1,5 +1,5 @@
-//! Runs the corpus of every target with any compiler: seeds, and inputs that once failed. The targets
-//! that crash a log also get random inputs.
+//! Runs the corpus of every target with any compiler: seeds, and inputs that once failed. The
+//! targets that crash a log also get random inputs.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;

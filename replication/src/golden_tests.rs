@@ -1,7 +1,9 @@
-//! What nodes and clients send and save stays as it is, so that a cluster can be upgraded node by node.
+//! What nodes and clients send and save stays as it is, so that a cluster can be upgraded node by
+//! node.
 //!
-//! `tests/golden` has a line for each example: its name, then its bytes in hexadecimal digits, or its JSON. Lines of a
-//! released version never change. After a new kind of message, add the missing lines:
+//! `tests/golden` has a line for each example: its name, then its bytes in hexadecimal digits, or
+//! its JSON. Lines of a released version never change. After a new kind of message, add the missing
+//! lines:
 //!
 //! ```text
 //! CAIRNLOG_GOLDEN=add cargo test -p cairnlog-replication --lib bytes_stay

@@ -1,7 +1,8 @@
 //! The bytes of texts, records and lists in messages between nodes, and in tables that nodes save.
 //!
-//! The engine's `layout!` declares the types, and has the bytes of numbers. Lists begin with their length (4 bytes).
-//! Input is not trusted: a count is compared with the available bytes before memory is allocated.
+//! The engine's `layout!` declares the types, and has the bytes of numbers. Lists begin with their
+//! length (4 bytes). Input is not trusted: a count is compared with the available bytes before
+//! memory is allocated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
@@ -120,7 +121,8 @@ impl Layout<Vec<u8>> for CheckedRest {
     }
 }
 
-/// At most `MAX` items, which `C` lays out. The keys of sets and maps ascend. More items become a frame that is refused.
+/// At most `MAX` items, which `C` lays out. The keys of sets and maps ascend. More items become a
+/// frame that is refused.
 #[derive(Debug)]
 pub(crate) struct UpTo<const MAX: usize, C = Same>(PhantomData<C>);
 

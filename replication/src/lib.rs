@@ -1,8 +1,8 @@
 //! Server and client of a replicated log.
 //!
-//! One server leads. It sends its log, byte for byte, to the other nodes. An append returns when a majority of the replicas
-//! has the records on disk, so the log survives the loss of the others. If the leader fails, the nodes elect another one, and
-//! clients follow it.
+//! One server leads. It sends its log, byte for byte, to the other nodes. An append returns when a
+//! majority of the replicas has the records on disk, so the log survives the loss of the others. If
+//! the leader fails, the nodes elect another one, and clients follow it.
 //!
 //! # Append and read
 //!
@@ -23,8 +23,9 @@
 //! }
 //! ```
 //!
-//! By default an append waits for a majority of the replicas, and each record is stored once, also if its response is lost.
-//! A read returns the committed records up to the end of the log; [`ReadOptions::follows`] waits for more.
+//! By default an append waits for a majority of the replicas, and each record is stored once, also
+//! if its response is lost. A read returns the committed records up to the end of the log;
+//! [`ReadOptions::follows`] waits for more.
 //!
 //! # Run a server
 //!
@@ -53,22 +54,25 @@
 //! }
 //! ```
 //!
-//! `examples/cluster.rs` starts three nodes that elect their leader. The command `cairnlog serve` runs one node as a process.
-//! A runtime with one thread is fastest, because most tasks of a server only pass data on to each other.
+//! `examples/cluster.rs` starts three nodes that elect their leader. The command `cairnlog serve`
+//! runs one node as a process. A runtime with one thread is fastest, because most tasks of a server
+//! only pass data on to each other.
 //!
 //! # Where to look
 //!
-//! - [`Client`]: [`append_record`](Client::append_record) for one record, [`append`](Client::append) for several,
-//!   [`appender`](Client::appender) for many appends in flight, [`read`](Client::read) to read and to follow the log.
-//!   [`ClientError`] says whether a failed call may have stored something.
-//! - [`Server`] and [`ServerConfig`]: [`Coordination`] decides who elects the leader, [`Status`] reports how a node is, and
-//!   [`events`] what happened to it.
-//! - [`lineage`]: how an operator continues a log after most nodes were lost, or goes back to an earlier record.
+//! - [`Client`]: [`append_record`](Client::append_record) for one record,
+//!   [`append`](Client::append) for several, [`appender`](Client::appender) for many appends in
+//!   flight, [`read`](Client::read) to read and to follow the log. [`ClientError`] says whether a
+//!   failed call may have stored something.
+//! - [`Server`] and [`ServerConfig`]: [`Coordination`] decides who elects the leader, [`Status`]
+//!   reports how a node is, and [`events`] what happened to it.
+//! - [`lineage`]: how an operator continues a log after most nodes were lost, or goes back to an
+//!   earlier record.
 //!
 //! # Features
 //!
-//! - `server` (default): the server, backups and development certificates. With `default-features = false` the crate is
-//!   the client alone, with half of the dependencies.
+//! - `server` (default): the server, backups and development certificates. With
+//!   `default-features = false` the crate is the client alone, with half of the dependencies.
 //! - `etcd`: [`Coordination::Register`] with a key of an etcd cluster.
 //! - `sim`: a simulated cluster, for tests.
 #![forbid(unsafe_code)]

@@ -1,9 +1,11 @@
-//! Recovery of a cluster that has lost most of its nodes for good, and rollback to an earlier record (`rollback`).
-//! One node starts a new cluster in a new lineage. Old nodes that come back can join it.
+//! Recovery of a cluster that has lost most of its nodes for good, and rollback to an earlier
+//! record (`rollback`). One node starts a new cluster in a new lineage. Old nodes that come back
+//! can join it.
 //!
 //! Replicas of different lineages never exchange records by themselves (`protocol::node`).
 //!
-//! Crash: the directory belongs to the old cluster or to the new one, never to both. Run the command again.
+//! Crash: the directory belongs to the old cluster or to the new one, never to both. Run the
+//! command again.
 
 mod rollback;
 
@@ -69,7 +71,8 @@ pub enum LineageError {
         /// The epoch of the fork.
         epoch: Epoch,
     },
-    /// The records were not removed by a rollback: after a change of leader, the other nodes had other ones in their place.
+    /// The records were not removed by a rollback: after a change of leader, the other nodes had
+    /// other ones in their place.
     #[error(
         "no rollback has removed the records from LSN {lsn} on: the other nodes have other records in their place. Append them \
          behind those with `cairnlog fork --lsn {lsn} | cairnlog append`"
@@ -96,19 +99,21 @@ pub struct Left {
     pub node: NodeId,
     /// The LSN of the next record. Records of other nodes from this LSN on are lost.
     pub end_lsn: Lsn,
-    /// Records below this LSN are committed, as far as this replica knows. From here on, other nodes may
-    /// have had different records. These are lost too.
+    /// Records below this LSN are committed, as far as this replica knows. From here on, other
+    /// nodes may have had different records. These are lost too.
     pub commit_lsn: Lsn,
     /// The highest epoch that the replica promised.
     pub epoch: Epoch,
-    /// Time of the last record in milliseconds since 1970; `None` if there is none, or it cannot be read.
+    /// Time of the last record in milliseconds since 1970; `None` if there is none, or it cannot be
+    /// read.
     pub last_ms: Option<u64>,
-    /// Some records below this LSN are lost: they were durable here, or a leader was about to send them.
+    /// Some records below this LSN are lost: they were durable here, or a leader was about to send
+    /// them.
     pub missing_lsn: Option<Lsn>,
 }
 
-/// Makes the directory of a surviving node the first node of a new cluster. With `dry_run`, only returns
-/// what it contains. `node` is needed if the directory was not a voting member's.
+/// Makes the directory of a surviving node the first node of a new cluster. With `dry_run`, only
+/// returns what it contains. `node` is needed if the directory was not a voting member's.
 ///
 /// # Errors
 /// [`LineageError`].
@@ -121,8 +126,8 @@ pub fn go_on_alone(
     let left = content_of(&replica, node)?;
     if !dry_run {
         if let Some(bytes) = producers_ahead(&replica, left.end_lsn) {
-            // Write this checkpoint before the change. Otherwise producers whose records are trimmed would
-            // be forgotten.
+            // Write this checkpoint before the change. Otherwise producers whose records are
+            // trimmed would be forgotten.
             replica.log().checkpoint(left.end_lsn, |out| out.write_all(&bytes))?;
         }
         start_lineage(&replica, directory, left.node, None, |new, cell| {
@@ -133,8 +138,9 @@ pub fn go_on_alone(
     Ok(left)
 }
 
-/// After operators continued a log in two clusters: lets the cluster of this directory go on with all its members, and gives up the
-/// other one. The other members learn it from the server of this directory. Arguments as for [`go_on_alone`].
+/// After operators continued a log in two clusters: lets the cluster of this directory go on with
+/// all its members, and gives up the other one. The other members learn it from the server of this
+/// directory. Arguments as for [`go_on_alone`].
 ///
 /// # Errors
 /// [`LineageError`].
@@ -159,8 +165,8 @@ pub fn go_on_with_members(
     Ok(left)
 }
 
-/// Starts a new lineage with `node` as its only member, and gives up all others that the directory knows, and
-/// `given_up`. `change` stores the new ids and the cell in the superblock.
+/// Starts a new lineage with `node` as its only member, and gives up all others that the directory
+/// knows, and `given_up`. `change` stores the new ids and the cell in the superblock.
 fn start_lineage<T>(
     replica: &Replica,
     directory: &Path,
@@ -177,15 +183,16 @@ fn start_lineage<T>(
     lineages.continue_in(new.lineage_id, &lineage_file::load(directory));
     let state = ClusterState { members, ..ClusterState::default() };
     let changed = change(new, &cluster_state::encode(&state))?;
-    // Remove the register of the old cluster. Do it after the change: the directory has a new identity
-    // now, and no vote there.
+    // Remove the register of the old cluster. Do it after the change: the directory has a new
+    // identity now, and no vote there.
     empty(&directory.join(CONTROL_DIRECTORY))?;
     // The last step: `rollback` recognizes by it that nothing is left to do.
     lineage_file::save(directory, &lineages)?;
     Ok(changed)
 }
 
-/// Removes the content of a directory, if there is one. The directory stays, because it may be a mount point.
+/// Removes the content of a directory, if there is one. The directory stays, because it may be a
+/// mount point.
 fn empty(directory: &Path) -> io::Result<()> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -202,7 +209,8 @@ fn empty(directory: &Path) -> io::Result<()> {
     std::fs::File::open(directory)?.sync_all()
 }
 
-/// The number of other voting members, as far as the directory knows. Works also for a log that does not open.
+/// The number of other voting members, as far as the directory knows. Works also for a log that
+/// does not open.
 #[must_use]
 pub fn others_of(directory: &Path) -> usize {
     let (mut newest, mut others) = (0, 0);
@@ -232,11 +240,13 @@ fn open(directory: &Path, is_only_copy: bool) -> Result<Replica, OpenError> {
 }
 
 /// The producer table of a checkpoint that is ahead of the log, cut back to the end of the log. The
-/// checkpoint itself is discarded with the old cluster. `None` if there is none, or if it cannot be read:
+/// checkpoint itself is discarded with the old cluster. `None` if there is none, or if it cannot be
+/// read:
 /// the records matter more.
 fn producers_ahead(replica: &Replica, end_lsn: Lsn) -> Option<Vec<u8>> {
     if ReplicaStreams::are_on(replica) {
-        // A table of streams cannot be cut back, and a checkpoint without it would say that there are none.
+        // A table of streams cannot be cut back, and a checkpoint without it would say that there
+        // are none.
         return None;
     }
     let is_ahead = replica.state_lsn() > end_lsn;
@@ -253,8 +263,8 @@ fn content_of(replica: &Replica, node: Option<NodeId>) -> Result<Left, LineageEr
     let node = node.ok_or(LineageError::Nameless)?;
     let end_lsn = log.end_lsn();
     let last = Lsn::new(end_lsn.get().saturating_sub(1)).max(log.first_lsn());
-    // Only the time of the last record is needed, so ignore an error: the record may be damaged or marked
-    // as lost.
+    // Only the time of the last record is needed, so ignore an error: the record may be damaged or
+    // marked as lost.
     let last = log.iter(last..end_lsn.max(last))?.next().and_then(Result::ok);
     let missing_lsn = replica.missing().map(|missing| missing.end_lsn);
     let state_lsn = Some(replica.state_lsn()).filter(|lsn| *lsn > end_lsn);
@@ -283,8 +293,8 @@ pub(crate) struct Adoption {
 pub(crate) enum Choice {
     /// Join this lineage.
     Join(u128),
-    /// This node's lineage and another one exclude each other. Tell the nodes of the other one that this one is
-    /// given up. They confirm it.
+    /// This node's lineage and another one exclude each other. Tell the nodes of the other one that
+    /// this one is given up. They confirm it.
     GiveWay(Lineages),
     /// No node has continued without this one.
     Stay,
@@ -300,7 +310,8 @@ impl Adoption {
         lineages.merge(own, stored);
         let last = mine.epochs.last().map_or(own, |begun| begun.start.lineage_id);
         if last != own && !stored.known.contains_key(&own) {
-            // A repair created the superblock again, with another lineage. The node belongs to that of its last epoch.
+            // A repair created the superblock again, with another lineage. The node belongs to that
+            // of its last epoch.
             lineages.note(own, true);
             lineages.note(last, false);
         }
@@ -313,7 +324,8 @@ impl Adoption {
 
     /// A node of the lineage `lineage_id` tells what it knows.
     pub(crate) fn handle_lineages(&mut self, node: NodeId, lineage_id: u128, theirs: &Lineages) {
-        // A node that gives up its own lineage cannot be joined, and may be looking for another one too.
+        // A node that gives up its own lineage cannot be joined, and may be looking for another one
+        // too.
         if !theirs.is_given_up(lineage_id) {
             self.lineages.merge(self.own, theirs);
             self.nodes.insert(node, lineage_id);
@@ -361,8 +373,9 @@ pub(crate) fn restore_logs(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Renames a directory of another lineage, and creates an empty one in its place for its node. Returns the new path.
-/// If the name is a symbolic link, it leads to the empty directory afterwards, on the same disk as before.
+/// Renames a directory of another lineage, and creates an empty one in its place for its node.
+/// Returns the new path. If the name is a symbolic link, it leads to the empty directory
+/// afterwards, on the same disk as before.
 ///
 /// # Errors
 /// The error of the rename. Nothing is changed then.
@@ -417,7 +430,8 @@ mod tests {
         Lineages { log_id: 1, known }
     }
 
-    /// The choice of a node of the last of `mine`, when node 2 of the last of `theirs` is connected.
+    /// The choice of a node of the last of `mine`, when node 2 of the last of `theirs` is
+    /// connected.
     fn choice(mine: &[u128], theirs: &Lineages, lineage_id: u128) -> Choice {
         let own = *mine.last().expect("it has one");
         let summary = Summary { lineage_id: own, ..Summary::empty(1) };

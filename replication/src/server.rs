@@ -1,10 +1,10 @@
 //! A process with a node for each log: its endpoint, its clients, and their memory.
 //!
-//! The crate root re-exports what programs use; this module's own public names are deprecated, except for
-//! [`Coordination`] and [`ServerError`].
+//! The crate root re-exports what programs use; this module's own public names are deprecated,
+//! except for [`Coordination`] and [`ServerError`].
 //!
-//! `handle` starts and ends a server, `session` serves a client, `logs` has the logs besides log 1, and `node` has one log. Two
-//! servers in one process share nothing.
+//! `handle` starts and ends a server, `session` serves a client, `logs` has the logs besides log 1,
+//! and `node` has one log. Two servers in one process share nothing.
 
 mod appending;
 mod changing_logs;

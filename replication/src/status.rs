@@ -1,6 +1,7 @@
 //! The status of a node.
 //!
-//! The crate root re-exports what programs use; this module's own public names are deprecated, except for [`Role`].
+//! The crate root re-exports what programs use; this module's own public names are deprecated,
+//! except for [`Role`].
 
 pub(crate) mod report;
 

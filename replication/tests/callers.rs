@@ -1,4 +1,5 @@
-//! Calls that a server refuses: packets that are not QUIC, other protocols, invalid certificates, early data.
+//! Calls that a server refuses: packets that are not QUIC, other protocols, invalid certificates,
+//! early data.
 //! Also renewed certificates and limits for clients.
 
 use std::net::UdpSocket;
@@ -59,7 +60,8 @@ async fn call(folder: &Path, server: &Endpoint) -> Result<(), TransportError> {
     client.connect_server(&server.local_addr().to_string()).await.map(|_| ())
 }
 
-/// A certificate for node 1 that is valid from `after` to `before`, in years from now, and its authority.
+/// A certificate for node 1 that is valid from `after` to `before`, in years from now, and its
+/// authority.
 fn write_dated(folder: &Path, after: i32, before: i32) {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap().as_secs();
     let now = 1970 + i32::try_from(since / 31_556_952).unwrap();
@@ -118,7 +120,8 @@ fn stranger(out: &Path, protocol: &[u8]) -> quinn::Endpoint {
     endpoint
 }
 
-/// S7: a client gets no session ticket, so it can send no early data, which an attacker could replay.
+/// S7: a client gets no session ticket, so it can send no early data, which an attacker could
+/// replay.
 #[tokio::test(flavor = "multi_thread")]
 async fn s7_sessions_are_not_resumed() {
     let out = tempfile::tempdir().unwrap();
@@ -333,7 +336,8 @@ async fn s3_connections_end_after_their_lifetime() {
     assert_eq!(led.status().epoch, epoch, "the leader has not changed");
 }
 
-/// S3: node 1 has a wrong address for node 2, so node 2 calls it, and again before the connection ends.
+/// S3: node 1 has a wrong address for node 2, so node 2 calls it, and again before the connection
+/// ends.
 async fn s3_a_connection_is_replaced_before_it_ends() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 2);
@@ -397,7 +401,8 @@ async fn s3_a_node_of_another_cluster_is_refused() {
     }
 }
 
-/// The configuration of node 1 was copied to a new server, with its certificate and number. The leader dies later.
+/// The configuration of node 1 was copied to a new server, with its certificate and number. The
+/// leader dies later.
 async fn a_second_server_with_a_number_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);

@@ -167,8 +167,8 @@ async fn an_append_to_a_closed_node_has_an_unknown_outcome() {
     appender.next().await.unwrap().unwrap();
     endpoint.close().await;
     appender.submit(&[b"2".to_vec()]).await.unwrap();
-    // If the client notices the closed connection before it sends, it looks for another node until the
-    // deadline.
+    // If the client notices the closed connection before it sends, it looks for another node until
+    // the deadline.
     let answer = timeout(Duration::from_secs(1), appender.next()).await;
     if let Ok(answer) = answer {
         assert_eq!(answer.unwrap().unwrap_err().outcome(), Outcome::Unknown);

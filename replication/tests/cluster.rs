@@ -1,5 +1,5 @@
-//! Simulated clusters. Each seed is a run of 30 simulated seconds with power cuts, kills, pauses, network
-//! partitions, and disks that are slow, full or wiped.
+//! Simulated clusters. Each seed is a run of 30 simulated seconds with power cuts, kills, pauses,
+//! network partitions, and disks that are slow, full or wiped.
 //!
 //! | variable | meaning |
 //! | --- | --- |
@@ -9,8 +9,8 @@
 //! | `CAIRNLOG_TRACE=1` | print the events of that run |
 //! | `CAIRNLOG_OLDER_COPIES=1` | also restore directories from older copies |
 //!
-//! A failure prints its seed. Each run uses one thread. Several runs work in parallel, which does not change
-//! the output.
+//! A failure prints its seed. Each run uses one thread. Several runs work in parallel, which does
+//! not change the output.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
@@ -46,8 +46,8 @@ fn run_told(seed: u64) -> Report {
     run_of(seed, if is_told { world.with_listener(|line| println!("{line}")) } else { world })
 }
 
-/// Runs the seeds in parallel, one on each processor, and adds up the reports. Fails with the lowest seed that
-/// failed.
+/// Runs the seeds in parallel, one on each processor, and adds up the reports. Fails with the
+/// lowest seed that failed.
 fn run_all(seeds: u64) -> Report {
     let first = asked("CAIRNLOG_FIRST_SEED").unwrap_or(1);
     let (next, failed) = (AtomicU64::new(first), AtomicU64::new(u64::MAX));

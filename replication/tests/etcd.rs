@@ -1,7 +1,7 @@
 //! The register in a real etcd, by itself and with servers that use it for elections.
 //!
-//! Needs the feature `etcd`, which `cargo test` of the workspace enables. Without the program `etcd` these
-//! tests are skipped, and say so.
+//! Needs the feature `etcd`, which `cargo test` of the workspace enables. Without the program
+//! `etcd` these tests are skipped, and say so.
 
 use std::net::TcpListener;
 use std::path::Path;

@@ -76,7 +76,8 @@ async fn a_lost_leader_is_replaced() {
     }
 }
 
-/// Appends do not need the register. Without it the leader continues, but a lost leader is not replaced.
+/// Appends do not need the register. Without it the leader continues, but a lost leader is not
+/// replaced.
 async fn without_the_register_no_other_node_leads() {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(MemoryStore::default());
@@ -125,7 +126,8 @@ async fn an_operator_changes_the_leader() {
     alone.shutdown().await.unwrap();
 }
 
-/// The followers would miss this leader only after 5 s. Nodes that stop at the same time do not wait for each other.
+/// The followers would miss this leader only after 5 s. Nodes that stop at the same time do not
+/// wait for each other.
 async fn a_leader_hands_over_before_it_stops() {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(MemoryStore::default());

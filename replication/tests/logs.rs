@@ -1,4 +1,5 @@
-//! Several logs in a server or cluster: folders of streams with leaders, limits and directories of their own.
+//! Several logs in a server or cluster: folders of streams with leaders, limits and directories of
+//! their own.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -131,7 +132,8 @@ async fn a_folder_has_a_log_of_its_own() {
     server.shutdown().await.unwrap();
 }
 
-/// Streams stay in their logs while newer ones get their folder. A log that is closed may have any stream of that.
+/// Streams stay in their logs while newer ones get their folder. A log that is closed may have any
+/// stream of that.
 async fn a_folder_moves_to_newer_logs() {
     let folder = tempfile::tempdir().unwrap();
     let config = single(folder.path());
@@ -351,7 +353,8 @@ async fn a_log_keeps_what_its_limits_say() {
     server.shutdown().await.unwrap();
 }
 
-/// Log 1 loses the list, and log 2 a part of its records. New streams still go to log 2, and missing ones are sure to be missing.
+/// Log 1 loses the list, and log 2 a part of its records. New streams still go to log 2, and
+/// missing ones are sure to be missing.
 async fn a_log_that_was_cut_back_gets_the_newest_list() {
     let folder = tempfile::tempdir().unwrap();
     let config = single(folder.path());
@@ -408,7 +411,8 @@ fn has_members(status: &Status, others: usize, members: usize) -> bool {
         && status.logs.iter().all(|log| has_all(&log.status))
 }
 
-/// All nodes answer for all logs, also one that was away while a log was added to, and one without a disk.
+/// All nodes answer for all logs, also one that was away while a log was added to, and one without
+/// a disk.
 async fn every_node_has_every_log() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);
@@ -542,7 +546,8 @@ async fn two_nodes_and_a_witness_have_several_logs() {
     }
 }
 
-/// No node has a copy of log 2 any more. Its folder has a newer log, and gets another one in its place.
+/// No node has a copy of log 2 any more. Its folder has a newer log, and gets another one in its
+/// place.
 async fn a_lost_log_is_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let configs = electing(folder.path(), 3);

@@ -1,10 +1,11 @@
-//! A model of elections and changes of members, with few epochs and records, checked exhaustively in all orders
-//! of steps.
+//! A model of elections and changes of members, with few epochs and records, checked exhaustively
+//! in all orders of steps.
 //!
-//! The register, the sets and the quorums are the protocol's own code. Replicas are modelled in a few lines.
-//! They take an epoch, promise, start with the best log among the voters, send entry by entry, and commit what
-//! a quorum has. A lost message is a step that does not happen. The simulated clusters (`cluster`) test leases
-//! and timing.
+//! The register, the sets and the quorums are the protocol's own code. Replicas are modelled in a
+//! few lines.
+//! They take an epoch, promise, start with the best log among the voters, send entry by entry, and
+//! commit what a quorum has. A lost message is a step that does not happen. The simulated clusters
+//! (`cluster`) test leases and timing.
 //!
 //! P1, P7: a committed entry stays at its place under every later leader.
 #![expect(clippy::unwrap_used, reason = "a test that fails may panic")]
@@ -228,7 +229,8 @@ impl State {
         (has.insert(id(to), has_now) != Some(has_now)).then_some(())
     }
 
-    /// Commits every entry that a quorum has. Returns false if another entry was committed in its place.
+    /// Commits every entry that a quorum has. Returns false if another entry was committed in its
+    /// place.
     fn commits_what_it_may(&mut self) -> bool {
         for replica in &self.replicas {
             let Role::Leader(members, has) = &replica.role else { continue };
@@ -274,7 +276,8 @@ impl State {
         self.wipes += 1;
     }
 
-    /// Whether all directories of the newest set exist, as far as the register knows, and no older set matters.
+    /// Whether all directories of the newest set exist, as far as the register knows, and no older
+    /// set matters.
     fn is_whole(&self) -> bool {
         let members = &self.register.sets.members;
         let is_there =
@@ -345,7 +348,8 @@ impl Model for Cluster {
             Step::Wipe(index) => state.wipe(index),
         }
         if !state.commits_what_it_may() {
-            // Two leaders committed different entries at one place. The committed entries alone show it.
+            // Two leaders committed different entries at one place. The committed entries alone
+            // show it.
             state.committed.clear();
             state.records = usize::MAX;
         }

@@ -1,4 +1,5 @@
-//! Streams for programs in the processes of the nodes: every node answers, with everything that was acknowledged.
+//! Streams for programs in the processes of the nodes: every node answers, with everything that was
+//! acknowledged.
 
 mod responses;
 
@@ -56,7 +57,8 @@ fn of(servers: &[Server]) -> Vec<NodeStreams> {
     servers.iter().map(Server::streams).collect()
 }
 
-/// H1: each record is appended through one node, and read at once through the others, while leaders change.
+/// H1: each record is appended through one node, and read at once through the others, while leaders
+/// change.
 async fn every_node_has_what_was_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
@@ -230,7 +232,8 @@ async fn a_witness_passes_on() {
     assert_eq!(streams.list("", None, 9).await.unwrap()[0].name, "a");
 }
 
-/// K1 of `node_streams::work`: a connection between nodes has 256 lanes, and other requests need some.
+/// K1 of `node_streams::work`: a connection between nodes has 256 lanes, and other requests need
+/// some.
 async fn many_workers_wait_at_a_follower() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_all(&configs(folder.path(), 3)).await;
@@ -256,8 +259,8 @@ async fn many_workers_wait_at_a_follower() {
     workers.iter().for_each(tokio::task::JoinHandle::abort);
 }
 
-/// The first leader takes no request from another node, and says nothing. Such a node waits for the next leader, not for the end
-/// of the connection.
+/// The first leader takes no request from another node, and says nothing. Such a node waits for the
+/// next leader, not for the end of the connection.
 async fn a_request_leaves_a_lost_leader() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);

@@ -1,5 +1,5 @@
-//! Two replicas, and a witness or an external register that decides which one continues when the other is lost
-//! (K1).
+//! Two replicas, and a witness or an external register that decides which one continues when the
+//! other is lost (K1).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -102,7 +102,8 @@ async fn one_replica_continues_with_an_external_register() {
     lose_leaders(folder.path(), &configs(folder.path(), 2, &Coordination::Register(store))).await;
 }
 
-/// The register loses its content. The leader writes it again, and one replica can still continue alone.
+/// The register loses its content. The leader writes it again, and one replica can still continue
+/// alone.
 async fn the_leader_restores_a_lost_register() {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(MemoryStore::default());
@@ -159,7 +160,8 @@ async fn an_outdated_replica_does_not_lead() {
     end_with(folder.path(), servers, &["0", "1", "2"]).await;
 }
 
-/// Q3: both replicas are wiped, but the witness still has votes of the old cluster, and leads the voters.
+/// Q3: both replicas are wiped, but the witness still has votes of the old cluster, and leads the
+/// voters.
 async fn a_witness_of_an_older_cluster_starts_over() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3, &Coordination::Quorum);
@@ -183,8 +185,8 @@ async fn a_witness_of_an_older_cluster_starts_over() {
     end_with(folder.path(), servers, &["0", "1"]).await;
 }
 
-/// A new leader does not know yet which records are committed. Until it does, it must not report a record as
-/// missing.
+/// A new leader does not know yet which records are committed. Until it does, it must not report a
+/// record as missing.
 async fn a_new_leader_reports_no_record_as_missing() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();

@@ -1,4 +1,5 @@
-//! Numbered appends that are sent again, after lost answers, changes of the leader, restarts and truncations.
+//! Numbered appends that are sent again, after lost answers, changes of the leader, restarts and
+//! truncations.
 
 use std::io::Write;
 use std::path::Path;
@@ -114,8 +115,8 @@ async fn a_retry_gets_the_original_lsn() {
     }
 }
 
-/// Only the leader has these records. A client that continued behind them would not send them again, and they
-/// could be lost.
+/// Only the leader has these records. A client that continued behind them would not send them
+/// again, and they could be lost.
 async fn records_below_quorum_do_not_count_as_done() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);
@@ -253,7 +254,8 @@ async fn every_leader_knows_the_producers() {
     }
 }
 
-/// A leader loses records that only it had, and their numbers. The new leader's records replace them.
+/// A leader loses records that only it had, and their numbers. The new leader's records replace
+/// them.
 async fn truncated_records_can_be_appended_again() {
     let folder = tempfile::tempdir().unwrap();
     let configs = cluster(folder.path(), 3);
@@ -328,8 +330,9 @@ async fn a_forgotten_producer_is_refused() {
     }
 }
 
-/// A snapshot was installed whose producer table is ahead of the log. No honest leader offers one to a node
-/// that can lead. The node refuses numbered appends, and accepts others. After `go_on_alone` it accepts all.
+/// A snapshot was installed whose producer table is ahead of the log. No honest leader offers one
+/// to a node that can lead. The node refuses numbered appends, and accepts others. After
+/// `go_on_alone` it accepts all.
 async fn a_producer_table_ahead_of_the_log_admits_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let configs = cluster(folder.path(), 1);
@@ -367,7 +370,8 @@ async fn a_producer_table_ahead_of_the_log_admits_nothing() {
     server.shutdown().await.unwrap();
 }
 
-/// B2 of `lineage::rollback`. The checkpoints have later records, and the first records were trimmed.
+/// B2 of `lineage::rollback`. The checkpoints have later records, and the first records were
+/// trimmed.
 async fn a_trimmed_log_goes_back_with_its_producers() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 1);
@@ -411,8 +415,8 @@ async fn a_trimmed_log_goes_back_with_its_producers() {
     server.shutdown().await.unwrap();
 }
 
-/// Installs a snapshot in the log of a stopped node, some segments behind its end, with a producer table of
-/// later records. Returns the start of the log, and the end of the table.
+/// Installs a snapshot in the log of a stopped node, some segments behind its end, with a producer
+/// table of later records. Returns the start of the log, and the end of the table.
 fn begin_anew(config: &ServerConfig) -> (Lsn, Lsn) {
     let (replica, _) = Replica::open(&config.directory, config.engine.clone()).unwrap();
     let (end, table_lsn) = (replica.durable_place(), Lsn::new(1000));

@@ -1,7 +1,7 @@
 //! QUIC on loopback: which connections are accepted, and in what order messages arrive.
 //!
-//! Every test has its own endpoints, and most their own certificates. Time limits are generous, except where a
-//! limit of the transport is tested.
+//! Every test has its own endpoints, and most their own certificates. Time limits are generous,
+//! except where a limit of the transport is tested.
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 #[path = "common/relay.rs"]
@@ -202,8 +202,8 @@ async fn messages_keep_their_order() {
     }
 }
 
-/// The receiver does not read while the batch is sent, so the batch fills every window. Heartbeats and control
-/// messages still arrive first.
+/// The receiver does not read while the batch is sent, so the batch fills every window. Heartbeats
+/// and control messages still arrive first.
 #[tokio::test(flavor = "multi_thread")]
 async fn heartbeats_overtake_a_large_batch() {
     let pair = pair().await;
@@ -409,7 +409,8 @@ fn a_restart_ends_old_connections() {
     let server = there.block_on(async { bind(&security(files.path(), "node-1")) });
     let listened = server.local_addr();
     let connection = here.block_on(client.connect_server(&at(&server))).unwrap();
-    // In this order, because a server that is dropped while its runtime works closes its connections.
+    // In this order, because a server that is dropped while its runtime works closes its
+    // connections.
     there.shutdown_timeout(SOON);
     drop(server);
     let again = || Endpoint::bind(listened, &security(files.path(), "node-1"), &patient());
@@ -423,7 +424,8 @@ fn a_restart_ends_old_connections() {
     };
     let since = Instant::now();
     here.block_on(async {
-        // The restarted server only answers packets. If the client has sent one already, no lane opens.
+        // The restarted server only answers packets. If the client has sent one already, no lane
+        // opens.
         if let Ok(lane) = connection.open().await {
             let _sent = lane.split().0.send(vec![1; 100]).await;
         }

@@ -108,7 +108,8 @@ async fn clients_learn_of_each_new_leader() {
     shut_down(servers).await;
 }
 
-/// K5, Q1: a wiped node gets all records, counts again, votes again, and its cluster survives the next loss.
+/// K5, Q1: a wiped node gets all records, counts again, votes again, and its cluster survives the
+/// next loss.
 async fn a_wiped_node_votes_again() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
@@ -156,8 +157,8 @@ async fn change(folder: &Path, servers: &[Server], node: u64, counts: bool, memb
     }
 }
 
-/// K8: a fourth node joins that the others were not configured with. Another one is removed, and the rest
-/// survive the next loss.
+/// K8: a fourth node joins that the others were not configured with. Another one is removed, and
+/// the rest survive the next loss.
 async fn members_are_added_and_removed() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs_of(folder.path(), 4);
@@ -208,7 +209,8 @@ async fn members_are_added_and_removed() {
     shut_down(servers).await;
 }
 
-/// K8: the lost node is not configured any more, but remains a member until another node has replaced it.
+/// K8: the lost node is not configured any more, but remains a member until another node has
+/// replaced it.
 async fn a_lost_node_is_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs_of(folder.path(), 4);
@@ -234,8 +236,8 @@ async fn a_lost_node_is_replaced() {
     shut_down(servers).await;
 }
 
-/// Q5 of `store`: two nodes used `manual` coordination, and one has had a new disk. Then they change to
-/// `quorum`, with a third node.
+/// Q5 of `store`: two nodes used `manual` coordination, and one has had a new disk. Then they
+/// change to `quorum`, with a third node.
 async fn a_manual_cluster_changes_to_quorum() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
@@ -322,7 +324,8 @@ fn overwrite(control: &Path) {
     std::fs::write(superblock, vec![7; usize::try_from(length).unwrap()]).unwrap();
 }
 
-/// E1 of `store::standing`: a node that is isolated for days would otherwise fill its disk with votes.
+/// E1 of `store::standing`: a node that is isolated for days would otherwise fill its disk with
+/// votes.
 async fn an_isolated_voter_stops_campaigning() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
@@ -400,8 +403,8 @@ fn copy_all(from: &Path, to: &Path) {
     }
 }
 
-/// Fault K6: all nodes are restored, from copies of different moments. Each node knows that the copies before its own
-/// have forgotten something.
+/// Fault K6: all nodes are restored, from copies of different moments. Each node knows that the
+/// copies before its own have forgotten something.
 async fn restored_nodes_continue_together() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());

@@ -1,4 +1,5 @@
-//! Reads from any node: a node that lacks records does not present its last record as the end of the log.
+//! Reads from any node: a node that lacks records does not present its last record as the end of
+//! the log.
 
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
@@ -68,8 +69,8 @@ async fn a_node_that_catches_up_does_not_end_a_read_early() {
     }
 }
 
-/// A follower may learn of an acknowledged record a moment later. Only the leader knows that a record does not
-/// exist.
+/// A follower may learn of an acknowledged record a moment later. Only the leader knows that a
+/// record does not exist.
 async fn only_the_leader_reports_a_missing_record() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_all(&cluster(folder.path(), 3)).await;
@@ -152,8 +153,8 @@ async fn records_before_the_damage_can_be_read() {
     server.shutdown().await.unwrap();
 }
 
-/// R3: a reader that follows the log on a partitioned node would wait, although other nodes may have new
-/// records.
+/// R3: a reader that follows the log on a partitioned node would wait, although other nodes may
+/// have new records.
 async fn a_tail_leaves_a_partitioned_node() {
     let folder = tempfile::tempdir().unwrap();
     let mut servers = start_all(&cluster(folder.path(), 3)).await;
@@ -178,8 +179,8 @@ async fn a_tail_leaves_a_partitioned_node() {
     servers.remove(0).shutdown().await.unwrap();
 }
 
-/// R4: the reader has read records that were lost with other nodes. It would miss the records that replace
-/// them.
+/// R4: the reader has read records that were lost with other nodes. It would miss the records that
+/// replace them.
 async fn a_reader_of_lost_records_gets_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_all(&cluster(folder.path(), 3)).await;

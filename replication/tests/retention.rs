@@ -84,8 +84,8 @@ async fn retention_for_a_stopped_follower_is_bounded() {
     servers.pop().unwrap().shutdown().await.unwrap();
     append_segments(folder.path(), &servers[0], 4).await;
     let needed_lsn = third(&servers[0]).durable_lsn;
-    // A replica keeps two checkpoints, takes at most one a second, and trims nothing behind the older one. So
-    // it may take some more appends until this replica trims.
+    // A replica keeps two checkpoints, takes at most one a second, and trims nothing behind the
+    // older one. So it may take some more appends until this replica trims.
     for _ in 0..4 {
         if servers[1].status().first_lsn > needed_lsn {
             break;

@@ -44,8 +44,8 @@ async fn a_single_node_serves() {
     }
 }
 
-/// D7, P4: a single node has a damaged log and now gets peers. They have no copy of it, so the intact records
-/// behind the damage must stay.
+/// D7, P4: a single node has a damaged log and now gets peers. They have no copy of it, so the
+/// intact records behind the damage must stay.
 #[tokio::test(flavor = "multi_thread")]
 async fn d7_the_only_copy_is_not_truncated() {
     let folder = tempfile::tempdir().unwrap();
@@ -296,7 +296,8 @@ async fn a_node_with_a_new_disk_counts_again() {
     }
 }
 
-/// The server has memory for one record at a time. The bytes of the other appender fill the window of the connection.
+/// The server has memory for one record at a time. The bytes of the other appender fill the window
+/// of the connection.
 async fn two_appenders_with_long_records_share_a_connection() {
     const RECORD_BYTES: usize = 3 << 19;
     let folder = tempfile::tempdir().unwrap();

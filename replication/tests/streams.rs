@@ -232,7 +232,8 @@ async fn shut_down(servers: Vec<Server>) {
     }
 }
 
-/// An empty node gets the table of streams with a checkpoint of the leader, if older segments are gone.
+/// An empty node gets the table of streams with a checkpoint of the leader, if older segments are
+/// gone.
 async fn a_new_node_gets_the_streams() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = configs(folder.path(), 3);

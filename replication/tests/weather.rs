@@ -1,5 +1,5 @@
-//! A bad network: a tenth of all packets is lost, the others are delayed by up to 50 ms. It causes no election
-//! (N1, N2).
+//! A bad network: a tenth of all packets is lost, the others are delayed by up to 50 ms. It causes
+//! no election (N1, N2).
 //!
 //! `CAIRNLOG_WEATHER_SECONDS` sets the duration; the default is 10.
 

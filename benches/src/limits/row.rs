@@ -1,6 +1,7 @@
 //! The model of a workload of `limits`.
 //!
-//! A workload has cases. Each case has one turn per round, and returns its figures. Each figure is a row of the table.
+//! A workload has cases. Each case has one turn per round, and returns its figures. Each figure is
+//! a row of the table.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! What all workloads of `limits` need: clusters, helper processes, filling a log, and waiting for a follower.
+//! What all workloads of `limits` need: clusters, helper processes, filling a log, and waiting for
+//! a follower.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};

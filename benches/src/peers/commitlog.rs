@@ -1,9 +1,10 @@
 //! commitlog: segments and an index, written through the page cache.
 //!
-//! Used only in the buffered workload, because it has no durable append. An append returns after `write` to the page cache. Its
-//! `flush` calls `File::flush`, which does nothing.
+//! Used only in the buffered workload, because it has no durable append. An append returns after
+//! `write` to the page cache. Its `flush` calls `File::flush`, which does nothing.
 //!
-//! `CommitLog::append` needs `&mut self`, so a lock surrounds it. Building the message and its checksum is outside of the lock.
+//! `CommitLog::append` needs `&mut self`, so a lock surrounds it. Building the message and its
+//! checksum is outside of the lock.
 
 use std::path::Path;
 use std::sync::Mutex;

@@ -1,9 +1,11 @@
 //! A bare write loop: what the disk does without a log.
 //!
-//! One thread overwrites the aligned blocks of a pre-written file, again and again. There is no framing, checksum or recovery.
+//! One thread overwrites the aligned blocks of a pre-written file, again and again. There is no
+//! framing, checksum or recovery.
 //!
-//! Durability: `pwritev2` with `O_DIRECT` and `RWF_DSYNC` returns when the record is on disk: the kernel writes with FUA, or sends a
-//! FLUSH after the write. No metadata changes, because the blocks are allocated.
+//! Durability: `pwritev2` with `O_DIRECT` and `RWF_DSYNC` returns when the record is on disk: the
+//! kernel writes with FUA, or sends a FLUSH after the write. No metadata changes, because the
+//! blocks are allocated.
 
 use std::io::IoSlice;
 use std::os::fd::OwnedFd;

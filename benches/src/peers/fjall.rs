@@ -1,8 +1,10 @@
 //! fjall: a key-value store with a journal.
 //!
-//! An append inserts the record under the next key, and then calls `persist`. All settings are defaults.
+//! An append inserts the record under the next key, and then calls `persist`. All settings are
+//! defaults.
 //!
-//! Durability: `persist(SyncAll)` returns after an `fsync` of the journal. Each call does its own `fsync`, under the journal's lock.
+//! Durability: `persist(SyncAll)` returns after an `fsync` of the journal. Each call does its own
+//! `fsync`, under the journal's lock.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};

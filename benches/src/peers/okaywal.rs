@@ -1,10 +1,10 @@
 //! okaywal: a write-ahead log with pre-zeroed, recycled segments.
 //!
-//! An append is one entry with one chunk. All settings are defaults: segments of 1 MiB, and a checkpoint every 768 KiB that keeps
-//! no data.
+//! An append is one entry with one chunk. All settings are defaults: segments of 1 MiB, and a
+//! checkpoint every 768 KiB that keeps no data.
 //!
-//! Durability: `EntryWriter::commit` returns after an `fdatasync` of the segment. Writers that wait at the same time share it.
-//! In a new segment, a sync of the directory follows.
+//! Durability: `EntryWriter::commit` returns after an `fdatasync` of the segment. Writers that wait
+//! at the same time share it. In a new segment, a sync of the directory follows.
 
 use std::path::Path;
 

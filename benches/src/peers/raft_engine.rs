@@ -1,15 +1,16 @@
 //! raft-engine: the log of TiKV, for many Raft groups.
 //!
-//! Two targets: `raft-engine` has default settings, and writes new log files until they fill 10 GB. `raft-engine-prefilled`
-//! recycles pre-written log files, as it does after the first 10 GB.
+//! Two targets: `raft-engine` has default settings, and writes new log files until they fill 10 GB.
+//! `raft-engine-prefilled` recycles pre-written log files, as it does after the first 10 GB.
 //!
-//! Each writer is a Raft group, as in TiKV, and appends one entry per batch. Every 4 MiB it drops its old entries and purges old files.
+//! Each writer is a Raft group, as in TiKV, and appends one entry per batch. Every 4 MiB it drops
+//! its old entries and purges old files.
 //!
-//! Durability: `Engine::write(batch, true)` returns after an `fdatasync` of the log file. Writers that wait at the same time share
-//! it.
+//! Durability: `Engine::write(batch, true)` returns after an `fdatasync` of the log file. Writers
+//! that wait at the same time share it.
 //!
-//! Entries must be messages of protobuf 2. `eraftpb::Entry` needs a protobuf compiler. `UninterpretedOption` replaces it: it also has
-//! two integers (term, index) and a bytes field.
+//! Entries must be messages of protobuf 2. `eraftpb::Entry` needs a protobuf compiler.
+//! `UninterpretedOption` replaces it: it also has two integers (term, index) and a bytes field.
 
 use std::path::Path;
 use std::slice;
@@ -20,8 +21,8 @@ use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize};
 use crate::Result;
 use crate::target::{Target, Writer};
 
-/// A writer drops its old entries after this many bytes: often enough to limit memory and disk, and too rarely to
-/// affect a percentile.
+/// A writer drops its old entries after this many bytes: often enough to limit memory and disk, and
+/// too rarely to affect a percentile.
 const COMPACT_BYTES: usize = 4 << 20;
 
 /// Threshold for pre-written log files. raft-engine writes about two thirds of it when it opens.

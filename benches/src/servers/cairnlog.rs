@@ -1,7 +1,7 @@
 //! Cairnlog as a target: three nodes, and one connection with all appends in flight.
 //!
-//! Quorum: an append is durable on two of three nodes. Local: it is durable on the leader. The nodes drop old records, so that the
-//! disk does not fill up.
+//! Quorum: an append is durable on two of three nodes. Local: it is durable on the leader. The
+//! nodes drop old records, so that the disk does not fill up.
 
 use std::path::Path;
 use std::sync::Arc;

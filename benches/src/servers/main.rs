@@ -1,7 +1,8 @@
-//! `servers`: measures a Cairnlog cluster beside Redis and PostgreSQL, and prints one Markdown table.
+//! `servers`: measures a Cairnlog cluster beside Redis and PostgreSQL, and prints one Markdown
+//! table.
 //!
-//! etcd is left out. It needs a gRPC client, which would be more code than all other targets. Its JSON gateway would be measured
-//! instead of etcd.
+//! etcd is left out. It needs a gRPC client, which would be more code than all other targets. Its
+//! JSON gateway would be measured instead of etcd.
 
 mod cairnlog;
 mod pgbench;
@@ -26,12 +27,13 @@ use crate::cairnlog::Cairnlog;
 use crate::rounds::Running;
 use crate::workload::{Kind, WORKLOADS, Workload};
 
-/// Measure three nodes of Cairnlog beside three nodes of Redis and of PostgreSQL, all on this machine.
+/// Measure three nodes of Cairnlog beside three nodes of Redis and of PostgreSQL, all on this
+/// machine.
 ///
-/// Prints one Markdown table of medians, ratios and goals. All servers run all the time. In each round, each has one
-/// turn, after a warm-up of half a second. `src/servers` states what each server guarantees when it acknowledges an
-/// append. CPU seconds are those of the three nodes, without the client. Run it on an idle machine, and compare only
-/// ratios from one run.
+/// Prints one Markdown table of medians, ratios and goals. All servers run all the time. In each
+/// round, each has one turn, after a warm-up of half a second. `src/servers` states what each
+/// server guarantees when it acknowledges an append. CPU seconds are those of the three nodes,
+/// without the client. Run it on an idle machine, and compare only ratios from one run.
 ///
 /// PostgreSQL does not run as root. If you are root, the user `postgres` must have access to --dir.
 #[derive(Parser)]

@@ -1,7 +1,8 @@
 //! Reads the transaction logs of `pgbench`.
 //!
-//! A line has: client, number, duration in microseconds, script, and the end as seconds and microseconds. Transactions that end in the
-//! warm-up do not count. The summary of `pgbench` would include them, with the time for preparing statements.
+//! A line has: client, number, duration in microseconds, script, and the end as seconds and
+//! microseconds. Transactions that end in the warm-up do not count. The summary of `pgbench` would
+//! include them, with the time for preparing statements.
 
 use std::fs;
 use std::path::Path;

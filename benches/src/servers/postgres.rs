@@ -1,11 +1,13 @@
-//! PostgreSQL as a target: a primary and two standbys, with `synchronous_standby_names = 'ANY 1 (...)'`.
+//! PostgreSQL as a target: a primary and two standbys, with
+//! `synchronous_standby_names = 'ANY 1 (...)'`.
 //!
-//! Each append is a transaction with one INSERT of a `bytea`, as a prepared statement of `pgbench`. Each append in flight has its own
-//! connection. Quorum (`synchronous_commit = on`): durable on the primary and one standby. Local (`synchronous_commit = local`): durable
-//! on the primary.
+//! Each append is a transaction with one INSERT of a `bytea`, as a prepared statement of `pgbench`.
+//! Each append in flight has its own connection. Quorum (`synchronous_commit = on`): durable on the
+//! primary and one standby. Local (`synchronous_commit = local`): durable on the primary.
 //!
-//! Settings for the best speed: WAL files are recycled (`min_wal_size`), no checkpoint falls into a turn (`max_wal_size`), and the table
-//! is emptied before each turn. PostgreSQL does not run as root, so the user `postgres` of the Debian package runs it.
+//! Settings for the best speed: WAL files are recycled (`min_wal_size`), no checkpoint falls into a
+//! turn (`max_wal_size`), and the table is emptied before each turn. PostgreSQL does not run as
+//! root, so the user `postgres` of the Debian package runs it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -114,7 +116,8 @@ impl Postgres {
         self.supervisor.run(&mut psql)
     }
 
-    /// If this is root, gives the directory to the user `postgres`, and checks that this user can write to it.
+    /// If this is root, gives the directory to the user `postgres`, and checks that this user can
+    /// write to it.
     fn change_owner(&self) -> Result<()> {
         if geteuid().is_root() {
             self.supervisor.run(Command::new("chown").arg(format!("{USER}:")).arg(&self.dir))?;
@@ -131,8 +134,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Runs a program of PostgreSQL, as the user `postgres` if this is root. `setpriv` replaces itself by the program, so both have the
-    /// same process id.
+    /// Runs a program of PostgreSQL, as the user `postgres` if this is root. `setpriv` replaces
+    /// itself by the program, so both have the same process id.
     fn as_user(&self, program: &str) -> Command {
         let program = self.programs.join(program);
         let mut command = if geteuid().is_root() {

@@ -1,10 +1,13 @@
 //! Redis as a target: a primary and two replicas, with `appendfsync always`.
 //!
-//! Quorum: XADD, then `WAIT 1 0` on the same connection. The primary syncs its file before it answers, and a replica before it confirms.
-//! The manual does not promise the latter, but the event loop does it. WAITAOF of Redis 7.2 promises it, and makes a single append wait
-//! for a timer. Local: XADD alone. Each append in flight has its own connection, because WAIT blocks the connection.
+//! Quorum: XADD, then `WAIT 1 0` on the same connection. The primary syncs its file before it
+//! answers, and a replica before it confirms. The manual does not promise the latter, but the event
+//! loop does it. WAITAOF of Redis 7.2 promises it, and makes a single append wait for a timer.
+//! Local: XADD alone. Each append in flight has its own connection, because WAIT blocks the
+//! connection.
 //!
-//! Redis writes no snapshots (`save ""`). Before each turn, the stream is emptied and the append-only file rewritten.
+//! Redis writes no snapshots (`save ""`). Before each turn, the stream is emptied and the
+//! append-only file rewritten.
 
 use std::path::Path;
 use std::process::Command;

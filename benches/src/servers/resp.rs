@@ -1,9 +1,10 @@
 //! Load on Redis, in its protocol RESP.
 //!
-//! All connections are tasks of one thread, to use little CPU. An append is one write, and one or two reads.
+//! All connections are tasks of one thread, to use little CPU. An append is one write, and one or
+//! two reads.
 //!
-//! An unexpected response ends the load with an error. So does a missing one, after 30 s. WAIT has no timeout, because it would cost
-//! Redis a timer for each append.
+//! An unexpected response ends the load with an error. So does a missing one, after 30 s. WAIT has
+//! no timeout, because it would cost Redis a timer for each append.
 
 use std::io::Write;
 use std::time::{Duration, Instant};
@@ -74,7 +75,8 @@ async fn run_all(
     Ok(finished)
 }
 
-/// One connection. An append counts if its response arrives between `measured_from` and `measured_until`.
+/// One connection. An append counts if its response arrives between `measured_from` and
+/// `measured_until`.
 struct Connection {
     measured_from: Instant,
     measured_until: Instant,
@@ -126,8 +128,8 @@ fn append_of(record: &[u8], is_quorum: bool) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Whether `answer` is complete: the id of the entry, such as `$15\r\n1700000000000-0\r\n`, and for a quorum the number of
-/// replicas that have it, such as `:1\r\n`.
+/// Whether `answer` is complete: the id of the entry, such as `$15\r\n1700000000000-0\r\n`, and for
+/// a quorum the number of replicas that have it, such as `:1\r\n`.
 fn is_acknowledged(answer: &[u8], is_quorum: bool) -> Result<bool> {
     let Some((head, rest)) = line_of(answer) else { return Ok(false) };
     if !head.starts_with(b"$") {

@@ -1,7 +1,8 @@
 //! The turns of `servers`: load on one target, and its CPU time.
 //!
-//! All servers run all the time, so their idle load is the same in every turn. CPU time is read after the warm-up and at the end of
-//! a turn. CPU seconds per second, divided by appends per second, are the CPU seconds per append.
+//! All servers run all the time, so their idle load is the same in every turn. CPU time is read
+//! after the warm-up and at the end of a turn. CPU seconds per second, divided by appends per
+//! second, are the CPU seconds per append.
 
 use std::path::Path;
 use std::thread;

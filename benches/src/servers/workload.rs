@@ -42,7 +42,8 @@ pub(crate) struct Workload {
     pub(crate) goals: &'static [Goal],
 }
 
-/// Runs once on each target before all workloads, and does not count. It creates the files that servers recycle.
+/// Runs once on each target before all workloads, and does not count. It creates the files that
+/// servers recycle.
 pub(crate) const FILL: Workload = quorum("fill", "fill", 4096, 128, &[]);
 
 const REDIS: &str = Kind::Redis.name();

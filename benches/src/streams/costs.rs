@@ -1,4 +1,5 @@
-//! What streams cost besides appends: creation, memory, files, threads, reads, and an open after `kill -9`.
+//! What streams cost besides appends: creation, memory, files, threads, reads, and an open after
+//! `kill -9`.
 
 use std::fs;
 use std::io::{BufRead, BufReader};

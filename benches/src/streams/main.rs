@@ -1,5 +1,5 @@
-//! `streams`: measures a log with many streams beside the same log without streams, and beside as many groups of
-//! raft-engine. Prints one Markdown table.
+//! `streams`: measures a log with many streams beside the same log without streams, and beside as
+//! many groups of raft-engine. Prints one Markdown table.
 
 mod costs;
 mod targets;
@@ -20,9 +20,9 @@ use crate::targets::{NAMES, open};
 
 /// Measure a log with many streams.
 ///
-/// Each record has 100 B and goes to another stream than the one before it. Every target has one turn in each round, in a
-/// new directory, after a warm-up of 0.3 s. raft-engine needs a build with `--features peers`. It has no asynchronous
-/// append: it gets a thread for each append in flight.
+/// Each record has 100 B and goes to another stream than the one before it. Every target has one
+/// turn in each round, in a new directory, after a warm-up of 0.3 s. raft-engine needs a build with
+/// `--features peers`. It has no asynchronous append: it gets a thread for each append in flight.
 #[derive(Parser)]
 #[command(name = "streams")]
 struct Arguments {
@@ -38,7 +38,8 @@ struct Arguments {
     #[arg(long, default_value = "3", value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
 
-    /// A directory on the disk to measure. Files are written to a new subdirectory, which is removed at the end.
+    /// A directory on the disk to measure. Files are written to a new subdirectory, which is
+    /// removed at the end.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
 

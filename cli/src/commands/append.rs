@@ -1,19 +1,23 @@
 //! `append`: store lines as records, and print their LSNs.
 //!
-//! [`Transfer::run`] is the one loop for all places: a log or a stream, in a directory or on servers. The input thread reads
-//! lines (`input`) and submits them. The main thread takes the answers, in order, and drives the network meanwhile. A third one
-//! prints LSNs (`answers`). So records are acknowledged while the input pauses, and stored while standard output blocks.
+//! [`Transfer::run`] is the one loop for all places: a log or a stream, in a directory or on
+//! servers. The input thread reads lines (`input`) and submits them. The main thread takes the
+//! answers, in order, and drives the network meanwhile. A third one prints LSNs (`answers`). So
+//! records are acknowledged while the input pauses, and stored while standard output blocks.
 //!
 //! Invariants
-//!  P1. An LSN is published when its record and all records before it have reached the requested level.
-//!  P2. After the first append that fails, nothing more is published or submitted. The command waits for the answers to the
-//!      appends in flight, and reports them.                              test `a_failure_says_what_is_known`
-//!  S2. With `--producer`, lines that the servers already hold at the requested level are skipped. With `--print-lsn` they are
-//!      submitted again, to get their LSNs.                     test `a_named_input_gets_its_lsns_again` in tests/server.rs
+//!  P1. An LSN is published when its record and all records before it have reached the requested
+//!      level.
+//!  P2. After the first append that fails, nothing more is published or submitted. The command
+//!      waits for the answers to the appends in flight, and reports them.
+//!      test `a_failure_says_what_is_known`
+//!  S2. With `--producer`, lines that the servers already hold at the requested level are skipped.
+//!      With `--print-lsn` they are submitted again, to get their LSNs.
+//!      test `a_named_input_gets_its_lsns_again` in tests/server.rs
 //!
-//! Bounds: a buffer for the longest line, and the appends in flight: [`TICKETS_MAX`] batches and the log's own limit of bytes, or
-//! the client's limit. A stream gets one batch after the other. Beyond that nothing is read, so that a pipe fills, and its writer
-//! waits.
+//! Bounds: a buffer for the longest line, and the appends in flight: [`TICKETS_MAX`] batches and
+//! the log's own limit of bytes, or the client's limit. A stream gets one batch after the other.
+//! Beyond that nothing is read, so that a pipe fills, and its writer waits.
 
 mod answers;
 mod buffer;
@@ -44,11 +48,13 @@ use terminal::{Outage, Terminal};
 
 /// Maximum size of a batch of lines. A longer line is a batch of its own.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-/// The longest line for a stream: the log needs some room beside the record, for its stream and its producer.
+/// The longest line for a stream: the log needs some room beside the record, for its stream and its
+/// producer.
 const STREAM_LINE_BYTES_MAX: usize = RECORD_BYTES_MAX - 64;
 /// Approximate size of a batch of lines for a log. It fits into the smallest segment.
 const SERVER_BATCH_BYTES_MAX: usize = 32 << 10;
-/// If the segments are shorter than the longest record, this is for what the log notes beside the records of a stream.
+/// If the segments are shorter than the longest record, this is for what the log notes beside the
+/// records of a stream.
 const SEGMENT_ROOM: usize = 512;
 /// Submitted batches that are not durable yet.
 const TICKETS_MAX: usize = 1024;
@@ -91,8 +97,9 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    /// Stores all lines. `submit` gets them in the input thread, with the number of the next line. `answers` says what became
-    /// of them, and ends when all are answered and `submit` was dropped. `close` follows if all went well.
+    /// Stores all lines. `submit` gets them in the input thread, with the number of the next line.
+    /// `answers` says what became of them, and ends when all are answered and `submit` was dropped.
+    /// `close` follows if all went well.
     fn run(
         self,
         lines: Lines,
@@ -135,8 +142,9 @@ impl Transfer<'_> {
 
 type Feeding = JoinHandle<Result<(), Failure>>;
 
-/// Starts the input thread, which passes all lines to `submit`, until the function is called that this returns. `first`: the
-/// input is that of the user, who has this time to end it after a signal.
+/// Starts the input thread, which passes all lines to `submit`, until the function is called that
+/// this returns. `first`: the input is that of the user, who has this time to end it after a
+/// signal.
 fn start(
     input: Input,
     lines: Lines,
@@ -162,7 +170,8 @@ fn start(
     Ok((feeding.context("start a thread")?, stop))
 }
 
-/// The result of the input thread. After Ctrl-C it may be waiting for input, and ends with the process.
+/// The result of the input thread. After Ctrl-C it may be waiting for input, and ends with the
+/// process.
 fn join(feeding: Feeding, terminal: &Terminal) -> Result<(), Failure> {
     if terminal.is_stopped() {
         return Ok(());
@@ -170,7 +179,8 @@ fn join(feeding: Feeding, terminal: &Terminal) -> Result<(), Failure> {
     feeding.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// Appends the lines to a stream, one batch after the other. `append` and `info` ask the log, and `close` closes it.
+/// Appends the lines to a stream, one batch after the other. `append` and `info` ask the log, and
+/// `close` closes it.
 fn append_to_stream(
     mut transfer: Transfer<'_>,
     (name, lines): (&str, Lines),

@@ -1,8 +1,9 @@
-//! `bench`: measure how fast records become durable, in a directory or on servers. There, a latency includes the network and the
-//! other nodes.
+//! `bench`: measure how fast records become durable, in a directory or on servers. There, a latency
+//! includes the network and the other nodes.
 //!
 //! Invariants
-//!  B1. In a log with other records, bench deletes segments only if the user gives `--retain-bytes`.
+//!  B1. In a log with other records, bench deletes segments only if the user gives
+//!      `--retain-bytes`.
 //!                                                       test `bench_drops_nothing_of_others`
 //!
 //! Bounds: `--writers` threads or connections, times `--in-flight` appends.
@@ -37,8 +38,8 @@ const FILL_MAX: Duration = Duration::from_secs(10);
 const FILL_RECORD_BYTES: usize = 256 << 10;
 const FILL_IN_FLIGHT: usize = 16;
 const STACK_BYTES: usize = 256 << 10;
-/// Marks a log that holds only records of this command. Stored in the log's durable cell, with the end of
-/// the log.
+/// Marks a log that holds only records of this command. Stored in the log's durable cell, with the
+/// end of the log.
 const MARK: &str = "cairnlog bench up to";
 /// Bytes in flight to servers for each record, besides the record itself.
 const OVERHEAD_BYTES: usize = 64;
@@ -93,8 +94,8 @@ fn run_on_directory(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
     show(args, &measured, ack, backend)
 }
 
-/// How often each latency occurred. Only the first 7 binary digits of its nanoseconds count, so that a percentile is at most 1/64
-/// too high.
+/// How often each latency occurred. Only the first 7 binary digits of its nanoseconds count, so
+/// that a percentile is at most 1/64 too high.
 #[derive(Clone, Debug)]
 struct Latencies {
     counts: Vec<u64>,
@@ -148,7 +149,8 @@ fn mark(end_lsn: Lsn) -> Vec<u8> {
     format!("{MARK} {end_lsn}").into_bytes()
 }
 
-/// Whether the directory has no log, an empty log, or one with only records of this command (see [`MARK`]).
+/// Whether the directory has no log, an empty log, or one with only records of this command (see
+/// [`MARK`]).
 fn holds_only_bench_records(directory: &Path, config: &Config) -> Result<bool, Failure> {
     match LogReader::open(directory) {
         Err(OpenError::NotFound(_)) => return Ok(true),
@@ -178,7 +180,8 @@ fn fill(log: &Log, record_bytes: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The phase of the measurement, for all writers: they warm up, then latencies count, and then it is over.
+/// The phase of the measurement, for all writers: they warm up, then latencies count, and then it
+/// is over.
 #[derive(Default)]
 struct Phase {
     counts: AtomicBool,
@@ -186,7 +189,8 @@ struct Phase {
 }
 
 impl Phase {
-    /// Leads through all phases, and returns how long latencies counted. A writer that has ended before is one that has failed.
+    /// Leads through all phases, and returns how long latencies counted. A writer that has ended
+    /// before is one that has failed.
     fn lead(&self, seconds: f64, has_ended: impl Fn() -> bool) -> Duration {
         thread::sleep(WARM_UP);
         self.counts.store(true, Ordering::SeqCst);
@@ -206,7 +210,8 @@ impl Phase {
         }
     }
 
-    /// Appends until it is over, with up to `in_flight` appends that wait. Then waits for the last ones.
+    /// Appends until it is over, with up to `in_flight` appends that wait. Then waits for the last
+    /// ones.
     fn append<T>(
         &self,
         in_flight: usize,

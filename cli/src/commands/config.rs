@@ -1,12 +1,16 @@
-//! The configuration of a server, from the arguments of `serve`. `config` prints it as a configuration file, or checks it.
+//! The configuration of a server, from the arguments of `serve`. `config` prints it as a
+//! configuration file, or checks it.
 //!
-//! An IP address to listen on is taken as it is. Other nodes and clients may reach this node by a name, and resolve it
-//! themselves. So the node needs no answer of a name server to start, and listens on all addresses if the name leads to none of
-//! this machine: the name may appear only when the node is ready, or belong to a router or an earlier start.
+//! An IP address to listen on is taken as it is. Other nodes and clients may reach this node by a
+//! name, and resolve it themselves. So the node needs no answer of a name server to start, and
+//! listens on all addresses if the name leads to none of this machine: the name may appear only
+//! when the node is ready, or belong to a router or an earlier start.
 //!
 //! Invariants
-//!  C1. `serve` with only this file has the same configuration.         test `config_is_what_serve_reads` in tests/cli.rs
-//!  L1. A node starts, whatever its own name resolves to.          test `a_name_leads_to_an_address_of_this_machine`
+//!  C1. `serve` with only this file has the same configuration.
+//!      test `config_is_what_serve_reads` in tests/cli.rs
+//!  L1. A node starts, whatever its own name resolves to.
+//!      test `a_name_leads_to_an_address_of_this_machine`
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 #[cfg(feature = "etcd")]
@@ -48,8 +52,8 @@ pub(super) fn check(args: &ServeArgs) -> Result<ServerConfig, Failure> {
     checked.map_err(|refusal| name_variables(refusal, args))
 }
 
-/// Refuses certificates that are not valid today. `serve` starts with them, and reports them: it loads new ones while
-/// it runs.
+/// Refuses certificates that are not valid today. `serve` starts with them, and reports them: it
+/// loads new ones while it runs.
 fn check_certificates(args: &ServeArgs) -> Result<(), Failure> {
     for folder in [&args.tls_dir, &args.etcd_tls_dir].into_iter().flatten() {
         for certificate in certificates_in(folder).map_err(|error| error.to_string())? {
@@ -150,7 +154,8 @@ fn etcd_coordination(_: &ServeArgs) -> Result<cairnlog_replication::Coordination
         .into())
 }
 
-/// Resolves the address of a server without certificates, which accepts only clients on this machine. Prefers IPv4.
+/// Resolves the address of a server without certificates, which accepts only clients on this
+/// machine. Prefers IPv4.
 fn resolve_here(address: &str) -> Result<SocketAddr, Failure> {
     let flag = format!("--listen {address}");
     let found = address.to_socket_addrs().context(&flag)?.min_by_key(SocketAddr::is_ipv6);
@@ -165,7 +170,8 @@ fn resolve_here(address: &str) -> Result<SocketAddr, Failure> {
     Err(text.into())
 }
 
-/// Chooses the address for `host:port`. Also returns a warning if the node listens on all addresses because of the name.
+/// Chooses the address for `host:port`. Also returns a warning if the node listens on all addresses
+/// because of the name.
 pub(super) async fn choose_address(address: &str) -> (SocketAddr, Option<String>) {
     if let Ok(address) = address.parse() {
         return (address, None);
@@ -179,7 +185,8 @@ pub(super) async fn choose_address(address: &str) -> (SocketAddr, Option<String>
         Err(_) => (Vec::new(), "the name server does not answer".to_owned()),
     };
     match address_here(&found, is_here) {
-        // Many systems resolve their own host name to a loopback address, which other machines cannot reach.
+        // Many systems resolve their own host name to a loopback address, which other machines
+        // cannot reach.
         Some(here) if here.ip().is_loopback() && is_of_this_host(host) => (everywhere, None),
         Some(here) => (here, None),
         None => {

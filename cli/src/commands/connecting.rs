@@ -26,8 +26,8 @@ pub(super) fn run<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T
     run_with(&mut Builder::new_current_thread(), |runtime| runtime.block_on(work))
 }
 
-/// Runs the future with a second thread for the network, for work that may block on standard output or on
-/// processes.
+/// Runs the future with a second thread for the network, for work that may block on standard output
+/// or on processes.
 pub(super) fn run_apart<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     run_with(Builder::new_multi_thread().worker_threads(1), |runtime| runtime.block_on(work))
 }

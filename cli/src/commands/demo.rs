@@ -1,11 +1,11 @@
 //! `demo`: start three servers on this machine, and kill the leader under load.
 //!
-//! The steps: start a cluster, append records at `quorum`, kill the leader, wait for the next one, start the old one again, and
-//! check that every node has every acknowledged record.
+//! The steps: start a cluster, append records at `quorum`, kill the leader, wait for the next one,
+//! start the old one again, and check that every node has every acknowledged record.
 //!
 //! Bounds: [`BEFORE`] and [`AFTER`] of load, those of the client, and [`STEP_MAX`] for each step.
-//! Crash: the directory stays in the system's temporary directory. The servers end with the terminal, or
-//! must be killed by hand.
+//! Crash: the directory stays in the system's temporary directory. The servers end with the
+//! terminal, or must be killed by hand.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -39,7 +39,8 @@ const BEFORE: Duration = Duration::from_secs(2);
 const AFTER: Duration = Duration::from_secs(2);
 /// Time limit for each step, such as an election.
 const STEP_MAX: Duration = Duration::from_secs(60);
-/// Interval between status requests. Each one opens a connection, so a shorter interval would load the servers.
+/// Interval between status requests. Each one opens a connection, so a shorter interval would load
+/// the servers.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time limit for a status request, and for all other requests.
 const STATUS_MAX: Duration = Duration::from_secs(2);
@@ -76,7 +77,8 @@ fn lines_of(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
     Ok(lines)
 }
 
-/// The record with this number, from 0: one of the lines, again and again, or without any its number.
+/// The record with this number, from 0: one of the lines, again and again, or without any its
+/// number.
 fn record(lines: &[Vec<u8>], number: usize) -> Vec<u8> {
     match lines.len() {
         0 => format!("record {number}").into_bytes(),
@@ -124,8 +126,8 @@ async fn play(nodes: &mut Nodes, lines: &[Vec<u8>], began: Instant) -> Result<()
     ))
 }
 
-/// Appends records until it is over, and counts those that are acknowledged. Returns the LSN after the last one, and the
-/// longest time between two answers.
+/// Appends records until it is over, and counts those that are acknowledged. Returns the LSN after
+/// the last one, and the longest time between two answers.
 async fn append(
     client: &Client,
     lines: &[Vec<u8>],
@@ -185,7 +187,8 @@ async fn check(
     }
 }
 
-/// Three servers as processes on this machine. Dropping `Nodes` kills them, and removes the directory.
+/// Three servers as processes on this machine. Dropping `Nodes` kills them, and removes the
+/// directory.
 struct Nodes {
     directory: TempDir,
     /// The addresses of each node: QUIC and HTTP.
@@ -260,8 +263,8 @@ impl Nodes {
         self.wait_until("the restarted server does not follow", follows).await.map(drop)
     }
 
-    /// Waits for a node that is ready and matches `is_wanted`. After the time limit, fails with the text
-    /// `otherwise`.
+    /// Waits for a node that is ready and matches `is_wanted`. After the time limit, fails with the
+    /// text `otherwise`.
     async fn wait_until(
         &self,
         otherwise: &str,
@@ -287,8 +290,8 @@ impl Nodes {
         connecting::parse(&status?)
     }
 
-    /// Stops all servers, and compares the segments that all of them have sealed. Returns the number of
-    /// these segments.
+    /// Stops all servers, and compares the segments that all of them have sealed. Returns the
+    /// number of these segments.
     fn stop_and_compare(&mut self) -> Result<usize, Failure> {
         for child in self.running.values() {
             kill_process(Pid::from_child(child), Signal::TERM).context("cannot stop a server")?;

@@ -1,8 +1,9 @@
-//! `digest`: writes down what the records are, so that every later change shows. `verify --against` compares.
+//! `digest`: writes down what the records are, so that every later change shows. `verify --against`
+//! compares.
 //!
 //! A file covers one stream, or the records without a stream. The format is in cli/DIGESTS.md.
 //!
-//! Invariant: a line covers committed records only.                                                     see `Covered::of`
+//! Invariant: a line covers committed records only. see `Covered::of`
 //!
 //! Bounds: the file, and the buffers of a reader.
 
@@ -212,7 +213,8 @@ impl<'a> Covered<'a> {
         if own == other { Ok(()) } else { Err(text()) }
     }
 
-    /// Passes on the records with these numbers. Returns the numbers of those that a repair gave up.
+    /// Passes on the records with these numbers. Returns the numbers of those that a repair gave
+    /// up.
     fn each(
         &self,
         mut numbers: Range<u64>,

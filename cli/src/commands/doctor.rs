@@ -1,7 +1,8 @@
 //! `doctor`: check whether a log can run here, and how well. Changes no file of a log.
 //!
 //! Units: bytes and microseconds.
-//! Crash: nothing is left behind. The temporary file has no name, or is unlinked before the first write.
+//! Crash: nothing is left behind. The temporary file has no name, or is unlinked before the first
+//! write.
 
 use std::fmt::Display;
 use std::fs::{File, read_dir};
@@ -178,7 +179,8 @@ impl Report {
         }
         self.value("dsync_us", dsync);
         self.value("write_sync_us", write_sync);
-        // A log uses the faster method, but RWF_DSYNC only on file systems that are known to honour it.
+        // A log uses the faster method, but RWF_DSYNC only on file systems that are known to honour
+        // it.
         let disk = OsDisk::open(directory, false, BackendChoice::Blocking);
         let may_dsync = disk.is_ok_and(|disk| disk.durable_write() == DurableWrite::Dsync);
         let best = dsync.filter(|_| may_dsync).map_or(write_sync, |dsync| dsync.min(write_sync));
@@ -302,8 +304,9 @@ fn parse_mount(line: &str) -> Option<(PathBuf, &str)> {
     Some((PathBuf::from(point.replace("\\134", "\\")), back.split(' ').next()?))
 }
 
-/// Measures durable writes of one block on a temporary file in the directory. Returns whether they bypass the page cache, and
-/// the median times of a `pwritev2` with `RWF_DSYNC`, if that is supported, and of a `pwrite` followed by `fdatasync`.
+/// Measures durable writes of one block on a temporary file in the directory. Returns whether they
+/// bypass the page cache, and the median times of a `pwritev2` with `RWF_DSYNC`, if that is
+/// supported, and of a `pwrite` followed by `fdatasync`.
 fn measure(directory: &Path) -> io::Result<(bool, Option<f64>, f64)> {
     let file = tempfile::tempfile_in(directory)?;
     // The flag stays off where a log would not use it: it could make these writes fail.

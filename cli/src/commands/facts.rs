@@ -1,4 +1,5 @@
-//! Formats the JSON answer of a server as text: one line for each key, and for each entry of a list.
+//! Formats the JSON answer of a server as text: one line for each key, and for each entry of a
+//! list.
 
 use std::fmt::Write;
 

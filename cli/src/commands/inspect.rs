@@ -139,8 +139,8 @@ fn batch_text(header: &BatchHeader, is_whole: bool) -> String {
     )
 }
 
-/// The item as an object, with its `kind`. Field names are those of the file format. 128-bit identifiers are hexadecimal
-/// strings, because JSON numbers cannot hold them.
+/// The item as an object, with its `kind`. Field names are those of the file format. 128-bit
+/// identifiers are hexadecimal strings, because JSON numbers cannot hold them.
 fn as_json(found: &Inspected) -> Value {
     let (kind, mut value) = match found {
         Inspected::Superblock { copy, content } => {

@@ -1,11 +1,11 @@
-//! Who leads, and who votes: `promote`, `handover` and `member`. `promote --force` starts a new cluster from one surviving
-//! directory.
+//! Who leads, and who votes: `promote`, `handover` and `member`. `promote --force` starts a new
+//! cluster from one surviving directory.
 //!
-//! A refusal is exit code 1: each final one, whatever its reason, and that of a server that does not lead. So is a
-//! lost election.
+//! A refusal is exit code 1: each final one, whatever its reason, and that of a server that does
+//! not lead. So is a lost election.
 //!
-//! Bounds: a server that is down is reported after [`connecting::REQUEST_MAX`], the result of an election after
-//! [`PROMOTION_MAX`].
+//! Bounds: a server that is down is reported after [`connecting::REQUEST_MAX`], the result of an
+//! election after [`PROMOTION_MAX`].
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,8 +24,8 @@ use crate::args::{
 use crate::exit::{Context, Exit, Failure};
 use crate::output::print_message;
 
-/// Longer than the 15 s in which a server reports the result. A shorter limit would turn a known result
-/// into an unknown one.
+/// Longer than the 15 s in which a server reports the result. A shorter limit would turn a known
+/// result into an unknown one.
 const PROMOTION_MAX: Duration = Duration::from_secs(20);
 
 pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
@@ -45,8 +45,8 @@ pub(crate) fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     }
 }
 
-/// Makes the directory the first node of a new cluster, or with `--keep-members` gives up another cluster. With `--dry-run`,
-/// only reports its content.
+/// Makes the directory the first node of a new cluster, or with `--keep-members` gives up another
+/// cluster. With `--dry-run`, only reports its content.
 fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure> {
     create_for_owner_of(directory);
     let go_on = if args.keep_members { lineage::go_on_with_members } else { lineage::go_on_alone };
@@ -85,7 +85,8 @@ fn start_new_cluster(directory: &Path, args: &PromoteArgs) -> Result<(), Failure
     Ok(())
 }
 
-/// Asks this server to lead, and prints its answer. With `dry_run`, the server only reports whether it could.
+/// Asks this server to lead, and prints its answer. With `dry_run`, the server only reports whether
+/// it could.
 fn ask_to_lead(
     cluster: &Cluster,
     server: &str,

@@ -1,4 +1,5 @@
-//! The streams of a log, behind the same functions for a directory and for servers. And how to open a log in a directory.
+//! The streams of a log, behind the same functions for a directory and for servers. And how to open
+//! a log in a directory.
 //!
 //! Bounds: [`PAGE`] streams, and the buffers of the readers.
 
@@ -32,7 +33,8 @@ use crate::output::print_message;
 
 /// Streams that are listed at once.
 const PAGE: usize = 1000;
-/// Interval between looks at a directory that another process writes, and at the reader of standard output.
+/// Interval between looks at a directory that another process writes, and at the reader of standard
+/// output.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// The places of all logs, unless one was chosen. Log 1 is the first.
@@ -72,7 +74,8 @@ pub(super) enum Streams<'a> {
 /// The part of a stream to read. The default is everything that it has now.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Part {
-    /// The number of the first record. `None`: that of the oldest one which was appended at or after `since_ms`.
+    /// The number of the first record. `None`: that of the oldest one which was appended at or
+    /// after `since_ms`.
     pub(super) from: Option<u64>,
     /// The first number that is not wanted.
     pub(super) end: Option<u64>,
@@ -82,7 +85,8 @@ pub(super) struct Part {
 }
 
 impl Streams<'_> {
-    /// Works with the streams at this place. After appends, waits until the servers know that the connection is closed.
+    /// Works with the streams at this place. After appends, waits until the servers know that the
+    /// connection is closed.
     pub(super) fn with<T>(
         place: &Place,
         appends: bool,
@@ -163,7 +167,8 @@ impl Streams<'_> {
         Ok(())
     }
 
-    /// Passes on records, until `take` returns false. It gets `None` again and again while the next record has not come.
+    /// Passes on records, until `take` returns false. It gets `None` again and again while the next
+    /// record has not come.
     pub(super) fn read(
         &self,
         stream: &str,
@@ -242,7 +247,8 @@ where
     }
 }
 
-/// The failure for an error of a server. Damage is exit code 1, as with a directory, and so is another log.
+/// The failure for an error of a server. Damage is exit code 1, as with a directory, and so is
+/// another log.
 pub(super) fn failure_of(error: ClientError) -> Failure {
     let is_no = matches!(error.kind(), ErrorKind::Storage | ErrorKind::AnotherLog(_));
     let is_no = is_no && error.outcome() == Outcome::Final;
@@ -288,8 +294,9 @@ pub(super) fn open_log(directory: &Path, config: Config) -> Result<(Log, Recover
     Ok((log, report))
 }
 
-/// If root runs the command, the files that it creates belong to the owner of the log's directory from now on, or of the
-/// nearest existing folder above. Otherwise the server could not read them, which runs as that user.
+/// If root runs the command, the files that it creates belong to the owner of the log's directory
+/// from now on, or of the nearest existing folder above. Otherwise the server could not read them,
+/// which runs as that user.
 ///
 /// Root keeps its rights. Call this before other threads start: they inherit it.
 pub(super) fn create_for_owner_of(directory: &Path) {

@@ -165,8 +165,8 @@ async fn print_log(
     Ok(())
 }
 
-/// Explains an empty result without a leader: a restarted node does not know what is committed until there
-/// is one.
+/// Explains an empty result without a leader: a restarted node does not know what is committed
+/// until there is one.
 async fn warn_without_leader(client: &Client) {
     let status = client.status().await.unwrap_or_default();
     let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
@@ -200,7 +200,8 @@ fn print_directory(
     if from == Lsn::NONE {
         return Err(ReadError::OutOfRange { lsn: from, range }.into());
     }
-    // After damage at the end of the log there may be more records: start at the damage to find out.
+    // After damage at the end of the log there may be more records: start at the damage to find
+    // out.
     let is_behind = from > range.end && is_damage(reader.verdict());
     let records = reader.iter(if is_behind { range.end } else { from }..to)?;
     let (streams, skipped) = (None, None);
@@ -304,8 +305,8 @@ impl Reading<'_> {
         Ok(())
     }
 
-    /// Adds records to the skipped range. If they start a new range, reports the one before, and the reason
-    /// for the new one.
+    /// Adds records to the skipped range. If they start a new range, reports the one before, and
+    /// the reason for the new one.
     fn note_skipped(&mut self, from: Lsn, after: Lsn, reason: &dyn Display) {
         match &mut self.skipped {
             Some((_, to)) if *to == from => *to = after,
@@ -318,7 +319,8 @@ impl Reading<'_> {
         }
     }
 
-    /// Continues if the writer has changed the log and no record was missed. Otherwise explains the error.
+    /// Continues if the writer has changed the log and no record was missed. Otherwise explains the
+    /// error.
     fn pass_change(&mut self, error: ReadError) -> Result<(), Failure> {
         let next = self.records.next_lsn();
         // While a writer opens the log, the newest records are not known to be durable.
@@ -349,8 +351,8 @@ impl Reading<'_> {
         Err(if failure.exit == Exit::No { failure.and(HINT) } else { failure })
     }
 
-    /// Reports the damage at which recovery would end the log. With `--salvage`, prints the intact records after it,
-    /// unless another process writes to the log.
+    /// Reports the damage at which recovery would end the log. With `--salvage`, prints the intact
+    /// records after it, unless another process writes to the log.
     fn end_at_damage(&mut self) -> Result<(), Failure> {
         let verdict = self.reader.verdict().to_string();
         if !self.args.salvage || self.reader.writer_lives() {

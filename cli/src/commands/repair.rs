@@ -1,6 +1,7 @@
 //! `repair`: print the plan of a repair, or carry it out.
 //!
-//! Refuses to mark records as lost while other replicas may have them, unless the user gives `--alone`.
+//! Refuses to mark records as lost while other replicas may have them, unless the user gives
+//! `--alone`.
 
 use std::fmt::{Display, Write};
 

@@ -1,4 +1,5 @@
-//! `rollback`: remove the newest records of a stopped log. `fork` lists them, prints them, and appends them again.
+//! `rollback`: remove the newest records of a stopped log. `fork` lists them, prints them, and
+//! appends them again.
 //!
 //! This file finds the first record to remove, and reports the result with the steps that follow.
 //! `cairnlog_replication::lineage` changes the log.
@@ -92,7 +93,8 @@ fn first_removed(reader: &LogReader, target: RollbackTarget) -> Result<Lsn, Fail
         let text = format!("the log cannot go back to LSN {lsn}: it begins with LSN {first}{why}");
         return Err(text.into());
     }
-    // An interrupted rollback may have left a log that ends earlier until it is opened. So that checks the end.
+    // An interrupted rollback may have left a log that ends earlier until it is opened. So that
+    // checks the end.
     Ok(lsn)
 }
 

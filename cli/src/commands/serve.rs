@@ -1,15 +1,16 @@
 //! `serve`: the life of a server process, from start to exit.
 //!
 //! Invariants
-//!  V1. The process reports that it serves only after both addresses are bound and the log is open. A new node of a
-//!      cluster has no log yet: it reports this while it waits for the other nodes.
-//!  V2. A signal stops the process after a flush, with exit code 0. A second signal, at least 0.5 s later, skips the
-//!      flush.
-//!  V3. Signals and HTTP run on this thread and on those of [`start_http_threads`], the node on another. So they respond even
-//!      if the node is busy.
+//!  V1. The process reports that it serves only after both addresses are bound and the log is open.
+//!      A new node of a cluster has no log yet: it reports this while it waits for the other nodes.
+//!  V2. A signal stops the process after a flush, with exit code 0. A second signal, at least 0.5 s
+//!      later, skips the flush.
+//!  V3. Signals and HTTP run on this thread and on those of [`start_http_threads`], the node on
+//!      another. So they respond even if the node is busy.
 //!  V4. If the storage fails, the process exits with code 3 at once, without waiting for the disk.
-//!  V5. HTTP answers before the log is opened, and until the process ends. Otherwise an orchestrator would kill a node
-//!      that recovers.                                        test `d19_probes_answer_while_the_log_opens` in tests/fuse
+//!  V5. HTTP answers before the log is opened, and until the process ends. Otherwise an
+//!      orchestrator would kill a node that recovers.
+//!      test `d19_probes_answer_while_the_log_opens` in tests/fuse
 
 pub(crate) mod log;
 
@@ -89,8 +90,8 @@ fn start_http_threads() -> io::Result<Vec<Handle>> {
     (1..threads).map(|_| start_thread("cairnlog-http")).collect()
 }
 
-/// Starts a thread that runs tasks until the process ends. The node has one: a second one would cost more in switches than it
-/// gains.
+/// Starts a thread that runs tasks until the process ends. The node has one: a second one would
+/// cost more in switches than it gains.
 fn start_thread(name: &str) -> io::Result<Handle> {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     let handle = runtime.handle().clone();
@@ -106,7 +107,8 @@ async fn serve(
     log: &EventLog,
 ) -> Result<(), Failure> {
     let mut signals = Signals::new()?;
-    // Bind first, because opening the log may take long: an address in use is then reported at once.
+    // Bind first, because opening the log may take long: an address in use is then reported at
+    // once.
     let listener = TcpListener::bind(&args.http).await;
     let is_taken = listener.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
     let listener = listener.context(format_args!("--http {}", args.http));
@@ -152,7 +154,8 @@ async fn serve(
     stopped
 }
 
-/// Warns every day before the certificate for etcd ends. The node itself watches only the one that it shows to nodes.
+/// Warns every day before the certificate for etcd ends. The node itself watches only the one that
+/// it shows to nodes.
 async fn watch_certificates(folder: PathBuf, events: EventSender) {
     loop {
         for text in connecting::certificate_warnings(&folder) {
@@ -217,7 +220,8 @@ async fn with_address(mut config: ServerConfig, listen: &str) -> ServerConfig {
     config
 }
 
-/// Reports that the server serves clients: on standard error, which scripts may read, and to systemd.
+/// Reports that the server serves clients: on standard error, which scripts may read, and to
+/// systemd.
 fn announce(server: &Server, node: NodeId, http: SocketAddr, log: &EventLog) {
     server.warnings().into_iter().for_each(|text| log.announce(warning(text)));
     let quic = server.local_addr().to_string();
@@ -228,8 +232,8 @@ fn announce(server: &Server, node: NodeId, http: SocketAddr, log: &EventLog) {
 
 /// Flushes and closes the log.
 async fn stop(server: Arc<Server>, on: &Handle, signals: &mut Signals) -> Result<(), Failure> {
-    // A task of its own must own the server. If this function kept a reference, the log could not close; if
-    // it dropped the last one at the second signal, it would wait for the disk.
+    // A task of its own must own the server. If this function kept a reference, the log could not
+    // close; if it dropped the last one at the second signal, it would wait for the disk.
     let last = Server::clone(&server);
     drop(server);
     let stopping = on.spawn(last.shutdown());
@@ -259,8 +263,8 @@ impl Signals {
         Ok(Signals { terminate, interrupt: listen(SignalKind::interrupt())?, hangup })
     }
 
-    /// Waits for a signal that is not a copy of the last one: `timeout` and terminals signal the process
-    /// and its group.
+    /// Waits for a signal that is not a copy of the last one: `timeout` and terminals signal the
+    /// process and its group.
     pub(super) async fn next_separate(&mut self) {
         let until = Instant::now() + SAME_SIGNAL_MAX;
         loop {
@@ -286,8 +290,8 @@ impl Signals {
     }
 }
 
-/// Extends the time limit for a start or a stop by a minute. Otherwise systemd kills a server that recovers a log for
-/// longer than `TimeoutStartSec`.
+/// Extends the time limit for a start or a stop by a minute. Otherwise systemd kills a server that
+/// recovers a log for longer than `TimeoutStartSec`.
 fn extend_timeout() {
     notify("EXTEND_TIMEOUT_USEC=60000000");
 }

@@ -1,5 +1,5 @@
-//! Commands that prepare a machine: certificates, access tokens for HTTP, completion scripts and manual pages. The last two are
-//! generated from the clap definitions.
+//! Commands that prepare a machine: certificates, access tokens for HTTP, completion scripts and
+//! manual pages. The last two are generated from the clap definitions.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};

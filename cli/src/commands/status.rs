@@ -83,7 +83,8 @@ pub(super) fn ask_cluster(cluster: &Cluster) -> Result<Vec<Value>, Failure> {
     Ok(answers.into_iter().filter_map(|answer| answer.status.ok()).collect())
 }
 
-/// Asks the members that were not named. A follower names the leader, and the leader names its followers.
+/// Asks the members that were not named. A follower names the leader, and the leader names its
+/// followers.
 fn ask_others(cluster: &Cluster, answers: &mut Vec<Answer>) -> Result<(), Failure> {
     for _ in 0..2 {
         let others = unasked(answers);
@@ -92,8 +93,8 @@ fn ask_others(cluster: &Cluster, answers: &mut Vec<Answer>) -> Result<(), Failur
     Ok(())
 }
 
-/// The status of every server that answers, and of the leader if one of them knows its address. Prints the errors of
-/// the others.
+/// The status of every server that answers, and of the leader if one of them knows its address.
+/// Prints the errors of the others.
 pub(super) fn ask_all(cluster: &Cluster) -> Vec<Value> {
     let ask = |servers: &[String]| ask_each(cluster, servers, REQUEST_MAX).unwrap_or_default();
     let mut answers = ask(&cluster.servers);

@@ -203,7 +203,8 @@ pub(super) fn note_missing(info: &StreamInfo, consumer: &str) {
     }
 }
 
-/// After a restore or a rollback, nothing expires by itself. Says so if the settings of streams let one expect it.
+/// After a restore or a rollback, nothing expires by itself. Says so if the settings of streams let
+/// one expect it.
 pub(super) fn print_paused_expiry(directory: &Path) {
     // Streams that cannot be read are reported when they are used.
     let some_expire = |(_, path): &(_, PathBuf)| StreamReader::some_expire(path).unwrap_or(false);

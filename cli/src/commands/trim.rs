@@ -1,7 +1,8 @@
 //! `trim`: delete the oldest records of a directory.
 //!
-//! Refuses logs that belong to another program: only that program knows which records it needs. Also refuses a log
-//! with only one checkpoint. Keeps the records that a consumer of the whole log has not processed.
+//! Refuses logs that belong to another program: only that program knows which records it needs.
+//! Also refuses a log with only one checkpoint. Keeps the records that a consumer of the whole log
+//! has not processed.
 
 use std::path::Path;
 
@@ -22,7 +23,8 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
         note_left_out(directory, LeftOut::UseLogFlag);
     }
     let mut config = config_for(segment_bytes(directory));
-    // Create no log, and delete old segments instead of keeping them for recycling: the user wants the space.
+    // Create no log, and delete old segments instead of keeping them for recycling: the user wants
+    // the space.
     (config.create, config.spare_segments_max) = (false, 0);
     let (log, opened) = place::open_log(directory, config)?;
     refuse_foreign_log(&log, directory)?;

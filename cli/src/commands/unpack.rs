@@ -28,7 +28,8 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let logs = present.iter().map(|(_, path)| open(path));
     let logs = logs.collect::<Result<Vec<_>, _>>()?;
     let packed: Vec<_> = logs.iter().map(Log::archive).collect();
-    // Each plain segment gets a parity file of a 30th of its length, and is written before the packed one goes.
+    // Each plain segment gets a parity file of a 30th of its length, and is written before the
+    // packed one goes.
     let needed = |log: &Archive| (log.plain_bytes + log.plain_bytes / 30).saturating_sub(log.bytes);
     let segment = segment_bytes(directory).filter(|_| packed.iter().any(|log| log.packed > 0));
     let needed = packed.iter().map(needed).sum::<u64>() + segment.unwrap_or_default();

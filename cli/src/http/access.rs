@@ -1,11 +1,13 @@
 //! Who may use streams and the page over HTTP.
 //!
-//! Without a file of tokens, programs on this machine may do everything, and others nothing. With one, each request needs a
-//! token, which travels over HTTPS or on this machine only.
+//! Without a file of tokens, programs on this machine may do everything, and others nothing. With
+//! one, each request needs a token, which travels over HTTPS or on this machine only.
 //!
 //! Invariants
-//!  A1. A web page of another site cannot use the streams of this machine.     test `other_sites_are_refused`
-//!  A2. Without tokens, a request that a proxy marks as passed on is refused.        test `requests_of_proxies_are_refused`
+//!  A1. A web page of another site cannot use the streams of this machine.
+//!      test `other_sites_are_refused`
+//!  A2. Without tokens, a request that a proxy marks as passed on is refused.
+//!      test `requests_of_proxies_are_refused`
 //!  A3. A token is never part of a URL or of an error.                           by the callers
 
 use std::net::IpAddr;
@@ -134,8 +136,8 @@ pub(super) fn authorize(
     }
 }
 
-/// What shows that a request is not from a program or page of this machine, and the way out. A page of another site sends its address, or has made
-/// its own name lead here.
+/// What shows that a request is not from a program or page of this machine, and the way out. A page
+/// of another site sends its address, or has made its own name lead here.
 fn sign_of_others(uri: &Uri, headers: &HeaderMap) -> Option<String> {
     if !is_local_origin(headers) {
         let page = headers.get(ORIGIN).or_else(|| headers.get(REFERER));
@@ -168,8 +170,8 @@ fn mark_of_proxy(headers: &HeaderMap) -> Option<(&HeaderName, &HeaderValue)> {
     headers.iter().find(|(name, _)| is_mark(name.as_str()))
 }
 
-/// Whether only a length tells the client that an answer is whole. HTTP/1.0 has no chunks, and some proxies pass on an answer
-/// that breaks off as if it had ended.
+/// Whether only a length tells the client that an answer is whole. HTTP/1.0 has no chunks, and some
+/// proxies pass on an answer that breaks off as if it had ended.
 pub(super) fn needs_length(version: Version, headers: &HeaderMap) -> bool {
     version < Version::HTTP_11 || mark_of_proxy(headers).is_some()
 }
@@ -180,7 +182,8 @@ pub(super) fn is_local_origin(headers: &HeaderMap) -> bool {
         let page = page.to_str().unwrap_or("?");
         page.split_once("://").is_some_and(|(_, host)| is_local_host(host))
     };
-    // Browsers leave the origin out for links, images and scripts, and for what a page reads from its own site.
+    // Browsers leave the origin out for links, images and scripts, and for what a page reads from
+    // its own site.
     headers.get(ORIGIN).map_or_else(
         || {
             headers.get("sec-fetch-site").is_none_or(|site| site != "cross-site")

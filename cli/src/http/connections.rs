@@ -1,16 +1,22 @@
-//! Accepts HTTP connections, plain and encrypted, with HTTP/1.1 and HTTP/2, and limits their number. Neither slow clients nor
-//! many clients keep a probe from its answer (row I5 of the fault matrix).
+//! Accepts HTTP connections, plain and encrypted, with HTTP/1.1 and HTTP/2, and limits their
+//! number. Neither slow clients nor many clients keep a probe from its answer (row I5 of the fault
+//! matrix).
 //!
 //! Invariants
-//!  C1. A new connection is served at once. If there are too many already, the oldest idle one ends, or else the oldest one
-//!      without an append: after its answer, and events at once. Beyond an eighth more, it is cut off.
+//!  C1. A new connection is served at once. If there are too many already, the oldest idle one
+//!      ends, or else the oldest one without an append: after its answer, and events at once.
+//!      Beyond an eighth more, it is cut off.
 //!                                        tests `the_newest_is_answered`, `events_make_room`
 //!  C2. A connection is closed if it has no request for some time, also if it sends a head slowly.
 //!                                                             test `a_slow_head_is_not_waited_for`
-//!  C3. When the server stops, answers that are on their way are finished.   test `an_answer_is_finished`
-//!  C4. A slow client gets a long answer. One that reads nothing is disconnected.   test `a_slow_client_gets_everything`
-//!  C5. A reader of events connects again after a 503.                     test `readers_of_events_come_back`
-//!  C6. A connection stays on one thread, which keeps the order of its requests. A new one goes to the thread with the fewest.
+//!  C3. When the server stops, answers that are on their way are finished.
+//!      test `an_answer_is_finished`
+//!  C4. A slow client gets a long answer. One that reads nothing is disconnected.
+//!      test `a_slow_client_gets_everything`
+//!  C5. A reader of events connects again after a 503.
+//!      test `readers_of_events_come_back`
+//!  C6. A connection stays on one thread, which keeps the order of its requests. A new one goes to
+//!      the thread with the fewest.
 //!                                                             test `threads_share_the_connections`
 //!
 //! All limits are for all threads together.
@@ -53,7 +59,8 @@ use super::s2;
 use super::streams::{CanEnd, EVENTS};
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
-/// The kernel takes only so many bytes ahead of the client, so that this process sees a slow one read.
+/// The kernel takes only so many bytes ahead of the client, so that this process sees a slow one
+/// read.
 const UNSENT_BYTES: u32 = 128 << 10;
 /// Pause after an error of `accept`, such as too many open files.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -82,11 +89,11 @@ pub(super) struct Limits {
     pub(super) first: Duration,
     /// Time for the head of the first request.
     pub(super) head: Duration,
-    /// Looks that find no request, five in the time for a head. Load balancers close idle connections after up to 600 s, and
-    /// lose a request if the server does so before.
+    /// Looks that find no request, five in the time for a head. Load balancers close idle
+    /// connections after up to 600 s, and lose a request if the server does so before.
     pub(super) idle_looks: u32,
-    /// Time without a byte that the client takes. One that reads 100 kB/s may take several MB at once, and then nothing for 50 s.
-    /// `TCP_USER_TIMEOUT` counts such a client as gone.
+    /// Time without a byte that the client takes. One that reads 100 kB/s may take several MB at
+    /// once, and then nothing for 50 s. `TCP_USER_TIMEOUT` counts such a client as gone.
     pub(super) stalled: Duration,
 }
 
@@ -100,7 +107,8 @@ impl Default for Limits {
     }
 }
 
-/// Lets this process open as many files as it may. Returns a warning if that is not enough for many connections.
+/// Lets this process open as many files as it may. Returns a warning if that is not enough for many
+/// connections.
 pub(crate) fn raise_open_files() -> Option<String> {
     let files = getrlimit(Resource::Nofile);
     // Some systems refuse "unlimited". The limit then stays as it was.
@@ -300,7 +308,8 @@ impl<A: Answering> Connection<A> {
         }
     }
 
-    /// Exchanges requests and answers until one side ends the connection. Its result is of no interest.
+    /// Exchanges requests and answers until one side ends the connection. Its result is of no
+    /// interest.
     async fn exchange(
         self,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,

@@ -1,8 +1,10 @@
 //! The text format of Prometheus, version 0.0.4. The metrics themselves are in `metrics`.
 //!
 //! Invariants
-//!  E1. The samples of a metric are together, after one HELP and one TYPE. A scraper would refuse another page.
-//!                                                                          test `samples_are_together`
+//!  E1. The samples of a metric are together, after one HELP and one TYPE. A scraper would refuse
+//!      another page.
+//!                                                                          test
+//!                                                                          `samples_are_together`
 //!  E2. Text in a label or a help text cannot end the line or the label.   test `texts_are_escaped`
 
 use std::fmt::{Display, Write};
@@ -15,7 +17,8 @@ const PREFIX: &str = "cairnlog_";
 pub(super) struct Page(Vec<(String, String)>);
 
 impl Page {
-    /// Adds a sample. Names that end in `_total` are counters, all others gauges. `labels`: names and values.
+    /// Adds a sample. Names that end in `_total` are counters, all others gauges. `labels`: names
+    /// and values.
     pub(super) fn add(
         &mut self,
         name: &str,

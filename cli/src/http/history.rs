@@ -1,4 +1,5 @@
-//! The last minutes of a node: its throughput, and the latency of the appends that it made as the leader.
+//! The last minutes of a node: its throughput, and the latency of the appends that it made as the
+//! leader.
 //!
 //! Bounds: [`SAMPLES_MAX`] samples.
 

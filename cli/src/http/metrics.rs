@@ -16,8 +16,8 @@ use crate::health::{Kind, NodeHealth, replicas_of};
 const ROLES: [Role; 5] =
     [Role::Leader, Role::Follower, Role::Learner, Role::Candidate, Role::Witness];
 
-/// A metric: its name, its field of the status, and its help text. With `?` it says whether the field has a value. Without
-/// one, other metrics are left out.
+/// A metric: its name, its field of the status, and its help text. With `?` it says whether the
+/// field has a value. Without one, other metrics are left out.
 type Metric = (&'static str, &'static str, &'static str);
 
 #[rustfmt::skip]
@@ -78,7 +78,8 @@ const OF_CONSUMER: &[Metric] = &[(
 const OF_CERTIFICATE: &[Metric] =
     &[("certificate_end_seconds", "/ends_ms", "When the certificate ends, in seconds since 1970.")];
 
-/// The page for a scraper. While the log is not open, the numbers of the log are missing: they would drop to 0.
+/// The page for a scraper. While the log is not open, the numbers of the log are missing: they
+/// would drop to 0.
 pub(super) fn to_text(observed: &Observed) -> String {
     let status = &observed.status;
     let mut page = Page::default();

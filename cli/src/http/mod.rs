@@ -1,6 +1,7 @@
 //! The HTTP side of a server: probes, status and metrics, streams, and the page for people.
 //!
-//! `site` leads each request to its answer. `connections` carries them, `access` decides who may do what.
+//! `site` leads each request to its answer. `connections` carries them, `access` decides who may do
+//! what.
 
 mod access;
 mod connections;

@@ -1,4 +1,5 @@
-//! The page for people: its files, and the state of the cluster. Lists and records come from the routes of [`super::s2`].
+//! The page for people: its files, and the state of the cluster. Lists and records come from the
+//! routes of [`super::s2`].
 
 mod cluster;
 
@@ -11,7 +12,8 @@ use super::access::{Right, Rights};
 use super::site::Site;
 use super::streams::{Refusal, json_answer, pairs};
 
-/// The addresses of the cluster's state, and of the consumers of a stream. They are for the page alone, and may change with it.
+/// The addresses of the cluster's state, and of the consumers of a stream. They are for the page
+/// alone, and may change with it.
 pub(super) const API: [&str; 2] = ["/page/api/cluster", "/page/api/consumers"];
 
 /// The page asks only this server, and runs only its own files.

@@ -1,7 +1,9 @@
-//! Bodies of requests. What a client still sends after its request was answered is read and dropped: if the connection was closed at
-//! once, a reset could take the answer away (RFC 9112, section 9.6).
+//! Bodies of requests. What a client still sends after its request was answered is read and
+//! dropped: if the connection was closed at once, a reset could take the answer away (RFC 9112,
+//! section 9.6).
 //!
-//! Bounds: [`BYTES_MAX`] and [`TIME_MAX`]. A client that sends nothing for [`PAUSE_MAX`] has seen the answer.
+//! Bounds: [`BYTES_MAX`] and [`TIME_MAX`]. A client that sends nothing for [`PAUSE_MAX`] has seen
+//! the answer.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

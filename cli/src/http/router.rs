@@ -1,11 +1,12 @@
 //! Probes, status and metrics.
 //!
-//! Orchestrators act on the status codes. /livez fails if this process should be restarted, whatever the
-//! state of the other nodes. /readyz fails if this node should not receive clients.
+//! Orchestrators act on the status codes. /livez fails if this process should be restarted,
+//! whatever the state of the other nodes. /readyz fails if this node should not receive clients.
 //!
 //! Invariants
 //!  R1. While the log is opened or closed, /livez succeeds: a restart would only begin that again.
-//!                                                            test `an_opening_log_is_live_and_not_ready`
+//!                                                            test
+//!                                                            `an_opening_log_is_live_and_not_ready`
 
 use std::sync::{Arc, Weak};
 

@@ -1,7 +1,7 @@
 //! Everything that the HTTP address of a server answers.
 //!
-//! Probes and metrics need no token and name no stream, unless the caller may see all. `streams` answers for streams, `page` for
-//! people.
+//! Probes and metrics need no token and name no stream, unless the caller may see all. `streams`
+//! answers for streams, `page` for people.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -233,7 +233,8 @@ impl Site {
         response
     }
 
-    /// The origin of a page that may see the answer. Without tokens, only pages of this machine may.
+    /// The origin of a page that may see the answer. Without tokens, only pages of this machine
+    /// may.
     fn allowed_origin(&self, request: &HeaderMap) -> Option<HeaderValue> {
         match &self.tokens {
             Some(_) => Some(HeaderValue::from_static("*")),
@@ -242,8 +243,9 @@ impl Site {
     }
 }
 
-/// Lets a producer see that the same request would fail again. Its client takes 403 for a newer epoch, and 409 for missing requests
-/// unless the numbers say otherwise. It repeats both without end.
+/// Lets a producer see that the same request would fail again. Its client takes 403 for a newer
+/// epoch, and 409 for missing requests unless the numbers say otherwise. It repeats both without
+/// end.
 fn tell_producer(response: &mut Response<Body>, number: Option<HeaderValue>) {
     let status = response.status();
     let headers = response.headers_mut();
@@ -270,7 +272,8 @@ fn add_headers(response: &mut HeaderMap, allowed_origin: Option<HeaderValue>) {
         response.insert("access-control-allow-origin", allowed);
         response.insert("access-control-expose-headers", HeaderValue::from_static(EXPOSED));
     }
-    // Also without an origin: a cache could return this answer to a page, which then may not see it.
+    // Also without an origin: a cache could return this answer to a page, which then may not see
+    // it.
     response.append(VARY, HeaderValue::from_static("origin"));
 }
 

@@ -1,13 +1,16 @@
-//! The file of access tokens: TOML, with a table for each token. It has only hashes, so its readers cannot use the tokens.
+//! The file of access tokens: TOML, with a table for each token. It has only hashes, so its readers
+//! cannot use the tokens.
 //!
 //! A token is 32 random bytes. Its SHA-256 hash cannot be guessed, so it needs no salt.
 //!
 //! Invariants
 //!  T1. The time of a look-up does not depend on how much of a token is right.   `Token::is`
 //!  T2. A changed file is used within [`LOOK`]. While it cannot be read, the tokens before it stay.
-//!                                                          test `a_changed_file_is_used` in tests/http.rs
+//!                                                          test `a_changed_file_is_used` in
+//!                                                          tests/http.rs
 //!  T3. A reader that waits gets no more records when its token is revoked.
-//!                                                          test `a_revoked_token_reads_no_more` in tests/http.rs
+//!                                                          test `a_revoked_token_reads_no_more` in
+//!                                                          tests/http.rs
 //!
 //! Bounds: [`FILE_BYTES_MAX`].
 
@@ -42,7 +45,8 @@ pub(crate) struct Token {
     pub(crate) name: String,
     /// The hash, as hexadecimal digits.
     pub(crate) sha256: String,
-    /// When it ends, for example `2027-12-31T23:59:59Z`. Without a zone, it is UTC. A date alone is its beginning.
+    /// When it ends, for example `2027-12-31T23:59:59Z`. Without a zone, it is UTC. A date alone is
+    /// its beginning.
     #[serde(default, deserialize_with = "time", skip_serializing_if = "Option::is_none")]
     pub(crate) expires: Option<String>,
     /// The starts of the names of the streams that it may read.
@@ -195,7 +199,8 @@ impl TokenFile {
         Ok(file)
     }
 
-    /// Reads the file again. Tokens that did not change stay the same objects, so requests on their way keep their rights.
+    /// Reads the file again. Tokens that did not change stay the same objects, so requests on their
+    /// way keep their rights.
     pub(super) fn refresh(&self) -> Result<(), String> {
         let read = Tokens::read(&self.path)?.tokens;
         let old = Arc::clone(&self.tokens.lock());

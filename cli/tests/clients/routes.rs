@@ -1,5 +1,5 @@
-//! Ways from a client to a server: directly, and through nginx and HAProxy. Each proxy has the plainest configuration that a person
-//! would write, and that of HTTP.md.
+//! Ways from a client to a server: directly, and through nginx and HAProxy. Each proxy has the
+//! plainest configuration that a person would write, and that of HTTP.md.
 
 use std::fs;
 use std::net::TcpStream;
@@ -26,7 +26,8 @@ const GUARDED: u8 = 1;
 const NGINX: u8 = 2;
 const HAPROXY: u8 = 4;
 
-/// Two servers, one for programs of this machine and one with tokens and https, and proxies in front of them.
+/// Two servers, one for programs of this machine and one with tokens and https, and proxies in
+/// front of them.
 pub(crate) struct Site {
     scratch: Scratch,
     /// No other process or test uses these addresses.
@@ -193,7 +194,8 @@ listen plain
         self.start_proxy("haproxy", &["-f"], &config, HAPROXY);
     }
 
-    /// Starts a proxy, which has its plainest configuration at this address, and that of the manual at the next one.
+    /// Starts a proxy, which has its plainest configuration at this address, and that of the manual
+    /// at the next one.
     fn start_proxy(&mut self, name: &str, flags: &[&str], config: &str, host: u8) {
         let file = self.path(&format!("{name}.conf"));
         fs::write(&file, config).unwrap();

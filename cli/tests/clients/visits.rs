@@ -1,4 +1,5 @@
-//! The clients that people use, and what they run: programs of CLIENTS.md, and a program that reads long answers.
+//! The clients that people use, and what they run: programs of CLIENTS.md, and a program that reads
+//! long answers.
 
 use std::fs;
 use std::os::unix::fs::symlink;

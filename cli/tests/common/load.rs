@@ -1,4 +1,5 @@
-//! A steady stream of appends to a cluster while a test disturbs it, and the check of what is stored afterwards.
+//! A steady stream of appends to a cluster while a test disturbs it, and the check of what is
+//! stored afterwards.
 #![allow(dead_code, reason = "each test crate uses some of it")]
 
 use std::collections::BTreeSet;
@@ -88,7 +89,8 @@ impl Load {
     }
 }
 
-/// Measures how many records of 10 kB these logs take in a second, all at the same time. `bench`: `cairnlog bench` for log 1.
+/// Measures how many records of 10 kB these logs take in a second, all at the same time. `bench`:
+/// `cairnlog bench` for log 1.
 pub(crate) fn rate(bench: impl Fn() -> Command, logs: &[usize], seconds: u32) -> f64 {
     let start = |log: &usize| {
         let mut bench = bench();

@@ -1,4 +1,5 @@
-//! Runs the `cairnlog` binary: commands with input and output, and commands that a test talks to while they run.
+//! Runs the `cairnlog` binary: commands with input and output, and commands that a test talks to
+//! while they run.
 #![allow(dead_code, reason = "each test crate uses some of it")]
 
 pub(crate) mod serving;
@@ -36,7 +37,8 @@ pub(crate) fn cairnlog(command: &str, directory: &Path) -> Command {
     cairnlog
 }
 
-/// `cairnlog COMMAND`, with pipes and without `CAIRNLOG_*` variables. The command may have several words.
+/// `cairnlog COMMAND`, with pipes and without `CAIRNLOG_*` variables. The command may have several
+/// words.
 pub(crate) fn bare(command: &str) -> Command {
     let mut cairnlog = Command::new(env!("CARGO_BIN_EXE_cairnlog"));
     for (name, _) in std::env::vars_os() {
@@ -49,8 +51,8 @@ pub(crate) fn bare(command: &str) -> Command {
     cairnlog
 }
 
-/// The command as a shell starts it in front. The tests may run in a background job or under `nohup`, where SIGINT or SIGHUP
-/// is ignored.
+/// The command as a shell starts it in front. The tests may run in a background job or under
+/// `nohup`, where SIGINT or SIGHUP is ignored.
 pub(crate) fn in_front(command: &Command) -> Command {
     let mut env = Command::new("env");
     env.arg("--default-signal=INT,HUP").arg(command.get_program()).args(command.get_args());

@@ -1,8 +1,9 @@
-//! A store with the S3 interface for one test: `moto_server` on the loopback interface, behind a relay that the test can
-//! close, because the server keeps its objects in memory only. The relay can refuse and change requests, as other stores do.
+//! A store with the S3 interface for one test: `moto_server` on the loopback interface, behind a
+//! relay that the test can close, because the server keeps its objects in memory only. The relay
+//! can refuse and change requests, as other stores do.
 //!
-//! `None` without the program: on `PATH`, or the one that the variable `MOTO_SERVER` names. The test is then skipped, and
-//! says so.
+//! `None` without the program: on `PATH`, or the one that the variable `MOTO_SERVER` names. The
+//! test is then skipped, and says so.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -35,12 +36,14 @@ impl Moto {
         Some(moto)
     }
 
-    /// Sets the address of the store and its keys. Without keys, a command could ask for those of its machine.
+    /// Sets the address of the store and its keys. Without keys, a command could ask for those of
+    /// its machine.
     pub(crate) fn reached_by<'a>(&self, command: &'a mut Command) -> &'a mut Command {
         command.envs(variables(self.relay.address))
     }
 
-    /// Decides about each request by its head, which it may change: with a code, the request is refused.
+    /// Decides about each request by its head, which it may change: with a code, the request is
+    /// refused.
     pub(crate) fn decide(
         &self,
         rule: impl FnMut(&mut String) -> Option<&'static str> + Send + 'static,

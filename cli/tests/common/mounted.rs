@@ -18,7 +18,8 @@ fn make_image(image: &Path) {
 pub(crate) struct Mounted(PathBuf);
 
 impl Mounted {
-    /// Makes and mounts it in this folder. Returns `None` with a message if that is not possible here.
+    /// Makes and mounts it in this folder. Returns `None` with a message if that is not possible
+    /// here.
     pub(crate) fn new(scratch: &Path, kind: &str) -> Option<Mounted> {
         Mounted::with_options(scratch, kind, "loop")
     }

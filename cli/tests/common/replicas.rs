@@ -1,6 +1,7 @@
 //! A cluster of three `cairnlog serve` processes with certificates: start, promote, kill, compare.
 //!
-//! Shared by tests on the loopback interface and tests with a simulated network; [`Placement`] is the difference.
+//! Shared by tests on the loopback interface and tests with a simulated network; [`Placement`] is
+//! the difference.
 #![allow(dead_code, reason = "each test crate uses some of it")]
 
 use std::collections::BTreeMap;
@@ -23,7 +24,8 @@ static NEXT_PORT: AtomicU16 = AtomicU16::new(7400);
 pub(crate) trait Placement {
     /// The address of each node, for the other nodes.
     fn addresses(&self) -> Vec<String>;
-    /// Runs `work` in the network of this node. Processes and connections that it starts are in that network too.
+    /// Runs `work` in the network of this node. Processes and connections that it starts are in
+    /// that network too.
     fn at_node<T: Send>(&self, number: usize, work: impl FnOnce() -> T + Send) -> T;
 }
 
@@ -32,7 +34,8 @@ pub(crate) struct Loopback;
 
 impl Placement for Loopback {
     fn addresses(&self) -> Vec<String> {
-        // Addresses that no other process or test uses, and that no client gets while a node is down.
+        // Addresses that no other process or test uses, and that no client gets while a node is
+        // down.
         let process = std::process::id();
         let (high, low) = ((process >> 8) % 250 + 1, process % 256);
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
@@ -200,7 +203,8 @@ impl<G: Placement> Cluster<G> {
         }
     }
 
-    /// Waits until every running node has all records of the leader, and knows that they are committed.
+    /// Waits until every running node has all records of the leader, and knows that they are
+    /// committed.
     pub(crate) fn wait_until_equal(&self, leader: usize) {
         self.wait_until_equal_within(leader, TIMEOUT);
     }
@@ -217,7 +221,8 @@ impl<G: Placement> Cluster<G> {
         });
     }
 
-    /// Stops all nodes and compares their sealed segments. Returns the number of segments that every node has sealed.
+    /// Stops all nodes and compares their sealed segments. Returns the number of segments that
+    /// every node has sealed.
     pub(crate) fn stop_and_compare(mut self, leader: usize) -> usize {
         self.wait_until_equal(leader);
         // All at the same time, so that the remaining nodes do not elect a leader.

@@ -19,7 +19,8 @@ pub(crate) fn eventually<T>(what: &str, ask: impl FnMut() -> Result<T, String>) 
     within(TIMEOUT, what, ask)
 }
 
-/// Repeats `ask` until it succeeds. Panics after the time `most`, but not before [`ATTEMPTS_MIN`] attempts.
+/// Repeats `ask` until it succeeds. Panics after the time `most`, but not before [`ATTEMPTS_MIN`]
+/// attempts.
 pub(crate) fn within<T>(
     most: Duration,
     what: &str,
@@ -93,7 +94,8 @@ impl Node {
         (Node { child, quic: String::new(), http: String::new(), said }, serving)
     }
 
-    /// Waits for a line on standard error that contains all of these parts. Earlier lines count too.
+    /// Waits for a line on standard error that contains all of these parts. Earlier lines count
+    /// too.
     pub(crate) fn wait_for_log(&self, parts: &[&str]) -> String {
         eventually("a line on standard error", || {
             let lines = self.said.lock().unwrap();

@@ -16,8 +16,8 @@ use crate::fuse::store::Store;
 use crate::load::{Load, check, rate};
 use crate::replicas::{Cluster, Loopback, newest_batches};
 
-/// Three nodes. The log of node 1 is on this file system. On a busy machine, short heartbeats would come too late, and
-/// another node would lead before the fault has an effect.
+/// Three nodes. The log of node 1 is on this file system. On a busy machine, short heartbeats would
+/// come too late, and another node would lead before the fault has an effect.
 fn cluster_on(mount: &Mount, backend: BackendChoice) -> Cluster<Loopback> {
     let flags = ["--segment-bytes", "64KiB", "--heartbeat-ms", "200", "--backend", flag(backend)];
     let mut cluster = Cluster::prepared(Loopback, &flags);
@@ -27,8 +27,8 @@ fn cluster_on(mount: &Mount, backend: BackendChoice) -> Cluster<Loopback> {
     cluster
 }
 
-/// Node 1 leads until its disk has this fault. It must report the event `said`, and another node must lead. Appends go
-/// on, and acknowledged records are kept.
+/// Node 1 leads until its disk has this fault. It must report the event `said`, and another node
+/// must lead. Appends go on, and acknowledged records are kept.
 fn is_replaced_with(fault: impl Fn(&Mount), said: &str) {
     under_both_drivers(|backend| {
         let mount = Mount::new(Store::default(), Way::Cached);
@@ -63,7 +63,8 @@ fn d18_a_leader_on_a_slow_disk_is_replaced() {
     is_replaced_with(fault, " warn hands_over: ");
 }
 
-/// A follower with a full disk hears its leader but stores no records. Its readers are sent to another node.
+/// A follower with a full disk hears its leader but stores no records. Its readers are sent to
+/// another node.
 #[test]
 fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
     under_both_drivers(|backend| {
@@ -84,7 +85,8 @@ fn d5_a_reader_leaves_a_follower_on_a_full_disk() {
     });
 }
 
-/// A sector in the newest segment of a follower stays unreadable. The follower fetches its records from the leader.
+/// A sector in the newest segment of a follower stays unreadable. The follower fetches its records
+/// from the leader.
 #[test]
 fn d4_a_node_with_an_unreadable_sector_recovers() {
     under_both_drivers(|backend| {
@@ -114,7 +116,8 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
     });
 }
 
-/// A sector in the node's voting state stays unreadable. The node votes again, and another node may fail.
+/// A sector in the node's voting state stays unreadable. The node votes again, and another node may
+/// fail.
 #[test]
 fn d4_a_voter_with_an_unreadable_sector_recovers() {
     under_both_drivers(|backend| {

@@ -1,5 +1,5 @@
-//! Single disk errors and their exact results: failed writes, syncs and reads, short writes, and a file system that
-//! turns read-only.
+//! Single disk errors and their exact results: failed writes, syncs and reads, short writes, and a
+//! file system that turns read-only.
 
 use cairnlog_engine::disk::{BackendChoice, DurableWrite};
 use cairnlog_engine::{
@@ -21,8 +21,8 @@ fn lines(count: u64) -> Vec<String> {
     (0..count).map(|number| line(0, number)).collect()
 }
 
-/// Fails one operation below the binary. The exit code must match the error, and every printed LSN must survive a power
-/// cut. Returns the exit code, or `None` if the run had fewer operations.
+/// Fails one operation below the binary. The exit code must match the error, and every printed LSN
+/// must survive a power cut. Returns the exit code, or `None` if the run had fewer operations.
 fn program_meets(backend: BackendChoice, operation: Operation, nth: u64) -> Option<i32> {
     let mount = Mount::new(Store::default(), Way::Cached);
     let first = lines(10);
@@ -53,7 +53,8 @@ fn program_meets(backend: BackendChoice, operation: Operation, nth: u64) -> Opti
 
 fn program_is_poisoned(operation: Operation) {
     under_both_drivers(|backend| {
-        // The first ten operations may belong to the self-test of a segment, which is then repeated.
+        // The first ten operations may belong to the self-test of a segment, which is then
+        // repeated.
         let nths = (1..40).step_by(4);
         let codes: Vec<i32> =
             nths.map_while(|nth| program_meets(backend, operation, nth)).collect();
@@ -97,7 +98,8 @@ fn d3_eio_on_fsync_is_final() {
             wait_until_quiet(&mount);
             mount.device.faults(|faults| faults.arm(Operation::Sync, ".seg", 1, EIO, false));
             assert!(model.append_together(&log, together).is_err());
-            // Syncs would succeed again. But none may be tried: the page cache has dropped the bytes.
+            // Syncs would succeed again. But none may be tried: the page cache has dropped the
+            // bytes.
             let syncs = || mount.device.faults(|faults| faults.count(Operation::Sync));
             let before = syncs();
             model.check_poisoned(&log);

@@ -99,8 +99,8 @@ fn d5_the_program_reports_a_full_disk() {
     });
 }
 
-/// While room comes and goes, the log never holds a line without the lines before it. Otherwise the next run, which
-/// continues after the last stored line, would leave a gap.
+/// While room comes and goes, the log never holds a line without the lines before it. Otherwise the
+/// next run, which continues after the last stored line, would leave a gap.
 #[test]
 fn d5_a_repeated_import_leaves_no_gap() {
     under_both_drivers(|backend| {
@@ -246,7 +246,8 @@ fn limited(command: &Command, descriptors: u32) -> Command {
     shell
 }
 
-/// Checks that the log holds the old lines and a prefix of the new ones, with all printed ones. Returns all lines.
+/// Checks that the log holds the old lines and a prefix of the new ones, with all printed ones.
+/// Returns all lines.
 fn look(mount: &Mount, there: Vec<String>, new: &[String], printed: &[usize]) -> Vec<String> {
     let now = lines_in(&mount.log());
     assert!(now.len() >= there.len(), "{} of {}", now.len(), there.len());
@@ -274,7 +275,8 @@ fn s6_a_second_process_is_refused_until_the_first_one_dies() {
     });
 }
 
-/// A server on a full disk reports it, and reports when there is room again. Appends wait until then.
+/// A server on a full disk reports it, and reports when there is room again. Appends wait until
+/// then.
 #[test]
 fn d5_a_server_on_a_full_disk_reports_it_and_resumes() {
     under_both_drivers(|backend| {

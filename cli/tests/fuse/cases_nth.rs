@@ -1,8 +1,9 @@
-//! Every operation of a workload fails once: the first of its kind, then the second, and so on, until a run has fewer
-//! operations. If the failures are alike, only every third one is tried.
+//! Every operation of a workload fails once: the first of its kind, then the second, and so on,
+//! until a run has fewer operations. If the failures are alike, only every third one is tried.
 //!
-//! After each failure the fault is removed. Then the process restarts (odd runs), or the power is cut first (even
-//! runs). No acknowledged record may be lost, and the log must open, verify clean, and accept appends.
+//! After each failure the fault is removed. Then the process restarts (odd runs), or the power is
+//! cut first (even runs). No acknowledged record may be lost, and the log must open, verify clean,
+//! and accept appends.
 
 use cairnlog_engine::Verdict;
 use cairnlog_engine::disk::{BackendChoice, DurableWrite};
@@ -22,7 +23,8 @@ const ENOSPC: Effect = Effect::Fail(Errno::ENOSPC);
 const WAYS: [Way; 2] = [Way::Cached, Way::Direct];
 const DURABLE_WRITES: [DurableWrite; 2] = [DurableWrite::WriteThenSync, DurableWrite::Dsync];
 
-/// The runs end after this many in a row without a fault: one mode of writing may need fewer operations than another.
+/// The runs end after this many in a row without a fault: one mode of writing may need fewer
+/// operations than another.
 const UNTOUCHED_MAX: u64 = 4;
 
 /// The operation that fails, and how. The runs alternate between these modes.
@@ -123,9 +125,10 @@ fn d5_writes_find_no_room() {
     });
 }
 
-/// With io_uring only one write at a time is short, and without `FOPEN_DIRECT_IO`. Otherwise Linux 6.18 loses data: it
-/// completes a short write to FUSE at the wrong offset (with `FOPEN_DIRECT_IO`), or leaves out a piece if the rest is
-/// short too (through the page cache), and reports success. No program could detect that.
+/// With io_uring only one write at a time is short, and without `FOPEN_DIRECT_IO`. Otherwise Linux
+/// 6.18 loses data: it completes a short write to FUSE at the wrong offset (with
+/// `FOPEN_DIRECT_IO`), or leaves out a piece if the rest is short too (through the page cache), and
+/// reports success. No program could detect that.
 #[test]
 fn d1_short_writes_are_completed() {
     under_both_drivers(|backend| {

@@ -1,4 +1,5 @@
-//! Killed processes and power cuts: at random moments, during recovery, and directly after an acknowledgement.
+//! Killed processes and power cuts: at random moments, during recovery, and directly after an
+//! acknowledgement.
 
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ struct Known {
 }
 
 impl Known {
-    /// Compares the log with the expected content: all acknowledged lines, possibly some unacknowledged ones, and then
-    /// the lines of this round, from the first one.
+    /// Compares the log with the expected content: all acknowledged lines, possibly some
+    /// unacknowledged ones, and then the lines of this round, from the first one.
     fn look(&mut self, mount: &Mount, round: u64, printed: &[usize]) {
         if !mount.log().join("superblock").exists() {
             assert_eq!((printed, self.acknowledged), (&[][..], 0), "the log is gone");
@@ -133,7 +134,8 @@ fn c7_directory_sync_before_ack() {
                 if std::mem::replace(&mut segments, log.stats().segments) == segments {
                     continue;
                 }
-                // This acknowledgement is the first one that depends on the file name of the segment.
+                // This acknowledgement is the first one that depends on the file name of the
+                // segment.
                 let left = Mount::new(mount.device.left(Lost::All, &mut random), way);
                 let (log, _) = Log::open(left.log(), config.clone()).unwrap();
                 model.check_open(&log);

@@ -1,8 +1,9 @@
 //! Slow and hung disks.
 //!
-//! While a disk hangs, nothing is acknowledged, and records in memory can be read. Everything continues when the disk
-//! answers. After `stall_deadline_ms` the log is poisoned instead, and every waiting caller gets the error, except for
-//! the thread that is blocked in the system call. The tests hang the disk for a short time only.
+//! While a disk hangs, nothing is acknowledged, and records in memory can be read. Everything
+//! continues when the disk answers. After `stall_deadline_ms` the log is poisoned instead, and
+//! every waiting caller gets the error, except for the thread that is blocked in the system call.
+//! The tests hang the disk for a short time only.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
@@ -221,8 +222,8 @@ fn d19_hung_disk_under_the_program() {
     });
 }
 
-/// Records of a client wait for a segment that cannot be prepared. The server answers other requests meanwhile, and
-/// stores the records when the disk answers.
+/// Records of a client wait for a segment that cannot be prepared. The server answers other
+/// requests meanwhile, and stores the records when the disk answers.
 #[test]
 fn d19_a_server_on_a_hung_disk_goes_on() {
     under_both_drivers(|backend| {
@@ -300,7 +301,8 @@ fn d19_a_hung_second_disk_stops_one_log() {
     });
 }
 
-/// An orchestrator kills a node that does not answer its probes, so that it would never finish its recovery.
+/// An orchestrator kills a node that does not answer its probes, so that it would never finish its
+/// recovery.
 #[test]
 fn d19_probes_answer_while_the_log_opens() {
     let mount = Mount::that_hangs(Way::Direct);

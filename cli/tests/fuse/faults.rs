@@ -1,8 +1,9 @@
-//! The faults of the file system, and how often each kind of operation was requested. Decides and counts; does not
-//! wait.
+//! The faults of the file system, and how often each kind of operation was requested. Decides and
+//! counts; does not wait.
 //!
 //! Invariants
-//!  F1. A fault that does not last strikes once: on the n-th operation of its kind after it was armed.
+//!  F1. A fault that does not last strikes once: on the n-th operation of its kind after it was
+//!      armed.
 //!  F2. Without power every operation fails, whatever else is armed.
 
 use std::collections::BTreeMap;
@@ -39,8 +40,8 @@ impl Operation {
 /// The result of an operation with a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// It fails. A failed write stores its first half. A failed sync makes nothing durable, and drops the unsynced
-    /// bytes like a real page cache.
+    /// It fails. A failed write stores its first half. A failed sync makes nothing durable, and
+    /// drops the unsynced bytes like a real page cache.
     Fail(Errno),
     /// The write stores fewer bytes than requested, and returns that number.
     Short,
@@ -81,8 +82,8 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Arms a fault for the `nth` operation of this kind on files with this suffix. With `lasts` all later ones fail
-    /// too.
+    /// Arms a fault for the `nth` operation of this kind on files with this suffix. With `lasts`
+    /// all later ones fail too.
     pub(crate) fn arm(
         &mut self,
         operation: Operation,

@@ -1,15 +1,17 @@
-//! The FUSE file system: turns kernel requests into calls of a [`Store`], after the [`Faults`] were applied.
+//! The FUSE file system: turns kernel requests into calls of a [`Store`], after the [`Faults`] were
+//! applied.
 //!
 //! Requests from Linux 6.18, with the write-back cache off:
 //!  - every write arrives at once, with and without `O_DIRECT`;
 //!  - `fsync` and `fdatasync` arrive as FSYNC, the sync of a directory as FSYNCDIR;
-//!  - `RWF_DSYNC` arrives as `O_DSYNC` in the flags of the WRITE. Without `FOPEN_DIRECT_IO` the kernel then sends an
-//!    FSYNC before the call returns, so only the FSYNC makes the write durable here. With `FOPEN_DIRECT_IO` no FSYNC
-//!    follows, and the flag makes it durable. Older kernels may send no FSYNC in both cases, so `mount` tests it at run
-//!    time;
-//!  - a short result of a WRITE reaches the program only with `FOPEN_DIRECT_IO`: otherwise the kernel writes the rest
-//!    itself;
-//!  - reads through the page cache arrive in pieces that the kernel chooses, some of them ahead of use;
+//!  - `RWF_DSYNC` arrives as `O_DSYNC` in the flags of the WRITE. Without `FOPEN_DIRECT_IO` the
+//!    kernel then sends an FSYNC before the call returns, so only the FSYNC makes the write durable
+//!    here. With `FOPEN_DIRECT_IO` no FSYNC follows, and the flag makes it durable. Older kernels
+//!    may send no FSYNC in both cases, so `mount` tests it at run time;
+//!  - a short result of a WRITE reaches the program only with `FOPEN_DIRECT_IO`: otherwise the
+//!    kernel writes the rest itself;
+//!  - reads through the page cache arrive in pieces that the kernel chooses, some of them ahead of
+//!    use;
 //!  - `flock` does not arrive: the kernel handles it.
 //!
 //! Bounds: one request for each thread of `mount`; a held request blocks its thread.

@@ -1,9 +1,9 @@
 //! Mounts the file system, and removes it however a test ends.
 //!
-//! Each test thread has its own mount namespace, so the kernel removes the mounts with the last process in it. A
-//! watchdog ends a test that takes too long. It first fails all requests, because a thread that waits for a file system
-//! of its own process cannot be killed. For the same reason a shell beside the test forces the mounts away if the test
-//! is killed from outside.
+//! Each test thread has its own mount namespace, so the kernel removes the mounts with the last
+//! process in it. A watchdog ends a test that takes too long. It first fails all requests, because
+//! a thread that waits for a file system of its own process cannot be killed. For the same reason a
+//! shell beside the test forces the mounts away if the test is killed from outside.
 //!
 //! Bounds: [`CASE_MAX`] for each test; [`SERVERS`] or [`SERVERS_OF_HUNG`] requests at once.
 #![allow(unsafe_code, reason = "a namespace for one thread")]
@@ -41,7 +41,8 @@ const SERVERS_OF_HUNG: usize = 12;
 
 /// All devices, for the watchdog.
 static DEVICES: Mutex<Vec<Weak<Device>>> = Mutex::new(Vec::new());
-/// Whether `O_DSYNC` of a write has to make it durable (see `filesystem`), or the reason why FUSE does not work here.
+/// Whether `O_DSYNC` of a write has to make it durable (see `filesystem`), or the reason why FUSE
+/// does not work here.
 static DSYNC_COUNTS: OnceLock<Result<bool, String>> = OnceLock::new();
 
 /// A mounted file system. Unmounted when it is dropped.
@@ -98,7 +99,8 @@ impl Mount {
         self.path().join("log")
     }
 
-    /// Cuts the power, and mounts the remaining files again. Programs that still use the old mount get errors.
+    /// Cuts the power, and mounts the remaining files again. Programs that still use the old mount
+    /// get errors.
     pub(crate) fn after_power_cut(self, lost: Lost, random: &mut Random) -> Mount {
         self.device.cut();
         let left = self.device.left(lost, random);
@@ -157,9 +159,11 @@ while [ -e "/proc/$0" ] && ! grep -q '^State:.*Z' "/proc/$0/status"; do sleep 0.
 grep '^cairnlog-tests ' /proc/self/mounts | while read -r _ path _; do umount -f -l "$path"; done
 "#;
 
-/// Moves this thread to its own mount namespace and starts the watchdog. Returns `None` if FUSE does not work here.
+/// Moves this thread to its own mount namespace and starts the watchdog. Returns `None` if FUSE
+/// does not work here.
 fn guarded() -> Option<Guard> {
-    // SAFETY: only the mount namespace (and with it the working directory) is unshared, no descriptors.
+    // SAFETY: only the mount namespace (and with it the working directory) is unshared, no
+    // descriptors.
     let unshared = unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) };
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     let is_private = unshared.and_then(|()| rustix::mount::mount_change("/", private));

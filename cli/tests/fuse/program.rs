@@ -62,7 +62,8 @@ pub(crate) struct Writer {
     first_lsn: Receiver<()>,
 }
 
-/// A line that names its round and number. Lengths differ, so that batches end at different offsets.
+/// A line that names its round and number. Lengths differ, so that batches end at different
+/// offsets.
 pub(crate) fn line(round: u64, number: u64) -> String {
     let padding = usize::try_from((round * 7 + number * 131) % 900).unwrap();
     format!("{round} {number} {}", "x".repeat(padding))

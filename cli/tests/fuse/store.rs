@@ -1,12 +1,13 @@
-//! Files in memory with two states: the one that programs see, and the one that survives a power cut.
+//! Files in memory with two states: the one that programs see, and the one that survives a power
+//! cut.
 //!
 //! Stricter than most file systems:
 //!  - bytes and length of a file are durable only after a sync of that file;
 //!  - a name is durable only after a sync of its directory, not after a sync of the file;
-//!  - a failed sync drops the unsynced bytes: programs still see them, but no later sync makes them durable, until they
-//!    are written again;
-//!  - a power cut keeps no unsynced data, or any subset of the unsynced sectors and any prefix of the unsynced changes
-//!    of names ([`Lost`]).
+//!  - a failed sync drops the unsynced bytes: programs still see them, but no later sync makes them
+//!    durable, until they are written again;
+//!  - a power cut keeps no unsynced data, or any subset of the unsynced sectors and any prefix of
+//!    the unsynced changes of names ([`Lost`]).
 //!
 //! Bounds: memory is freed only with the file system. Tests are short, and files small.
 

@@ -1,5 +1,5 @@
-//! A fixed workload that creates, fills, reads, trims, recycles, closes and opens a log, and a [`Model`] of its
-//! expected content.
+//! A fixed workload that creates, fills, reads, trims, recycles, closes and opens a log, and a
+//! [`Model`] of its expected content.
 //!
 //! Invariants that [`Model::check`] tests:
 //!  W1. Every acknowledged record has its LSN and its content, unless it was trimmed.

@@ -1,5 +1,6 @@
-//! Sends requests as clients do, in all combinations that a seed gives: methods, queries, headers, conditions, encodings, bodies in
-//! pieces, and several requests on a connection. Every answer must be whole, and none may be an error of the server.
+//! Sends requests as clients do, in all combinations that a seed gives: methods, queries, headers,
+//! conditions, encodings, bodies in pieces, and several requests on a connection. Every answer must
+//! be whole, and none may be an error of the server.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, ErrorKind, Write};
@@ -283,7 +284,8 @@ impl Head {
     }
 }
 
-/// Sends some requests on one connection, one after the other or all at once. Returns what is wrong with an answer.
+/// Sends some requests on one connection, one after the other or all at once. Returns what is wrong
+/// with an answer.
 fn exchange(client: &mut Client, node: &Node, random: &mut Random) -> Result<(), String> {
     let stream = connect(node);
     stream.set_nodelay(true).unwrap();
@@ -313,7 +315,8 @@ fn exchange(client: &mut Client, node: &Node, random: &mut Random) -> Result<(),
     Ok(())
 }
 
-/// Every client has its own streams, so that a seed does the same each time. `CAIRNLOG_REQUESTS` is the number of connections.
+/// Every client has its own streams, so that a seed does the same each time. `CAIRNLOG_REQUESTS` is
+/// the number of connections.
 #[test]
 fn every_request_gets_a_whole_answer() {
     let cases = std::env::var("CAIRNLOG_REQUESTS").map_or(CASES, |text| text.parse().unwrap());

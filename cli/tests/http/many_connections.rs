@@ -1,5 +1,5 @@
-//! Appends of many connections, which the threads of the server share. Producers number them, so each must be stored once, in its
-//! order.
+//! Appends of many connections, which the threads of the server share. Producers number them, so
+//! each must be stored once, in its order.
 
 use std::fmt::Write as _;
 use std::io::{BufReader, Write};

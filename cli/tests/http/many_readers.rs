@@ -1,4 +1,5 @@
-//! Many live readers of the same streams: each one gets each record once and in order, in whatever form it reads.
+//! Many live readers of the same streams: each one gets each record once and in order, in whatever
+//! form it reads.
 
 use std::sync::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};

@@ -1,10 +1,11 @@
-//! Random faults on three nodes with three logs that elect their leaders, without an operator: kills, pauses, a wiped disk, a full
-//! disk, and partitions of every shape, under load. Afterwards one node must lead, and every node must have every
-//! acknowledged record. At the end of the test each node leads one log.
+//! Random faults on three nodes with three logs that elect their leaders, without an operator:
+//! kills, pauses, a wiped disk, a full disk, and partitions of every shape, under load. Afterwards
+//! one node must lead, and every node must have every acknowledged record. At the end of the test
+//! each node leads one log.
 //!
-//! Run by hand: `CAIRNLOG_CHAOS_SECONDS=3600 cargo test -p cairnlog --test all netns::cases_chaos -- --ignored --nocapture` tests
-//! one cluster after the other for that time. `CAIRNLOG_CHAOS_SEED` repeats the faults of the first cluster, but not
-//! their exact times.
+//! Run by hand: `CAIRNLOG_CHAOS_SECONDS=3600 cargo test -p cairnlog --test all
+//! netns::cases_chaos -- --ignored --nocapture` tests one cluster after the other for that time.
+//! `CAIRNLOG_CHAOS_SEED` repeats the faults of the first cluster, but not their exact times.
 
 use std::fs::File;
 use std::thread::sleep;
@@ -140,7 +141,8 @@ impl Chaos {
         });
     }
 
-    /// A node that could not create its log on a full disk has ended, or ends soon. Starts it again.
+    /// A node that could not create its log on a full disk has ended, or ends soon. Starts it
+    /// again.
     fn start_ended(&mut self) {
         let node = &self.cluster.nodes[&SMALL];
         if self.cluster.placement.at(Host::Node(SMALL), || node.get("/livez")).is_err() {

@@ -1,4 +1,5 @@
-//! Clients that lose the network (row N9): which errors they get, and that they continue where they stopped.
+//! Clients that lose the network (row N9): which errors they get, and that they continue where they
+//! stopped.
 
 use std::io::Read as _;
 use std::io::Write as _;

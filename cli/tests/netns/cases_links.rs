@@ -1,5 +1,5 @@
-//! Links that lose, damage or duplicate packets, carry only short ones, or are slow (rows N1, N3, N7, N8): throughput
-//! and memory under these faults.
+//! Links that lose, damage or duplicate packets, carry only short ones, or are slow (rows N1, N3,
+//! N7, N8): throughput and memory under these faults.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,8 @@ use crate::replicas::{Cluster, NODES, Placement};
 /// All nodes and the client.
 const ALL: [Host; 4] = [Host::Node(1), Host::Node(2), Host::Node(3), Host::Client];
 
-/// This many records must be acknowledged within `LOSSY_MOST`. The loss lasts for at least `LOSSY_LEAST`.
+/// This many records must be acknowledged within `LOSSY_MOST`. The loss lasts for at least
+/// `LOSSY_LEAST`.
 const LOSSY_RECORDS: u64 = 300;
 const LOSSY_MOST: Duration = Duration::from_secs(30);
 const LOSSY_LEAST: Duration = Duration::from_secs(6);
@@ -54,8 +55,8 @@ fn n3_n8_damaged_and_doubled_packets_change_nothing() {
     compare(cluster, 1, &[&known], &[]);
 }
 
-/// A packet that every QUIC path carries, with its UDP and IP headers. The connections have found that longer ones
-/// work.
+/// A packet that every QUIC path carries, with its UDP and IP headers. The connections have found
+/// that longer ones work.
 const SHORT_BYTES: u32 = 1240;
 
 #[test]
@@ -80,8 +81,9 @@ const SLOW_RECORD_BYTES: usize = 16 << 10;
 const SLOW_FLAGS: [&str; 4] = ["--segment-bytes", "4MiB", "--window-bytes", "1MiB"];
 /// Much more than the leader may keep in memory for one follower.
 const BACKLOG_BYTES: u64 = 48 << 20;
-/// The memory that the leader may take after its start: records in flight to the disk, the newest records, and the
-/// windows. A busy machine needs twice as much as an idle one. A leader that kept the backlog would need more.
+/// The memory that the leader may take after its start: records in flight to the disk, the newest
+/// records, and the windows. A busy machine needs twice as much as an idle one. A leader that kept
+/// the backlog would need more.
 const MEMORY_BYTES: u64 = 40 << 20;
 
 #[test]

@@ -1,5 +1,5 @@
-//! Partitions in both directions or one, and dead or paused nodes (rows N5, N6, N9, N10, K3, K7): which appends are
-//! acknowledged meanwhile, and how the nodes recover.
+//! Partitions in both directions or one, and dead or paused nodes (rows N5, N6, N9, N10, K3, K7):
+//! which appends are acknowledged meanwhile, and how the nodes recover.
 
 use std::time::{Duration, Instant};
 

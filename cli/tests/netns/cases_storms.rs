@@ -1,6 +1,7 @@
-//! Random network faults that overlap: several at once, faults that change during recovery, and promotions while nodes
-//! cannot reach each other. Prints its seed. `CAIRNLOG_STORM_ROUNDS` sets the number of rounds, and
-//! `CAIRNLOG_STORM_SEED` repeats the same faults, but not their exact times.
+//! Random network faults that overlap: several at once, faults that change during recovery, and
+//! promotions while nodes cannot reach each other. Prints its seed. `CAIRNLOG_STORM_ROUNDS` sets
+//! the number of rounds, and `CAIRNLOG_STORM_SEED` repeats the same faults, but not their exact
+//! times.
 
 use std::time::Duration;
 

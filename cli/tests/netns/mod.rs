@@ -1,13 +1,14 @@
-//! Tests with network faults. Three `cairnlog serve` processes and their clients run in network namespaces of their
-//! own, while packets between them are dropped (also in one direction only), damaged, duplicated or delayed.
+//! Tests with network faults. Three `cairnlog serve` processes and their clients run in network
+//! namespaces of their own, while packets between them are dropped (also in one direction only),
+//! damaged, duplicated or delayed.
 //!
-//! The name of a test starts with its row in `FAULTS.md`. The tests need root, `ip`, `tc`, `nft` and `unshare`;
-//! otherwise they print a message and pass.
+//! The name of a test starts with its row in `FAULTS.md`. The tests need root, `ip`, `tc`, `nft`
+//! and `unshare`; otherwise they print a message and pass.
 //!
-//! Every test checks that no record acknowledged at `quorum` is missing on any node; that the log has no foreign
-//! records, and duplicates only where a client was told that the outcome is unknown; that everything works again
-//! [`HEALED`](network::HEALED) after the end of the fault, without an operator; and that no call exceeds its deadline
-//! by much.
+//! Every test checks that no record acknowledged at `quorum` is missing on any node; that the log
+//! has no foreign records, and duplicates only where a client was told that the outcome is unknown;
+//! that everything works again [`HEALED`](network::HEALED) after the end of the fault, without an
+//! operator; and that no call exceeds its deadline by much.
 
 mod cases_chaos;
 mod cases_clients;

@@ -1,11 +1,11 @@
 //! A network for one test: a namespace for each node and each client, and a hub that connects them.
 //!
-//! The hub forwards packets between hosts. Faults happen there (nftables), so a sender sees what it would see on a real
-//! wire. A slow link is a token bucket at both of its ends (tbf). `netem` is not used, because many kernels do not have
-//! it.
+//! The hub forwards packets between hosts. Faults happen there (nftables), so a sender sees what it
+//! would see on a real wire. A slow link is a token bucket at both of its ends (tbf). `netem` is
+//! not used, because many kernels do not have it.
 //!
-//! The namespaces have no names. They live as long as this process holds them or a process runs in them, so no test
-//! leaves one behind.
+//! The namespaces have no names. They live as long as this process holds them or a process runs in
+//! them, so no test leaves one behind.
 //!
 //! Bounds: [`HEALED`]. Rates are in bits per second, as for `tc`.
 
@@ -21,8 +21,9 @@ use serde_json::Value;
 
 use crate::replicas::{Cluster, NODES, Placement};
 
-/// After the end of a network fault everything must work again within this time. A connection is closed after 1.5 s of
-/// silence, the next attempt starts within 1 s, and takes up to 2 s. The rest is for busy machines.
+/// After the end of a network fault everything must work again within this time. A connection is
+/// closed after 1.5 s of silence, the next attempt starts within 1 s, and takes up to 2 s. The rest
+/// is for busy machines.
 pub(crate) const HEALED: Duration = Duration::from_secs(15);
 
 /// The namespace of a process.
@@ -145,7 +146,8 @@ impl Namespace {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
-    /// Runs `work` on a thread in the namespace. Processes and threads that it starts inherit the namespace.
+    /// Runs `work` on a thread in the namespace. Processes and threads that it starts inherit the
+    /// namespace.
     fn run<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         std::thread::scope(|scope| {
             let worker = scope.spawn(|| {
@@ -248,8 +250,9 @@ impl Network {
         self.hub.tell(&["nft", "-f", "-"], &script(rules)).unwrap();
     }
 
-    /// Removes all faults. Returns the number of affected packets between the first leader and its followers. Every
-    /// fault there must have affected some packets, except that only a leader sends long ones.
+    /// Removes all faults. Returns the number of affected packets between the first leader and its
+    /// followers. Every fault there must have affected some packets, except that only a leader
+    /// sends long ones.
     pub(crate) fn heal(&self) -> u64 {
         let listed = self.hub.tell(&["nft", "-j", "list", "chain", "ip", "faults", "forward"], "");
         let listed: Value = serde_json::from_slice(&listed.unwrap().stdout).unwrap();
@@ -303,7 +306,8 @@ fn script(rules: &[Rule]) -> String {
     let mut script = "flush chain ip faults forward\n".to_owned();
     for Rule { from, to, fault } in rules {
         let (source, target) = (from.address(), to.address());
-        // The leader and its followers exchange packets all the time, other hosts only now and then.
+        // The leader and its followers exchange packets all the time, other hosts only now and
+        // then.
         let is_busy = *from == LEADER || *to == LEADER && !matches!(fault, Fault::DropLong(_));
         let is_counted = is_busy && is_node(*from) && is_node(*to);
         let statement = fault.statement(*to, if is_counted { "counter" } else { "" });

@@ -1,7 +1,8 @@
 //! A client that appends numbered records at `quorum` until a test stops it, and keeps a journal.
 //!
-//! The check compares a log with the journal. An acknowledged record is stored once, at its LSN. It may be stored once
-//! more for each attempt with an unknown outcome. Refused records are not stored.
+//! The check compares a log with the journal. An acknowledged record is stored once, at its LSN. It
+//! may be stored once more for each attempt with an unknown outcome. Refused records are not
+//! stored.
 //!
 //! Bounds: [`IN_FLIGHT`] appends; each ends by [`DEADLINE`]. Short records are a [`PAUSE`] apart.
 
@@ -273,7 +274,8 @@ impl Known {
     }
 }
 
-/// Compares the records of a node with the journals. The log must also have each of the `others` once.
+/// Compares the records of a node with the journals. The log must also have each of the `others`
+/// once.
 fn check(records: &str, clients: &[&Known], others: &[&str]) {
     let log = by_lsn(records);
     let lsns: Vec<u64> = log.keys().copied().collect();

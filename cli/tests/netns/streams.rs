@@ -1,7 +1,8 @@
-//! Clients that append to the streams of a log until a test stops them, and one that follows a stream meanwhile.
+//! Clients that append to the streams of a log until a test stops them, and one that follows a
+//! stream meanwhile.
 //!
-//! Afterwards every acknowledged record is in its stream at its number. None is there twice, and a record that went to two
-//! streams is in both or in neither. No stream is in two logs.
+//! Afterwards every acknowledged record is in its stream at its number. None is there twice, and a
+//! record that went to two streams is in both or in neither. No stream is in two logs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,14 +1,18 @@
-//! Checkpoint files: a state at one LSN, so that recovery does not need earlier records. Writes them atomically, and finds the
-//! newest valid one.
+//! Checkpoint files: a state at one LSN, so that recovery does not need earlier records. Writes
+//! them atomically, and finds the newest valid one.
 //!
-//! There are two kinds (`format::checkpoint`). The engine lists its sealed segments, so that the time to open does not depend on
-//! the length of the log. The embedder saves its state at an exact LSN. `log` takes both, and `schedule` says when.
+//! There are two kinds (`format::checkpoint`). The engine lists its sealed segments, so that the
+//! time to open does not depend on the length of the log. The embedder saves its state at an exact
+//! LSN. `log` takes both, and `schedule` says when.
 //!
-//! Older checkpoints are removed only after the new one is durable, and never the last [`CHECKPOINTS_KEPT_MIN`].
+//! Older checkpoints are removed only after the new one is durable, and never the last
+//! [`CHECKPOINTS_KEPT_MIN`].
 //!
 //! Invariants
-//!  Q1. A checkpoint gets its name after it was synced. Older ones are removed after its name is durable.
-//!                                                      test `a_power_cut_leaves_the_old_or_the_new`
+//!  Q1. A checkpoint gets its name after it was synced. Older ones are removed after its name is
+//!      durable.
+//!                                                      test
+//!                                                      `a_power_cut_leaves_the_old_or_the_new`
 //!  Q2. Content is returned only after its checksum was verified.
 //!  Q3. If a write of the content failed, there is no checkpoint, even if `save` returns success.
 //!                                                      test `an_error_that_nobody_heard_counts`
@@ -39,12 +43,12 @@ pub use schedule::CheckpointSchedule;
 /// Attempts to open a checkpoint that is being replaced again and again.
 const OPEN_ATTEMPTS_MAX: u32 = 4;
 
-/// Writes a checkpoint, and makes it durable. Fills in `content_bytes` of the header. Returns the length of the
-/// file.
+/// Writes a checkpoint, and makes it durable. Fills in `content_bytes` of the header. Returns the
+/// length of the file.
 ///
 /// # Errors
-/// Those of `save` and of the disk. At most a temporary file is left. After a failed sync of the directory, marked
-/// by [`DirectoryInDoubt`], the checkpoint may exist or not.
+/// Those of `save` and of the disk. At most a temporary file is left. After a failed sync of the
+/// directory, marked by [`DirectoryInDoubt`], the checkpoint may exist or not.
 pub(crate) fn write(
     disk: &dyn Disk,
     mut header: CheckpointHeader,
@@ -62,8 +66,8 @@ pub(crate) fn write(
     Ok(header.file_bytes())
 }
 
-/// Remembers a failed write, because the caller may miss it: a buffered writer that is dropped without a flush
-/// ignores the error.
+/// Remembers a failed write, because the caller may miss it: a buffered writer that is dropped
+/// without a flush ignores the error.
 pub(crate) struct Strict<W> {
     out: W,
     failed: Option<io::Error>,
@@ -221,14 +225,15 @@ impl CheckpointReader {
         self.header.time_ms
     }
 
-    /// Newer checkpoints that were skipped, and what is wrong with each. They stay until newer ones replace them.
+    /// Newer checkpoints that were skipped, and what is wrong with each. They stay until newer ones
+    /// replace them.
     #[must_use]
     pub fn passed_over(&self) -> &[String] {
         &self.passed_over
     }
 
-    /// Verifies all of the content. If it is valid, the reader goes back to its start. Calls `progress` for each
-    /// piece.
+    /// Verifies all of the content. If it is valid, the reader goes back to its start. Calls
+    /// `progress` for each piece.
     pub(crate) fn check(&mut self, progress: &dyn Fn()) -> io::Result<()> {
         while self.next_piece()? {
             progress();
@@ -281,8 +286,8 @@ pub(crate) fn list(disk: &dyn Disk, kind: Kind) -> io::Result<Vec<Lsn>> {
     Ok(of_kind(&disk.list()?, kind))
 }
 
-/// The newest valid checkpoint among `lsns` (newest first), and why newer ones were skipped. Calls `progress` after
-/// each piece that was read.
+/// The newest valid checkpoint among `lsns` (newest first), and why newer ones were skipped. Calls
+/// `progress` after each piece that was read.
 pub(crate) fn newest(
     disk: &dyn Disk,
     kind: Kind,
@@ -307,7 +312,8 @@ pub(crate) fn newest(
 /// What recovery learns from the checkpoints.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
-    /// Sealed segments, oldest first; empty if there is no valid table, or while a snapshot is being installed.
+    /// Sealed segments, oldest first; empty if there is no valid table, or while a snapshot is
+    /// being installed.
     pub(crate) entries: Vec<TableEntry>,
     /// The epochs that started in or before them.
     pub(crate) epochs: Vec<EpochEntry>,
@@ -316,8 +322,8 @@ pub(crate) struct Table {
     pub(crate) notes: Vec<String>,
 }
 
-/// Reads the newest valid table of segments, and finds out what the headers of all checkpoints prove. Ignores
-/// checkpoints that a cut made void.
+/// Reads the newest valid table of segments, and finds out what the headers of all checkpoints
+/// prove. Ignores checkpoints that a cut made void.
 pub(crate) fn newest_table(
     disk: &dyn Disk,
     entries: &[Entry],
@@ -369,10 +375,11 @@ fn of_kind(entries: &[Entry], kind: Kind) -> Vec<Lsn> {
     found
 }
 
-/// Removes all checkpoints of a kind except the newest `kept`, of which there are at least [`CHECKPOINTS_KEPT_MIN`].
-/// Returns those that are left, newest first. A replica may truncate its log down to `committed_lsn`. So the newest
-/// checkpoint at or below that LSN stays as well. If there is none, the oldest one stays, because after an open a
-/// lower LSN may be known as committed. Those in `others` stay, too.
+/// Removes all checkpoints of a kind except the newest `kept`, of which there are at least
+/// [`CHECKPOINTS_KEPT_MIN`]. Returns those that are left, newest first. A replica may truncate its
+/// log down to `committed_lsn`. So the newest checkpoint at or below that LSN stays as well. If
+/// there is none, the oldest one stays, because after an open a lower LSN may be known as
+/// committed. Those in `others` stay, too.
 pub(crate) fn prune(
     disk: &dyn Disk,
     kind: Kind,
@@ -397,7 +404,8 @@ pub(crate) fn prune(
     Ok(left)
 }
 
-/// Removes all transfers, finished or not: checkpoints that came from another replica, before the superblock names them.
+/// Removes all transfers, finished or not: checkpoints that came from another replica, before the
+/// superblock names them.
 pub(crate) fn remove_transfers(disk: &dyn Disk) -> io::Result<()> {
     for entry in disk.list()? {
         let name = entry.name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(&entry.name);
@@ -413,8 +421,8 @@ pub(crate) fn is_there(disk: &dyn Disk, lsn: Lsn) -> io::Result<bool> {
     Ok(disk.list()?.iter().any(|entry| entry.name == transfer_name(lsn)))
 }
 
-/// Renames the transfer at `lsn`, which the superblock names, to a checkpoint, unless that was done before. With LSN
-/// 0 there is nothing to do.
+/// Renames the transfer at `lsn`, which the superblock names, to a checkpoint, unless that was done
+/// before. With LSN 0 there is nothing to do.
 pub(crate) fn install(disk: &dyn Disk, lsn: Lsn) -> Result<(), IoFailure> {
     if lsn == Lsn::NONE {
         return Ok(());

@@ -1,10 +1,10 @@
 //! When the next checkpoint of a table or a state is due.
 //!
-//! A state machine without I/O and clock: the caller says how much its log has grown and what time it is, and takes the
-//! checkpoints. Times are in milliseconds, and only their differences count.
+//! A state machine without I/O and clock: the caller says how much its log has grown and what time
+//! it is, and takes the checkpoints. Times are in milliseconds, and only their differences count.
 
-/// A failed checkpoint is retried after this time, and then after twice as long each time, up to the second constant. On a
-/// full disk, each attempt writes everything in vain.
+/// A failed checkpoint is retried after this time, and then after twice as long each time, up to
+/// the second constant. On a full disk, each attempt writes everything in vain.
 const RETRY_MS: u64 = 1000;
 const RETRY_MS_MAX: u64 = 600_000;
 
@@ -48,7 +48,8 @@ impl CheckpointSchedule {
         self.every_ms = every_ms;
     }
 
-    /// How long to wait for the next one, if the log has this length. `None` if it has not grown enough.
+    /// How long to wait for the next one, if the log has this length. `None` if it has not grown
+    /// enough.
     #[must_use]
     pub fn due_in_ms(&self, bytes: u64, now_ms: u64) -> Option<u64> {
         let grown = bytes.abs_diff(self.bytes);
@@ -59,7 +60,8 @@ impl CheckpointSchedule {
         Some(by_bytes.or(by_time)?.max(self.pause_ms(0, now_ms)))
     }
 
-    /// How long to wait for one that is wanted for another reason, at least `least_ms` after the newest one.
+    /// How long to wait for one that is wanted for another reason, at least `least_ms` after the
+    /// newest one.
     #[must_use]
     pub fn pause_ms(&self, least_ms: u64, now_ms: u64) -> u64 {
         let since_ms = now_ms.wrapping_sub(self.taken_ms);

@@ -1,7 +1,7 @@
 //! The files with the positions of consumers.
 //!
-//! Owns `*.consumer`. Readers in any process write them, and the writer of the log reads them before it trims. What a
-//! position means is in `consumer`. Layout: FORMAT.md, "Consumers".
+//! Owns `*.consumer`. Readers in any process write them, and the writer of the log reads them
+//! before it trims. What a position means is in `consumer`. Layout: FORMAT.md, "Consumers".
 //!
 //! Crash: the block that was being written may be torn; the other one has the position before it.
 //! A file whose first write did not finish is no consumer yet: it is not listed, holds no trim
@@ -45,7 +45,8 @@ pub(crate) enum Stored {
     Damaged(Fault),
 }
 
-/// The file of the consumer with this name: names may have characters that file systems do not take.
+/// The file of the consumer with this name: names may have characters that file systems do not
+/// take.
 pub(crate) fn file_name(name: &str) -> String {
     let digest = blake3::hash(name.as_bytes()).to_hex();
     consumer_name(u128::from_str_radix(&digest[..32], 16).expect("32 hexadecimal digits"))
@@ -155,8 +156,8 @@ pub(crate) fn read_all(
     Ok(found)
 }
 
-/// Where a consumer continues. After a truncation that it does not know, at the cut: the records after that are other ones now.
-/// After several, at the oldest record.
+/// Where a consumer continues. After a truncation that it does not know, at the cut: the records
+/// after that are other ones now. After several, at the oldest record.
 pub(crate) fn resume_lsn(position: &ConsumerPosition, truncations: &Truncations) -> Lsn {
     match truncations.count.saturating_sub(position.truncations) {
         0 => position.next_lsn,
@@ -165,7 +166,8 @@ pub(crate) fn resume_lsn(position: &ConsumerPosition, truncations: &Truncations)
     }
 }
 
-/// The first LSN that a consumer of this log still needs. A damaged position counts as one that needs every record.
+/// The first LSN that a consumer of this log still needs. A damaged position counts as one that
+/// needs every record.
 pub(crate) fn oldest_lsn(
     disk: &dyn Disk,
     log_id: u128,

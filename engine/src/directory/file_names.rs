@@ -1,5 +1,5 @@
-//! The file names in a log's directory. Other names are reported and left alone. Names never come from records or
-//! users.
+//! The file names in a log's directory. Other names are reported and left alone. Names never come
+//! from records or users.
 
 use crate::format::bytes::parse_number;
 use crate::format::checkpoint::{self, Kind};
@@ -48,8 +48,8 @@ const SPARE_SUFFIX: &str = ".spare";
 const CONSUMER_SUFFIX: &str = ".consumer";
 const STREAM_INDEX_SUFFIX: &str = ".streams";
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
-/// Suffix of a segment that the scrub is repairing. It differs from [`TEMPORARY_SUFFIX`], because a truncation may
-/// write the same segment at the same time.
+/// Suffix of a segment that the scrub is repairing. It differs from [`TEMPORARY_SUFFIX`], because a
+/// truncation may write the same segment at the same time.
 pub(crate) const MEND_SUFFIX: &str = ".mend.tmp";
 /// Suffix of a segment that is being repaired with data of other replicas.
 pub(crate) const SEGMENT_REPAIR_SUFFIX: &str = ".splice.tmp";

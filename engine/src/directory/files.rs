@@ -1,4 +1,5 @@
-//! Whole files of a log's directory: creating, replacing, keeping and removing them, and reading them from a failing disk.
+//! Whole files of a log's directory: creating, replacing, keeping and removing them, and reading
+//! them from a failing disk.
 //!
 //! Does not decide what is written, nor which copy of an old file is kept.
 //!
@@ -125,8 +126,8 @@ impl Drop for NewFile<'_> {
     }
 }
 
-/// Copies a file that is about to be replaced, and adds the name of the copy to `kept`. Does nothing if there
-/// is no file.
+/// Copies a file that is about to be replaced, and adds the name of the copy to `kept`. Does
+/// nothing if there is no file.
 pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::Result<()> {
     let file = match disk.open(name, Access::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -140,7 +141,8 @@ pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::R
     Ok(())
 }
 
-/// Copies the content of a file. The length of a truncated file may not be a whole number of blocks; zeros fill up the copy.
+/// Copies the content of a file. The length of a truncated file may not be a whole number of
+/// blocks; zeros fill up the copy.
 pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile) -> io::Result<()> {
     let (bytes, mut offset) = (from.len()?, 0);
     let mut buffer = Aligned::zeroed(COPY_BYTES);
@@ -154,8 +156,8 @@ pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives a file a second name, so that it survives when the caller replaces it. Copies it if the file system
-/// has no hard links. The caller must not modify the file afterwards.
+/// Gives a file a second name, so that it survives when the caller replaces it. Copies it if the
+/// file system has no hard links. The caller must not modify the file afterwards.
 pub(crate) fn keep_original(disk: &dyn Disk, name: &str) -> io::Result<()> {
     match disk.link(name, &free_name(disk, name)?) {
         Ok(()) => disk.sync_directory(),
@@ -176,8 +178,8 @@ fn free_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
     Ok(names.find(|name| !taken.contains(name)).expect("names do not run out"))
 }
 
-/// Returns zeros for unreadable blocks in `read_direct_at`; `read_at` returns the error. No structure of the format
-/// consists of zeros.
+/// Returns zeros for unreadable blocks in `read_direct_at`; `read_at` returns the error. No
+/// structure of the format consists of zeros.
 #[derive(Debug)]
 pub(crate) struct LenientFile {
     file: Arc<dyn DiskFile>,

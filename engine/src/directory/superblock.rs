@@ -1,8 +1,8 @@
 //! The superblock file: two copies, one after the other.
 //!
-//! Owns the file `superblock` and the order of its writes. A change writes copy 0, syncs, writes copy 1, syncs, and
-//! is acknowledged after both. At open the newer valid copy wins, and the other one is rewritten before the first
-//! change. Does not interpret the fields.
+//! Owns the file `superblock` and the order of its writes. A change writes copy 0, syncs, writes
+//! copy 1, syncs, and is acknowledged after both. At open the newer valid copy wins, and the other
+//! one is rewritten before the first change. Does not interpret the fields.
 //!
 //! Invariants
 //!  P1. At least one copy on disk is valid at any time.     test `a_torn_copy_is_survived`
@@ -65,8 +65,8 @@ impl SuperblockStore {
         Ok(SuperblockStore { file, current, lacks_copy: false, needs })
     }
 
-    /// Rewrites a damaged or older copy. If the disk refuses the write, or may read an old version of the file, writes
-    /// both copies to a new file.
+    /// Rewrites a damaged or older copy. If the disk refuses the write, or may read an old version
+    /// of the file, writes both copies to a new file.
     pub(crate) fn mend(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
         if self.file.may_read_old_copies() {
             *self = SuperblockStore::create_for(disk, self.current.clone(), self.needs)?;
@@ -133,12 +133,12 @@ impl SuperblockStore {
         &self.current
     }
 
-    /// Makes a change durable in both copies. If there is no room for the second one, it is written before the next
-    /// change.
+    /// Makes a change durable in both copies. If there is no room for the second one, it is written
+    /// before the next change.
     ///
     /// # Errors
-    /// The first failed write. If the disk is full, nothing was changed. After any other error the change may be
-    /// durable or not, and the store must not be used again.
+    /// The first failed write. If the disk is full, nothing was changed. After any other error the
+    /// change may be durable or not, and the store must not be used again.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut Superblock)) -> Result<(), IoFailure> {
         let failed = |error| IoFailure::new("write", FILE_NAME, error);
         if self.lacks_copy {
@@ -319,7 +319,8 @@ mod tests {
         assert!(matches!(error, OpenError::Superblock { .. }), "{error}");
     }
 
-    /// A replica may discard its data if both copies are damaged, but not if one is only unreadable for a while.
+    /// A replica may discard its data if both copies are damaged, but not if one is only unreadable
+    /// for a while.
     #[test]
     fn a_copy_that_is_refused_comes_before_one_that_is_torn() {
         let fault_of = |copies: Copies| match newest(&copies) {

@@ -1,7 +1,7 @@
 //! The watermark file: two blocks that are written alternately.
 //!
-//! Owns the file `watermark`. It is only evidence: nothing waits for it, and if it is lost, nothing else is.
-//! Layout: FORMAT.md, "Watermark".
+//! Owns the file `watermark`. It is only evidence: nothing waits for it, and if it is lost, nothing
+//! else is. Layout: FORMAT.md, "Watermark".
 //!
 //! Crash: the block that was being written may be torn; the other one is whole.
 
@@ -25,8 +25,8 @@ pub(crate) struct WatermarkStore {
 }
 
 impl WatermarkStore {
-    /// Opens the file. Replaces it if it is missing, too short, or has an unreadable block, which may not accept
-    /// writes either, or if reads may return an old version of it.
+    /// Opens the file. Replaces it if it is missing, too short, or has an unreadable block, which
+    /// may not accept writes either, or if reads may return an old version of it.
     pub(crate) fn open(disk: &dyn Disk) -> io::Result<WatermarkStore> {
         let mut known = None;
         match disk.open(FILE_NAME, Access::Write) {

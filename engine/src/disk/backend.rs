@@ -1,4 +1,5 @@
-//! Chooses between io_uring and blocking calls for durable writes, and has the queue for the second.
+//! Chooses between io_uring and blocking calls for durable writes, and has the queue for the
+//! second.
 
 use std::io;
 use std::time::Duration;
@@ -61,7 +62,8 @@ pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, Stri
     Ok((Backend::Blocking, reason.to_owned()))
 }
 
-/// Does each write in `submit`, on the caller's thread, with the guarantees of io_uring. So one write is in flight at a time.
+/// Does each write in `submit`, on the caller's thread, with the guarantees of io_uring. So one
+/// write is in flight at a time.
 #[derive(Default)]
 pub(crate) struct BlockingQueue {
     done: Vec<Completion>,

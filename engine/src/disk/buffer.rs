@@ -1,14 +1,17 @@
 //! Memory for O_DIRECT that threads can read while its end is still being written.
 //!
-//! [`Aligned`] is one aligned buffer. [`Appendable`] is filled from front to back, and its finished parts are frozen
-//! into [`Shared`] slices. A [`Pool`] reuses buffers of one size and keeps at most `buffers_max` idle.
+//! [`Aligned`] is one aligned buffer. [`Appendable`] is filled from front to back, and its finished
+//! parts are frozen into [`Shared`] slices. A [`Pool`] reuses buffers of one size and keeps at most
+//! `buffers_max` idle.
 //!
 //! Invariants
-//!  U1. A byte is either in the open part of one [`Appendable`], which alone accesses it, or frozen and never written
-//!      again.
-//!                                                                        test `frozen_bytes_do_not_change`
+//!  U1. A byte is either in the open part of one [`Appendable`], which alone accesses it, or frozen
+//!      and never written again.
+//!                                                                        test
+//!                                                                        `frozen_bytes_do_not_change`
 //!  U2. Every readable byte was written since the buffer was taken from the pool.
-//!                                                                        test `a_reused_buffer_shows_no_old_bytes`
+//!                                                                        test
+//!                                                                        `a_reused_buffer_shows_no_old_bytes`
 //!  U3. Every open part starts aligned if lengths are frozen in whole blocks.
 #![allow(unsafe_code)]
 
@@ -25,13 +28,15 @@ pub const ALIGNMENT: usize = 4096;
 
 /// An aligned allocation. It does not track which bytes are initialized or shared.
 struct Memory {
-    /// The allocation. It is longer than the buffer, because allocators lose space between large aligned allocations.
+    /// The allocation. It is longer than the buffer, because allocators lose space between large
+    /// aligned allocations.
     allocated: NonNull<u8>,
     start: NonNull<u8>,
     bytes: usize,
 }
 
-// SAFETY: the memory is owned, and all access goes through `Aligned` and `Appendable`, which follow U1.
+// SAFETY: the memory is owned, and all access goes through `Aligned` and `Appendable`, which follow
+// U1.
 unsafe impl Send for Memory {}
 // SAFETY: as above. Concurrent access is to disjoint or to frozen bytes.
 unsafe impl Sync for Memory {}
@@ -56,7 +61,8 @@ impl Memory {
     /// No thread writes the range while the slice exists.
     unsafe fn slice(&self, range: Range<usize>) -> &[u8] {
         assert!(range.start <= range.end && range.end <= self.bytes);
-        // SAFETY: inside the allocation, initialized since `zeroed`; not written, as the caller guarantees.
+        // SAFETY: inside the allocation, initialized since `zeroed`; not written, as the caller
+        // guarantees.
         unsafe { std::slice::from_raw_parts(self.start.as_ptr().add(range.start), range.len()) }
     }
 
@@ -65,7 +71,8 @@ impl Memory {
     #[expect(clippy::mut_from_ref, reason = "exclusive use of the range is the caller's contract")]
     unsafe fn slice_mut(&self, range: Range<usize>) -> &mut [u8] {
         assert!(range.start <= range.end && range.end <= self.bytes);
-        // SAFETY: inside the allocation, initialized since `zeroed`; exclusive, as the caller guarantees.
+        // SAFETY: inside the allocation, initialized since `zeroed`; exclusive, as the caller
+        // guarantees.
         unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr().add(range.start), range.len()) }
     }
 }
@@ -135,8 +142,8 @@ impl Pool {
         self.0.buffer_bytes
     }
 
-    /// An empty buffer for at least `bytes` bytes. If the buffers of the pool are smaller, it is allocated outside
-    /// the pool.
+    /// An empty buffer for at least `bytes` bytes. If the buffers of the pool are smaller, it is
+    /// allocated outside the pool.
     #[must_use]
     pub fn appendable(&self, bytes: usize) -> Appendable {
         if bytes > self.0.buffer_bytes {
@@ -207,7 +214,8 @@ impl Appendable {
     /// Appends to the open part. Panics if `bytes` is longer than [`Appendable::room`].
     pub fn push(&mut self, bytes: &[u8]) {
         let place = self.grow(bytes.len());
-        // SAFETY: no slice refers to the memory after the open part (U1), and `&mut self` is exclusive.
+        // SAFETY: no slice refers to the memory after the open part (U1), and `&mut self` is
+        // exclusive.
         unsafe { self.memory.memory().slice_mut(place) }.copy_from_slice(bytes);
     }
 

@@ -1,5 +1,5 @@
-//! Differences between file systems: direct access, locks, copy-on-write, and which ones honour `RWF_DSYNC`. Also compares
-//! names with open files.
+//! Differences between file systems: direct access, locks, copy-on-write, and which ones honour
+//! `RWF_DSYNC`. Also compares names with open files.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -19,9 +19,10 @@ const ZFS: u64 = 0x2fc1_2fc1;
 /// Three generations of SMB clients.
 const SMB: [u64; 3] = [0x517b, 0xff53_4d42, 0xfe53_4d42];
 
-/// File systems on which a write with `RWF_DSYNC` is on the medium when it returns. FUSE completes such a write from
-/// io_uring without a sync (`FUSE_ASYNC_DIO`), as btrfs did before Linux 6.1. 9p and virtiofs leave the flag to a server
-/// that may not know it, and overlayfs to the file system below.
+/// File systems on which a write with `RWF_DSYNC` is on the medium when it returns. FUSE completes
+/// such a write from io_uring without a sync (`FUSE_ASYNC_DIO`), as btrfs did before Linux 6.1. 9p
+/// and virtiofs leave the flag to a server that may not know it, and overlayfs to the file system
+/// below.
 const KEEP_DSYNC: [u64; 2] = [EXT4, XFS];
 
 fn kind(file: &File) -> Option<u64> {
@@ -33,8 +34,8 @@ pub(super) fn keeps_dsync(directory: &File) -> bool {
     kind(directory).is_some_and(|kind| KEEP_DSYNC.contains(&kind))
 }
 
-/// Fails if the locks of a file system also block reads and writes. On SMB, a reader's lock makes the next write of the
-/// log fail (flock(2), "CIFS details").
+/// Fails if the locks of a file system also block reads and writes. On SMB, a reader's lock makes
+/// the next write of the log fail (flock(2), "CIFS details").
 ///
 /// # Errors
 /// [`Unsupported`](io::ErrorKind::Unsupported), with the reason.
@@ -77,9 +78,10 @@ fn usable_block_bytes(offset_alignment: u32, memory_alignment: u32) -> Option<us
 
 /// Sets or clears the `C` attribute of a new, empty file. Only btrfs knows it.
 ///
-/// With copy-on-write, each write needs new space, which is slow, and a full disk refuses records in the middle of a
-/// segment. So the files are written in place, without the checksums of btrfs. But with several devices those checksums
-/// tell the current copy from an old one, after a power cut or when a device was missing.
+/// With copy-on-write, each write needs new space, which is slow, and a full disk refuses records
+/// in the middle of a segment. So the files are written in place, without the checksums of btrfs.
+/// But with several devices those checksums tell the current copy from an old one, after a power
+/// cut or when a device was missing.
 pub(super) fn choose_copy_on_write(file: &File) {
     if let Ok(flags) = rustix::fs::ioctl_getflags(file) {
         let flags = flags.difference(IFlags::NOCOW);
@@ -94,7 +96,8 @@ pub(super) fn may_read_old_copies(file: &File) -> bool {
     flags.is_ok_and(|flags| flags.contains(IFlags::NOCOW)) && has_copies(file)
 }
 
-/// Whether a file system may keep copies of its data on several devices, and needs its checksums to choose one.
+/// Whether a file system may keep copies of its data on several devices, and needs its checksums to
+/// choose one.
 #[must_use]
 pub fn has_copies(file: &File) -> bool {
     kind(file) == Some(BTRFS) && btrfs_devices(file).is_none_or(|devices| devices > 1)
@@ -117,11 +120,12 @@ fn btrfs_devices(file: &File) -> Option<u64> {
     asked.ok().map(|()| info.num_devices)
 }
 
-/// Whether the name that was looked up leads to this file or directory. An error other than a missing name tells
-/// nothing, and counts as yes.
+/// Whether the name that was looked up leads to this file or directory. An error other than a
+/// missing name tells nothing, and counts as yes.
 pub(super) fn is_named(found: rustix::io::Result<Stat>, file: &File) -> bool {
     match (found, fstat(file)) {
-        // A directory that is mounted elsewhere keeps that name after its removal, but has no links.
+        // A directory that is mounted elsewhere keeps that name after its removal, but has no
+        // links.
         (Ok(found), Ok(own)) => {
             own.st_nlink > 0 && (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)
         }

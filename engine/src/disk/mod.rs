@@ -1,7 +1,9 @@
-//! The engine's only access to the operating system: the files of one directory, the clocks, and random numbers.
+//! The engine's only access to the operating system: the files of one directory, the clocks, and
+//! random numbers.
 //!
-//! All I/O goes through [`Disk`]. The same engine code therefore runs on [`OsDisk`] and, with the feature `sim`, on a
-//! simulated disk with power cuts. This folder has the only unsafe code of the workspace.
+//! All I/O goes through [`Disk`]. The same engine code therefore runs on [`OsDisk`] and, with the
+//! feature `sim`, on a simulated disk with power cuts. This folder has the only unsafe code of the
+//! workspace.
 
 mod backend;
 mod buffer;

@@ -1,17 +1,21 @@
 //! The real disk: one directory, accessed by system calls.
 //!
-//! It uses O_DIRECT if the file system supports it, chooses between io_uring and blocking calls, and measures which
-//! method of durable writes is faster.
+//! It uses O_DIRECT if the file system supports it, chooses between io_uring and blocking calls,
+//! and measures which method of durable writes is faster.
 //!
 //! Invariants
-//!  O1. A file is synced only through the descriptor that wrote it, because a new descriptor does not report the
-//!      error of an older write.
-//!  O2. An error of a write or sync reaches the caller, except an interruption by a signal and a refused `RWF_DSYNC`:
-//!      then the call is repeated. A short write is continued; a write of 0 bytes is an error.
-//!  O3. Symbolic links are not followed, and only regular files are opened.        test `links_are_refused`
+//!  O1. A file is synced only through the descriptor that wrote it, because a new descriptor does
+//!      not report the error of an older write.
+//!  O2. An error of a write or sync reaches the caller, except an interruption by a signal and a
+//!      refused `RWF_DSYNC`: then the call is repeated. A short write is continued; a write of 0
+//!      bytes is an error.
+//!  O3. Symbolic links are not followed, and only regular files are opened.
+//!      test `links_are_refused`
 //!  O4. `RWF_DSYNC` is used only on file systems that are known to honour it.
-//!                              test `d1_records_are_synced_if_the_disk_ignores_dsync` in cli/tests/fuse
-//!  O5. Names are resolved in the directory that was opened, even if it was moved since. `is_in_place` reports the move.
+//!                              test `d1_records_are_synced_if_the_disk_ignores_dsync` in
+//!                              cli/tests/fuse
+//!  O5. Names are resolved in the directory that was opened, even if it was moved since.
+//!      `is_in_place` reports the move.
 //!                                                      test `a_moved_directory_stays_the_same_log`
 
 use std::any::Any;
@@ -35,7 +39,8 @@ use super::filesystem::{
 use super::running::running_ms;
 use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, Entry, EntryKind, WriteQueue};
 
-/// A subdirectory for the application, which the engine ignores. Servers keep the state of their coordination there.
+/// A subdirectory for the application, which the engine ignores. Servers keep the state of their
+/// coordination there.
 pub const CONTROL_DIRECTORY: &str = "control";
 /// Another one, for the directories of further logs: `logs/2` and so on.
 pub const LOGS_DIRECTORY: &str = "logs";
@@ -95,7 +100,8 @@ impl OsDisk {
     /// Opens a directory. With `create`, a missing directory is created durably.
     ///
     /// # Errors
-    /// `Unsupported` if io_uring is required but not available, or an error of opening the directory.
+    /// `Unsupported` if io_uring is required but not available, or an error of opening the
+    /// directory.
     pub fn open(path: &Path, create: bool, choice: BackendChoice) -> io::Result<OsDisk> {
         if create && !path.exists() {
             create_directory(path)?;
@@ -133,7 +139,8 @@ impl OsDisk {
         DurableWrite::of(&self.write_then_sync)
     }
 
-    /// Sets the method of durable writes, whatever the file system supports. A later self-test can change it.
+    /// Sets the method of durable writes, whatever the file system supports. A later self-test can
+    /// change it.
     pub fn set_durable_write(&self, durable_write: DurableWrite) {
         let write_then_sync = durable_write == DurableWrite::WriteThenSync;
         self.write_then_sync.store(write_then_sync, Ordering::Relaxed);
@@ -192,8 +199,8 @@ impl OsDisk {
     }
 }
 
-/// Clears `O_NONBLOCK`, which `open_at` sets so that opening a pipe does not block. With it, writes from io_uring
-/// fail on devices without non-blocking writes (zram, dm-crypt) before Linux 6.4.
+/// Clears `O_NONBLOCK`, which `open_at` sets so that opening a pipe does not block. With it, writes
+/// from io_uring fail on devices without non-blocking writes (zram, dm-crypt) before Linux 6.4.
 fn wait_for_device(file: &File) -> io::Result<()> {
     let flags = rustix::fs::fcntl_getfl(file)?;
     Ok(rustix::fs::fcntl_setfl(file, flags.difference(OFlags::NONBLOCK))?)
@@ -204,8 +211,8 @@ fn root_id() -> Option<(u64, u64)> {
     std::fs::metadata("/").ok().map(|root| (root.dev(), root.ino()))
 }
 
-/// Creates a directory with its missing parents, and syncs the parent of each. Otherwise a power cut could remove the
-/// whole log.
+/// Creates a directory with its missing parents, and syncs the parent of each. Otherwise a power
+/// cut could remove the whole log.
 fn create_directory(path: &Path) -> io::Result<()> {
     let mut missing = vec![path];
     while let Some(parent) = missing[missing.len() - 1].parent() {
@@ -235,7 +242,8 @@ impl Disk for OsDisk {
         check_locks(&self.directory)?;
         let file = self.open_lock_file(OFlags::RDWR | OFlags::CREATE)?;
         file.try_lock()?;
-        // If the lock file is removed while it is held, the lock on the directory still excludes a second writer.
+        // If the lock file is removed while it is held, the lock on the directory still excludes a
+        // second writer.
         let directory = self.open_at(".", OFlags::DIRECTORY)?;
         match directory.try_lock() {
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
@@ -245,7 +253,8 @@ impl Disk for OsDisk {
     }
 
     fn is_locked(&self) -> io::Result<bool> {
-        // A shared lock, so that two readers that check at once do not take each other for a writer.
+        // A shared lock, so that two readers that check at once do not take each other for a
+        // writer.
         let directory = self.open_at(".", OFlags::DIRECTORY)?;
         if matches!(directory.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Ok(true);
@@ -296,7 +305,8 @@ impl Disk for OsDisk {
         let allocate = || rustix::fs::fallocate(&file.cached, FallocateFlags::empty(), 0, bytes);
         let mut tries = (0..ALLOCATE_TRIES).map(|_| allocate());
         let sized = match tries.find(|allocated| *allocated != Err(Errno::INTR)) {
-            // The file system cannot preallocate, or signals interrupted every try, as they can on tmpfs.
+            // The file system cannot preallocate, or signals interrupted every try, as they can on
+            // tmpfs.
             None | Some(Err(Errno::OPNOTSUPP | Errno::NOSYS)) => file.cached.set_len(bytes),
             Some(other) => other.map_err(io::Error::from),
         };
@@ -310,8 +320,8 @@ impl Disk for OsDisk {
         Ok(Arc::new(self.open_file(name, how)?))
     }
 
-    /// `fallocate` changes nothing in a range that is allocated, but it first waits for direct writes in flight: to
-    /// the file on ext4 and XFS (`inode_dio_wait`), to the range on btrfs.
+    /// `fallocate` changes nothing in a range that is allocated, but it first waits for direct
+    /// writes in flight: to the file on ext4 and XFS (`inode_dio_wait`), to the range on btrfs.
     fn wait_for_writes(&self, name: &str) {
         let Ok(file) = self.open_at(name, OFlags::RDWR) else { return };
         let Ok(metadata) = file.metadata() else { return };
@@ -341,7 +351,8 @@ impl Disk for OsDisk {
         let how = OFlags::DIRECTORY | OFlags::CLOEXEC;
         let parent = rustix::fs::openat(&self.directory, "..", how, Mode::empty());
         match parent.and_then(rustix::fs::fsync) {
-            // The parent is not readable for this user, is read-only, or its file system does not sync directories.
+            // The parent is not readable for this user, is read-only, or its file system does not
+            // sync directories.
             Err(Errno::ACCESS | Errno::INVAL | Errno::ROFS) => Ok(()),
             other => Ok(other?),
         }
@@ -384,7 +395,8 @@ impl Disk for OsDisk {
             elapsed.sort_unstable();
         }
         let [dsync, then_sync] = elapsed.map(|e| e[SELF_TEST_ROUNDS / 2]);
-        // Two calls must be a quarter faster: on a ring they take 15 to 30 µs more, and a few writes differ by 10 %.
+        // Two calls must be a quarter faster: on a ring they take 15 to 30 µs more, and a few
+        // writes differ by 10 %.
         self.write_then_sync.store(then_sync * 4 < dsync * 3, Ordering::Relaxed);
         Ok(())
     }
@@ -462,8 +474,8 @@ impl OsFile {
     }
 }
 
-/// After a failed sync any part of the bytes may be stored, even if the disk was full. Only a write that finds no room
-/// may be repeated, so the errors must differ.
+/// After a failed sync any part of the bytes may be stored, even if the disk was full. Only a write
+/// that finds no room may be repeated, so the errors must differ.
 pub(super) fn final_sync_error(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {

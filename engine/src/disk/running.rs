@@ -1,7 +1,7 @@
 //! A monotonic clock that skips most of the time for which the process was paused.
 //!
-//! Timeouts of disk operations use it. After a pause (SIGSTOP, a frozen container) a disk would otherwise seem not to
-//! have answered for the whole pause.
+//! Timeouts of disk operations use it. After a pause (SIGSTOP, a frozen container) a disk would
+//! otherwise seem not to have answered for the whole pause.
 //!
 //! Invariant R1: a pause counts for [`GAP_MS_MAX`] at most.
 //!                                                       test `a_pause_counts_for_at_most_10_s`
@@ -11,7 +11,8 @@ use std::time::Instant;
 
 use crate::sync::plain::Mutex;
 
-/// A thread that waits for the disk reads this clock at shorter intervals than this. A longer gap is a pause.
+/// A thread that waits for the disk reads this clock at shorter intervals than this. A longer gap
+/// is a pause.
 const GAP_MS_MAX: u64 = 10_000;
 
 #[derive(Debug, Default)]

@@ -1,11 +1,12 @@
 //! The traits between the engine and a disk.
 //!
 //! Every implementation keeps these promises:
-//!  - Bytes are durable after `write_durable_at`, after a completion without an error, or after `sync`.
+//!  - Bytes are durable after `write_durable_at`, after a completion without an error, or after
+//!    `sync`.
 //!  - Names are durable after `sync_directory`. `rename` replaces its target or does nothing.
-//!  - An error of a write or sync is final, except a write that finds the disk full. An implementation repeats a call
-//!    only if a signal interrupted it, or if the kernel refused a flag of it. A short write is completed or becomes an
-//!    error.
+//!  - An error of a write or sync is final, except a write that finds the disk full. An
+//!    implementation repeats a call only if a signal interrupted it, or if the kernel refused a
+//!    flag of it. A short write is completed or becomes an error.
 //!  - Symbolic links are not followed, and only regular files are opened.
 
 use std::any::Any;
@@ -29,7 +30,8 @@ pub enum EntryKind {
 /// An entry of the directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The name. Names that are not UTF-8 contain replacement characters, so they never match a name of the engine.
+    /// The name. Names that are not UTF-8 contain replacement characters, so they never match a
+    /// name of the engine.
     pub name: String,
     /// Its kind, and the length of a file.
     pub kind: EntryKind,
@@ -46,8 +48,8 @@ pub enum Access {
 
 /// One directory on one disk, with the clocks and the random source of its machine.
 pub trait Disk: fmt::Debug + Send + Sync {
-    /// Takes the lock that allows one writer per directory. It is held until the returned value is dropped. The
-    /// kernel releases it when the process dies.
+    /// Takes the lock that allows one writer per directory. It is held until the returned value is
+    /// dropped. The kernel releases it when the process dies.
     ///
     /// # Errors
     /// `WouldBlock` if another process or handle holds it.
@@ -59,15 +61,15 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// The error of opening or locking the lock file.
     fn is_locked(&self) -> io::Result<bool>;
 
-    /// Every entry of the directory, in no particular order. The lock file and the directory for the application are
-    /// left out.
+    /// Every entry of the directory, in no particular order. The lock file and the directory for
+    /// the application are left out.
     ///
     /// # Errors
     /// The error of listing.
     fn list(&self) -> io::Result<Vec<Entry>>;
 
-    /// The names of [`Disk::list`], without a `stat` of each file, which takes most of the time in a log with many
-    /// segments. The answer may contain names that are not files of a log.
+    /// The names of [`Disk::list`], without a `stat` of each file, which takes most of the time in
+    /// a log with many segments. The answer may contain names that are not files of a log.
     ///
     /// # Errors
     /// The error of listing.
@@ -87,8 +89,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// `NotFound`, `InvalidInput` if it is not a regular file, or another error of opening it.
     fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>>;
 
-    /// Waits for writes that a dead process left in the kernel: they can continue after its lock is free. Does
-    /// nothing if the disk cannot wait for them.
+    /// Waits for writes that a dead process left in the kernel: they can continue after its lock is
+    /// free. Does nothing if the disk cannot wait for them.
     fn wait_for_writes(&self, _name: &str) {}
 
     /// Renames a file and replaces the file that has the new name.
@@ -98,7 +100,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Adds a second name to a file. `other` must not exist. The default is
-    /// [`Unsupported`](io::ErrorKind::Unsupported), as on some file systems; callers then copy the file.
+    /// [`Unsupported`](io::ErrorKind::Unsupported), as on some file systems; callers then copy the
+    /// file.
     ///
     /// # Errors
     /// The error of linking.
@@ -118,8 +121,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// An error is final, as for a sync of a file.
     fn sync_directory(&self) -> io::Result<()>;
 
-    /// Makes the name of the directory itself durable, by a sync of its parent. Does nothing if there is no parent
-    /// directory, or if it cannot be synced by this user or on this file system.
+    /// Makes the name of the directory itself durable, by a sync of its parent. Does nothing if
+    /// there is no parent directory, or if it cannot be synced by this user or on this file system.
     ///
     /// # Errors
     /// The error of syncing.
@@ -127,14 +130,14 @@ pub trait Disk: fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Whether the path of the directory still leads to it. False if the directory was removed, moved or replaced, for
-    /// example by a mount. True if the system does not tell.
+    /// Whether the path of the directory still leads to it. False if the directory was removed,
+    /// moved or replaced, for example by a mount. True if the system does not tell.
     fn is_in_place(&self) -> bool {
         true
     }
 
-    /// Whether a name in the directory still leads to this file, which this disk has opened under it. True if the
-    /// system does not tell.
+    /// Whether a name in the directory still leads to this file, which this disk has opened under
+    /// it. True if the system does not tell.
     fn has_file(&self, _name: &str, _file: &dyn DiskFile) -> bool {
         true
     }
@@ -145,8 +148,9 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// The error of setting it up.
     fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>>;
 
-    /// Measures on `file` which method of durable writes is faster, and uses it from then on. A disk with only one
-    /// method measures nothing. Writes only zeros, and only within the first `bytes` bytes.
+    /// Measures on `file` which method of durable writes is faster, and uses it from then on. A
+    /// disk with only one method measures nothing. Writes only zeros, and only within the first
+    /// `bytes` bytes.
     ///
     /// # Errors
     /// The first failed write or sync.
@@ -161,8 +165,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
         u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Like [`Disk::elapsed_ms`], without most of the time for which the process was paused. Timeouts of disk
-    /// operations use this clock.
+    /// Like [`Disk::elapsed_ms`], without most of the time for which the process was paused.
+    /// Timeouts of disk operations use this clock.
     fn running_ms(&self) -> u64 {
         self.elapsed_ms()
     }
@@ -190,7 +194,8 @@ pub trait Disk: fmt::Debug + Send + Sync {
     }
 }
 
-/// One open file. The default methods are those of a file that is only read, and that no other process shares.
+/// One open file. The default methods are those of a file that is only read, and that no other
+/// process shares.
 #[expect(clippy::len_without_is_empty, reason = "a file is not a collection")]
 pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The concrete type, for the write queue of the same disk.
@@ -202,21 +207,23 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The error of `stat`.
     fn len(&self) -> io::Result<u64>;
 
-    /// Reads through the page cache. Returns fewer bytes than requested only at the end of the file.
+    /// Reads through the page cache. Returns fewer bytes than requested only at the end of the
+    /// file.
     ///
     /// # Errors
     /// The error of reading.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Reads from the medium, past the page cache if the file system supports that. `offset` and the length of
-    /// `bytes` are whole blocks. Returns fewer bytes than requested only at the end of the file.
+    /// Reads from the medium, past the page cache if the file system supports that. `offset` and
+    /// the length of `bytes` are whole blocks. Returns fewer bytes than requested only at the end
+    /// of the file.
     ///
     /// # Errors
     /// The error of reading.
     fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize>;
 
-    /// Whether [`DiskFile::read_direct_at`] always reads the medium. If not, it may return bytes that a failed
-    /// write-back left in the page cache, and they look durable.
+    /// Whether [`DiskFile::read_direct_at`] always reads the medium. If not, it may return bytes
+    /// that a failed write-back left in the page cache, and they look durable.
     fn reads_medium(&self) -> bool {
         true
     }
@@ -226,8 +233,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         ALIGNMENT
     }
 
-    /// Whether a read may return an old copy of the file: the file system has several, and no checksums that tell which
-    /// one is current. Open replaces such files.
+    /// Whether a read may return an old copy of the file: the file system has several, and no
+    /// checksums that tell which one is current. Open replaces such files.
     fn may_read_old_copies(&self) -> bool {
         false
     }
@@ -235,9 +242,10 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Writes whole blocks and returns when they are durable.
     ///
     /// # Errors
-    /// `StorageFull` or `QuotaExceeded` if there is no room for some of the blocks. Others may be stored, and the write
-    /// may be repeated. After any other error the bytes on the medium are unknown, and the file must not be written
-    /// again. The default is `Unsupported`, for files that are only read.
+    /// `StorageFull` or `QuotaExceeded` if there is no room for some of the blocks. Others may be
+    /// stored, and the write may be repeated. After any other error the bytes on the medium are
+    /// unknown, and the file must not be written again. The default is `Unsupported`, for files
+    /// that are only read.
     fn write_durable_at(&self, _bytes: &[u8], _offset: u64) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }
@@ -258,7 +266,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Starts reading a range into the page cache, ahead of its use. Errors are ignored. The default does nothing.
+    /// Starts reading a range into the page cache, ahead of its use. Errors are ignored. The
+    /// default does nothing.
     fn prefetch(&self, _offset: u64, _bytes: u64) {}
 
     /// Reads the whole file into memory.
@@ -281,8 +290,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Takes the exclusive lock if no reader has marked the file and it has no second name. Returns whether it was
-    /// taken. Until [`DiskFile::unlock`], readers cannot mark the file.
+    /// Takes the exclusive lock if no reader has marked the file and it has no second name. Returns
+    /// whether it was taken. Until [`DiskFile::unlock`], readers cannot mark the file.
     ///
     /// # Errors
     /// The error of locking.
@@ -315,13 +324,14 @@ pub trait WriteQueue: Send {
     /// The write was not started: no bytes were written, and no completion follows.
     fn submit(&mut self, write: Write) -> io::Result<()>;
 
-    /// Whether [`WriteQueue::submit`] may block on the disk. If so, the caller reports earlier completions before it
-    /// submits. Otherwise it submits first, which keeps the disk busy.
+    /// Whether [`WriteQueue::submit`] may block on the disk. If so, the caller reports earlier
+    /// completions before it submits. Otherwise it submits first, which keeps the disk busy.
     fn submit_waits(&self) -> bool {
         true
     }
 
-    /// Waits for a completion, the waker or the timeout, and appends the completed writes to `completions`.
+    /// Waits for a completion, the waker or the timeout, and appends the completed writes to
+    /// `completions`.
     ///
     /// # Errors
     /// The queue itself failed: the result of every write in flight is unknown.

@@ -1,15 +1,17 @@
 //! The io_uring queue: one thread has several durable writes in flight.
 //!
-//! It does not link entries: a short write would break the chain, or let the sync run before the rest is written. It
-//! uses neither SQPOLL nor busy polling: a kernel worker finishes each sync, and a spinning thread would take its
-//! CPU.
+//! It does not link entries: a short write would break the chain, or let the sync run before the
+//! rest is written. It uses neither SQPOLL nor busy polling: a kernel worker finishes each sync,
+//! and a spinning thread would take its CPU.
 //!
 //! Invariants
 //!  R1. `writes` keeps the bytes and the file of a write until its completion was read.
 //!  R2. Each completion's length and error is checked. After a short write the rest is submitted.
 //!  R3. A sync is submitted only after the write it covers completed.
-//!  R4. A write that is in the ring completes once, even if the kernel did not take it at the first attempt.
-//!                                                     test `a_write_that_is_submitted_late_completes_once`
+//!  R4. A write that is in the ring completes once, even if the kernel did not take it at the first
+//!      attempt.
+//!                                                     test
+//!                                                     `a_write_that_is_submitted_late_completes_once`
 //!  R5. A queue exists only if its ring has completed a request.
 //!                                    test `blocking_calls_replace_a_ring_that_cannot_be_entered`
 //!
@@ -28,7 +30,8 @@ use rustix::io::Errno;
 use super::os::{DurableWrite, OsFile, final_sync_error};
 use super::{Completion, Waker, Write, WriteQueue};
 
-/// Writes in flight at once. For large batches, more than four gained nothing on the device where this was measured.
+/// Writes in flight at once. For large batches, more than four gained nothing on the device where
+/// this was measured.
 const DEPTH: u32 = 4;
 /// Entries of the ring. It also holds the poll of the eventfd.
 const ENTRIES: u32 = 2 * DEPTH;
@@ -114,8 +117,8 @@ impl UringQueue {
     }
 
     fn push(&mut self, entry: &io_uring::squeue::Entry) -> io::Result<()> {
-        // SAFETY: `writes` keeps the memory of the entry until its completion (R1). The eventfd outlives the ring,
-        // because fields drop in order and the ring is first.
+        // SAFETY: `writes` keeps the memory of the entry until its completion (R1). The eventfd
+        // outlives the ring, because fields drop in order and the ring is first.
         let pushed = unsafe { self.ring.submission().push(entry) };
         pushed.map_err(|_| io::Error::other("the submission queue is full"))
     }
@@ -141,8 +144,8 @@ impl UringQueue {
         self.push(&entry.user_data(user_data))
     }
 
-    /// Handles one completion of the ring. Returns the result of the write if it has ended, by its last step or by an
-    /// error. Then nothing of the write is in flight.
+    /// Handles one completion of the ring. Returns the result of the write if it has ended, by its
+    /// last step or by an error. Then nothing of the write is in flight.
     fn handle(&mut self, slot: usize, result: i32) -> Option<Completion> {
         let in_flight = self.writes[slot].as_mut().expect("a completion is for a taken slot");
         let outcome = match u32::try_from(result) {
@@ -205,15 +208,16 @@ impl UringQueue {
         check_wait(waited.map(drop))
     }
 
-    /// Passes new entries to the kernel. If it does not take them now, the next wait passes them again, and returns
-    /// the error if there still is one.
+    /// Passes new entries to the kernel. If it does not take them now, the next wait passes them
+    /// again, and returns the error if there still is one.
     fn submit_entries(&self) {
         let _ = self.ring.submit();
     }
 }
 
-/// Returns the error of a wait if the ring is broken. `EAGAIN` and `EBUSY` are no errors of the disk: the kernel is
-/// short of memory, or has completions that must be read first (io_uring_enter(2)).
+/// Returns the error of a wait if the ring is broken. `EAGAIN` and `EBUSY` are no errors of the
+/// disk: the kernel is short of memory, or has completions that must be read first
+/// (io_uring_enter(2)).
 fn check_wait(waited: io::Result<()>) -> io::Result<()> {
     let Err(error) = waited else { return Ok(()) };
     match Errno::from_io_error(&error) {
@@ -275,8 +279,8 @@ impl WriteQueue for UringQueue {
     }
 
     fn depth(&self) -> usize {
-        // The kernel reports a failed write-back to only one sync of the file. With two writes in flight, the error
-        // could reach the wrong one.
+        // The kernel reports a failed write-back to only one sync of the file. With two writes in
+        // flight, the error could reach the wrong one.
         let is_alone = |in_flight: &InFlight| {
             in_flight.method == DurableWrite::WriteThenSync && !in_flight.write.file.reads_medium()
         };
@@ -290,7 +294,8 @@ impl Drop for UringQueue {
         let mut completions = Vec::new();
         while self.writes.iter().any(Option::is_some) {
             if self.wait(&mut completions, None).is_err() {
-                // The ring itself is broken. Leak the buffers, because the kernel may still read them.
+                // The ring itself is broken. Leak the buffers, because the kernel may still read
+                // them.
                 for write in self.writes.drain(..).flatten() {
                     std::mem::forget(write);
                 }

@@ -1,14 +1,16 @@
 //! Batches: the unit of writing, checksums, replication and recovery.
 //!
-//! Layout and validity: FORMAT.md, "Batches". This module encodes batches, decodes their headers and verifies their
-//! checksums. `recovery` and `wal::scan` decide whether a batch continues the log.
+//! Layout and validity: FORMAT.md, "Batches". This module encodes batches, decodes their headers
+//! and verifies their checksums. `recovery` and `wal::scan` decide whether a batch continues the
+//! log.
 //!
 //! Invariants
-//!  B1. In a header that decodes, `length` is a multiple of 512, at most `LENGTH_MAX`, with room for the payload. A
-//!      caller may allocate that much.
+//!  B1. In a header that decodes, `length` is a multiple of 512, at most `LENGTH_MAX`, with room
+//!      for the payload. A caller may allocate that much.
 //!                                                       test `every_flipped_bit_is_detected`
 //!  B2. [`Records`] never reads outside the payload, whatever the bytes are.
-//!                                                                        test `records_stay_inside_the_payload`
+//!                                                                        test
+//!                                                                        `records_stay_inside_the_payload`
 
 use std::ops::Range;
 
@@ -73,8 +75,8 @@ layout! {
         pub segment: u64,
         /// Its offset in the segment; a multiple of the block size.
         pub offset: u64,
-        /// LSN of its first record. In an epoch start, the LSN of the next record; in a lost range, of the first lost
-        /// record.
+        /// LSN of its first record. In an epoch start, the LSN of the next record; in a lost range,
+        /// of the first lost record.
         pub base_lsn: Lsn,
         /// Number of records; 0 in an epoch start and in a lost range.
         pub record_count: u32,
@@ -82,13 +84,13 @@ layout! {
         pub length: u32,
         /// The epoch of the leader that wrote it.
         pub epoch: Epoch,
-        /// The writer's durable LSN when it closed the batch. For recovery it is evidence that the records below it were
-        /// durable.
+        /// The writer's durable LSN when it closed the batch. For recovery it is evidence that the
+        /// records below it were durable.
         pub durable_lsn: Lsn,
         /// The writer's commit LSN when it closed the batch.
         pub commit_lsn: Lsn,
-        /// Wall clock when the batch was closed, in milliseconds since 1970. Never less than in the previous batch,
-        /// unless that is a lost range.
+        /// Wall clock when the batch was closed, in milliseconds since 1970. Never less than in the
+        /// previous batch, unless that is a lost range.
         pub time_ms: u64,
         /// Bytes of the records and producer runs.
         pub payload_bytes: u32,
@@ -98,7 +100,8 @@ layout! {
         pub prev_checksum: u32,
         /// Checksum over everything after the header, with padding.
         pub body_checksum: u32,
-        /// Checksum over the header. It covers the whole batch, because the header contains `body_checksum`.
+        /// Checksum over the header. It covers the whole batch, because the header contains
+        /// `body_checksum`.
         pub checksum: u32 as Apart,
         /// In a lost range, the range that it replaces.
         pub lost: Option<Lost> as Apart,
@@ -185,8 +188,8 @@ impl BatchHeader {
             })
     }
 
-    /// Whether `batch`, which starts with this header, has the length that the header states, and its body matches
-    /// the checksum.
+    /// Whether `batch`, which starts with this header, has the length that the header states, and
+    /// its body matches the checksum.
     #[must_use]
     pub fn body_is_whole(&self, batch: &[u8]) -> bool {
         batch.len() == to_usize(u64::from(self.length))
@@ -229,8 +232,8 @@ pub(crate) fn finish(batch: &mut [u8], payload_bytes: usize, header: &mut BatchH
     finish_for(LEVEL_MIN, batch, payload_bytes, header)
 }
 
-/// Completes a batch in place. `batch` has [`HEADER_BYTES`] of space, the payload, and zeros up to whole blocks. Sets
-/// the lengths and checksums in `header`, writes it, and returns its checksum.
+/// Completes a batch in place. `batch` has [`HEADER_BYTES`] of space, the payload, and zeros up to
+/// whole blocks. Sets the lengths and checksums in `header`, writes it, and returns its checksum.
 pub(crate) fn finish_for(
     level: u8,
     batch: &mut [u8],
@@ -282,7 +285,8 @@ impl ProducerRun {
     }
 }
 
-/// The producer runs of a whole batch. Runs that go beyond its last record are left out; no writer produces them.
+/// The producer runs of a whole batch. Runs that go beyond its last record are left out; no writer
+/// produces them.
 #[must_use]
 pub fn producer_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(|run| !is_of_streams(run)).collect()
@@ -375,8 +379,8 @@ impl Records {
     /// The byte range of the next record in `batch`; `None` after the last.
     ///
     /// # Errors
-    /// [`Fault::Field`] if the lengths of the records do not add up to the payload, or `batch` is too short. No
-    /// writer produces such a batch.
+    /// [`Fault::Field`] if the lengths of the records do not add up to the payload, or `batch` is
+    /// too short. No writer produces such a batch.
     pub fn next_in(&mut self, batch: &[u8]) -> Result<Option<Range<usize>>, Fault> {
         if self.remaining == 0 {
             return if self.at == self.end { Ok(None) } else { Err(Fault::Field) };

@@ -1,4 +1,5 @@
-//! Shortens a batch to its first records, for cutting a copied log between two records of one batch.
+//! Shortens a batch to its first records, for cutting a copied log between two records of one
+//! batch.
 
 use super::batch::{
     BatchHeader, HEADER_BYTES, ProducerRun, Records, batch_bytes, finish_for, level_of, runs,
@@ -8,9 +9,10 @@ use super::stream_runs::whole_appends;
 use super::version::Fault;
 use crate::Lsn;
 
-/// The batch with only its records below `lsn`, in whole blocks. They keep their place, epoch, time, producers and
-/// streams. An append to streams that the cut would split is left out, so the batch may end earlier; empty if nothing
-/// is left. The checksum changes, so batches that followed the whole one do not continue the shorter one.
+/// The batch with only its records below `lsn`, in whole blocks. They keep their place, epoch,
+/// time, producers and streams. An append to streams that the cut would split is left out, so the
+/// batch may end earlier; empty if nothing is left. The checksum changes, so batches that followed
+/// the whole one do not continue the shorter one.
 ///
 /// # Errors
 /// The batch is damaged, has no record below `lsn`, or none from there on.

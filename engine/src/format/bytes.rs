@@ -10,7 +10,8 @@ pub(crate) fn checksum(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }
 
-/// The checksum of a block that contains its own checksum at `checksum_at`: over all other bytes, with padding.
+/// The checksum of a block that contains its own checksum at `checksum_at`: over all other bytes,
+/// with padding.
 pub(crate) fn block_checksum(block: &[u8], checksum_at: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&block[..checksum_at]);
@@ -43,8 +44,8 @@ pub(crate) fn block_is_valid(block: &[u8], checksum_at: usize) -> bool {
     block[checksum_at..checksum_at + 4] == block_checksum(block, checksum_at).to_le_bytes()
 }
 
-/// Decodes a structure from a block. The checksum is in the last four bytes. It is checked before the version, so that
-/// damage is not reported as a newer version.
+/// Decodes a structure from a block. The checksum is in the last four bytes. It is checked before
+/// the version, so that damage is not reported as a newer version.
 pub(crate) fn open_block<T: Layout>(block: &[u8], bytes: usize, magic: u32) -> Result<T, Fault> {
     open_block_of(&[VERSION], block, bytes, magic)
 }

@@ -1,10 +1,12 @@
 //! Checkpoint files: a header block, then the content in pieces with their own checksums.
 //!
-//! Layout: FORMAT.md, "Checkpoints". `format::table` decodes the content of the engine's own checkpoints.
+//! Layout: FORMAT.md, "Checkpoints". `format::table` decodes the content of the engine's own
+//! checkpoints.
 //!
-//! Invariant H1: a piece of another checkpoint, or from another position in this one, is refused. Its checksum covers
-//! the identity of the checkpoint and the number of the piece.
-//!                                                       test `a_piece_from_another_place_is_refused`
+//! Invariant H1: a piece of another checkpoint, or from another position in this one, is refused.
+//! Its checksum covers the identity of the checkpoint and the number of the piece.
+//!                                                       test
+//!                                                       `a_piece_from_another_place_is_refused`
 
 use super::bytes::{checksum, open_block, parse_number, put_block, to_u32, to_u64, to_usize};
 use super::layout::{Decoder, put};
@@ -84,8 +86,9 @@ impl CheckpointHeader {
         put_block((MAGIC_CHECKPOINT, VERSION), self, block, CHECKSUM_AT);
     }
 
-    /// The start value for the checksums of the pieces. It differs between checkpoints, so a piece of another one is
-    /// refused. It does not cover `content_bytes`, which is unknown until all pieces are written.
+    /// The start value for the checksums of the pieces. It differs between checkpoints, so a piece
+    /// of another one is refused. It does not cover `content_bytes`, which is unknown until all
+    /// pieces are written.
     pub(crate) fn seed(&self) -> u32 {
         let mut bytes = Vec::new();
         put(&(self.kind, self.log_id, self.lsn, self.epoch, self.time_ms), &mut bytes);
@@ -130,7 +133,8 @@ pub(crate) fn piece_bytes(content_bytes: usize) -> usize {
     (content_bytes + PIECE_TAIL_BYTES).next_multiple_of(PIECE_ALIGNMENT)
 }
 
-/// Completes a piece: writes zeros after the content, and the content's length and the checksum in the last 8 bytes.
+/// Completes a piece: writes zeros after the content, and the content's length and the checksum in
+/// the last 8 bytes.
 pub(crate) fn seal_piece(piece: &mut [u8], content_bytes: usize, number: u64, seed: u32) {
     let at = piece.len() - PIECE_TAIL_BYTES;
     assert!(content_bytes <= at, "the content leaves room for its checksum");
@@ -143,7 +147,8 @@ pub(crate) fn seal_piece(piece: &mut [u8], content_bytes: usize, number: u64, se
 /// Checks a piece and returns its content.
 ///
 /// # Errors
-/// [`Fault::Checksum`], [`Fault::Field`] if the length differs, or [`Fault::Short`] if the file is too short.
+/// [`Fault::Checksum`], [`Fault::Field`] if the length differs, or [`Fault::Short`] if the file is
+/// too short.
 pub(crate) fn open_piece(
     piece: &[u8],
     content_bytes: usize,

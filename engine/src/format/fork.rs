@@ -1,6 +1,7 @@
 //! Fork files: the records that a truncation discarded.
 //!
-//! A fork has a header block and then the batches exactly as they were in the segments. Layout: FORMAT.md, "Forks".
+//! A fork has a header block and then the batches exactly as they were in the segments. Layout:
+//! FORMAT.md, "Forks".
 
 use super::bytes::{open_block, parse_number, put_block};
 use super::limits::{COUNT_MAX, block_bytes_are_possible};
@@ -41,7 +42,8 @@ layout! {
         pub lsn: Lsn,
         /// The first LSN after the discarded records.
         pub end_lsn: Lsn,
-        /// The newest epoch that the cut made void. If a fork of this LSN and epoch exists, the next epoch without one.
+        /// The newest epoch that the cut made void. If a fork of this LSN and epoch exists, the
+        /// next epoch without one.
         pub epoch: Epoch,
         /// The segment that contained the first batch.
         pub segment: u64,

@@ -1,7 +1,9 @@
-//! Declares structures once: [`layout!`](crate::layout) makes a type, its bytes, and its JSON in `cairnlog inspect`.
+//! Declares structures once: [`layout!`](crate::layout) makes a type, its bytes, and its JSON in
+//! `cairnlog inspect`.
 //!
-//! Numbers are little-endian, and fields follow each other in the order of their declaration. Files and messages between
-//! nodes have these bytes, so the order of released fields never changes. No input causes a panic.
+//! Numbers are little-endian, and fields follow each other in the order of their declaration. Files
+//! and messages between nodes have these bytes, so the order of released fields never changes. No
+//! input causes a panic.
 
 use crate::{Epoch, Lsn, LsnRange};
 
@@ -35,7 +37,8 @@ impl From<Malformed> for std::io::Error {
     }
 }
 
-/// How values of the type `T` become bytes. Most types lay out themselves. Codecs such as [`After`] lay out others.
+/// How values of the type `T` become bytes. Most types lay out themselves. Codecs such as [`After`]
+/// lay out others.
 pub trait Layout<T = Self> {
     /// Length of the shortest value.
     const BYTES_MIN: usize;
@@ -92,8 +95,8 @@ pub fn encode<T: Layout, const N: usize>(value: &T) -> [u8; N] {
     bytes
 }
 
-/// Declares types, each with its [`Layout`](crate::format::layout::Layout). `as` names the codec of a field whose type
-/// does not lay out itself.
+/// Declares types, each with its [`Layout`](crate::format::layout::Layout). `as` names the codec of
+/// a field whose type does not lay out itself.
 ///
 /// ```text
 /// layout! {
@@ -207,7 +210,8 @@ pub fn apply<A, B>(function: impl FnOnce(A) -> B, value: A) -> B {
     function(value)
 }
 
-/// The fault of an unknown variant. Kinds of messages have four bytes, of which the last three are zeros.
+/// The fault of an unknown variant. Kinds of messages have four bytes, of which the last three are
+/// zeros.
 #[must_use]
 pub fn unknown(number: &[u8]) -> Malformed {
     match number {

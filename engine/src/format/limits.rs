@@ -5,7 +5,8 @@ pub(crate) const BLOCK_BYTES: std::ops::RangeInclusive<u32> = 512..=65536;
 /// Smallest and largest segment.
 pub(crate) const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (64 << 10)..=(4 << 30);
 
-/// Every counter, LSN, offset and segment number is below this. So the sum of two of them cannot overflow.
+/// Every counter, LSN, offset and segment number is below this. So the sum of two of them cannot
+/// overflow.
 pub(crate) const COUNT_MAX: u64 = u64::MAX / 2;
 
 /// Whether this block size is allowed.
@@ -13,8 +14,8 @@ pub(crate) fn block_bytes_are_possible(block_bytes: u32) -> bool {
     BLOCK_BYTES.contains(&block_bytes) && block_bytes.is_power_of_two()
 }
 
-/// Whether this segment size is allowed: within the limits, and at least 8 whole blocks. Then a header, a batch and a
-/// footer fit.
+/// Whether this segment size is allowed: within the limits, and at least 8 whole blocks. Then a
+/// header, a batch and a footer fit.
 pub(crate) fn segment_bytes_are_possible(segment_bytes: u64, block_bytes: u32) -> bool {
     SEGMENT_BYTES.contains(&segment_bytes)
         && segment_bytes.is_multiple_of(u64::from(block_bytes))

@@ -1,12 +1,16 @@
-//! Packed segments: the content of a sealed segment in compressed frames. Objects of backups have the same frames.
+//! Packed segments: the content of a sealed segment in compressed frames. Objects of backups have
+//! the same frames.
 //!
-//! Layout: FORMAT.md, "Packed segments" and "Backups". `crate::segment::packed` reads such a file, `crate::segment::rewriter` writes it.
+//! Layout: FORMAT.md, "Packed segments" and "Backups". `crate::segment::packed` reads such a file,
+//! `crate::segment::rewriter` writes it.
 //!
 //! Invariants
 //!  K1. Only bytes with the right checksum are unpacked, into [`FRAME_BYTES`] at most.
-//!                                                                     test `damaged_frames_are_refused`
+//!                                                                     test
+//!                                                                     `damaged_frames_are_refused`
 //!  K2. A valid table describes frames in ascending order that lie inside the file and the segment.
-//!                                                                     test `impossible_tables_are_refused`
+//!                                                                     test
+//!                                                                     `impossible_tables_are_refused`
 
 use std::io;
 use std::ops::Range;
@@ -80,7 +84,8 @@ const ENTRY_BYTES: usize = 32;
 /// Where the frames of an object of a backup start.
 const OBJECT_FRAMES_AT: u64 = 12;
 
-/// Whether a file may be a packed one. Its length is never a power of two, and that of most plain segments is.
+/// Whether a file may be a packed one. Its length is never a power of two, and that of most plain
+/// segments is.
 pub(crate) fn may_be_packed(bytes: u64) -> bool {
     bytes > to_u64(HEADER_BYTES)
         && bytes.is_multiple_of(to_u64(HEADER_BYTES))
@@ -121,7 +126,8 @@ impl PackedHeader {
         self.parity_at + parity::Layout::of(self.parity_at).file_bytes()
     }
 
-    /// The table again, and the header twice, or three times if the file would get an impossible length.
+    /// The table again, and the header twice, or three times if the file would get an impossible
+    /// length.
     pub(crate) fn tail(&self, frames: &[Frame]) -> Vec<u8> {
         let (mut tail, mut block) = (Vec::new(), vec![0; HEADER_BYTES]);
         put_table(frames, &mut tail);
@@ -208,7 +214,8 @@ pub(crate) fn put_table(frames: &[Frame], out: &mut Vec<u8>) {
 }
 
 impl Frame {
-    /// Compresses a part of the segment, and appends it to `out`, which the packed file has at `out_at`.
+    /// Compresses a part of the segment, and appends it to `out`, which the packed file has at
+    /// `out_at`.
     pub(crate) fn pack(
         compressor: &mut Compressor<'_>,
         plain: &[u8],

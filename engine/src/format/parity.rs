@@ -1,11 +1,12 @@
 //! Parity files: the data to find and rebuild damaged blocks of a sealed segment.
 //!
-//! Layout: FORMAT.md, "Digest and parity". This module also computes the digest over the records of a segment.
-//! `crate::segment::parity` computes the parity.
+//! Layout: FORMAT.md, "Digest and parity". This module also computes the digest over the records of
+//! a segment. `crate::segment::parity` computes the parity.
 //!
-//! Invariant Y1: header and checksums are stored at both ends of the file, so that damage at one place does not make
-//! the parity units useless.
-//!                                                       test `the_parts_of_a_parity_file_do_not_overlap`
+//! Invariant Y1: header and checksums are stored at both ends of the file, so that damage at one
+//! place does not make the parity units useless.
+//!                                                       test
+//!                                                       `the_parts_of_a_parity_file_do_not_overlap`
 
 use super::batch::{BatchHeader, ProducerRun, Records, producer_runs};
 use super::bytes::{checksum, open_block, parse_number, put_block, to_u32, to_u64, to_usize};
@@ -17,7 +18,8 @@ use crate::{Lsn, layout};
 
 /// Bytes of a unit. Damage is detected and rebuilt in whole units.
 pub const UNIT_BYTES: usize = 4096;
-/// Data units of a slab; the last slab can have fewer. The data units of a slab share its parity units.
+/// Data units of a slab; the last slab can have fewer. The data units of a slab share its parity
+/// units.
 pub const SLAB_UNITS: usize = 1024;
 /// Data units for each parity unit.
 pub const UNITS_PER_PARITY: usize = 32;
@@ -27,7 +29,8 @@ const PARITY_UNITS_MIN: usize = 2;
 pub const HEADER_BYTES: usize = 4096;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
 const CHECKSUM_BYTES: usize = 4;
-/// The most bytes that one file protects. A packed segment is longer than a plain one if its records do not get shorter.
+/// The most bytes that one file protects. A packed segment is longer than a plain one if its
+/// records do not get shorter.
 pub(crate) const DATA_BYTES_MAX: u64 = 2 * *super::limits::SEGMENT_BYTES.end();
 
 /// The file name of the parity file of a segment.
@@ -97,8 +100,8 @@ impl Layout {
         to_u64(HEADER_BYTES + self.table_bytes() + number * UNIT_BYTES)
     }
 
-    /// The offsets of header and table in both copies. The first copy starts with the header, the second ends with
-    /// it.
+    /// The offsets of header and table in both copies. The first copy starts with the header, the
+    /// second ends with it.
     #[must_use]
     pub fn copies(self) -> [(u64, u64); 2] {
         let table_again = self.parity_offset(self.slabs(), 0);
@@ -160,8 +163,9 @@ impl ParityHeader {
     }
 }
 
-/// The checksum of a unit: 4 bytes of its BLAKE3 hash. A CRC would miss the replacement of one structure by another
-/// if each contains its own valid CRC. Rebuilding would then damage other units.
+/// The checksum of a unit: 4 bytes of its BLAKE3 hash. A CRC would miss the replacement of one
+/// structure by another if each contains its own valid CRC. Rebuilding would then damage other
+/// units.
 fn unit_checksum(bytes: &[u8]) -> u32 {
     let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
     u32::from_le_bytes([a, b, c, d])
@@ -297,7 +301,8 @@ impl DigestWriter {
 struct RunsByRecord(Vec<ProducerRun>);
 
 impl RunsByRecord {
-    /// The id of the run with this record, and the record's sequence in it. Later calls ask for later records.
+    /// The id of the run with this record, and the record's sequence in it. Later calls ask for
+    /// later records.
     fn at(&mut self, number: u32) -> Option<(u128, u64)> {
         while self.0.pop_if(|run| run.first_record + run.record_count <= number).is_some() {}
         let run = self.0.last().filter(|run| run.first_record <= number)?;

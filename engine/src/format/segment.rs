@@ -3,11 +3,14 @@
 //! Layout: FORMAT.md, "Segments".
 //!
 //! Invariants
-//!  G1. The end of the batches (`data_end`) depends only on the segment's length and block size. So every replica
-//!      starts the next segment at the same place.
-//!                                                       test `batches_index_and_trailer_do_not_overlap`
-//!  G2. A footer contains the number of its segment. A footer left in a recycled file is therefore refused.
-//!                                                                        test `every_flipped_bit_is_detected`
+//!  G1. The end of the batches (`data_end`) depends only on the segment's length and block size. So
+//!      every replica starts the next segment at the same place.
+//!                                                       test
+//!                                                       `batches_index_and_trailer_do_not_overlap`
+//!  G2. A footer contains the number of its segment. A footer left in a recycled file is therefore
+//!      refused.
+//!                                                                        test
+//!                                                                        `every_flipped_bit_is_detected`
 
 use super::bytes::{block_is_valid, checksum, parse_number, put_block, round_up, to_u64, to_usize};
 use super::layout::{Decoder, Layout, put};
@@ -75,8 +78,8 @@ impl SegmentHeader {
         put_block((MAGIC_SEGMENT, VERSION), self, block, CHECKSUM_AT);
     }
 
-    /// Decodes the header from the first block of a file. `block` may be longer than one block; the header contains
-    /// the block size.
+    /// Decodes the header from the first block of a file. `block` may be longer than one block; the
+    /// header contains the block size.
     ///
     /// # Errors
     /// The [`Fault`] that makes the header invalid.
@@ -151,7 +154,8 @@ impl Trailer {
     /// Decodes the trailer from the last block of a file.
     ///
     /// # Errors
-    /// The [`Fault`] that makes the trailer invalid. The segment then counts as not sealed, and can be scanned.
+    /// The [`Fault`] that makes the trailer invalid. The segment then counts as not sealed, and can
+    /// be scanned.
     pub fn decode(block: &[u8]) -> Result<Trailer, Fault> {
         let (version, trailer): (u16, Trailer) = read_start(block, MAGIC_TRAILER)?;
         if !block_is_valid(block, CHECKSUM_AT) {
@@ -170,8 +174,8 @@ impl Trailer {
     }
 }
 
-/// Refuses an unsupported version. Called after the checksum was verified, so that damage is not reported as a newer
-/// version.
+/// Refuses an unsupported version. Called after the checksum was verified, so that damage is not
+/// reported as a newer version.
 fn check_version(version: u16) -> Result<(), Fault> {
     if (VERSION_MIN..=VERSION).contains(&version) { Ok(()) } else { Err(Fault::Version(version)) }
 }

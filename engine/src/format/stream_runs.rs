@@ -1,6 +1,8 @@
-//! What a batch states about its records besides their producers: streams, operations on streams, and appends.
+//! What a batch states about its records besides their producers: streams, operations on streams,
+//! and appends.
 //!
-//! Stored as runs, like those of producers, under ids that no producer can have. Layout: FORMAT.md, "Streams".
+//! Stored as runs, like those of producers, under ids that no producer can have. Layout: FORMAT.md,
+//! "Streams".
 
 use super::batch::{BatchHeader, ProducerRun, runs};
 use crate::{Lsn, LsnRange};
@@ -113,7 +115,8 @@ impl StreamRun {
     }
 }
 
-/// The run for the first own records of a stream that the record `creator` of the same append creates.
+/// The run for the first own records of a stream that the record `creator` of the same append
+/// creates.
 pub(crate) fn of_created(
     creator: u32,
     first_sequence: u64,
@@ -139,7 +142,8 @@ pub fn stream_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(is_of_streams).collect()
 }
 
-/// The records of a whole batch that belong to streams, and the ids of these, in the order of the log.
+/// The records of a whole batch that belong to streams, and the ids of these, in the order of the
+/// log.
 pub(crate) fn streams_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, Lsn)> {
     let of_stream = |run: ProducerRun| match StreamRun::of(&run)? {
         StreamRun::Records { stream_id, .. } => {

@@ -1,7 +1,8 @@
 //! The superblock: the identity of the log, and state that must survive every crash.
 //!
-//! This module encodes one copy. The file `superblock` has two, [`COPY_BYTES`] apart. `crate::directory::superblock` chooses the
-//! valid copy and orders the writes. Layout: FORMAT.md, "Superblock".
+//! This module encodes one copy. The file `superblock` has two, [`COPY_BYTES`] apart.
+//! `crate::directory::superblock` chooses the valid copy and orders the writes. Layout: FORMAT.md,
+//! "Superblock".
 
 use super::batch::EpochStart;
 use super::bytes::{open_block_of, put_block, seal_block, to_u32, to_usize};
@@ -58,12 +59,13 @@ layout! {
         0 => Suffix,
         /// Nothing: an installed snapshot replaces the log.
         1 => BeginsAnew,
-        /// Everything before the cut. The rest is damaged, and all its bytes are kept under other names.
+        /// Everything before the cut. The rest is damaged, and all its bytes are kept under other
+        /// names.
         2 => Damage,
     }
 
-    /// A truncation point. Until the truncation is finished, batches at or after it are void if they are of `epoch` or an
-    /// older one.
+    /// A truncation point. Until the truncation is finished, batches at or after it are void if
+    /// they are of `epoch` or an older one.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Cut {
         /// The first discarded LSN.
@@ -91,14 +93,15 @@ impl Cut {
         self.is_pending() && self.kind == CutKind::BeginsAnew
     }
 
-    /// Whether a watermark or checkpoint for `lsn`, written in this epoch, includes discarded records.
+    /// Whether a watermark or checkpoint for `lsn`, written in this epoch, includes discarded
+    /// records.
     #[must_use]
     pub fn voids_state(&self, lsn: Lsn, epoch: Epoch) -> bool {
         self.is_pending() && lsn > self.lsn && epoch <= self.epoch
     }
 
-    /// Whether a trailer covers discarded batches. A trailer that ends exactly at the cut is void too, because the
-    /// log continues in that segment.
+    /// Whether a trailer covers discarded batches. A trailer that ends exactly at the cut is void
+    /// too, because the log continues in that segment.
     pub(crate) fn voids_trailer(&self, trailer: &Trailer) -> bool {
         self.is_pending()
             && (trailer.segment, trailer.end_offset) >= (self.segment, self.offset)
@@ -116,8 +119,9 @@ layout! {
     /// Records of the batch that a cut split. They are kept, and are appended again from the fork.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Restore {
-        /// Records below this LSN are appended again, starting at the end of the log; 0 if there are none. It is also the
-        /// first discarded LSN, which names the fork together with the epoch.
+        /// Records below this LSN are appended again, starting at the end of the log; 0 if there
+        /// are none. It is also the first discarded LSN, which names the fork together with the
+        /// epoch.
         pub end_lsn: Lsn,
         /// The epoch of the fork.
         pub epoch: Epoch,
@@ -130,7 +134,8 @@ layout! {
     pub struct Missing {
         /// The first LSN after the lost records; 0 if there is no data loss.
         pub end_lsn: Lsn,
-        /// The promised epoch when the loss was found. The lost records are of this epoch or an older one.
+        /// The promised epoch when the loss was found. The lost records are of this epoch or an
+        /// older one.
         pub epoch: Epoch,
     }
 }
@@ -139,7 +144,8 @@ layout! {
     /// Truncations, for readers in other processes.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Truncations {
-        /// Number of truncations in this directory. Installed snapshots and discarded damage count too.
+        /// Number of truncations in this directory. Installed snapshots and discarded damage count
+        /// too.
         pub count: u64,
         /// The first LSN that the last truncation discarded.
         pub last_lsn: Lsn,
@@ -150,8 +156,8 @@ layout! {
 pub use StoredLogStart as Beginning;
 
 layout! {
-    /// The position before the oldest segment kept. A log without any batch left continues from here. All zeros if
-    /// nothing was trimmed, or if the version that trimmed did not record it.
+    /// The position before the oldest segment kept. A log without any batch left continues from
+    /// here. All zeros if nothing was trimmed, or if the version that trimmed did not record it.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct StoredLogStart {
         /// The end of the last batch in the previous segment.
@@ -160,8 +166,8 @@ layout! {
         pub epoch: Epoch,
         /// Its time.
         pub time_ms: u64,
-        /// LSN of the checkpoint that came with an installed snapshot; 0 if there is none. That checkpoint is no evidence
-        /// of what was durable in this directory.
+        /// LSN of the checkpoint that came with an installed snapshot; 0 if there is none. That
+        /// checkpoint is no evidence of what was durable in this directory.
         pub state_lsn: Lsn,
         /// The link of that batch in the chain of checksums.
         pub link: u32,
@@ -209,7 +215,8 @@ layout! {
         pub cut: Cut,
         /// The application's durable cell, at most [`CELL_BYTES_MAX`].
         pub cell: Vec<u8> as Cell,
-        /// The wall-clock time up to which retention by age trusts the clock; 0 if unknown, or without retention by age.
+        /// The wall-clock time up to which retention by age trusts the clock; 0 if unknown, or
+        /// without retention by age.
         pub age_horizon_ms: u64,
         /// Records to append again when the cut is finished.
         pub restore: Restore,
@@ -221,7 +228,8 @@ layout! {
         pub promised_to: LeaderId,
         /// The position before the oldest segment kept.
         pub beginning: StoredLogStart,
-        /// Data loss that was not yet repaired from another replica. The kind of the cut is before it.
+        /// Data loss that was not yet repaired from another replica. The kind of the cut is before
+        /// it.
         pub missing: Missing as After<4>,
     }
 }
@@ -253,8 +261,8 @@ layout! {
 }
 
 impl Superblock {
-    /// Whether nothing at a position belongs to the log any longer, readable or not. This is so at and after an
-    /// unfinished cut, unless the cut has records to append again.
+    /// Whether nothing at a position belongs to the log any longer, readable or not. This is so at
+    /// and after an unfinished cut, unless the cut has records to append again.
     pub(crate) fn is_discarded(&self, segment: u64, offset: u64) -> bool {
         let Superblock { cut, restore, .. } = self;
         cut.is_pending()

@@ -1,8 +1,10 @@
 //! The content of the engine's own checkpoint: the sealed segments and the epochs of the log.
 //!
-//! With this table, an open does not need to read sealed segments. Layout: FORMAT.md, "Checkpoints".
+//! With this table, an open does not need to read sealed segments. Layout: FORMAT.md,
+//! "Checkpoints".
 //!
-//! A table has 152 bytes for each of at most 2^26 segments, and 80 bytes for each of at most `EPOCHS_MAX` epochs.
+//! A table has 152 bytes for each of at most 2^26 segments, and 80 bytes for each of at most
+//! `EPOCHS_MAX` epochs.
 
 use super::bytes::{to_u64, to_usize};
 use super::layout::{Decoder, Layout, put};
@@ -90,8 +92,8 @@ fn take_entry(from: &mut Decoder<'_>, log_id: u128) -> Result<TableEntry, Fault>
 /// Decodes a table of the log `log_id`.
 ///
 /// # Errors
-/// [`Fault::Short`] or [`Fault::Field`]. The checksums of the checkpoint were correct, so the table is not from this
-/// engine.
+/// [`Fault::Short`] or [`Fault::Field`]. The checksums of the checkpoint were correct, so the table
+/// is not from this engine.
 pub(crate) fn decode(
     bytes: &[u8],
     log_id: u128,

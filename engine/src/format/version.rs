@@ -1,10 +1,10 @@
 //! Magic numbers, the format version, and the reasons to refuse a structure.
 //!
-//! The engine reads the versions [`VERSION_MIN`]`..=`[`VERSION`], in lost ranges also version 2, and in the superblock also
-//! versions 3 and 4. It refuses newer files and does not change them.
+//! The engine reads the versions [`VERSION_MIN`]`..=`[`VERSION`], in lost ranges also version 2,
+//! and in the superblock also versions 3 and 4. It refuses newer files and does not change them.
 //!
-//! A level says what a log may contain, and includes all lower ones. It rises with the first use. Superblocks and batches state
-//! it, so that engines without it refuse the log.
+//! A level says what a log may contain, and includes all lower ones. It rises with the first use.
+//! Superblocks and batches state it, so that engines without it refuse the log.
 
 use super::layout::Malformed;
 
@@ -12,7 +12,8 @@ use super::layout::Malformed;
 pub const VERSION: u16 = 1;
 /// The version of lost ranges. Engines that know only version 1 refuse them.
 pub(crate) const VERSION_LOST_RANGE: u16 = 2;
-/// The version of a superblock with a level above [`LEVEL_STREAMS`]. Below, the level is the version.
+/// The version of a superblock with a level above [`LEVEL_STREAMS`]. Below, the level is the
+/// version.
 pub(crate) const VERSION_LEVEL: u16 = 4;
 /// The oldest version that the engine reads.
 pub const VERSION_MIN: u16 = 1;
@@ -24,7 +25,8 @@ pub(crate) const LEVEL_STREAMS: u8 = 3;
 /// The log has a list of logs.
 pub(crate) const LEVEL_LOGS: u8 = 4;
 
-/// Whether a version of a batch, or of the level in a superblock, is a known level above [`LEVEL_STREAMS`].
+/// Whether a version of a batch, or of the level in a superblock, is a known level above
+/// [`LEVEL_STREAMS`].
 pub(crate) fn is_high_level(version: u16) -> bool {
     version > LEVEL_STREAMS.into() && version <= LEVEL_LOGS.into()
 }

@@ -1,7 +1,7 @@
 //! The watermark: how far this node knows its log to be durable.
 //!
-//! The file `watermark` has two blocks that are written alternately. A lost block loses evidence for recovery but no
-//! records, so no append waits for it. Layout: FORMAT.md, "Watermark".
+//! The file `watermark` has two blocks that are written alternately. A lost block loses evidence
+//! for recovery but no records, so no append waits for it. Layout: FORMAT.md, "Watermark".
 
 use super::bytes::{open_block, put_block};
 use super::limits::COUNT_MAX;

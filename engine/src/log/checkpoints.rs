@@ -1,20 +1,27 @@
-//! Takes the embedder's checkpoints of an open log, keeps the engine's up to date, and limits trimming to what they
-//! cover.
+//! Takes the embedder's checkpoints of an open log, keeps the engine's up to date, and limits
+//! trimming to what they cover.
 //!
 //! Invariants
-//!  J1. No segment is dropped that has records at or after the oldest checkpoint kept, or the one being taken.
-//!                    tests `trim_stops_at_the_oldest_checkpoint`, `the_records_after_an_unfinished_checkpoint_stay`
-//!  J2. A checkpoint covers durable records only.                           checked in `crate::checkpoint`
-//!  J3. A damaged checkpoint does not count as kept. Taking it again writes it again, and no older one is removed for it.
+//!  J1. No segment is dropped that has records at or after the oldest checkpoint kept, or the one
+//!      being taken.
+//!                    tests `trim_stops_at_the_oldest_checkpoint`,
+//!                    `the_records_after_an_unfinished_checkpoint_stay`
+//!  J2. A checkpoint covers durable records only.
+//!      checked in `crate::checkpoint`
+//!  J3. A damaged checkpoint does not count as kept. Taking it again writes it again, and no older
+//!      one is removed for it.
 //!                                                     test `a_damaged_checkpoint_is_not_counted`
 //!  J4. A replica keeps a checkpoint that stays useful if the active segment is damaged.
-//!                              test `a_checkpoint_before_the_last_segment_is_kept` in tests/replica/damaged.rs
-//!  J5. Two more stay for a rollback: the newest one from before `undo_seconds`, and the next one, which will follow it.
-//!      They limit `streams::dead_front` only. Trims and retention remove them with the records that they need.
-//!                              test `a_rollback_brings_deleted_streams_back` in tests/streams/dead_front.rs
+//!                              test `a_checkpoint_before_the_last_segment_is_kept` in
+//!                              tests/replica/damaged.rs
+//!  J5. Two more stay for a rollback: the newest one from before `undo_seconds`, and the next one,
+//!      which will follow it. They limit `streams::dead_front` only. Trims and retention remove
+//!      them with the records that they need.
+//!                              test `a_rollback_brings_deleted_streams_back` in
+//!                              tests/streams/dead_front.rs
 //!
-//! Crash: a checkpoint is whole or does not exist. Threads: one checkpoint at a time. Appends and background work
-//! continue.
+//! Crash: a checkpoint is whole or does not exist. Threads: one checkpoint at a time. Appends and
+//! background work continue.
 
 use std::io::{self, Write};
 
@@ -33,7 +40,8 @@ use crate::{ChangeError, CheckpointReader, IoFailure, Lsn, ReadError};
 
 /// Number of segment tables kept.
 const TABLES_KEPT: usize = CHECKPOINTS_KEPT_MIN;
-/// A checkpoint that found a full disk has the room of the reserve for this time, or until one is written.
+/// A checkpoint that found a full disk has the room of the reserve for this time, or until one is
+/// written.
 const RETRY_MS_MAX: u64 = 60_000;
 
 impl Maintenance {
@@ -88,8 +96,8 @@ impl Log {
     /// [`CheckpointReader::lsn`] on. Without a checkpoint this returns `None`: apply all records.
     ///
     /// # Errors
-    /// [`ReadError::Io`] if every checkpoint is damaged and the log no longer has its first record. Do not start with
-    /// an empty state: restore the directory.
+    /// [`ReadError::Io`] if every checkpoint is damaged and the log no longer has its first record.
+    /// Do not start with an empty state: restore the directory.
     pub fn newest_checkpoint(&self) -> Result<Option<CheckpointReader>, ReadError> {
         let shared = &self.shared;
         let (lsns, (found, notes)) = loop {
@@ -117,15 +125,15 @@ impl Log {
 }
 
 impl LogShared {
-    /// The start of the active segment of a replica, which may discard that whole segment if it is damaged. A trimmed log is
-    /// useless without a state from before it (J4).
+    /// The start of the active segment of a replica, which may discard that whole segment if it is
+    /// damaged. A trimmed log is useless without a state from before it (J4).
     fn certain_lsn(&self) -> Option<Lsn> {
         let last = self.segments.last().filter(|_| self.config.is_replica);
         last.map(|segment| segment.header.base_lsn)
     }
 
-    /// Records at or after this LSN are needed to restore from the checkpoints kept, except those for a rollback. Without
-    /// any checkpoint, none are.
+    /// Records at or after this LSN are needed to restore from the checkpoints kept, except those
+    /// for a rollback. Without any checkpoint, none are.
     pub(super) fn checkpoint_limit(&self, maintenance: &Maintenance) -> Lsn {
         let whole = || maintenance.whole_checkpoints();
         let certain = self.certain_lsn().and_then(|certain| whole().find(|lsn| *lsn <= certain));
@@ -240,8 +248,8 @@ impl LogShared {
         let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
         let failure = IoFailure::new("write", name, error);
         if failure.is_full() {
-            // Without checkpoints, nothing frees space. The next attempt gets the room of the reserve, and of those for a
-            // rollback.
+            // Without checkpoints, nothing frees space. The next attempt gets the room of the
+            // reserve, and of those for a rollback.
             let until_ms = self.disk.elapsed_ms() + RETRY_MS_MAX;
             self.scrub.reserve_taken_until_ms.fetch_max(until_ms, Ordering::SeqCst);
             let _ = remove_if_there(&*self.disk, RESERVE_FILE_NAME);
@@ -253,8 +261,8 @@ impl LogShared {
         if in_doubt { self.poisoned_by(failure) } else { ChangeError::NotTaken(failure) }
     }
 
-    /// Writes the engine's checkpoint if at least `due` sealed segments are missing from it. Only a failed sync of
-    /// the directory is an error.
+    /// Writes the engine's checkpoint if at least `due` sealed segments are missing from it. Only a
+    /// failed sync of the directory is an error.
     pub(crate) fn list_segments(
         &self,
         maintenance: &mut Maintenance,
@@ -264,7 +272,8 @@ impl LogShared {
         if sealed_end < maintenance.unlisted_segment.saturating_add(due) {
             return Ok(());
         }
-        // A derived header is not listed, so that every open searches for the real one until it is repaired.
+        // A derived header is not listed, so that every open searches for the real one until it is
+        // repaired.
         let is_listed = |segment: &&Arc<Segment>| !segment.header_is_derived;
         let all = self.segments.all();
         let entries: Vec<_> =
@@ -279,7 +288,8 @@ impl LogShared {
         let content = table::encode(&entries, &epochs);
         let header = self.checkpoint_header(Kind::Segments, lsn);
         let written = checkpoint::write(&*self.disk, header, &mut |out| out.write_all(&content));
-        // Without the checkpoint, the next open reads more files. The next segment triggers another attempt.
+        // Without the checkpoint, the next open reads more files. The next segment triggers another
+        // attempt.
         maintenance.unlisted_segment = next;
         match written {
             Ok(_) => {

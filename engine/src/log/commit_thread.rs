@@ -1,7 +1,9 @@
-//! The commit thread: writes batches that only tickets and buffered records wait for, several at a time.
+//! The commit thread: writes batches that only tickets and buffered records wait for, several at a
+//! time.
 //!
-//! Runs the loop around a [`WriteQueue`]. The committer decides what a completion means and which thread drives; its
-//! invariants hold here too. In a log without threads, the thread that waits for a ticket runs the loop.
+//! Runs the loop around a [`WriteQueue`]. The committer decides what a completion means and which
+//! thread drives; its invariants hold here too. In a log without threads, the thread that waits for
+//! a ticket runs the loop.
 //!
 //! Threads: one runs the loop.
 
@@ -29,7 +31,8 @@ impl CommitWaker {
         let _ = self.waker.set(waker);
     }
 
-    /// Wakes the thread if it sleeps. Reads the flag first: appenders then share its cache line while the thread is awake.
+    /// Wakes the thread if it sleeps. Reads the flag first: appenders then share its cache line
+    /// while the thread is awake.
     pub(crate) fn wake_sleeper(&self) {
         if self.sleeps.load(Ordering::SeqCst) && self.sleeps.swap(false, Ordering::SeqCst) {
             self.wake();
@@ -75,8 +78,8 @@ impl LogShared {
         }
     }
 
-    /// Runs the loop in the thread that waits for a ticket, for a log without threads. Ends when nothing is pending,
-    /// so that the next append can drive.
+    /// Runs the loop in the thread that waits for a ticket, for a log without threads. Ends when
+    /// nothing is pending, so that the next append can drive.
     pub(super) fn drive_inline(&self, commit: &Commit) -> Result<(), AppendError> {
         let mut inline = self.inline_queue.lock();
         let queue = inline.as_mut().expect("a log without threads has its queue here");
@@ -90,7 +93,8 @@ impl LogShared {
         commit.ended().expect("nothing is pending, so the batch has ended")
     }
 
-    /// Takes completed writes, and hands over others. Returns whether some are in flight. This thread then sleeps.
+    /// Takes completed writes, and hands over others. Returns whether some are in flight. This
+    /// thread then sleeps.
     fn run_round(&self, queue: &mut dyn WriteQueue, completions: &mut Vec<Completion>) -> bool {
         let mut ended = FinishedCommits::new(&self.replication_buffer);
         let mut state = self.lock_state();

@@ -1,17 +1,21 @@
 //! The append path: which thread writes a batch, and which threads it wakes.
 //!
 //! One thread at a time, the driver, hands writes to the disk:
-//!  - A thread that appends while no other thread drives writes its batch itself: a lone append needs no second thread.
-//!    Meanwhile the next batch fills. When the write is durable, the driver stops, and a thread that waits for the next batch
-//!    drives on.
-//!  - The commit thread writes batches that only tickets or buffered records wait for. It keeps several writes in flight.
+//!  - A thread that appends while no other thread drives writes its batch itself: a lone append
+//!    needs no second thread. Meanwhile the next batch fills. When the write is durable, the driver
+//!    stops, and a thread that waits for the next batch drives on.
+//!  - The commit thread writes batches that only tickets or buffered records wait for. It keeps
+//!    several writes in flight.
 //!
 //! Invariants
-//!  M1. At most one thread drives.                                          asserted in `start_driving`
-//!  M2. When the driver stops, nothing is pending, or a waiting thread was asked to write, or the commit thread was woken.
-//!      While writes are deferred, `start_write` wakes the commit thread.   `stop_driving`
-//!  M3. Commits are finished outside the lock, after the published `durable_lsn` covers them, and before any wait for the
-//!      disk. Queueing the next write comes first: waking many threads takes time, in which the disk would be idle.
+//!  M1. At most one thread drives.
+//!      asserted in `start_driving`
+//!  M2. When the driver stops, nothing is pending, or a waiting thread was asked to write, or the
+//!      commit thread was woken. While writes are deferred, `start_write` wakes the commit thread.
+//!      `stop_driving`
+//!  M3. Commits are finished outside the lock, after the published `durable_lsn` covers them, and
+//!      before any wait for the disk. Queueing the next write comes first: waking many threads
+//!      takes time, in which the disk would be idle.
 //!      test `a_durable_record_does_not_wait_for_the_next_segment` in tests/io_faults
 //! The model checker tests all of them in many interleavings: see `interleavings`.
 //!
@@ -34,8 +38,8 @@ use crate::wal::tail_cache::CachedBatch;
 use crate::wal::writer::{Placed, payload_bytes};
 use crate::{AppendError, IoFailure, Lsn, RECORD_BYTES_MAX};
 
-/// Gathering waits for at most this many threads. A larger group is faster in two halves: one is written while the
-/// other runs.
+/// Gathering waits for at most this many threads. A larger group is faster in two halves: one is
+/// written while the other runs.
 const GATHER_WAITERS_MAX: u32 = 32;
 /// Pause before a write that found the disk full is repeated.
 pub(super) const FULL_PAUSE: Duration = Duration::from_millis(100);
@@ -66,8 +70,8 @@ impl LogShared {
         Ok(first)
     }
 
-    /// Appends records without waiting until they are durable; may wait for room. With `refusals`, only if no more
-    /// records were refused since that count.
+    /// Appends records without waiting until they are durable; may wait for room. With `refusals`,
+    /// only if no more records were refused since that count.
     pub(crate) fn submit<R: AsRef<[u8]>>(
         &self,
         records: &[R],
@@ -79,7 +83,8 @@ impl LogShared {
         Ok((first, self.leave_pushed(state, true)))
     }
 
-    /// Like `submit`, but returns `None` if it would have to wait; see [`LogShared::wait_for_room`].
+    /// Like `submit`, but returns `None` if it would have to wait; see
+    /// [`LogShared::wait_for_room`].
     pub(crate) fn try_submit<R: AsRef<[u8]>>(
         &self,
         records: &[R],
@@ -92,8 +97,8 @@ impl LogShared {
         Ok(Some((first, self.leave_pushed(state, starts_write))))
     }
 
-    /// Like `try_submit`, for a thread that calls [`LogShared::end_append`] next, and writes the records there if no other
-    /// thread does.
+    /// Like `try_submit`, for a thread that calls [`LogShared::end_append`] next, and writes the
+    /// records there if no other thread does.
     pub(crate) fn try_append<R: AsRef<[u8]>>(
         &self,
         records: &[R],
@@ -139,7 +144,8 @@ impl LogShared {
         }
     }
 
-    /// Leaves records that were just pushed to the thread that writes. Wakes it only with `starts_write`.
+    /// Leaves records that were just pushed to the thread that writes. Wakes it only with
+    /// `starts_write`.
     fn leave_pushed(&self, state: StateGuard<'_>, starts_write: bool) -> Arc<Commit> {
         let commit = Arc::clone(state.writer.open_commit());
         let waits = starts_write && awaits_commit_thread(&state);
@@ -188,8 +194,8 @@ impl LogShared {
         Ok((turn, guard))
     }
 
-    /// Whether these records have to wait for the next segment: the rest of this one is left to operations on streams that
-    /// lead to free space.
+    /// Whether these records have to wait for the next segment: the rest of this one is left to
+    /// operations on streams that lead to free space.
     fn lacks_segment_for<R: AsRef<[u8]>>(
         &self,
         state: &State,
@@ -307,8 +313,8 @@ impl LogShared {
         self.stop_driving(state, ended);
     }
 
-    /// Makes one write, to get room in the queue when there is no commit to wait for. If another thread drives, only
-    /// lets it run.
+    /// Makes one write, to get room in the queue when there is no commit to wait for. If another
+    /// thread drives, only lets it run.
     fn drive_once<'a>(&'a self, mut state: StateGuard<'a>) {
         if state.driver == WritingThread::None {
             self.start_driving(&mut state, WritingThread::Appender);
@@ -351,7 +357,8 @@ impl LogShared {
         }
     }
 
-    /// Prepares a segment. If that fails, the records of the open batch are refused: they were never in the log.
+    /// Prepares a segment. If that fails, the records of the open batch are refused: they were
+    /// never in the log.
     pub(super) fn prepare_or_refuse<'a>(
         &'a self,
         state: StateGuard<'a>,
@@ -371,9 +378,9 @@ impl LogShared {
         state
     }
 
-    /// Waits briefly for threads that are about to append again, so that they join this batch. Waits for
-    /// `commit_delay_us` if that is set. Otherwise waits at most `GATHER_MAX`, and at most half as long as the last
-    /// write took.
+    /// Waits briefly for threads that are about to append again, so that they join this batch.
+    /// Waits for `commit_delay_us` if that is set. Otherwise waits at most `GATHER_MAX`, and at
+    /// most half as long as the last write took.
     fn gather<'a>(&'a self, mut state: StateGuard<'a>) -> StateGuard<'a> {
         if self.config.commit_delay_us > 0 {
             drop(state);
@@ -531,7 +538,8 @@ pub(crate) fn check_open(state: &State) -> Result<(), AppendError> {
     state.writer.poison.clone().map_or(Ok(()), Err)
 }
 
-/// Checks that the log takes records. With `refusals`, also that no more records were refused since that count.
+/// Checks that the log takes records. With `refusals`, also that no more records were refused since
+/// that count.
 pub(super) fn check_taken(state: &State, refusals: Option<u64>) -> Result<(), AppendError> {
     check_open(state)?;
     if !state.writer.leads() {

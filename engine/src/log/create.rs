@@ -1,7 +1,8 @@
-//! Checks and locks a directory before its log is opened, and creates a new log. One process at a time writes to it.
+//! Checks and locks a directory before its log is opened, and creates a new log. One process at a
+//! time writes to it.
 //!
-//! Crash: the kernel releases the lock of a process that dies. Its last writes may still be in flight, so [`take_lock`]
-//! waits for them.
+//! Crash: the kernel releases the lock of a process that dies. Its last writes may still be in
+//! flight, so [`take_lock`] waits for them.
 
 use std::any::Any;
 use std::io;
@@ -14,16 +15,16 @@ use crate::format::{Superblock, file_name, parse_file_name};
 use crate::sync::thread;
 use crate::{Config, Fault, IoFailure, Lsn, OpenError};
 
-/// Number of attempts. A reader that checks whether the log is locked holds the lock for a moment, and a killed process
-/// until the kernel has ended it.
+/// Number of attempts. A reader that checks whether the log is locked holds the lock for a moment,
+/// and a killed process until the kernel has ended it.
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
-/// Writes may be in flight to this many of the newest segments: one that is prepared, one that is written, one that
-/// was just finished.
+/// Writes may be in flight to this many of the newest segments: one that is prepared, one that is
+/// written, one that was just finished.
 const WRITTEN_MAX: usize = 3;
 
-/// Whether the directory holds a log. If it holds none, returns an error unless `create` is set and there are no
-/// other files.
+/// Whether the directory holds a log. If it holds none, returns an error unless `create` is set and
+/// there are no other files.
 pub(super) fn check_directory(disk: &dyn Disk, create: bool) -> Result<bool, OpenError> {
     if disk.open(FILE_NAME, Access::Read).is_ok() {
         return Ok(true);

@@ -1,16 +1,23 @@
-//! Opens a replica whose log is damaged or has lost durable records, without the part behind the damage.
+//! Opens a replica whose log is damaged or has lost durable records, without the part behind the
+//! damage.
 //!
-//! Decides when that is allowed. It changes only the superblock: a cut where the whole part of the log ends, and a
-//! note that records are missing. Files behind the cut are set aside, never overwritten (`recovery::cut`). The
-//! replication crate decides what a replica with missing records may do.
+//! Decides when that is allowed. It changes only the superblock: a cut where the whole part of the
+//! log ends, and a note that records are missing. Files behind the cut are set aside, never
+//! overwritten (`recovery::cut`). The replication crate decides what a replica with missing records
+//! may do.
 //!
 //! Invariants
 //!  G1. Only a replica is opened like this, and only if asked to: others may have the records.
-//!                       test `damage_is_not_discarded_without_permission` in tests/replica/damaged.rs
+//!                       test `damage_is_not_discarded_without_permission` in
+//!                       tests/replica/damaged.rs
 //!  G2. The note is written in the same change as the cut, and stays until it is cleared.
-//!                                            test `a_power_cut_at_every_operation_of_discarding_damage` in the same file
+//!                                            test
+//!                                            `a_power_cut_at_every_operation_of_discarding_damage`
+//!                                            in the same file
 //!  G3. An unreadable block counts as damage only after 10 s, and only if other blocks can be read.
-//!                                                             test `a_short_read_failure_loses_nothing` in the same file
+//!                                                             test
+//!                                                             `a_short_read_failure_loses_nothing`
+//!                                                             in the same file
 //!
 //! Crash: the damaged log, or the cut that the next open finishes.
 
@@ -28,8 +35,8 @@ use crate::recovery::{Examined, verdict_of};
 use crate::sync::Arc;
 use crate::{IoFailure, Lsn, OpenError};
 
-/// Unreadable blocks are retried for this long. Other replicas may use the same storage: if all of them discarded
-/// records because of one short failure, no replica would have them.
+/// Unreadable blocks are retried for this long. Other replicas may use the same storage: if all of
+/// them discarded records because of one short failure, no replica would have them.
 const DOUBT_MS: u64 = 10_000;
 /// Pause between two attempts.
 const DOUBT_PAUSE: Duration = Duration::from_secs(2);
@@ -37,7 +44,8 @@ const DOUBT_PAUSE: Duration = Duration::from_secs(2);
 const DOUBT_MS_MAX: u64 = 60_000;
 
 impl Opening {
-    /// Examines the directory, and repeats that while records would be discarded only because blocks cannot be read.
+    /// Examines the directory, and repeats that while records would be discarded only because
+    /// blocks cannot be read.
     pub(super) fn examine_until_sure(&mut self) -> Result<(Vec<Entry>, Examined), OpenError> {
         let disk = Arc::clone(&self.disk);
         let mut look = self.examine_directory()?;
@@ -64,8 +72,8 @@ impl Opening {
         Ok(look)
     }
 
-    /// Records a cut behind the whole part of the log, so that the rest is discarded. Returns false, and changes
-    /// nothing, if that is not allowed or would not help.
+    /// Records a cut behind the whole part of the log, so that the rest is discarded. Returns
+    /// false, and changes nothing, if that is not allowed or would not help.
     pub(super) fn give_up_damage(
         &mut self,
         found: &Examined,
@@ -87,7 +95,8 @@ impl Opening {
         Ok(true)
     }
 
-    /// The cut behind which damage is discarded, or `None` if that is not allowed or would not help.
+    /// The cut behind which damage is discarded, or `None` if that is not allowed or would not
+    /// help.
     fn place_of_damage(
         &self,
         superblock: &Superblock,
@@ -104,8 +113,9 @@ impl Opening {
             Some(last) if last.is_sealed() => (end.segment + 1, 0, end.lsn),
             Some(_) => (end.segment, end.offset, end.lsn),
         };
-        // Without a state that covers the trimmed records, the rest of the log is useless to its embedder. A state
-        // that came from another replica may cover records that this log does not have yet.
+        // Without a state that covers the trimmed records, the rest of the log is useless to its
+        // embedder. A state that came from another replica may cover records that this log does not
+        // have yet.
         let is_useful =
             |at| (superblock.first_lsn..=lsn).contains(&at) || at == superblock.beginning.state_lsn;
         let has_state = entries.iter().any(

@@ -1,18 +1,22 @@
-//! Background work of an open log: prepares the next segment, seals finished ones, and stores the watermark. `retention`
-//! drops old segments, and `watch` checks that the directory is still in its place.
+//! Background work of an open log: prepares the next segment, seals finished ones, and stores the
+//! watermark. `retention` drops old segments, and `watch` checks that the directory is still in its
+//! place.
 //!
-//! Owns the superblock, the watermark, and all files besides the active segment. Does not touch a segment that
-//! batches are written to.
+//! Owns the superblock, the watermark, and all files besides the active segment. Does not touch a
+//! segment that batches are written to.
 //!
 //! Invariants
-//!  N1. A segment gets its name after all its bytes are written and synced. The writer gets it after the directory is synced.
-//!  N2. A segment is sealed only after everything in it is durable.         `first_unfinished_segment`
+//!  N1. A segment gets its name after all its bytes are written and synced. The writer gets it
+//!      after the directory is synced.
+//!  N2. A segment is sealed only after everything in it is durable. `first_unfinished_segment`
 //!  N4. A file is recycled only if no reader has it open, in this process or another.
-//!  N6. A segment is sealed only after the next one has started for good. If the header of the next one gets lost, the log
-//!      continues in this one.                test `a_segment_is_sealed_after_the_next_header_is_durable` in committer/tests.rs
+//!  N6. A segment is sealed only after the next one has started for good. If the header of the next
+//!      one gets lost, the log continues in this one.
+//!      test `a_segment_is_sealed_after_the_next_header_is_durable` in committer/tests.rs
 //!
-//! Crash: a temporary file, an unused prepared segment, a segment without a footer, or a dropped segment that still
-//! has its name. The next open handles each of them. Threads: one at a time, under `LogShared::maintenance`.
+//! Crash: a temporary file, an unused prepared segment, a segment without a footer, or a dropped
+//! segment that still has its name. The next open handles each of them. Threads: one at a time,
+//! under `LogShared::maintenance`.
 
 use std::io;
 use std::time::Duration;
@@ -38,15 +42,15 @@ use crate::{ChangeError, IoFailure, LogPosition, is_of_the_medium};
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// Longest pause between two rounds while nothing is appended.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The engine's checkpoint is written again when this many sealed segments are missing from it. An open reads the
-/// headers of those.
+/// The engine's checkpoint is written again when this many sealed segments are missing from it. An
+/// open reads the headers of those.
 const TABLE_SEGMENTS: u64 = 16;
 /// The same limit when the log is closed.
 const TABLE_SEGMENTS_AT_CLOSE: u64 = 4;
 /// Zeros are written in pieces of this size.
 const ZERO_BYTES: usize = 1 << 20;
-/// While records are appended, writing zeros takes a quarter of the disk's time. Otherwise appends would wait for a
-/// whole segment. This is the longest pause, because other changes wait too.
+/// While records are appended, writing zeros takes a quarter of the disk's time. Otherwise appends
+/// would wait for a whole segment. This is the longest pause, because other changes wait too.
 const ZERO_PAUSE_MAX: Duration = Duration::from_millis(4);
 /// The longest header block, and the shortest segment.
 const HEADER_BLOCK_MAX: usize = 64 << 10;
@@ -57,7 +61,8 @@ impl LogShared {
         let _guard = self.poison_on_panic();
         let idle_pause = self.look_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX);
         while !self.threads.is_stopping() {
-            // Rounds continue while nothing is appended: records get old, names get lost, and a full disk gets room.
+            // Rounds continue while nothing is appended: records get old, names get lost, and a
+            // full disk gets room.
             self.threads.background.wait_timeout(idle_pause);
             self.threads.background.take();
             while !self.threads.is_stopping() && self.run_maintenance() {
@@ -84,7 +89,8 @@ impl LogShared {
         }
         if std::mem::take(&mut maintenance.consumers_pending) {
             let truncations = maintenance.superblock.current().truncations;
-            // Otherwise they move when they are opened. After several truncations that is to the oldest record.
+            // Otherwise they move when they are opened. After several truncations that is to the
+            // oldest record.
             let _ = consumer_files::note_truncation(&*self.disk, self.log_id, &truncations);
         }
         let done = self
@@ -131,8 +137,8 @@ impl LogShared {
     pub(crate) fn prepare_segment_of(&self, bytes: u64) -> Result<(), IoFailure> {
         use std::sync::atomic::Ordering::SeqCst;
         let is_there = || {
-            // While the writing thread waits here, the disk answers only the background work. Use those answers, so that
-            // the stall check does not poison the log.
+            // While the writing thread waits here, the disk answers only the background work. Use
+            // those answers, so that the stall check does not poison the log.
             self.watch.answered_ms.fetch_max(self.watch.maintained_ms.load(SeqCst), SeqCst);
             self.lock_state().writer.has_next_segment(bytes)
         };
@@ -148,9 +154,9 @@ impl LogShared {
         self.prepare(&mut maintenance, bytes)
     }
 
-    /// Prepares the next segment between two steps of other work, so that appends wait for one step at most. If there
-    /// is no room, the next append that needs the segment reports it. A segment of another length was prepared for
-    /// data of another replica.
+    /// Prepares the next segment between two steps of other work, so that appends wait for one step
+    /// at most. If there is no room, the next append that needs the segment reports it. A segment
+    /// of another length was prepared for data of another replica.
     pub(super) fn prepare_ahead(&self, maintenance: &mut Maintenance) {
         if !self.lock_state().writer.has_prepared() {
             let _ = self.prepare(maintenance, self.config.segment_bytes);
@@ -222,8 +228,9 @@ impl LogShared {
         Ok(file)
     }
 
-    /// Renames the file of a dropped segment for reuse. If another process still reads the file, a new one is made.
-    /// The old header is cleared first, so that a reader that opens the file now notices the change.
+    /// Renames the file of a dropped segment for reuse. If another process still reads the file, a
+    /// new one is made. The old header is cleared first, so that a reader that opens the file now
+    /// notices the change.
     fn take_spare(
         &self,
         maintenance: &mut Maintenance,
@@ -278,8 +285,8 @@ impl LogShared {
         Ok(file)
     }
 
-    /// Whether the new segment, with `zeroed` bytes written, is less than twice as far as the log is in the current
-    /// one.
+    /// Whether the new segment, with `zeroed` bytes written, is less than twice as far as the log
+    /// is in the current one.
     fn is_late(&self, zeroed: u64, bytes: u64) -> bool {
         let filled = self.has_threads.then(|| self.lock_state().writer.filled()).flatten();
         // Without threads, and before the first segment, an append waits for it.
@@ -288,8 +295,8 @@ impl LogShared {
         })
     }
 
-    /// Syncs the directory. A failure is final: it is unknown which names are durable, and a second sync would
-    /// succeed without making them so.
+    /// Syncs the directory. A failure is final: it is unknown which names are durable, and a second
+    /// sync would succeed without making them so.
     pub(crate) fn sync_directory(&self) -> io::Result<()> {
         self.disk.sync_directory().inspect_err(|error| {
             let error = io::Error::new(error.kind(), error.to_string());
@@ -321,7 +328,8 @@ impl LogShared {
         let (zone, trailer) = footer(header, &extent, &index);
         let trailer_start = zone.len() - to_usize(u64::from(header.block_bytes));
         let write = |file: &dyn DiskFile| {
-            // A recycled file has old data there, and the segment must be the same on every replica.
+            // A recycled file has old data there, and the segment must be the same on every
+            // replica.
             for (offset, length) in pieces(extent.end_offset..header.data_end(), ZERO_BYTES) {
                 file.write_durable_at(&Aligned::zeroed(length), offset)?;
             }
@@ -344,7 +352,8 @@ impl LogShared {
         Ok(())
     }
 
-    /// Stores the durable LSN in the watermark. Returns true if the watermark itself is not durable yet.
+    /// Stores the durable LSN in the watermark. Returns true if the watermark itself is not durable
+    /// yet.
     fn note_watermark(&self, maintenance: &mut Maintenance) -> Result<bool, IoFailure> {
         let LogPosition { lsn: durable_lsn, link: checksum, .. } = self.lock_state().writer.durable;
         let moved = durable_lsn != maintenance.noted_lsn;
@@ -359,7 +368,8 @@ impl LogShared {
             commit_lsn: self.commit_lsn().min(durable_lsn),
             checksum,
         };
-        // While appends continue, their syncs also make the watermark durable. At rest it is synced.
+        // While appends continue, their syncs also make the watermark durable. At rest it is
+        // synced.
         let written = maintenance.watermark.write(watermark, !moved);
         written.map_err(|error| {
             IoFailure::new("write", crate::directory::watermark::FILE_NAME, error)
@@ -371,8 +381,8 @@ impl LogShared {
         Ok(moved)
     }
 
-    /// The last steps of closing: writes the engine's checkpoint if that makes the next open faster, and the
-    /// watermark.
+    /// The last steps of closing: writes the engine's checkpoint if that makes the next open
+    /// faster, and the watermark.
     pub(crate) fn finish_maintenance(&self) -> Result<(), IoFailure> {
         let mut maintenance = self.lock_maintenance_in_time()?;
         let mut finish = || {
@@ -416,8 +426,8 @@ impl LogShared {
         Ok(maintenance)
     }
 
-    /// Checks that the log may be changed. Call it while holding `maintenance`: a log that is being closed waits for that
-    /// lock before it releases the directory.
+    /// Checks that the log may be changed. Call it while holding `maintenance`: a log that is being
+    /// closed waits for that lock before it releases the directory.
     pub(crate) fn check_poison(&self) -> Result<(), ChangeError> {
         self.check_health().map_err(ChangeError::Poisoned)?;
         if self.lock_state().closed { Err(ChangeError::Closed) } else { Ok(()) }

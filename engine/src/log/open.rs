@@ -2,8 +2,8 @@
 //!
 //! An open reads first: examine, lock, read, decide. Only then it changes the directory.
 //!
-//! Crash: at any point, the next open finds the same records. A directory without a finished superblock is created
-//! again.
+//! Crash: at any point, the next open finds the same records. A directory without a finished
+//! superblock is created again.
 
 use std::any::Any;
 use std::path::Path;
@@ -102,8 +102,8 @@ pub(super) struct Opening {
 }
 
 impl Opening {
-    /// Finds the end of the log, makes it final, and stores the epoch of this open. `starts` is added to the number
-    /// of opens.
+    /// Finds the end of the log, makes it final, and stores the epoch of this open. `starts` is
+    /// added to the number of opens.
     pub(super) fn recover(
         &mut self,
         created: bool,
@@ -132,7 +132,8 @@ impl Opening {
         }
         let inflight_bytes_max = self.config.inflight_bytes_max as u64;
         let counts_age = self.config.counts_age();
-        // A log without a stored horizon starts with the time of its last batch, or with the current time.
+        // A log without a stored horizon starts with the time of its last batch, or with the
+        // current time.
         let age_horizon_ms = if found.end.time_ms > 0 { found.end.time_ms } else { disk.now_ms() };
         let end_lsn = found.end.lsn;
         self.superblock.change(|superblock| {
@@ -218,7 +219,8 @@ impl Opening {
         }
     }
 
-    /// Whether the log starts an epoch by itself. A replica does so only to append the kept records of a split batch.
+    /// Whether the log starts an epoch by itself. A replica does so only to append the kept records
+    /// of a split batch.
     fn starts_epoch(&self) -> bool {
         !self.config.is_replica || self.superblock.current().restore.end_lsn > Lsn::NONE
     }
@@ -245,8 +247,8 @@ impl Opening {
         Ok(())
     }
 
-    /// Checks that the kept records of a split batch can be appended again. If not, the open fails before it changes
-    /// anything.
+    /// Checks that the kept records of a split batch can be appended again. If not, the open fails
+    /// before it changes anything.
     fn check_restore(&self, end_lsn: Lsn) -> Result<(), OpenError> {
         let Superblock { restore, log_id, .. } = *self.superblock.current();
         if end_lsn < restore.end_lsn {

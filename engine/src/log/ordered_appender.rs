@@ -1,10 +1,10 @@
 //! Appends batches in an order that also holds when the disk is full.
 //!
-//! A refused batch is not in the log, but a later batch, submitted before the refusal was known, could be.
-//! [`OrderedAppender`] refuses those.
+//! A refused batch is not in the log, but a later batch, submitted before the refusal was known,
+//! could be. [`OrderedAppender`] refuses those.
 //!
-//! Invariant: the log holds the records of one handle up to some point, without a gap. Threads: use a handle from one
-//! thread at a time to keep its order.
+//! Invariant: the log holds the records of one handle up to some point, without a gap. Threads: use
+//! a handle from one thread at a time to keep its order.
 
 use std::sync::{Arc, OnceLock};
 
@@ -14,8 +14,10 @@ use super::{Buffered, Log, Ticket, run_of};
 use crate::format::ProducerRun;
 use crate::{AppendError, Lsn};
 
-/// Appends records that depend on earlier ones; see [`Log::in_order`]. A clone has the errors so far.
-/// Later, records that the log refuses end both handles; any other error ends only the handle whose call failed.
+/// Appends records that depend on earlier ones; see [`Log::in_order`]. A clone has the errors so
+/// far.
+/// Later, records that the log refuses end both handles; any other error ends only the handle whose
+/// call failed.
 #[derive(Clone, Debug)]
 pub struct OrderedAppender {
     shared: Arc<LogShared>,
@@ -25,10 +27,10 @@ pub struct OrderedAppender {
 }
 
 impl Log {
-    /// Returns a handle for submitting several batches in order, or for buffering records. After an error, or after
-    /// the log refused records (for example because the disk was full), the handle refuses everything with the same
-    /// error. So the log never holds a later batch without an earlier one. To continue, take a new handle and start
-    /// with the first refused record.
+    /// Returns a handle for submitting several batches in order, or for buffering records. After an
+    /// error, or after the log refused records (for example because the disk was full), the handle
+    /// refuses everything with the same error. So the log never holds a later batch without an
+    /// earlier one. To continue, take a new handle and start with the first refused record.
     #[must_use]
     pub fn in_order(&self) -> OrderedAppender {
         let refusals = self.shared.lock_state().refusals;
@@ -58,9 +60,9 @@ impl OrderedAppender {
         self.submit(records, &[run_of(producer_id, first_sequence, records.len())?])
     }
 
-    /// Like [`OrderedAppender::submit_batch`], but never blocks: returns `None` if the log has no room until the disk
-    /// has answered, or if a truncation is in progress. Wait with [`Log::wait_for_room`] in another thread, then try
-    /// again.
+    /// Like [`OrderedAppender::submit_batch`], but never blocks: returns `None` if the log has no
+    /// room until the disk has answered, or if a truncation is in progress. Wait with
+    /// [`Log::wait_for_room`] in another thread, then try again.
     ///
     /// # Errors
     /// As for [`OrderedAppender::submit_batch`].
@@ -71,7 +73,8 @@ impl OrderedAppender {
         self.try_submit(records, &[])
     }
 
-    /// Like [`OrderedAppender::submit_batch_as`], but never blocks; see [`OrderedAppender::try_submit_batch`].
+    /// Like [`OrderedAppender::submit_batch_as`], but never blocks; see
+    /// [`OrderedAppender::try_submit_batch`].
     ///
     /// # Errors
     /// As for [`OrderedAppender::submit_batch`].
@@ -84,8 +87,8 @@ impl OrderedAppender {
         self.try_submit(records, &[run_of(producer_id, first_sequence, records.len())?])
     }
 
-    /// Like [`OrderedAppender::submit_batch`], for async code: waits only for room, and returns a ticket that can be
-    /// awaited. Await this before the next submission, which keeps the order.
+    /// Like [`OrderedAppender::submit_batch`], for async code: waits only for room, and returns a
+    /// ticket that can be awaited. Await this before the next submission, which keeps the order.
     ///
     /// ```
     /// # use cairnlog_engine::{AppendError, Log};

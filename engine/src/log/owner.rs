@@ -1,7 +1,7 @@
 //! Ends an open log: makes its records durable, stops its threads, and releases the directory.
 //!
-//! All clones of a [`Log`](super::Log) share one [`Owner`]. The first `close` ends the log, or else the drop of the last
-//! clone. Tickets, readers and appenders do not keep a log open.
+//! All clones of a [`Log`](super::Log) share one [`Owner`]. The first `close` ends the log, or else
+//! the drop of the last clone. Tickets, readers and appenders do not keep a log open.
 //!
 //! Threads: any; the log ends once.
 
@@ -62,7 +62,8 @@ impl Owner {
         self.shared.lock_state().writer.handle_closing();
         let synced = self.shared.sync_at_close();
         self.shared.lock_state().closed = true;
-        // Other threads may have appended in between, and the thread that writes for them is about to end.
+        // Other threads may have appended in between, and the thread that writes for them is about
+        // to end.
         let synced = synced.and(self.shared.sync_at_close());
         self.shared.threads.stop();
         self.shared.scrub.signal.raise();
@@ -94,7 +95,8 @@ impl Drop for Owner {
         let here = thread::current().id();
         let is_own = self.threads.lock().iter().any(|thread| thread.thread().id() == here);
         if is_own {
-            // A waker that this thread called had the last clone. The thread cannot wait for its own end.
+            // A waker that this thread called had the last clone. The thread cannot wait for its
+            // own end.
             let rest = Owner::new(Arc::clone(&self.shared));
             *rest.threads.lock() = std::mem::take(&mut *self.threads.lock());
             let ending = thread::Builder::new().name("cairnlog-end".to_owned());
@@ -107,8 +109,8 @@ impl Drop for Owner {
 }
 
 impl LogShared {
-    /// Joins a thread that was told to end. If the disk does not answer, or `is_left` returns true, the thread is
-    /// left alone: it keeps what it uses, including the lock on the directory.
+    /// Joins a thread that was told to end. If the disk does not answer, or `is_left` returns true,
+    /// the thread is left alone: it keeps what it uses, including the lock on the directory.
     pub(crate) fn join_in_time(
         &self,
         thread: JoinHandle<()>,
@@ -131,9 +133,10 @@ impl LogShared {
         Ok(())
     }
 
-    /// Releases the lock on the directory. In a poisoned log, an appending thread may still be inside a write, which
-    /// must not land in a log that was opened again: the lock is then released with the last user of the log. (The
-    /// commit thread has ended, and its queue has waited for its writes.)
+    /// Releases the lock on the directory. In a poisoned log, an appending thread may still be
+    /// inside a write, which must not land in a log that was opened again: the lock is then
+    /// released with the last user of the log. (The commit thread has ended, and its queue has
+    /// waited for its writes.)
     fn unlock_directory(&self) {
         let driver = self.lock_state().driver;
         if driver == WritingThread::None && !self.watch.is_stalled.load(Ordering::SeqCst) {

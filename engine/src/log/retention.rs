@@ -1,18 +1,23 @@
 //! Drops old segments, by retention and on request, and lists what was dropped.
 //!
-//! Followers that need a segment, the oldest checkpoint kept, and a checkpoint that is being written keep it. Consumers keep
-//! it from being trimmed, but not from retention.
+//! Followers that need a segment, the oldest checkpoint kept, and a checkpoint that is being
+//! written keep it. Consumers keep it from being trimmed, but not from retention.
 //!
 //! Invariants
-//!  N3. The trim point is durable in both copies of the superblock before a file is dropped. The active segment is never
-//!      dropped.
+//!  N3. The trim point is durable in both copies of the superblock before a file is dropped. The
+//!      active segment is never dropped.
 //!  N5. A replica drops only committed records, and keeps the last committed one.
-//!                                          test `a_replica_trims_only_what_is_committed` in tests/replica/keeping.rs
-//!  N7. After a jump of the clock, no record is dropped more than an hour early. A replica counts time from the newest
-//!      record, which has the leader's time.        test `d17_a_jump_forward_drops_nothing` in tests/clock.rs, test
-//!                                          `a_replica_with_a_wrong_clock_drops_nothing_early` in tests/replica/keeping.rs
+//!                                          test `a_replica_trims_only_what_is_committed` in
+//!                                          tests/replica/keeping.rs
+//!  N7. After a jump of the clock, no record is dropped more than an hour early. A replica counts
+//!      time from the newest record, which has the leader's time.
+//!      test `d17_a_jump_forward_drops_nothing` in tests/clock.rs, test
+//!                                          `a_replica_with_a_wrong_clock_drops_nothing_early` in
+//!                                          tests/replica/keeping.rs
 //!  A1. No record is taken for older than it is, whatever any wall clock shows.
-//!                                                       test `records_that_are_dated_ahead_are_dropped` in tests/clock.rs
+//!                                                       test
+//!                                                       `records_that_are_dated_ahead_are_dropped`
+//!                                                       in tests/clock.rs
 //!
 //! Threads: the holder of `maintenance`.
 
@@ -38,7 +43,8 @@ use crate::{ChangeError, IoFailure, Lsn, LsnRange};
 const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
 /// The age horizon is stored each time it has advanced by this much.
 const HORIZON_STEP_MS: u64 = 5 * 60 * 1000;
-/// Maximum number of entries that wait for [`Log::take_dropped`](crate::Log::take_dropped). Older ones are removed.
+/// Maximum number of entries that wait for [`Log::take_dropped`](crate::Log::take_dropped). Older
+/// ones are removed.
 const DROPPED_MAX: usize = 64;
 
 /// Why records were dropped.
@@ -51,7 +57,8 @@ pub enum DropReason {
     RetainSeconds,
     /// [`Log::trim`](crate::Log::trim) was called.
     Trim,
-    /// They were deleted, expired or trimmed in their streams; see [`Config::undo_seconds`](crate::Config::undo_seconds).
+    /// They were deleted, expired or trimmed in their streams; see
+    /// [`Config::undo_seconds`](crate::Config::undo_seconds).
     Dead,
 }
 
@@ -82,7 +89,8 @@ pub struct Dropped {
     pub reason: DropReason,
 }
 
-/// What was dropped since the last call of [`Log::take_dropped`](crate::Log::take_dropped), oldest first.
+/// What was dropped since the last call of [`Log::take_dropped`](crate::Log::take_dropped), oldest
+/// first.
 #[derive(Debug, Default)]
 pub(crate) struct DroppedList(Mutex<VecDeque<Dropped>>);
 
@@ -111,7 +119,8 @@ impl DroppedList {
     }
 }
 
-/// The first segment that a follower needs, and how many bytes may be kept for followers beyond retention and trims.
+/// The first segment that a follower needs, and how many bytes may be kept for followers beyond
+/// retention and trims.
 #[derive(Debug)]
 pub(crate) struct FollowerRetention {
     segment: AtomicU64,
@@ -151,8 +160,8 @@ impl FollowerRetention {
 pub(crate) struct CheckpointTurn {
     /// Taken before any other lock.
     pub(crate) turn: Mutex<()>,
-    /// The LSN of the checkpoint that is being written: records from this LSN on stay. The greatest number if there
-    /// is none.
+    /// The LSN of the checkpoint that is being written: records from this LSN on stay. The greatest
+    /// number if there is none.
     pub(crate) pending_lsn: AtomicU64,
     /// A rollback reaches back to this LSN at least. 0 until that is known.
     pub(crate) undo_lsn: AtomicU64,
@@ -175,15 +184,16 @@ impl Default for CheckpointTurn {
     }
 }
 
-/// Segments that are dated ahead of now, because a clock was wrong: by their number, when each was first seen sealed, by the
-/// clock that never jumps. Later records get the same date, so retention by age would keep all of them until that time has
-/// come. Instead, their age counts from that moment.
+/// Segments that are dated ahead of now, because a clock was wrong: by their number, when each was
+/// first seen sealed, by the clock that never jumps. Later records get the same date, so retention
+/// by age would keep all of them until that time has come. Instead, their age counts from that
+/// moment.
 #[derive(Debug, Default)]
 pub(crate) struct DatedAhead(Mutex<BTreeMap<u64, u64>>);
 
 impl DatedAhead {
-    /// Finds sealed segments with a date after `latest_ms`. Returns the numbers of those that were seen more than
-    /// `retain_ms` ago.
+    /// Finds sealed segments with a date after `latest_ms`. Returns the numbers of those that were
+    /// seen more than `retain_ms` ago.
     pub(crate) fn older_than(
         &self,
         retain_ms: u64,
@@ -248,14 +258,15 @@ impl LogShared {
         Ok(())
     }
 
-    /// The time up to which retention by age trusts the wall clock: at most the last horizon, plus twice the time
-    /// that has really passed, plus one hour. After a jump ahead, no record is dropped early, and the horizon catches
-    /// up at double speed.
+    /// The time up to which retention by age trusts the wall clock: at most the last horizon, plus
+    /// twice the time that has really passed, plus one hour. After a jump ahead, no record is
+    /// dropped early, and the horizon catches up at double speed.
     fn age_horizon_ms(&self, maintenance: &Maintenance) -> u64 {
         let passed_ms = self.disk.elapsed_ms().saturating_sub(maintenance.clock_checked_ms);
         let newest_ms = || self.segments.last().map_or(0, |segment| segment.extent().last_time_ms);
         let believed_ms = match maintenance.superblock.current().age_horizon_ms {
-            // The first limit for ages starts with the time of the newest batch, or with the current time.
+            // The first limit for ages starts with the time of the newest batch, or with the
+            // current time.
             0 => Some(newest_ms()).filter(|time_ms| *time_ms > 0).unwrap_or_else(|| self.now_ms()),
             stored_ms => stored_ms,
         };
@@ -269,9 +280,9 @@ impl LogShared {
         self.age_horizon_ms(&maintenance).min(self.time_of_leader(&mut maintenance))
     }
 
-    /// The latest present time that the records prove, by the clock of the leader that wrote the newest one. The own
-    /// clock only adds the time that has passed since. Without replication, both clocks are the same, and there is no
-    /// limit.
+    /// The latest present time that the records prove, by the clock of the leader that wrote the
+    /// newest one. The own clock only adds the time that has passed since. Without replication,
+    /// both clocks are the same, and there is no limit.
     fn time_of_leader(&self, maintenance: &mut Maintenance) -> u64 {
         if !self.config.is_replica {
             return u64::MAX;
@@ -289,8 +300,8 @@ impl LogShared {
         self.config.counts_age() || self.limits.lock().1.is_some()
     }
 
-    /// Changes the superblock, and stores the age horizon with it. The hour of tolerance is left out: each change
-    /// would add another one.
+    /// Changes the superblock, and stores the age horizon with it. The hour of tolerance is left
+    /// out: each change would add another one.
     pub(super) fn note_horizon(
         &self,
         maintenance: &mut Maintenance,
@@ -314,13 +325,15 @@ impl LogShared {
     /// Segments with records at or after this LSN are not dropped.
     fn trim_limit(&self, maintenance: &Maintenance) -> Lsn {
         let committed_lsn = if self.config.is_replica {
-            // Keep the last committed record. Everything before it is committed, batches without records included, so
-            // that the point where another log diverges is among the segments kept.
+            // Keep the last committed record. Everything before it is committed, batches without
+            // records included, so that the point where another log diverges is among the segments
+            // kept.
             Lsn::new(self.commit_lsn().get().saturating_sub(1))
         } else {
             Lsn::MAX
         };
-        // With one checkpoint only, a damaged one can be replaced by reading the log from its first record.
+        // With one checkpoint only, a damaged one can be replaced by reading the log from its first
+        // record.
         let is_complete = self.segments.first().is_none_or(|s| s.header.base_lsn == Lsn::FIRST);
         let needed = if is_complete { CHECKPOINTS_KEPT_MIN } else { 1 };
         if self.config.trim_needs_checkpoint && maintenance.whole_checkpoints().count() < needed {
@@ -330,8 +343,8 @@ impl LogShared {
         self.checkpoint_limit(maintenance).min(pending_checkpoint_lsn).min(committed_lsn)
     }
 
-    /// Drops whole segments that end at or before `lsn`. Returns the new first LSN. The caller knows what others need of
-    /// dead records.
+    /// Drops whole segments that end at or before `lsn`. Returns the new first LSN. The caller
+    /// knows what others need of dead records.
     pub(crate) fn trim_for(&self, lsn: Lsn, reason: DropReason) -> Result<Lsn, ChangeError> {
         let mut maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
         let durable_lsn = self.progress.durable_lsn();
@@ -415,7 +428,8 @@ impl LogShared {
         let unread = segment.retire();
         let spare = segment.number();
         let keep = || -> io::Result<bool> {
-            // Readers of other processes have locked it. This lock lasts until the file has its new name.
+            // Readers of other processes have locked it. This lock lasts until the file has its new
+            // name.
             let file = self.disk.open(name, Access::Write)?;
             let is_unread = file.try_lock_exclusive()?;
             if is_unread {

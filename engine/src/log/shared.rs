@@ -1,10 +1,12 @@
 //! The state that all parts of an open log share, and the signals of its threads.
 //!
-//! Holds no logic besides small accessors. The append path is in `committer`, background work in `maintenance`.
+//! Holds no logic besides small accessors. The append path is in `committer`, background work in
+//! `maintenance`.
 //!
-//! Locks are taken in this order: the checkpoint's turn, the scrub's turn, `maintenance`, `state`, then the locks
-//! inside segments, the tail cache and the progress. The thread that writes a batch holds neither `maintenance` nor
-//! `state` meanwhile. `maintenance` is held while segments are prepared, sealed and dropped.
+//! Locks are taken in this order: the checkpoint's turn, the scrub's turn, `maintenance`, `state`,
+//! then the locks inside segments, the tail cache and the progress. The thread that writes a batch
+//! holds neither `maintenance` nor `state` meanwhile. `maintenance` is held while segments are
+//! prepared, sealed and dropped.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -38,7 +40,8 @@ use crate::{AppendError, Config, Corruption, Epoch, Fault, IoFailure, LogPositio
 
 /// Pause between two checks whether a lock is free or a thread has ended.
 pub(crate) const LOOK_PAUSE: Duration = Duration::from_micros(200);
-/// Each pause is twice as long as the one before, up to this: the holder of the lock waits for the disk.
+/// Each pause is twice as long as the one before, up to this: the holder of the lock waits for the
+/// disk.
 const LOOK_PAUSE_MAX: Duration = Duration::from_millis(2);
 
 /// The thread that hands writes to the disk.
@@ -68,8 +71,8 @@ pub(crate) struct State {
     /// The lowest LSN of refused records since the streams of the log last asked.
     pub(crate) refused_lsn: Lsn,
     pub(crate) refused: Option<AppendError>,
-    /// Number of threads that waited for the last batch or the open one when the last write ended. They are likely to
-    /// append again at once.
+    /// Number of threads that waited for the last batch or the open one when the last write ended.
+    /// They are likely to append again at once.
     pub(crate) expected_waiters: u32,
     /// Duration of the last write.
     pub(crate) last_write: Duration,
@@ -108,11 +111,14 @@ pub(crate) struct Maintenance {
     pub(crate) damaged_checkpoints: Vec<Lsn>,
     /// The first segment that the engine's newest checkpoint does not list.
     pub(crate) unlisted_segment: u64,
-    /// A segment file of the right length that was prepared earlier, and that the writer does not have.
+    /// A segment file of the right length that was prepared earlier, and that the writer does not
+    /// have.
     pub(crate) prepared: Option<u64>,
-    /// When the names of the directory and its files are checked next, by the clock that never jumps.
+    /// When the names of the directory and its files are checked next, by the clock that never
+    /// jumps.
     pub(crate) names_due_ms: u64,
-    /// The time of the newest batch, and when it was first seen here, by the clock that never jumps.
+    /// The time of the newest batch, and when it was first seen here, by the clock that never
+    /// jumps.
     pub(crate) newest: (u64, u64),
     /// When the age horizon was last stored, or the log was opened, by the clock that never jumps.
     pub(crate) clock_checked_ms: u64,
@@ -153,17 +159,19 @@ pub(crate) struct LogShared {
     pub(crate) receive_buffer: ReceiveBuffer,
     /// Random number of this open.
     pub(crate) nonce: u128,
-    /// If the log ended in records that a repair marked as lost when it was opened: its end, and the position before
-    /// them.
+    /// If the log ended in records that a repair marked as lost when it was opened: its end, and
+    /// the position before them.
     pub(crate) before_loss: Option<(LogPosition, LogPosition)>,
-    /// Records below this are committed, as far as this replica knows; see [`LogShared::commit_lsn`].
+    /// Records below this are committed, as far as this replica knows; see
+    /// [`LogShared::commit_lsn`].
     pub(crate) commit_lsn: AtomicU64,
     /// The level in the superblock.
     pub(crate) level: AtomicU8,
     /// The disk had no space for the next segment.
     pub(crate) lacks_space: AtomicBool,
     pub(crate) retention: FollowerRetention,
-    /// [`Config::retain_bytes`] and [`Config::retain_seconds`], which can change while the log is open.
+    /// [`Config::retain_bytes`] and [`Config::retain_seconds`], which can change while the log is
+    /// open.
     pub(crate) limits: Mutex<(Option<u64>, Option<u64>)>,
     pub(crate) dropped: DroppedList,
     pub(crate) dated_ahead: DatedAhead,
@@ -193,7 +201,8 @@ pub(crate) struct LogShared {
 }
 
 impl LogShared {
-    /// Milliseconds since 1970. While records are appended again after a truncation, the date that they had.
+    /// Milliseconds since 1970. While records are appended again after a truncation, the date that
+    /// they had.
     pub(crate) fn now_ms(&self) -> u64 {
         let restored_ms = self.restored_ms.load(Ordering::Relaxed);
         if restored_ms > 0 {
@@ -255,8 +264,8 @@ impl LogShared {
         Ok(maintenance)
     }
 
-    /// Takes a lock whose holder waits for the disk. If the disk has not answered the holder in time, by
-    /// `answered_ms`, the log is poisoned.
+    /// Takes a lock whose holder waits for the disk. If the disk has not answered the holder in
+    /// time, by `answered_ms`, the log is poisoned.
     pub(crate) fn lock_in_time<'a, T>(
         &self,
         lock: &'a Mutex<T>,
@@ -292,8 +301,8 @@ impl LogShared {
         }
     }
 
-    /// Poisons the log if this thread panics while the returned guard exists, so that no thread waits forever for a
-    /// batch that nobody writes. Create it before taking any lock.
+    /// Poisons the log if this thread panics while the returned guard exists, so that no thread
+    /// waits forever for a batch that nobody writes. Create it before taking any lock.
     pub(crate) fn poison_on_panic(&self) -> PoisonOnPanic<'_> {
         PoisonOnPanic { shared: self, was_panicking: thread::panicking() }
     }
@@ -340,8 +349,8 @@ impl std::fmt::Debug for LogShared {
     }
 }
 
-/// The lock on the writer. A panic while it is held closes the log: the writer's methods assert before they change
-/// anything, and after a failed assertion nothing more must be written.
+/// The lock on the writer. A panic while it is held closes the log: the writer's methods assert
+/// before they change anything, and after a failed assertion nothing more must be written.
 pub(crate) struct StateGuard<'a> {
     state: MutexGuard<'a, State>,
     /// A destructor may append while its thread unwinds; that panic does not concern the log.
@@ -400,8 +409,8 @@ pub(crate) struct ThreadSignals {
     is_stopping: AtomicBool,
     /// Raised when the maintenance thread has something to do.
     pub(crate) background: Signal,
-    /// Raised when the writer enters a new segment, and when the log stops: ends the pause between two rounds of
-    /// maintenance.
+    /// Raised when the writer enters a new segment, and when the log stops: ends the pause between
+    /// two rounds of maintenance.
     pub(crate) segment_begun: Signal,
     /// Raised when the log stops: ends the pauses of the background threads.
     pub(crate) stopping: Signal,
@@ -456,8 +465,8 @@ impl Signal {
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
     pub(crate) signal: Signal,
-    /// Held while a segment is scrubbed. Two scrubs at once would write the same temporary file, and one would rename
-    /// what the other has not finished.
+    /// Held while a segment is scrubbed. Two scrubs at once would write the same temporary file,
+    /// and one would rename what the other has not finished.
     pub(crate) turn: Mutex<()>,
     /// Number of repairs and truncations that wait for `turn`.
     pub(crate) wanted: AtomicU64,
@@ -469,7 +478,8 @@ pub(crate) struct Scrub {
     pub(crate) pack_errors: Mutex<BTreeMap<u64, (u64, io::Error)>>,
     /// Number of segments that waited for being packed when the last one was.
     pub(crate) waiting: AtomicU64,
-    /// Until then, a segment or a checkpoint needs the room of the reserve, which no new segment may take.
+    /// Until then, a segment or a checkpoint needs the room of the reserve, which no new segment
+    /// may take.
     pub(crate) reserve_taken_until_ms: AtomicU64,
     /// The last segment of which parts were packed to see what that saves, and what it would save.
     pub(crate) estimate: Mutex<Option<(u64, u64)>>,

@@ -1,24 +1,29 @@
 //! Truncates an open log, so that other records can take the place of its end.
 //!
-//! The order is that of RECOVERY.md, "Truncate": copy the removed records to a fork, record the cut, then let
-//! recovery finish it as after a crash. The state in memory is then rebuilt from what recovery found. Appends wait
-//! meanwhile.
+//! The order is that of RECOVERY.md, "Truncate": copy the removed records to a fork, record the
+//! cut, then let recovery finish it as after a crash. The state in memory is then rebuilt from what
+//! recovery found. Appends wait meanwhile.
 //!
 //! Invariants
 //!  U1. Nothing changes before the fork is durable under its name.
 //!                                  test `a_power_cut_at_every_operation_of_a_truncation`
-//!  U2. After the cut is recorded, only steps follow that an open would also do: a crash does not change the outcome.
+//!  U2. After the cut is recorded, only steps follow that an open would also do: a crash does not
+//!      change the outcome.
 //!                                                                       same test
-//!  U3. A reader behind the cut gets an error.                 test `readers_after_the_cut_get_an_error`
-//!  U4. If the log of a replica ends with a sealed segment, that segment is opened again: the leader may have continued in it,
-//!      and may never have had the header of the next one.
-//!                   test `a_leader_appends_to_a_segment_sealed_elsewhere` in tests/replica/divergence.rs
+//!  U3. A reader behind the cut gets an error.
+//!      test `readers_after_the_cut_get_an_error`
+//!  U4. If the log of a replica ends with a sealed segment, that segment is opened again: the
+//!      leader may have continued in it, and may never have had the header of the next one.
+//!                   test `a_leader_appends_to_a_segment_sealed_elsewhere` in
+//!                   tests/replica/divergence.rs
 //!  U5. No reader sees a half-truncated log.
-//!                   test `kept_records_stay_readable_during_a_truncation` in tests/truncate/beside.rs
+//!                   test `kept_records_stay_readable_during_a_truncation` in
+//!                   tests/truncate/beside.rs
 //!  U6. An append to streams is kept whole or removed whole.
 //!                   test `a_truncation_splits_no_append_to_streams` in tests/streams/truncating.rs
 //!
-//! Threads: one truncation at a time. Appends and checkpoints wait, and readers wait from when the cut is recorded.
+//! Threads: one truncation at a time. Appends and checkpoints wait, and readers wait from when the
+//! cut is recorded.
 //! Crash: the old log, perhaps with a temporary file, or the truncated one.
 
 use super::open::Opening;
@@ -89,8 +94,9 @@ impl Drop for Paused<'_> {
 }
 
 impl LogShared {
-    /// Removes every record from `lsn` on, and changes the superblock with `change` in the same write. Does nothing if
-    /// the log ends there. `may_split`: the first removed record may be in the middle of a batch.
+    /// Removes every record from `lsn` on, and changes the superblock with `change` in the same
+    /// write. Does nothing if the log ends there. `may_split`: the first removed record may be in
+    /// the middle of a batch.
     pub(crate) fn truncate_with(
         &self,
         lsn: Lsn,
@@ -140,7 +146,8 @@ impl LogShared {
         let lsn = kept.lsn.max(Lsn::FIRST);
         self.check_truncation(&maintenance, lsn, end.lsn)?;
         let commit_lsn = self.commit_lsn();
-        // If no record is removed, it does not matter that more records are committed than this replica has.
+        // If no record is removed, it does not matter that more records are committed than this
+        // replica has.
         if lsn < commit_lsn.min(end.lsn) {
             return Err(ChangeError::Committed { lsn, commit_lsn });
         }
@@ -166,8 +173,9 @@ impl LogShared {
         }
     }
 
-    /// Removes the state that came with a snapshot, in one change of the superblock together with `change`. The
-    /// caller has found that the log will never reach the LSN of that state. No record is removed.
+    /// Removes the state that came with a snapshot, in one change of the superblock together with
+    /// `change`. The caller has found that the log will never reach the LSN of that state. No
+    /// record is removed.
     pub(crate) fn give_up_state(
         &self,
         change: impl FnOnce(&mut Superblock),
@@ -186,7 +194,8 @@ impl LogShared {
         cut.map(drop)
     }
 
-    /// Carries out a truncation that was checked before. `change` is applied to the superblock with it.
+    /// Carries out a truncation that was checked before. `change` is applied to the superblock with
+    /// it.
     fn cut_at(
         &self,
         mut maintenance: MutexGuard<'_, Maintenance>,
@@ -223,8 +232,8 @@ impl LogShared {
         Ok(Truncated { given_up: lsn..end_lsn, fork })
     }
 
-    /// If the kept part of the segment of the cut is damaged, repairs the segment with its parity, which the
-    /// truncation removes. The following check shows whether that succeeded.
+    /// If the kept part of the segment of the cut is damaged, repairs the segment with its parity,
+    /// which the truncation removes. The following check shows whether that succeeded.
     pub(super) fn mend_around(&self, lsn: Lsn) -> Result<(), ChangeError> {
         // After a snapshot was installed, the log has no segment.
         let Some(first) = self.segments.first() else { return Ok(()) };
@@ -252,8 +261,8 @@ impl LogShared {
         Err(ChangeError::NotTruncated(failure))
     }
 
-    /// Checks that recovery will find the kept part of the segment: up to the cut, and to the end of the batch that
-    /// the cut splits.
+    /// Checks that recovery will find the kept part of the segment: up to the cut, and to the end
+    /// of the batch that the cut splits.
     fn check_kept(&self, place: &CutPoint) -> Result<(), ReadError> {
         let number = place.cut.segment;
         if place.cut.offset == 0 {
@@ -297,7 +306,8 @@ impl LogShared {
         Ok(maintenance)
     }
 
-    /// Makes all appending threads wait, and waits until everything appended is durable or has failed.
+    /// Makes all appending threads wait, and waits until everything appended is durable or has
+    /// failed.
     fn pause_appends(&self) -> Result<Paused<'_>, ChangeError> {
         let mut state = self.lock_state();
         while state.paused_by.is_some() {
@@ -309,7 +319,8 @@ impl LogShared {
         state.paused_by = Some(thread::current().id());
         let paused = Paused(self);
         while let Some(commit) = state.writer.last_commit().map(Arc::clone) {
-            // If there is no room, records of other threads are refused, and those threads get the error.
+            // If there is no room, records of other threads are refused, and those threads get the
+            // error.
             if let Err(AppendError::Poisoned(failure)) = self.drive_or_wait(state, &commit) {
                 return Err(ChangeError::Poisoned(failure));
             }
@@ -333,8 +344,8 @@ impl LogShared {
             return Err(ChangeError::Trimmed { lsn, first_lsn });
         }
         let removed = maintenance.checkpoints.iter().take_while(|checkpoint| **checkpoint > lsn);
-        // If no record is removed, no checkpoint is removed either. If the log has its first record, the state can be
-        // rebuilt without checkpoints.
+        // If no record is removed, no checkpoint is removed either. If the log has its first
+        // record, the state can be rebuilt without checkpoints.
         let Some(oldest_lsn) = removed.clone().last().copied() else { return Ok(()) };
         if lsn == durable_lsn || first_lsn == Lsn::FIRST {
             return Ok(());
@@ -395,8 +406,8 @@ impl LogShared {
         }
     }
 
-    /// The epoch for the name of a fork: the first one, from `epoch` on, that no fork of this LSN has. A replica may be cut
-    /// more than once at the same place and in the same epoch.
+    /// The epoch for the name of a fork: the first one, from `epoch` on, that no fork of this LSN
+    /// has. A replica may be cut more than once at the same place and in the same epoch.
     fn free_fork_epoch(&self, lsn: Lsn, mut epoch: Epoch) -> Result<Epoch, ChangeError> {
         let taken = ForkReader::list_on(&*self.disk).map_err(ChangeError::NotTruncated)?;
         while taken.contains(&(lsn, epoch)) {
@@ -477,8 +488,8 @@ impl LogShared {
     /// Recovers as after a crash, and continues from there.
     pub(crate) fn take_from_disk(&self, maintenance: &mut Maintenance) -> Result<(), OpenError> {
         let disk = Arc::clone(&self.disk);
-        // The log was whole when it was opened: do not discard damage that appeared since then. Readers report a
-        // segment that is missing now.
+        // The log was whole when it was opened: do not discard damage that appeared since then.
+        // Readers report a segment that is missing now.
         let config = Config { gives_up_damage: false, is_only_copy: false, ..self.config.clone() };
         let superblock = SuperblockStore::open(&*self.disk)?;
         let commit_lsn = self.commit_lsn().min(self.progress.durable_lsn());
@@ -510,8 +521,8 @@ impl LogShared {
         Ok(())
     }
 
-    /// Appends the kept records of a split batch again, and records that the cut is finished. Has no effect if it
-    /// already is.
+    /// Appends the kept records of a split batch again, and records that the cut is finished. Has
+    /// no effect if it already is.
     pub(crate) fn finish_truncation(&self) -> Result<(), OpenError> {
         let (cut, restore) = {
             let maintenance = self.lock_maintenance();
@@ -535,7 +546,8 @@ impl LogShared {
         Ok(())
     }
 
-    /// Appends the records of a batch below `end_lsn` that the log does not have, with their streams, producers and time.
+    /// Appends the records of a batch below `end_lsn` that the log does not have, with their
+    /// streams, producers and time.
     pub(crate) fn append_again(
         &self,
         header: &BatchHeader,

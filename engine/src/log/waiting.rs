@@ -1,16 +1,18 @@
-//! Waits: until records are durable, and until there is room for more. Threads block, and tasks are woken. The methods of
-//! [`Log`] for async code work in any runtime, because the log's own threads write and wake the tasks.
+//! Waits: until records are durable, and until there is room for more. Threads block, and tasks are
+//! woken. The methods of [`Log`] for async code work in any runtime, because the log's own threads
+//! write and wake the tasks.
 //!
 //! Which thread writes meanwhile is decided in `committer`.
 //!
 //! Invariants
 //!  A1. No task blocks its thread on the disk or on another thread that does.
-//!                                       test `tasks_wait_for_room_without_blocking` in tests/awaited.rs
+//!                                       test `tasks_wait_for_room_without_blocking` in
+//!                                       tests/awaited.rs
 //!  A2. A loop of async calls lets other tasks run, also if each call is ready at once.
 //!                                       test `loops_of_calls_yield` in tests/awaited/appending.rs
 //!
-//! Threads: any. In a log with threads, a thread of its own waits for all tasks that need a new segment or the end of a
-//! truncation, and ends with that.
+//! Threads: any. In a log with threads, a thread of its own waits for all tasks that need a new
+//! segment or the end of a truncation, and ends with that.
 
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -32,8 +34,8 @@ fn last_pushed(state: &State) -> Result<(Lsn, Option<Arc<Commit>>), AppendError>
 }
 
 impl LogShared {
-    /// Waits until everything pushed so far is durable. If buffered records were dropped, one call returns the error.
-    /// With `refusals`, every caller with an older count gets it.
+    /// Waits until everything pushed so far is durable. If buffered records were dropped, one call
+    /// returns the error. With `refusals`, every caller with an older count gets it.
     pub(crate) fn sync(&self, refusals: Option<u64>) -> Result<Lsn, AppendError> {
         self.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.poison_on_panic();
@@ -61,9 +63,9 @@ impl LogShared {
         state.given_up.take().map_or(Ok(()), Err)
     }
 
-    /// Like `sync`, but in a log with threads, the commit thread writes what is pending. So a disk that does not
-    /// answer delays the caller only until the deadline. Used for closing, where the hop to the commit thread does
-    /// not matter.
+    /// Like `sync`, but in a log with threads, the commit thread writes what is pending. So a disk
+    /// that does not answer delays the caller only until the deadline. Used for closing, where the
+    /// hop to the commit thread does not matter.
     pub(crate) fn sync_at_close(&self) -> Result<(), AppendError> {
         self.check_process().map_err(AppendError::Poisoned)?;
         if !self.has_threads {
@@ -125,8 +127,8 @@ impl LogShared {
         }
     }
 
-    /// Waits for what kept [`LogShared::try_submit`] from taking records: the next segment, the disk, or a
-    /// truncation.
+    /// Waits for what kept [`LogShared::try_submit`] from taking records: the next segment, the
+    /// disk, or a truncation.
     pub(crate) fn wait_for_room(&self) -> Result<(), AppendError> {
         self.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.poison_on_panic();
@@ -195,8 +197,8 @@ impl LogShared {
 }
 
 impl Log {
-    /// Appends a record, and returns its LSN when it is durable. If the future is dropped before, the record may be stored or
-    /// not.
+    /// Appends a record, and returns its LSN when it is durable. If the future is dropped before,
+    /// the record may be stored or not.
     ///
     /// ```
     /// # use cairnlog_engine::{AppendError, Log, Lsn};
@@ -236,8 +238,9 @@ impl Log {
         Ok(Ticket::new(&self.shared, submitted, records.len()))
     }
 
-    /// Like [`Log::submit_batch`], for async code: waits only for room, and returns a ticket that can be awaited. For
-    /// several appends in flight from one task. If the future is dropped, nothing is stored.
+    /// Like [`Log::submit_batch`], for async code: waits only for room, and returns a ticket that
+    /// can be awaited. For several appends in flight from one task. If the future is dropped,
+    /// nothing is stored.
     ///
     /// # Errors
     /// As for [`Log::submit_batch`].

@@ -1,13 +1,15 @@
 //! Detects a disk that does not answer, by the deadline
-//! [`Config::stall_deadline_ms`](crate::Config::stall_deadline_ms), and files that have lost their names: writes to them
-//! succeed, but the next open does not find them. Both poison the log.
+//! [`Config::stall_deadline_ms`](crate::Config::stall_deadline_ms), and files that have lost their
+//! names: writes to them succeed, but the next open does not find them. Both poison the log.
 //!
 //! Invariants
-//!  H1. The watching thread never uses the disk, and never waits for a lock that is held during disk operations: all other
-//!      threads may be inside an operation that never ends.
-//!                                             test `the_deadline_applies_to_awaited_tickets` in tests/io_faults
-//!  E1. Within about a second after the directory or a file that is written lost its name, nothing more is acknowledged. A
-//!      long operation of the disk may delay the check.       test `nothing_is_acknowledged_without_its_names`
+//!  H1. The watching thread never uses the disk, and never waits for a lock that is held during
+//!      disk operations: all other threads may be inside an operation that never ends.
+//!                                             test `the_deadline_applies_to_awaited_tickets` in
+//!                                             tests/io_faults
+//!  E1. Within about a second after the directory or a file that is written lost its name, nothing
+//!      more is acknowledged. A long operation of the disk may delay the check.
+//!      test `nothing_is_acknowledged_without_its_names`
 //!
 //! Units: milliseconds of a clock that stops while the machine is suspended.
 
@@ -20,7 +22,8 @@ use crate::directory::superblock::FILE_NAME;
 use crate::format::file_name;
 use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Longest pause between two checks. It is shorter than the gap that the clock treats as a suspension.
+/// Longest pause between two checks. It is shorter than the gap that the clock treats as a
+/// suspension.
 pub(super) const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Time between two checks of the names.
@@ -57,7 +60,8 @@ impl LogShared {
         self.watch.maintained_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 
-    /// Records an answer while a segment is prepared, which also counts for the threads that wait for it.
+    /// Records an answer while a segment is prepared, which also counts for the threads that wait
+    /// for it.
     pub(super) fn note_prepared(&self) {
         self.note_answer();
         self.note_maintained();
@@ -69,7 +73,8 @@ impl LogShared {
         (self.has_threads && !deadline.is_zero()).then(|| deadline / 4)
     }
 
-    /// How often the watching thread checks, often enough for the clock that leaves out suspensions.
+    /// How often the watching thread checks, often enough for the clock that leaves out
+    /// suspensions.
     pub(crate) fn look_interval(&self) -> Option<Duration> {
         self.stall_interval().map(|interval| interval.min(LOOK_INTERVAL_MAX))
     }
@@ -91,7 +96,8 @@ impl LogShared {
         }
     }
 
-    /// Poisons the log if the disk has not answered since `answered_ms` for longer than the deadline.
+    /// Poisons the log if the disk has not answered since `answered_ms` for longer than the
+    /// deadline.
     pub(crate) fn check_silence(&self, answered_ms: u64) -> Result<(), IoFailure> {
         let silent_ms = self.disk.running_ms().saturating_sub(answered_ms);
         if silent_ms <= u64::from(self.config.stall_deadline_ms) {

@@ -1,7 +1,7 @@
 //! Shows the content of a log's files, damaged or not.
 //!
-//! Owns [`inspect`]. It never writes. It shows the fault of everything that it cannot decode, and continues at the
-//! next valid block.
+//! Owns [`inspect`]. It never writes. It shows the fault of everything that it cannot decode, and
+//! continues at the next valid block.
 //!
 //! Bounds: one window of memory.
 
@@ -109,7 +109,8 @@ type See<'a> = &'a mut dyn FnMut(Inspected) -> ControlFlow<()>;
 /// Passes each item of a directory to `see`, until that returns [`ControlFlow::Break`].
 ///
 /// # Errors
-/// If the directory holds no log, or if it or one of its files cannot be read. Damage is not an error.
+/// If the directory holds no log, or if it or one of its files cannot be read. Damage is not an
+/// error.
 pub fn inspect(
     directory: &Path,
     see: &mut dyn FnMut(Inspected) -> ControlFlow<()>,

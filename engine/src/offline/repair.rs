@@ -1,17 +1,20 @@
 //! Repair: makes a damaged log usable again, at an operator's request.
 //!
-//! Owns the plan (what is damaged, what can be rebuilt, which records are lost) and its execution. `repair::survey`
-//! finds the valid parts, `repair::salvage` reads them, and `repair::rebuild` writes new files. A torn tail needs
-//! no repair: the next open removes it.
+//! Owns the plan (what is damaged, what can be rebuilt, which records are lost) and its execution.
+//! `repair::survey` finds the valid parts, `repair::salvage` reads them, and `repair::rebuild`
+//! writes new files. A torn tail needs no repair: the next open removes it.
 //!
 //! Invariants
-//!  E1. Planning changes nothing. A repair keeps a copy, beside the log, of every file that it replaces.
+//!  E1. Planning changes nothing. A repair keeps a copy, beside the log, of every file that it
+//!      replaces.
 //!                                                        test `what_is_replaced_is_kept`
-//!  E2. A repaired segment replaces the damaged one only after it was synced and read back. A power cut leaves one
-//!      of them.
+//!  E2. A repaired segment replaces the damaged one only after it was synced and read back. A power
+//!      cut leaves one of them.
 //!                                                        test `a_power_cut_during_a_repair`
-//!  E3. LSNs of lost records are never reused. A control batch marks them, and readers get a typed error.
-//!                                                        test `lost_records_are_an_error_and_the_rest_is_served`
+//!  E3. LSNs of lost records are never reused. A control batch marks them, and readers get a typed
+//!      error.
+//!                                                        test
+//!                                                        `lost_records_are_an_error_and_the_rest_is_served`
 //!
 //! Crash: the next repair does the rest.
 
@@ -41,16 +44,17 @@ pub use salvage::{Salvage, Salvaged};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RepairStep {
-    /// Make a new superblock from the segments, because both copies are damaged. The user cell is lost, the
-    /// directory gets a new incarnation, and it promises an epoch greater than any that was found.
+    /// Make a new superblock from the segments, because both copies are damaged. The user cell is
+    /// lost, the directory gets a new incarnation, and it promises an epoch greater than any that
+    /// was found.
     RebuildSuperblock,
     /// Rebuild a segment from parity. Nothing is lost.
     MendSegment {
         /// The segment.
         segment: u64,
     },
-    /// Rewrite a segment whose header or footer is damaged, or in whose file the log cannot continue. No known record
-    /// is lost.
+    /// Rewrite a segment whose header or footer is damaged, or in whose file the log cannot
+    /// continue. No known record is lost.
     RewriteSegment {
         /// The segment.
         segment: u64,
@@ -64,20 +68,20 @@ pub enum RepairStep {
         /// The records; empty if only a batch without records is damaged.
         lsns: LsnRange,
     },
-    /// Rename a damaged file: a checkpoint, which an older one or the log replaces, or a file in the place of the
-    /// next segment.
+    /// Rename a damaged file: a checkpoint, which an older one or the log replaces, or a file in
+    /// the place of the next segment.
     SetAside {
         /// The file.
         name: String,
     },
-    /// Accept that a replica has lost records which it did not fetch from others. It counts towards quorums again.
-    /// Records that it acknowledged may be on no other replica.
+    /// Accept that a replica has lost records which it did not fetch from others. It counts towards
+    /// quorums again. Records that it acknowledged may be on no other replica.
     AcceptLoss {
         /// Records below it had been durable.
         end_lsn: Lsn,
     },
-    /// End the log before this place, because the directory is a copy that was made while the log was written. The next
-    /// open renames the files that hold later records.
+    /// End the log before this place, because the directory is a copy that was made while the log
+    /// was written. The next open renames the files that hold later records.
     EndLog {
         /// The segment.
         segment: u64,
@@ -142,8 +146,8 @@ pub struct RepairReport {
     pub steps: Vec<RepairStep>,
     /// Whether the steps were carried out.
     pub is_done: bool,
-    /// Copies of the replaced files, and the files that were renamed, beside the log. Remove them when you no longer
-    /// need them.
+    /// Copies of the replaced files, and the files that were renamed, beside the log. Remove them
+    /// when you no longer need them.
     pub kept: Vec<String>,
 }
 
@@ -193,13 +197,16 @@ pub fn repair_on(disk: &dyn Disk, confirmed: bool) -> Result<RepairReport, Repai
     run(disk, confirmed, None)
 }
 
-/// Like [`repair`], for a directory that was copied while its log was written. Such a copy lacks the newest records, or
-/// parts of them. The log then ends before the first missing record, without a lost range.
+/// Like [`repair`], for a directory that was copied while its log was written. Such a copy lacks
+/// the newest records, or parts of them. The log then ends before the first missing record, without
+/// a lost range.
 ///
-/// Do not use it for an original: records after the first damage leave the log, and their LSNs are used again.
+/// Do not use it for an original: records after the first damage leave the log, and their LSNs are
+/// used again.
 ///
-/// With `has_others`, the copied log is one of several replicas. The copy then does not count as the replica that was
-/// copied, but as one that has lost records; see [`Replica::missing`](crate::Replica::missing).
+/// With `has_others`, the copied log is one of several replicas. The copy then does not count as
+/// the replica that was copied, but as one that has lost records; see
+/// [`Replica::missing`](crate::Replica::missing).
 ///
 /// # Errors
 /// As for [`repair`]. [`RepairError::Impossible`] also if the first record of the log is missing.

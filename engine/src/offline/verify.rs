@@ -1,8 +1,8 @@
 //! Verifies a log without changing it.
 //!
-//! Owns [`verify`]. It reads every batch of every segment, bypassing the page cache, and checks its checksums, its
-//! chain and its address. It compares footers with batches, and reports the verdict of recovery. It continues after
-//! damage as far as it can.
+//! Owns [`verify`]. It reads every batch of every segment, bypassing the page cache, and checks its
+//! checksums, its chain and its address. It compares footers with batches, and reports the verdict
+//! of recovery. It continues after damage as far as it can.
 //!
 //! Bounds: one window of memory.
 
@@ -29,8 +29,8 @@ use crate::{CheckpointReader, Corruption, Fault, IoFailure, Lsn, LsnRange, OpenE
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct VerifyReport {
-    /// The verdict of recovery on the end of the log. While a writer is active, a torn tail is only a write in
-    /// progress.
+    /// The verdict of recovery on the end of the log. While a writer is active, a torn tail is only
+    /// a write in progress.
     pub verdict: Verdict,
     /// The oldest record kept.
     pub first_lsn: Lsn,
@@ -44,17 +44,18 @@ pub struct VerifyReport {
     pub records: u64,
     /// Their length in bytes.
     pub bytes: u64,
-    /// Every damaged place except the one in `verdict`. If parity can rebuild it, readers do not notice it: see
-    /// `notes`.
+    /// Every damaged place except the one in `verdict`. If parity can rebuild it, readers do not
+    /// notice it: see `notes`.
     pub damage: Vec<Corruption>,
     /// Checkpoint files, the engine's and the embedder's.
     pub checkpoints: u64,
     /// Parity files.
     pub parity_files: u64,
-    /// Files with records that truncations discarded. A damaged one affects nothing else: remove it.
+    /// Files with records that truncations discarded. A damaged one affects nothing else: remove
+    /// it.
     pub forks: u64,
-    /// Damaged checkpoint, parity and fork files. An older checkpoint replaces a damaged one, and the scrub of an
-    /// open log writes parity again.
+    /// Damaged checkpoint, parity and fork files. An older checkpoint replaces a damaged one, and
+    /// the scrub of an open log writes parity again.
     pub damaged_files: Vec<DamagedFile>,
     /// Records that an earlier repair gave up.
     pub lost: Vec<LsnRange>,
@@ -87,8 +88,8 @@ impl VerifyReport {
 /// Verifies the log in a directory. Calls `progress` with the number of bytes done and the total.
 ///
 /// # Errors
-/// If there is no log, if it cannot be read, or if both copies of the superblock are damaged. Other damage is in
-/// the report.
+/// If there is no log, if it cannot be read, or if both copies of the superblock are damaged. Other
+/// damage is in the report.
 pub fn verify(
     directory: &Path,
     progress: &mut dyn FnMut(u64, u64),

@@ -1,7 +1,7 @@
 //! A Raft log, stored as records of a [`Log`].
 //!
-//! Entries and states are opaque bytes here; `log` encodes them. A record starts with its kind (1 byte) and an
-//! index (8 bytes, little-endian):
+//! Entries and states are opaque bytes here; `log` encodes them. A record starts with its kind (1
+//! byte) and an index (8 bytes, little-endian):
 //!
 //! | kind | index | content |
 //! | --- | --- | --- |
@@ -9,25 +9,31 @@
 //! | 2, state | the first index that is not purged | vote, committed and purged log id |
 //! | 3, cut | the first index that is truncated | none |
 //!
-//! Replaying the records in order gives the Raft log. The replay may start at any record, provided that no live entry
-//! and no newest state is before it. A purge is written with the next record. Once that record is durable, the next
-//! append, purge or open trims the log. It trims up to that state or the oldest remaining entry, whichever comes
-//! first.
+//! Replaying the records in order gives the Raft log. The replay may start at any record, provided
+//! that no live entry and no newest state is before it. A purge is written with the next record.
+//! Once that record is durable, the next append, purge or open trims the log. It trims up to that
+//! state or the oldest remaining entry, whichever comes first.
 //!
 //! Invariants
-//!  J1. The indexes of the entries have no gaps.                     checked in `Inner::add_entry`, also at open
-//!  J2. Acknowledged entries survive a power cut, and the result is always the state after some number of writes.
-//!                                                             test `a_power_cut_keeps_a_prefix_of_the_writes`
-//!  J3. Entries that are not durable yet can be read.                asserted in `Inner::limit_recent`
-//!  J4. A purge alone does not remove entries from the disk. openraft 0.9 purges the entries covered by a snapshot of
-//!      another node before that snapshot is installed.
-//!                                             test `a_purge_alone_does_not_outlive_a_crash` in tests/raft_log.rs
+//!  J1. The indexes of the entries have no gaps.
+//!      checked in `Inner::add_entry`, also at open
+//!  J2. Acknowledged entries survive a power cut, and the result is always the state after some
+//!      number of writes.
+//!                                                             test
+//!                                                             `a_power_cut_keeps_a_prefix_of_the_writes`
+//!  J3. Entries that are not durable yet can be read.
+//!      asserted in `Inner::limit_recent`
+//!  J4. A purge alone does not remove entries from the disk. openraft 0.9 purges the entries
+//!      covered by a snapshot of another node before that snapshot is installed.
+//!                                             test `a_purge_alone_does_not_outlive_a_crash` in
+//!                                             tests/raft_log.rs
 //!
 //! Threads: calls of tasks never block. They wait for room without the lock, and the log's workers
 //! read and trim for them.
 //!
-//! Memory: 8 bytes for each entry that is not purged, and the newest entries: [`RECENT_BYTES_MAX`], or more while
-//! they are not durable. A read returns about [`READ_BYTES_MAX`], and at least one entry.
+//! Memory: 8 bytes for each entry that is not purged, and the newest entries: [`RECENT_BYTES_MAX`],
+//! or more while they are not durable. A read returns about [`READ_BYTES_MAX`], and at least one
+//! entry.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -66,7 +72,8 @@ pub enum RaftLogError {
     /// The directory has a log that is not a Raft log. It is not changed.
     #[error("the directory has a log that is not a Raft log")]
     Foreign,
-    /// A record is not part of a Raft log, or does not continue it: another program wrote to the log.
+    /// A record is not part of a Raft log, or does not continue it: another program wrote to the
+    /// log.
     #[error(
         "the record at LSN {lsn} is not the next one of the Raft log: another program wrote to this log"
     )]
@@ -74,7 +81,8 @@ pub enum RaftLogError {
         /// The LSN of the record.
         lsn: Lsn,
     },
-    /// An append would leave a gap, and nothing was written. Or entries are missing in a log that is opened.
+    /// An append would leave a gap, and nothing was written. Or entries are missing in a log that
+    /// is opened.
     #[error("entry {index} would leave a gap: the next index is {next}")]
     Hole {
         /// The index of the entry after the gap.
@@ -82,7 +90,8 @@ pub enum RaftLogError {
         /// The index that must come next.
         next: u64,
     },
-    /// An entry is too large, and nothing was written. Or this write or an earlier one failed: open the log again.
+    /// An entry is too large, and nothing was written. Or this write or an earlier one failed: open
+    /// the log again.
     #[error(transparent)]
     Append(#[from] AppendError),
     /// Records cannot be read.
@@ -153,8 +162,8 @@ impl Inner {
         self.first + self.lsns.len() as u64
     }
 
-    /// Whether this can be the next entry. The first entry of a log may have any index. If no entries are left,
-    /// purged ones may be appended again; openraft's test suite does that.
+    /// Whether this can be the next entry. The first entry of a log may have any index. If no
+    /// entries are left, purged ones may be appended again; openraft's test suite does that.
     fn is_next(&self, index: u64) -> bool {
         let can_be_first = self.purged_to == 0 || index < self.end() || self.is_after_trim;
         index == self.end() || (self.lsns.is_empty() && can_be_first)
@@ -215,8 +224,8 @@ impl Inner {
         self.recent_bytes -= record.len();
     }
 
-    /// Limits the entries in memory to `RECENT_BYTES_MAX`. Entries that are not durable stay. The last one stays
-    /// too, because openraft asks for the end of the log.
+    /// Limits the entries in memory to `RECENT_BYTES_MAX`. Entries that are not durable stay. The
+    /// last one stays too, because openraft asks for the end of the log.
     fn limit_recent(&mut self, durable_lsn: Lsn) {
         while self.recent_bytes > RECENT_BYTES_MAX && self.recent.len() > 1 {
             let oldest = self.lsns[self.lsns.len() - self.recent.len()];
@@ -244,7 +253,8 @@ impl Inner {
         true
     }
 
-    /// The LSNs of the entries that must be read from the disk, and the following entries that are in memory.
+    /// The LSNs of the entries that must be read from the disk, and the following entries that are
+    /// in memory.
     fn look_up(&self, range: Range<u64>) -> (Vec<Lsn>, Vec<Vec<u8>>) {
         let (start, end) = (range.start.max(self.first), range.end.min(self.end()));
         let recent_from = self.end() - self.recent.len() as u64;
@@ -331,8 +341,8 @@ impl Journal {
         Ok(Some(ticket))
     }
 
-    /// Appends entries. They can be read at once, and are durable when the ticket completes. `None` if there are
-    /// none.
+    /// Appends entries. They can be read at once, and are durable when the ticket completes. `None`
+    /// if there are none.
     pub(super) async fn append(
         &self,
         entries: Vec<(u64, Vec<u8>)>,
@@ -430,7 +440,8 @@ impl Journal {
         self.write(|inner| Ok(self.try_submit_state(inner)?)).await
     }
 
-    /// Replaces the state and removes the entries below `purged_to`. The state is written with the next record (J4).
+    /// Replaces the state and removes the entries below `purged_to`. The state is written with the
+    /// next record (J4).
     pub(super) async fn purge(&self, state: Vec<u8>, purged_to: u64) -> Result<(), RaftLogError> {
         {
             let mut inner = self.inner.lock();
@@ -475,8 +486,8 @@ impl Journal {
         Ok(self.read(end.saturating_sub(1)..end).await?.pop())
     }
 
-    /// Reads entries of a range, starting with the first that exists. One call returns about [`READ_BYTES_MAX`], and
-    /// at most `LOOKED_UP_MAX` entries from the disk.
+    /// Reads entries of a range, starting with the first that exists. One call returns about
+    /// [`READ_BYTES_MAX`], and at most `LOOKED_UP_MAX` entries from the disk.
     pub(super) async fn read(&self, range: Range<u64>) -> Result<Vec<Vec<u8>>, RaftLogError> {
         self.log.shared().yield_sometimes().await;
         loop {

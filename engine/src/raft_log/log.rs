@@ -1,9 +1,11 @@
-//! The log of a Raft node, for all versions of openraft: opens it, and stores typed values in its [`Journal`].
+//! The log of a Raft node, for all versions of openraft: opens it, and stores typed values in its
+//! [`Journal`].
 //!
-//! `v0_9` and `v0_10` implement the traits of openraft with it. They differ in types and in what a restart needs.
+//! `v0_9` and `v0_10` implement the traits of openraft with it. They differ in types and in what a
+//! restart needs.
 //!
-//! Entries that are not in memory are read by a worker thread of the log. `save_committed` and `purge` are
-//! written with the next record, so a restart may return older values.
+//! Entries that are not in memory are read by a worker thread of the log. `save_committed` and
+//! `purge` are written with the next record, so a restart may return older values.
 //!
 //! The application chooses how values are encoded. A log must be read with the codec that wrote it.
 
@@ -30,13 +32,13 @@ pub(super) struct State<V, I> {
     pub(super) purged: Option<I>,
 }
 
-/// The log of a Raft node in its own directory: entries, vote, and the committed and the purged log id. See the
-/// [module](super).
+/// The log of a Raft node in its own directory: entries, vote, and the committed and the purged log
+/// id. See the [module](super).
 ///
 /// `C` is the application's type configuration, of openraft 0.9 or 0.10.
 ///
-/// Clones share the log: openraft uses one, and others may read. After a write error, drop all clones and open the
-/// log again.
+/// Clones share the log: openraft uses one, and others may read. After a write error, drop all
+/// clones and open the log again.
 pub struct RaftLog<C, K: Codec = Json> {
     shared: Arc<Shared>,
     types: PhantomData<fn() -> (C, K)>,
@@ -61,12 +63,12 @@ impl<C, K: Codec> Debug for RaftLog<C, K> {
 }
 
 impl<C, K: Codec> RaftLog<C, K> {
-    /// Opens or creates the log in a directory. Leave retention and checkpoints in the [`Config`] at their defaults,
-    /// because openraft decides which entries to remove.
+    /// Opens or creates the log in a directory. Leave retention and checkpoints in the [`Config`]
+    /// at their defaults, because openraft decides which entries to remove.
     ///
     /// # Errors
-    /// See [`RaftLogError`]. A directory with another kind of log is not changed. Values are decoded when openraft
-    /// reads them, so a wrong codec shows only then.
+    /// See [`RaftLogError`]. A directory with another kind of log is not changed. Values are
+    /// decoded when openraft reads them, so a wrong codec shows only then.
     pub fn open(
         directory: impl AsRef<Path>,
         config: Config,
@@ -75,7 +77,8 @@ impl<C, K: Codec> RaftLog<C, K> {
         Ok((RaftLog::new(log, &config)?, report))
     }
 
-    /// Opens the log on any disk, without background threads, like [`Log::open_on`]. For simulated disks.
+    /// Opens the log on any disk, without background threads, like [`Log::open_on`]. For simulated
+    /// disks.
     ///
     /// # Errors
     /// As for [`RaftLog::open`].
@@ -228,11 +231,11 @@ pub(super) async fn durable(ticket: Ticket) -> io::Result<()> {
 
 /// Encodes and decodes entries, votes and log ids with serde.
 ///
-/// The format must support all values of the application's entries, and must read the data of older versions of the
-/// application.
+/// The format must support all values of the application's entries, and must read the data of older
+/// versions of the application.
 pub trait Codec: Send + Sync + 'static {
-    /// Whether each entry is decoded before it is written, and refused if that fails. Set it to false only if the
-    /// format can decode everything that it encodes.
+    /// Whether each entry is decoded before it is written, and refused if that fails. Set it to
+    /// false only if the format can decode everything that it encodes.
     const READS_BACK: bool = true;
 
     /// Encodes a value.
@@ -248,9 +251,9 @@ pub trait Codec: Send + Sync + 'static {
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T>;
 }
 
-/// Encodes values as JSON. `cairnlog read` can show them, but byte arrays become large, so use a binary format for
-/// entries that contain bytes. JSON has no infinity and no NaN: an entry with such a field is refused. If the field
-/// is optional, it is lost instead.
+/// Encodes values as JSON. `cairnlog read` can show them, but byte arrays become large, so use a
+/// binary format for entries that contain bytes. JSON has no infinity and no NaN: an entry with
+/// such a field is refused. If the field is optional, it is lost instead.
 #[derive(Clone, Copy, Debug)]
 pub struct Json;
 

@@ -1,8 +1,10 @@
 //! `RaftLogStorage` of openraft 0.10.
 //!
-//! Invariant L2: a restart returns the vote as it was saved. openraft 0.10.2 makes a restarted leader start an election
-//! itself, and a restarted follower keeps the lease of the leader only if the vote is committed.
-//!                                                   test `a_restart_keeps_the_vote` in tests/raft_log/v0_10/mod.rs
+//! Invariant L2: a restart returns the vote as it was saved. openraft 0.10.2 makes a restarted
+//! leader start an election itself, and a restarted follower keeps the lease of the leader only if
+//! the vote is committed.
+//!                                                   test `a_restart_keeps_the_vote` in
+//!                                                   tests/raft_log/v0_10/mod.rs
 
 use std::fmt::Debug;
 use std::io;

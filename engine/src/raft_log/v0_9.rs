@@ -1,8 +1,9 @@
 //! `RaftLogStorage` of openraft 0.9.
 //!
-//! Invariant L1: a leader that restarts does not continue to lead in the same term, as openraft 0.9 would let it. It
-//! may not know the last committed entry, and would answer reads without it.
-//!                                       test `a_leader_that_restarts_starts_an_election` in tests/raft_log/v0_9/mod.rs
+//! Invariant L1: a leader that restarts does not continue to lead in the same term, as openraft 0.9
+//! would let it. It may not know the last committed entry, and would answer reads without it.
+//!                                       test `a_leader_that_restarts_starts_an_election` in
+//!                                       tests/raft_log/v0_9/mod.rs
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;

@@ -9,8 +9,8 @@ use crate::sync::Arc;
 use crate::{Log, Lsn, LsnRange, ReadError, Record};
 
 impl Log {
-    /// The sequence number after the last durable record of a producer, or `None` if the log has no record of it.
-    /// Reads from the newest segment back, if necessary the whole log.
+    /// The sequence number after the last durable record of a producer, or `None` if the log has no
+    /// record of it. Reads from the newest segment back, if necessary the whole log.
     ///
     /// # Errors
     /// A segment cannot be read.
@@ -70,7 +70,8 @@ impl Log {
         Ok(Tail(Waiter::new(&self.shared, self.iter(from..)?)))
     }
 
-    /// Calls a function with the header and the bytes of each whole batch in a range, and with the LSNs of records that were lost.
+    /// Calls a function with the header and the bytes of each whole batch in a range, and with the
+    /// LSNs of records that were lost.
     ///
     /// # Errors
     /// Those of `take`, or the log cannot be read.
@@ -83,8 +84,8 @@ impl Log {
         View::Live(Arc::clone(&self.shared)).each_batch(lsns, take)
     }
 
-    /// The first record whose batch was closed at or after `time_ms`, in milliseconds since 1970. The end of the log
-    /// if there is none.
+    /// The first record whose batch was closed at or after `time_ms`, in milliseconds since 1970.
+    /// The end of the log if there is none.
     ///
     /// # Errors
     /// The segment cannot be read.

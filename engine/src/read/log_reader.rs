@@ -1,11 +1,12 @@
 //! Reads a log that another process may be writing, and changes nothing.
 //!
-//! A [`LogReader`] shows the state of the directory at one moment, and can be refreshed. If a writer is active, it
-//! shows the records that newer batches and the watermark prove durable. Otherwise it shows what recovery would keep,
-//! after syncing it: a killed writer may not have. If that sync fails, it shows only the proven records, and an error
-//! after them.
+//! A [`LogReader`] shows the state of the directory at one moment, and can be refreshed. If a
+//! writer is active, it shows the records that newer batches and the watermark prove durable.
+//! Otherwise it shows what recovery would keep, after syncing it: a killed writer may not have. If
+//! that sync fails, it shows only the proven records, and an error after them.
 //!
-//! Invariant L1: a reader does not end before records that were durable when it opened the log, unless with an error.
+//! Invariant L1: a reader does not end before records that were durable when it opened the log,
+//! unless with an error.
 //!                                                       tests in tests/reader_end.rs
 //!
 //! Bounds: those of `recovery::examine`.
@@ -63,7 +64,8 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Whether a writer is active that has not proven the records below an LSN, though they are still there.
+    /// Whether a writer is active that has not proven the records below an LSN, though they are
+    /// still there.
     fn lacks(&self, lsn: Lsn) -> bool {
         self.writer_lives && self.end_lsn < lsn.min(self.written_lsn)
     }
@@ -114,8 +116,8 @@ impl LogReader {
     /// Opens the log in a directory.
     ///
     /// # Errors
-    /// [`OpenError::NotFound`] if there is no log, [`OpenError::Superblock`] if its superblock is damaged. Damage of
-    /// records is no error here: the others can be read.
+    /// [`OpenError::NotFound`] if there is no log, [`OpenError::Superblock`] if its superblock is
+    /// damaged. Damage of records is no error here: the others can be read.
     pub fn open(directory: impl AsRef<Path>) -> Result<LogReader, OpenError> {
         LogReader::open_on(Arc::new(open_existing(directory.as_ref())?))
     }
@@ -126,7 +128,8 @@ impl LogReader {
     /// As for [`LogReader::open`].
     pub fn open_on(disk: Arc<dyn Disk>) -> Result<LogReader, OpenError> {
         let mut snapshot = snapshot(Arc::clone(&disk))?;
-        // A writer that has just opened the log, or is still recovering it, has not proven the last records yet.
+        // A writer that has just opened the log, or is still recovering it, has not proven the last
+        // records yet.
         let written_lsn = snapshot.written_lsn;
         for _ in 0..ATTEMPTS_MAX {
             if !snapshot.lacks(written_lsn) {
@@ -190,8 +193,8 @@ impl LogReader {
         Records::new(view, range)
     }
 
-    /// The first record whose batch was closed at or after `time_ms`, in milliseconds since 1970. The end of the log
-    /// if there is none.
+    /// The first record whose batch was closed at or after `time_ms`, in milliseconds since 1970.
+    /// The end of the log if there is none.
     ///
     /// # Errors
     /// The segment cannot be read.
@@ -199,8 +202,9 @@ impl LogReader {
         View::Snapshot(Arc::clone(&self.snapshot)).lsn_at_time(time_ms)
     }
 
-    /// Waits for 10 ms, and refreshes if the writer has changed something, so that `records` can continue. Returns
-    /// true if there are new records, or if the log was truncated and `records` has to report it.
+    /// Waits for 10 ms, and refreshes if the writer has changed something, so that `records` can
+    /// continue. Returns true if there are new records, or if the log was truncated and `records`
+    /// has to report it.
     ///
     /// ```no_run
     /// # use cairnlog_engine::LogReader;
@@ -229,8 +233,8 @@ impl LogReader {
     }
 }
 
-/// Reads the state, and marks unsealed segments as read, so that no writer reuses their files. Sealed ones are marked
-/// when they are read.
+/// Reads the state, and marks unsealed segments as read, so that no writer reuses their files.
+/// Sealed ones are marked when they are read.
 fn observe_and_mark(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     for _ in 1..ATTEMPTS_MAX {
         let look = observe(disk)?;
@@ -270,8 +274,8 @@ fn snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
     })
 }
 
-/// Makes sure that the last records of a log without a writer are on the disk. On a file system that became read-only
-/// after errors, it is enough that they were read from the disk.
+/// Makes sure that the last records of a log without a writer are on the disk. On a file system
+/// that became read-only after errors, it is enough that they were read from the disk.
 fn sync(found: &Examined) -> Result<(), IoFailure> {
     let mut written = found.segments.iter().filter_map(Segment::writer);
     match sync_tail(found) {

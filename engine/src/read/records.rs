@@ -1,7 +1,8 @@
 //! Iterates over records, and finds them by time. Works on an open log or a
 //! [`LogReader`](crate::LogReader), and returns durable records only.
 //!
-//! Bounds: one batch, and the buffers of a cursor. For a task, also the batches that were read ahead.
+//! Bounds: one batch, and the buffers of a cursor. For a task, also the batches that were read
+//! ahead.
 
 mod read_ahead;
 
@@ -82,7 +83,8 @@ impl View {
         }
     }
 
-    /// The lowest LSN of all truncations after the first `seen` ones. The first LSN if that is unknown.
+    /// The lowest LSN of all truncations after the first `seen` ones. The first LSN if that is
+    /// unknown.
     fn truncated_below(&self, seen: u64) -> Lsn {
         match self {
             View::Live(shared) => shared.progress.truncated_below(seen).unwrap_or(Lsn::FIRST),
@@ -100,7 +102,8 @@ impl View {
         (now.count > snapshot.superblock.truncations.count).then_some(now.last_lsn)
     }
 
-    /// The records that still exist: another process may have dropped the oldest ones since this state was read.
+    /// The records that still exist: another process may have dropped the oldest ones since this
+    /// state was read.
     pub(crate) fn range_now(&self) -> LsnRange {
         let mut range = self.range();
         if let View::Snapshot(snapshot) = self
@@ -112,7 +115,8 @@ impl View {
         range
     }
 
-    /// Calls a function for each whole batch in a range, and with the LSNs of records that were lost.
+    /// Calls a function for each whole batch in a range, and with the LSNs of records that were
+    /// lost.
     pub(crate) fn each_batch<E: From<ReadError>>(
         &self,
         mut lsns: LsnRange,
@@ -136,7 +140,8 @@ impl View {
         Ok(())
     }
 
-    /// Reads again if a truncation intervened. Returns what `look` found, and the number of truncations before it.
+    /// Reads again if a truncation intervened. Returns what `look` found, and the number of
+    /// truncations before it.
     fn retry_if_truncated<T>(&self, look: impl Fn() -> T) -> (T, u64) {
         loop {
             let seen = self.truncations();
@@ -147,7 +152,8 @@ impl View {
         }
     }
 
-    /// The sequence number after the last record of a producer, searched from the newest segment back.
+    /// The sequence number after the last record of a producer, searched from the newest segment
+    /// back.
     pub(crate) fn next_sequence(&self, producer_id: u128) -> Result<Option<u64>, ReadError> {
         self.retry_if_truncated(|| self.find_next_sequence(producer_id)).0
     }
@@ -224,8 +230,9 @@ impl View {
 
 /// The records of a range, in LSN order without gaps.
 ///
-/// The [`Iterator`] returns owned [`Record`]s. [`Records::next_record`] borrows them, which is faster for small records.
-/// Both end at the end of the range or of the durable records, and after an error.
+/// The [`Iterator`] returns owned [`Record`]s. [`Records::next_record`] borrows them, which is
+/// faster for small records. Both end at the end of the range or of the durable records, and after
+/// an error.
 #[derive(Debug)]
 pub struct Records {
     pub(super) view: View,
@@ -271,7 +278,8 @@ impl Records {
         self.next
     }
 
-    /// After [`ReadError::Corrupt`]: the first readable LSN after the damage, if later batches tell.
+    /// After [`ReadError::Corrupt`]: the first readable LSN after the damage, if later batches
+    /// tell.
     #[must_use]
     pub fn damaged_to(&self) -> Option<Lsn> {
         self.damaged_to
@@ -291,7 +299,8 @@ impl Records {
     /// Borrows the next record; `None` at the end.
     ///
     /// # Errors
-    /// [`ReadError::Corrupt`] and others. The iteration is then over; start a new one after the damage.
+    /// [`ReadError::Corrupt`] and others. The iteration is then over; start a new one after the
+    /// damage.
     pub fn next_record(&mut self) -> Result<Option<RecordRef<'_>>, ReadError> {
         let Some((lsn, place)) = self.advance()? else { return Ok(None) };
         let batch = self.batch.as_ref().expect("advanced into a batch");
@@ -299,7 +308,8 @@ impl Records {
         Ok(Some(RecordRef { lsn, epoch, time_ms, bytes: &batch.bytes[place] }))
     }
 
-    /// Like [`Records::next_record`], with the id of the stream that has the record; `None` if no stream does.
+    /// Like [`Records::next_record`], with the id of the stream that has the record; `None` if no
+    /// stream does.
     ///
     /// # Errors
     /// The same.
@@ -351,8 +361,9 @@ impl Records {
         }
     }
 
-    /// The LSNs and producers of the next batch with records, without the records. If the current batch was read only
-    /// in part, its rest is skipped. `None` at the end, and if the batch extends past the range.
+    /// The LSNs and producers of the next batch with records, without the records. If the current
+    /// batch was read only in part, its rest is skipped. `None` at the end, and if the batch
+    /// extends past the range.
     ///
     /// # Errors
     /// As for [`Records::next_record`].
@@ -414,7 +425,8 @@ impl Records {
         }
     }
 
-    /// Continues after a truncation that removed nothing before the next record. Otherwise ends with an error.
+    /// Continues after a truncation that removed nothing before the next record. Otherwise ends
+    /// with an error.
     fn check_truncation(&mut self) -> Result<(), ReadError> {
         let truncations = self.view.truncations();
         if truncations == self.truncations {
@@ -489,7 +501,8 @@ impl Records {
         }
     }
 
-    /// Moves the cursor past damage before the next record. `None` if that record is in the damaged part.
+    /// Moves the cursor past damage before the next record. `None` if that record is in the damaged
+    /// part.
     fn skip_damage(&mut self) -> Option<()> {
         let next = self.next;
         let cursor = self.cursor.as_mut()?;

@@ -6,7 +6,8 @@
 //!  T2. A poisoned log does not look like a closed one.
 //!                          test `a_tail_reports_a_failed_disk` in tests/awaited/failures.rs
 //!  T3. In a log with threads, a poll never uses the disk. Polls that are ready yield now and then.
-//!                                                                 tests in tests/awaited/reading.rs
+//!                                                                 tests in
+//!                                                                 tests/awaited/reading.rs
 
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -2,7 +2,8 @@
 //! lends the reader to a worker thread for everything else.
 //!
 //! Invariant: a dropped future loses no record, because what a worker has read stays in the reader.
-//!                          test `a_tail_changes_between_tasks_and_threads` in tests/awaited/reading.rs
+//!                          test `a_tail_changes_between_tasks_and_threads` in
+//!                          tests/awaited/reading.rs
 
 use std::fmt::Debug;
 use std::task::{Context, Poll, ready};

@@ -1,4 +1,5 @@
-//! What a truncation would do: its possible targets, and the disk space that it needs. Also appends what one has removed.
+//! What a truncation would do: its possible targets, and the disk space that it needs. Also appends
+//! what one has removed.
 
 use super::log_reader::LogReader;
 use crate::format::batch;
@@ -18,8 +19,8 @@ impl LogReader {
             .map_err(|error| ReadError::Io(IoFailure::new("list", &disk.describe(), error)))
     }
 
-    /// Bytes that [`Log::truncate`](crate::Log::truncate) at `lsn` would copy to a fork: the batches from the one with
-    /// this record on.
+    /// Bytes that [`Log::truncate`](crate::Log::truncate) at `lsn` would copy to a fork: the
+    /// batches from the one with this record on.
     ///
     /// # Errors
     /// The segment with the record cannot be read.
@@ -27,8 +28,9 @@ impl LogReader {
         self.truncated_at(lsn).map(|(_, bytes)| bytes)
     }
 
-    /// Where the log would end after [`Log::truncate`](crate::Log::truncate) at `lsn`, and the bytes that this would copy to a
-    /// fork. It may end earlier, because an append to streams stays or goes as a whole.
+    /// Where the log would end after [`Log::truncate`](crate::Log::truncate) at `lsn`, and the
+    /// bytes that this would copy to a fork. It may end earlier, because an append to streams stays
+    /// or goes as a whole.
     ///
     /// # Errors
     /// As for [`LogReader::fork_bytes`].
@@ -64,8 +66,8 @@ impl LogReader {
 }
 
 impl ForkReader {
-    /// Appends the records to the log that they were removed from, if it ends where they began. They get their LSNs, streams,
-    /// producers and times again.
+    /// Appends the records to the log that they were removed from, if it ends where they began.
+    /// They get their LSNs, streams, producers and times again.
     ///
     /// # Errors
     /// See [`ForkError`]. The log may have some of the records then.

@@ -1,16 +1,18 @@
 //! Removes everything after the end of the log, so that no later recovery takes it for valid.
 //!
-//! Owns steps 2 and 3 of a truncation (RECOVERY.md, "Truncate"): record the cut, remove files, zero blocks,
-//! sync. `log::open` records that the cut is finished with its next change of the superblock. Does not decide
-//! that a tail is torn, and does not copy discarded records (`fork`).
+//! Owns steps 2 and 3 of a truncation (RECOVERY.md, "Truncate"): record the cut, remove files, zero
+//! blocks, sync. `log::open` records that the cut is finished with its next change of the
+//! superblock. Does not decide that a tail is torn, and does not copy discarded records (`fork`).
 //!
-//! [`renew`] rewrites an unsealed segment to a fresh file with the same batches: if readers hold the old file, if that is
-//! kept, or if the disk refuses a block. Without `O_DIRECT`, an open rewrites all unsealed segments (RECOVERY.md, the last
-//! assumption). After a failed write-back the page cache may hold bytes that look clean and are not on disk, and a sync
-//! does not report that. Only bytes that are written again and synced are known to be durable.
+//! [`renew`] rewrites an unsealed segment to a fresh file with the same batches: if readers hold
+//! the old file, if that is kept, or if the disk refuses a block. Without `O_DIRECT`, an open
+//! rewrites all unsealed segments (RECOVERY.md, the last assumption). After a failed write-back the
+//! page cache may hold bytes that look clean and are not on disk, and a sync does not report that.
+//! Only bytes that are written again and synced are known to be durable.
 //!
-//! Crash: before the cut is recorded, recovery finds the same torn tail. Afterwards everything after the cut
-//! is void, and recovery finishes it. A rewritten segment has the old or the new file.
+//! Crash: before the cut is recorded, recovery finds the same torn tail. Afterwards everything
+//! after the cut is void, and recovery finishes it. A rewritten segment has the old or the new
+//! file.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -38,9 +40,9 @@ use crate::{IoFailure, Lsn};
 /// Zeros are written and compared in pieces of this size.
 const ZERO_BYTES: usize = 1 << 20;
 
-/// Removes everything after the end of the log. After an unfinished cut it removes or zeroes all of it. Otherwise it
-/// zeroes only blocks that start like a batch or header of this log. If the last segment has unreadable blocks there,
-/// it rewrites that segment.
+/// Removes everything after the end of the log. After an unfinished cut it removes or zeroes all of
+/// it. Otherwise it zeroes only blocks that start like a batch or header of this log. If the last
+/// segment has unreadable blocks there, it rewrites that segment.
 pub(crate) fn finish_cut(
     disk: &dyn Disk,
     superblock: &mut SuperblockStore,
@@ -90,7 +92,8 @@ fn rename_after_cut(
                 remove_if_there(disk, name)
             }
             Name::Segment(number) if number > last => rename_aside(disk, name).map(drop),
-            // Except the one that came with an installed snapshot: it covers records that this log does not have yet.
+            // Except the one that came with an installed snapshot: it covers records that this log
+            // does not have yet.
             Name::Checkpoint(Kind::State, lsn)
                 if lsn > superblock.cut.lsn && lsn != superblock.beginning.state_lsn =>
             {
@@ -125,7 +128,8 @@ fn remove_after_cut(
 ) -> Result<(), IoFailure> {
     let last = found.end.segment;
     let is_sealed = found.segments.last().is_some_and(|segment| segment.is_sealed());
-    // Records below `restore.end_lsn` are appended again, so checkpoints that contain them stay valid.
+    // Records below `restore.end_lsn` are appended again, so checkpoints that contain them stay
+    // valid.
     let kept_lsn = superblock.cut.lsn.max(superblock.restore.end_lsn);
     let installs_snapshot = superblock.cut.installs_snapshot();
     for entry in entries {
@@ -147,8 +151,8 @@ fn remove_after_cut(
     disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))
 }
 
-/// Whether no reader has the file open. Releases the lock at once: new readers only read what is before the
-/// cut, and must not wait.
+/// Whether no reader has the file open. Releases the lock at once: new readers only read what is
+/// before the cut, and must not wait.
 fn is_unread(file: &dyn DiskFile) -> io::Result<bool> {
     let is_unread = file.try_lock_exclusive()?;
     if is_unread {
@@ -157,8 +161,9 @@ fn is_unread(file: &dyn DiskFile) -> io::Result<bool> {
     Ok(is_unread)
 }
 
-/// Zeroes the active segment from the end of the log on, including the footer. Rewrites the segment to a fresh file
-/// instead if a reader has a sealed one open, if the old file is kept, or if a block is unreadable and may stay so.
+/// Zeroes the active segment from the end of the log on, including the footer. Rewrites the segment
+/// to a fresh file instead if a reader has a sealed one open, if the old file is kept, or if a
+/// block is unreadable and may stay so.
 fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
     let Some(last) = found.segments.last() else { return Ok(()) };
     let Some(file) = last.writer() else { return Ok(()) };
@@ -185,9 +190,9 @@ fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure
     zero().map_err(|error| IoFailure::new("cut", &file_name(last.number()), error))
 }
 
-/// Writes the end of the log to both blocks of the watermark, after an unfinished cut. When the cut is
-/// finished it no longer voids older blocks, so each of them must be right without it. The end may be before
-/// the cut, if a power failure removed a torn tail.
+/// Writes the end of the log to both blocks of the watermark, after an unfinished cut. When the cut
+/// is finished it no longer voids older blocks, so each of them must be right without it. The end
+/// may be before the cut, if a power failure removed a torn tail.
 pub(crate) fn lower_watermark(
     disk: &dyn Disk,
     superblock: &Superblock,
@@ -233,8 +238,8 @@ fn zero_remains(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
     Ok(())
 }
 
-/// Checks that blocks which were unreadable return the zeros written to them. Otherwise nothing may be appended
-/// there. Blocks of unused segments are not checked.
+/// Checks that blocks which were unreadable return the zeros written to them. Otherwise nothing may
+/// be appended there. Blocks of unused segments are not checked.
 pub(crate) fn read_back(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
     let length = to_usize(u64::from(found.end.block_bytes));
     for (segment, offset) in &found.unreadable {
@@ -255,8 +260,8 @@ pub(crate) fn read_back(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailu
     Ok(())
 }
 
-/// Syncs all unsealed segments. The last writes of an earlier process may not be durable, and no record after
-/// them may be acknowledged before they are.
+/// Syncs all unsealed segments. The last writes of an earlier process may not be durable, and no
+/// record after them may be acknowledged before they are.
 pub(crate) fn sync_tail(found: &Examined) -> Result<(), IoFailure> {
     for segment in &found.segments {
         if let Some(file) = segment.writer() {
@@ -267,12 +272,14 @@ pub(crate) fn sync_tail(found: &Examined) -> Result<(), IoFailure> {
     Ok(())
 }
 
-/// Rewrites each unsealed segment that was read through the page cache, or perhaps from an old copy.
+/// Rewrites each unsealed segment that was read through the page cache, or perhaps from an old
+/// copy.
 pub(crate) fn renew_tail(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
     renew_some(disk, found, false, |_, file| !file.reads_medium() || file.may_read_old_copies())
 }
 
-/// Rewrites the last segment up to the end of the log. With `is_kept`, the old file stays under another name.
+/// Rewrites the last segment up to the end of the log. With `is_kept`, the old file stays under
+/// another name.
 fn renew_last(disk: &dyn Disk, found: &mut Examined, is_kept: bool) -> Result<(), IoFailure> {
     let last = found.segments.last().map(Segment::number);
     renew_some(disk, found, is_kept, |segment, _| Some(segment.number()) == last)
@@ -303,8 +310,9 @@ fn renew_some(
     Ok(())
 }
 
-/// Replaces an unsealed segment by a fresh file with the same batches, followed by zeros. With `is_kept`, the old
-/// file stays under another name. Calls `progress` after each piece. The caller syncs the directory.
+/// Replaces an unsealed segment by a fresh file with the same batches, followed by zeros. With
+/// `is_kept`, the old file stays under another name. Calls `progress` after each piece. The caller
+/// syncs the directory.
 pub(crate) fn renew(
     disk: &dyn Disk,
     segment: &Segment,

@@ -1,8 +1,9 @@
-//! Examines a directory: which segments exist, where the chain of batches ends, and which evidence there is
-//! about that place. Only reads, bypassing the page cache.
+//! Examines a directory: which segments exist, where the chain of batches ends, and which evidence
+//! there is about that place. Only reads, bypassing the page cache.
 //!
-//! Owns [`examine`]. It takes sealed segments from the engine's checkpoint. Of segments that are not listed
-//! there it reads header and footer, and it scans the batches only of those without a valid footer.
+//! Owns [`examine`]. It takes sealed segments from the engine's checkpoint. Of segments that are
+//! not listed there it reads header and footer, and it scans the batches only of those without a
+//! valid footer.
 //!
 //! Bounds: one window of memory; every length is checked before it is used.
 
@@ -82,7 +83,8 @@ pub(crate) fn examine(
     let mut table = checkpoint::newest_table(disk, entries, superblock)
         .map_err(|error| IoFailure::new("read", "the checkpoints", error))?;
     let evidence = evidence(superblock, watermark).max(table.evidence_lsn);
-    // While records of a cut batch still have to be appended again, everything before the cut counts as durable.
+    // While records of a cut batch still have to be appended again, everything before the cut
+    // counts as durable.
     let kept = if superblock.restore.end_lsn > Lsn::NONE { superblock.cut.lsn } else { Lsn::NONE };
     let evidence = evidence.max(kept);
     let mut found = Examined::nothing(superblock, evidence);
@@ -107,7 +109,8 @@ pub(crate) fn segment_files(entries: &[Entry]) -> BTreeMap<u64, u64> {
     entries.iter().filter_map(segment).collect()
 }
 
-/// Records below this LSN were durable, according to the watermark. A cut that voids the watermark limits it.
+/// Records below this LSN were durable, according to the watermark. A cut that voids the watermark
+/// limits it.
 pub(crate) fn evidence(superblock: &Superblock, watermark: Option<&Watermark>) -> Lsn {
     let Some(watermark) = watermark.filter(|w| w.log_id == superblock.log_id) else {
         return Lsn::NONE;
@@ -168,7 +171,8 @@ impl Examiner<'_> {
         Ok(())
     }
 
-    /// An open for writing fails with this error. A reader reports damage instead, if the error is about the file.
+    /// An open for writing fails with this error. A reader reports damage instead, if the error is
+    /// about the file.
     fn unreadable(&mut self, segment: u64, error: io::Error) -> Result<(), IoFailure> {
         if self.access == Access::Write || !is_of_the_file(&error) {
             return Err(IoFailure::new("read", &file_name(segment), error));
@@ -224,7 +228,8 @@ impl Examiner<'_> {
                 (header, Some(is_sure))
             }
             (Err(fault), Some(_)) => return Ok(Taken::NotStarted(fault)),
-            // If the header is unreadable, the block of the first batch shows whether the segment was started.
+            // If the header is unreadable, the block of the first batch shows whether the segment
+            // was started.
             (Err(fault), None) => match unreadable {
                 Some(error) if !self.is_blank(&*file, self.superblock.block_bytes.into()) => {
                     return Err(error);
@@ -332,8 +337,8 @@ impl Examiner<'_> {
         Ok(end)
     }
 
-    /// Collects the facts about the end for the decision table. `next` is the first file that was not taken
-    /// as a segment.
+    /// Collects the facts about the end for the decision table. `next` is the first file that was
+    /// not taken as a segment.
     fn search_after_end(
         &mut self,
         next: u64,
@@ -350,8 +355,8 @@ impl Examiner<'_> {
         if let Some(last) = self.found.segments.last() {
             (facts.segment, facts.offset) = (chain.segment, chain.offset);
             if let Some(file) = last.writer() {
-                // Twice the window: writes in flight span one, and a batch that proves the end durable starts
-                // in the second.
+                // Twice the window: writes in flight span one, and a batch that proves the end
+                // durable starts in the second.
                 let window = facts.inflight_bytes_max.saturating_mul(2);
                 let to = chain.offset.saturating_add(window).min(chain.data_end);
                 self.search(&chain, &file, chain.offset, to, 0)?;
@@ -365,17 +370,17 @@ impl Examiner<'_> {
             previous = (number, u64::from(chain.block_bytes));
             self.found.unused.push(number);
         }
-        // A prepared segment starts with a block of zeros, so a header without its magic number is no damage by
-        // itself.
+        // A prepared segment starts with a block of zeros, so a header without its magic number is
+        // no damage by itself.
         let facts = &mut self.found.facts;
         let suspect = |(_, why): &(u64, Fault)| *why != Fault::Magic || facts.recognized > 0;
         facts.suspect = stopped.filter(|s| recognized_here == 0 && suspect(s));
         Ok(())
     }
 
-    /// Searches a segment file after the end. `before` is the least number of bytes between the end and
-    /// `previous`, a place in an earlier segment. Returns the least number of bytes to this segment. Only the
-    /// header of the next segment says how far a segment was used.
+    /// Searches a segment file after the end. `before` is the least number of bytes between the end
+    /// and `previous`, a place in an earlier segment. Returns the least number of bytes to this
+    /// segment. Only the header of the next segment says how far a segment was used.
     fn search_unused(
         &mut self,
         end: &Chain,
@@ -398,8 +403,9 @@ impl Examiner<'_> {
         let own = header.filter(|h| h.log_id == end.log_id && h.segment == number);
         let mut chain = Chain { segment: number, ..end.clone() };
         chain.data_end = file.len()?;
-        // If the segment before this one was nearly full, the writes in flight reach into this one. Its header may be
-        // lost and its batches not. They must be found now, or they look valid once the segment is started.
+        // If the segment before this one was nearly full, the writes in flight reach into this one.
+        // Its header may be lost and its batches not. They must be found now, or they look valid
+        // once the segment is started.
         let window = self.found.facts.inflight_bytes_max.saturating_mul(2);
         let is_next = number == end.segment + 1;
         let on_its_way = if is_next {
@@ -430,8 +436,8 @@ impl Examiner<'_> {
         Ok(before)
     }
 
-    /// The end LSN of a sealed segment, if there is certainly damage before it. Nothing else in the segment
-    /// matters then, so a long log is not searched.
+    /// The end LSN of a sealed segment, if there is certainly damage before it. Nothing else in the
+    /// segment matters then, so a long log is not searched.
     fn sealed_after_damage(
         &self,
         file: &dyn DiskFile,
@@ -450,8 +456,8 @@ impl Examiner<'_> {
         Ok(trailer.filter(is_own).map(|trailer| trailer.end_lsn))
     }
 
-    /// Records below this LSN were durable on this disk, according to a batch after the end. On a replica,
-    /// only batches that this directory wrote as leader prove that.
+    /// Records below this LSN were durable on this disk, according to a batch after the end. On a
+    /// replica, only batches that this directory wrote as leader prove that.
     fn evidence_of(&self, batch: &BatchHeader) -> Lsn {
         let superblock = self.superblock;
         if superblock.promised_to.node == 0 {
@@ -474,8 +480,8 @@ impl Examiner<'_> {
         facts.farthest_bytes = facts.farthest_bytes.max(distance);
     }
 
-    /// Searches every block from `from` to `to` for a batch of this segment. `before` is the number of bytes
-    /// from the end of the log to `from`.
+    /// Searches every block from `from` to `to` for a batch of this segment. `before` is the number
+    /// of bytes from the end of the log to `from`.
     fn search(
         &mut self,
         chain: &Chain,
@@ -530,7 +536,8 @@ pub(crate) fn read_header(
     Ok(SegmentHeader::decode(&read_blocks(file, 0, to_usize(u64::from(block_bytes)))?))
 }
 
-/// Reads the trailer of a segment file of `bytes` bytes, bypassing the page cache. `None` if it is not valid.
+/// Reads the trailer of a segment file of `bytes` bytes, bypassing the page cache. `None` if it is
+/// not valid.
 pub(crate) fn read_trailer(
     file: &dyn DiskFile,
     bytes: u64,

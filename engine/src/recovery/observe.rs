@@ -37,8 +37,8 @@ fn truncations_of(superblock: &Superblock) -> (Truncations, Cut) {
     (superblock.truncations, superblock.cut)
 }
 
-/// Examines a directory. A writer may drop segments and write batches meanwhile, which looks like damage. So
-/// damage is reported only if it persists.
+/// Examines a directory. A writer may drop segments and write batches meanwhile, which looks like
+/// damage. So damage is reported only if it persists.
 pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     let mut attempts = 1;
     loop {
@@ -47,7 +47,8 @@ pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
         match state {
             Ok(mut state) if state.verdict.is_loss() && state.writer_lives => {
                 if continues(disk, &state.found)? {
-                    // The writer has continued the chain since, and the batches found after it were newer.
+                    // The writer has continued the chain since, and the batches found after it were
+                    // newer.
                     state.verdict = Verdict::Clean;
                     return Ok(state);
                 }

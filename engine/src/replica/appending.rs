@@ -1,10 +1,10 @@
-//! Appends to the log of a replica: pieces that another replica wrote, marks for records that it has lost, and starts of
-//! epochs.
+//! Appends to the log of a replica: pieces that another replica wrote, marks for records that it
+//! has lost, and starts of epochs.
 //!
 //! Waits for room and for segments. The writer decides what is accepted (`wal::writer::placing`).
 //!
-//! Threads: one thread appends pieces. Pieces of several threads do no harm: those that do not continue the log are
-//! refused.
+//! Threads: one thread appends pieces. Pieces of several threads do no harm: those that do not
+//! continue the log are refused.
 
 use super::{Promise, PromiseError, Replica, promised_in};
 use crate::format::batch::Lost;
@@ -27,8 +27,9 @@ use crate::{AppendError, ChangeError, Epoch, Fault, LogPosition, Ticket};
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RawError {
-    /// The bytes are damaged or do not continue this log. Some of the bytes before the fault may have been appended.
-    /// Compare the logs again, and continue from [`Replica::end_place`](crate::Replica::end_place).
+    /// The bytes are damaged or do not continue this log. Some of the bytes before the fault may
+    /// have been appended. Compare the logs again, and continue from
+    /// [`Replica::end_place`](crate::Replica::end_place).
     #[error("the piece does not continue the log: {0}")]
     Refused(Fault),
     /// A batch belongs to an epoch that was not promised. Nothing was appended.
@@ -48,12 +49,12 @@ pub enum RawError {
 }
 
 impl Replica {
-    /// Starts the epoch that this replica promised to itself. The ticket reports when the epoch start is durable;
-    /// records may be appended at once. An epoch is started only once.
+    /// Starts the epoch that this replica promised to itself. The ticket reports when the epoch
+    /// start is durable; records may be appended at once. An epoch is started only once.
     ///
     /// # Errors
-    /// [`PromiseError::Promised`] if the promise is not to this open of this replica, or its epoch was started
-    /// before.
+    /// [`PromiseError::Promised`] if the promise is not to this open of this replica, or its epoch
+    /// was started before.
     pub fn lead(&self) -> Result<Ticket, PromiseError> {
         let shared = self.shared();
         let (promise, start) = {
@@ -98,8 +99,8 @@ impl Replica {
         }
     }
 
-    /// Assigns every accepted record its place, so that [`Replica::read_buffer`] returns it before it is written. In
-    /// a log with threads, this happens when the current write ends.
+    /// Assigns every accepted record its place, so that [`Replica::read_buffer`] returns it before
+    /// it is written. In a log with threads, this happens when the current write ends.
     ///
     /// # Errors
     /// As for [`Log::append`](crate::Log::append).
@@ -116,9 +117,10 @@ impl Replica {
         }
     }
 
-    /// Like [`Replica::place_all`], but only if nothing is being written and a segment is available. The node's
-    /// thread can then send the records without waiting for another thread. Never waits for the disk. Read the buffer
-    /// afterwards: [`Replica::notify`] does not report these records.
+    /// Like [`Replica::place_all`], but only if nothing is being written and a segment is
+    /// available. The node's thread can then send the records without waiting for another thread.
+    /// Never waits for the disk. Read the buffer afterwards: [`Replica::notify`] does not report
+    /// these records.
     pub fn place_if_idle(&self) {
         let shared = self.shared();
         let _turn = shared.take_turn();
@@ -131,9 +133,10 @@ impl Replica {
         shared.replication_buffer.take_unannounced();
     }
 
-    /// With `true`, [`OrderedAppender::try_submit_batch`] and [`OrderedAppender::try_submit_batch_as`] no longer start to
-    /// write: the caller does, with [`Replica::start_write`]. It can first send the records to other replicas, which then
-    /// write them at the same time. `false` ends this, and starts to write what is pending.
+    /// With `true`, [`OrderedAppender::try_submit_batch`] and
+    /// [`OrderedAppender::try_submit_batch_as`] no longer start to write: the caller does, with
+    /// [`Replica::start_write`]. It can first send the records to other replicas, which then write
+    /// them at the same time. `false` ends this, and starts to write what is pending.
     ///
     /// [`OrderedAppender::try_submit_batch`]: crate::OrderedAppender::try_submit_batch
     /// [`OrderedAppender::try_submit_batch_as`]: crate::OrderedAppender::try_submit_batch_as
@@ -144,16 +147,16 @@ impl Replica {
         }
     }
 
-    /// Starts to write all submitted records, without waiting for the disk. While writes are deferred, records that
-    /// are submitted after the last call may never become durable.
+    /// Starts to write all submitted records, without waiting for the disk. While writes are
+    /// deferred, records that are submitted after the last call may never become durable.
     pub fn start_write(&self) {
         if awaits_commit_thread(&self.shared().lock_state()) {
             self.shared().commit_waker.wake_sleeper();
         }
     }
 
-    /// Appends pieces of another replica's log, as returned by [`Replica::read_buffer`] and [`RawReader`](super::RawReader), at the
-    /// same places. They are durable when this returns.
+    /// Appends pieces of another replica's log, as returned by [`Replica::read_buffer`] and
+    /// [`RawReader`](super::RawReader), at the same places. They are durable when this returns.
     ///
     /// # Errors
     /// See [`RawError`].
@@ -255,9 +258,9 @@ impl Replica {
         }
     }
 
-    /// Marks the records from the end of this log up to `to` as lost: readers get an error for them, and can continue after them.
-    /// `to` is a position of the other log in the same segment or in the next one, for which `segment_bytes` is a length that
-    /// is used if it is long enough.
+    /// Marks the records from the end of this log up to `to` as lost: readers get an error for
+    /// them, and can continue after them. `to` is a position of the other log in the same segment
+    /// or in the next one, for which `segment_bytes` is a length that is used if it is long enough.
     ///
     /// # Errors
     /// As for [`Replica::append_raw`].

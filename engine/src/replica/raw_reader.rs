@@ -1,13 +1,18 @@
-//! Reads the durable log as verified pieces for another replica, from disk. Newer pieces come from the replication
-//! buffer. [`DirectoryReader`] does it while another process may have the log open: for copying it.
+//! Reads the durable log as verified pieces for another replica, from disk. Newer pieces come from
+//! the replication buffer. [`DirectoryReader`] does it while another process may have the log open:
+//! for copying it.
 //!
 //! Invariants
-//!  D1. A reader starts only at a position that this log contains.    test `a_position_of_another_log_is_refused`
-//!  D2. It returns only bytes that other replicas have too. A header that was derived is not returned.
-//!          test `a_damaged_header_is_fetched_from_another_replica` in tests/segment_repair/headers.rs
-//!  D3. A reader that is kept continues only in a sealed segment that is still part of the log, so that it never returns data
-//!      that was cut or trimmed.
-//!                         test `a_stream_notices_a_truncation` in replication/src/driver/storage/tests.rs
+//!  D1. A reader starts only at a position that this log contains.
+//!      test `a_position_of_another_log_is_refused`
+//!  D2. It returns only bytes that other replicas have too. A header that was derived is not
+//!      returned.
+//!          test `a_damaged_header_is_fetched_from_another_replica` in
+//!          tests/segment_repair/headers.rs
+//!  D3. A reader that is kept continues only in a sealed segment that is still part of the log, so
+//!      that it never returns data that was cut or trimmed.
+//!                         test `a_stream_notices_a_truncation` in
+//!                         replication/src/driver/storage/tests.rs
 //!
 //! Bounds: a cursor, the requested bytes, and one batch.
 
@@ -112,8 +117,8 @@ impl RawReader {
         self.at
     }
 
-    /// Whether the reader can be kept: it is in a sealed segment that has not changed. Check this before each use,
-    /// and make a new reader if it returns false.
+    /// Whether the reader can be kept: it is in a sealed segment that has not changed. Check this
+    /// before each use, and make a new reader if it returns false.
     #[must_use]
     pub fn is_current(&self) -> bool {
         self.open.as_ref().is_some_and(|open| {
@@ -122,7 +127,8 @@ impl RawReader {
         })
     }
 
-    /// The current segment and the end of its batches, if the reader [can be kept](RawReader::is_current).
+    /// The current segment and the end of its batches, if the reader [can be
+    /// kept](RawReader::is_current).
     #[doc(hidden)]
     #[must_use]
     pub fn sealed_end(&self) -> Option<(u64, u64)> {
@@ -132,8 +138,8 @@ impl RawReader {
         Some((open.segment.number(), open.segment.extent().end_offset))
     }
 
-    /// The next pieces, all of one segment. Stops after the batch that reaches `bytes_max` bytes, so the result may
-    /// be longer. `None` if nothing more is durable.
+    /// The next pieces, all of one segment. Stops after the batch that reaches `bytes_max` bytes,
+    /// so the result may be longer. `None` if nothing more is durable.
     ///
     /// # Errors
     /// The segment cannot be read. [`ReadError::Missing`] if it was trimmed meanwhile.
@@ -202,7 +208,8 @@ impl LogShared {
 }
 
 impl Replica {
-    /// Reads the durable data after a position from disk; `None` if this log does not contain the position.
+    /// Reads the durable data after a position from disk; `None` if this log does not contain the
+    /// position.
     ///
     /// # Errors
     /// The segment cannot be read.
@@ -210,8 +217,9 @@ impl Replica {
         RawReader::over(View::Live(Arc::clone(self.shared())), from)
     }
 
-    /// Reads a sealed segment from a position up to the offset `to`, for [`SegmentRepair::supply`](crate::SegmentRepair::supply) on another
-    /// replica. Returns whole batches of at most `bytes_max` bytes and one batch more; from offset 0 on, the header.
+    /// Reads a sealed segment from a position up to the offset `to`, for
+    /// [`SegmentRepair::supply`](crate::SegmentRepair::supply) on another replica. Returns whole
+    /// batches of at most `bytes_max` bytes and one batch more; from offset 0 on, the header.
     /// `None` if the segment is not sealed here or does not contain the position.
     ///
     /// # Errors
@@ -240,7 +248,8 @@ impl Replica {
         Ok(raw.map(|raw| raw.bytes))
     }
 
-    /// The position with this segment and offset, if a durable batch or header ends there; otherwise `None`.
+    /// The position with this segment and offset, if a durable batch or header ends there;
+    /// otherwise `None`.
     ///
     /// # Errors
     /// As for [`Replica::read_raw`].
@@ -270,8 +279,8 @@ impl Replica {
     }
 }
 
-/// Opens a segment at an offset; `None` if no batch or header ends there. The epoch of the position is 0 if the
-/// preceding segment would have to tell it, and is gone.
+/// Opens a segment at an offset; `None` if no batch or header ends there. The epoch of the position
+/// is 0 if the preceding segment would have to tell it, and is gone.
 fn open_at(
     view: &View,
     segment: Arc<Segment>,
@@ -294,7 +303,8 @@ fn open_at(
         match near.and_then(|near| near.follow(disk, unknown, offset)) {
             Ok(None) => return Ok(None),
             Ok(Some(found)) if found.1.epoch > Epoch::NONE => return Ok(Some(found)),
-            // The index is no evidence, and the ranges after its entry may be lost, which do not tell their epoch.
+            // The index is no evidence, and the ranges after its entry may be lost, which do not
+            // tell their epoch.
             _ => {}
         }
     }
@@ -370,8 +380,8 @@ impl DirectoryReader {
         LogStart::of(&self.reader.snapshot().superblock)
     }
 
-    /// Reads the log after a position; `None` if the log does not contain it. Returns also records that are not durable
-    /// yet: compare with the end of [`records`](Self::records).
+    /// Reads the log after a position; `None` if the log does not contain it. Returns also records
+    /// that are not durable yet: compare with the end of [`records`](Self::records).
     ///
     /// # Errors
     /// As for [`Replica::read_raw`](crate::Replica::read_raw).

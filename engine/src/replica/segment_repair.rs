@@ -1,20 +1,25 @@
 //! Repairs a damaged sealed segment with data of other replicas, while the log stays in use.
 //!
-//! Owns [`SegmentRepair`], which writes a new file for one segment: what this replica still has, and batches of
-//! other replicas for the rest. Does not talk to them: the caller fetches what [`SegmentRepair::wanted`] names.
-//! `scrub` repairs what parity can rebuild, and `repair` works on logs that no process has open.
+//! Owns [`SegmentRepair`], which writes a new file for one segment: what this replica still has,
+//! and batches of other replicas for the rest. Does not talk to them: the caller fetches what
+//! [`SegmentRepair::wanted`] names. `scrub` repairs what parity can rebuild, and `repair` works on
+//! logs that no process has open.
 //!
 //! Invariants
-//!  Q1. A foreign batch is accepted only if it continues this log: log, segment, offset, LSN, checksum, epoch and
-//!      time.
-//!                                                            test `batches_that_do_not_fit_are_refused`
-//!  Q2. The new file replaces the old one only if it holds what was sealed: the same last batch, the same trailer
-//!      and, if known, the same digest.
-//!                                                            test `batches_of_another_history_are_refused`
+//!  Q1. A foreign batch is accepted only if it continues this log: log, segment, offset, LSN,
+//!      checksum, epoch and time.
+//!                                                            test
+//!                                                            `batches_that_do_not_fit_are_refused`
+//!  Q2. The new file replaces the old one only if it holds what was sealed: the same last batch,
+//!      the same trailer and, if known, the same digest.
+//!                                                            test
+//!                                                            `batches_of_another_history_are_refused`
 //!  Q3. Before that it is synced and read back, and the old file is copied, once for each segment.
-//!                                                            tests `a_power_cut_while_a_segment_is_repaired`,
+//!                                                            tests
+//!                                                            `a_power_cut_while_a_segment_is_repaired`,
 //!                                                            `d11_a_lost_write_while_a_segment_is_repaired`
-//!  Q4. One segment is repaired at a time.                     test `one_segment_is_repaired_at_a_time`
+//!  Q4. One segment is repaired at a time.
+//!      test `one_segment_is_repaired_at_a_time`
 //!
 //! Bounds: one window, a rewriter, and what the caller passes; one copy of the old file for each
 //! segment. The local file is read at the pace of the scrub.
@@ -43,7 +48,8 @@ use crate::{EpochEntry, Fault, IoFailure, LogPosition, Lsn};
 /// Size of each read if part of the file is unreadable.
 const CAREFUL_BYTES: usize = 512;
 
-/// Why a segment was not repaired, or data not accepted. The log stays usable, and its file is unchanged.
+/// Why a segment was not repaired, or data not accepted. The log stays usable, and its file is
+/// unchanged.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SegmentRepairError {
@@ -54,8 +60,8 @@ pub enum SegmentRepairError {
     /// Another segment is being repaired. Wait for it.
     #[error("another segment is being repaired")]
     Busy,
-    /// The supplied data does not continue this log, or does not result in what was sealed. Ask another replica, or
-    /// start again.
+    /// The supplied data does not continue this log, or does not result in what was sealed. Ask
+    /// another replica, or start again.
     #[error("the data from the other replica does not match the sealed segment: {0}")]
     Refused(Fault),
     /// The disk failed or is full. Try again later.
@@ -81,8 +87,9 @@ pub enum RepairedSegment {
     WasWhole,
 }
 
-/// The repair of a damaged segment, started by [`Replica::repair_segment`](crate::Replica::repair_segment). While
-/// [`SegmentRepair::wanted`] returns a range, fetch it and pass it to [`SegmentRepair::supply`]. Then call
+/// The repair of a damaged segment, started by
+/// [`Replica::repair_segment`](crate::Replica::repair_segment). While [`SegmentRepair::wanted`]
+/// returns a range, fetch it and pass it to [`SegmentRepair::supply`]. Then call
 /// [`SegmentRepair::finish`]. Dropping it changes nothing.
 #[derive(Debug)]
 pub struct SegmentRepair {
@@ -164,8 +171,9 @@ impl SegmentRepair {
         self.wanted
     }
 
-    /// Accepts the header if that is wanted, or else whole batches from the start of the wanted range on, as
-    /// [`Replica::read_range`](crate::Replica::read_range) returns them. They may cover only a part of it.
+    /// Accepts the header if that is wanted, or else whole batches from the start of the wanted
+    /// range on, as [`Replica::read_range`](crate::Replica::read_range) returns them. They may
+    /// cover only a part of it.
     ///
     /// # Errors
     /// [`SegmentRepairError::Refused`]: batches before the fault were accepted, so [`SegmentRepair::wanted`] may
@@ -267,8 +275,8 @@ impl SegmentRepair {
         Ok(written.map_err(failed("make a copy of", header.segment))?)
     }
 
-    /// Call this if no other replica has the wanted range: the local data before it may be wrong. The next repair
-    /// of the segment takes everything from others.
+    /// Call this if no other replica has the wanted range: the local data before it may be wrong.
+    /// The next repair of the segment takes everything from others.
     pub fn ignore_local_copy(self) {
         self.shared.note_wrong_content(&self.segment);
     }
@@ -282,8 +290,8 @@ impl SegmentRepair {
     /// Replaces the damaged file by the new one.
     ///
     /// # Errors
-    /// [`SegmentRepairError::Refused`] if a range is still wanted, or if the result is not what was sealed here. In
-    /// the second case the next repair of the segment takes everything from others.
+    /// [`SegmentRepairError::Refused`] if a range is still wanted, or if the result is not what was
+    /// sealed here. In the second case the next repair of the segment takes everything from others.
     pub fn finish(mut self) -> Result<RepairedSegment, SegmentRepairError> {
         if self.wanted.is_some() {
             return Err(SegmentRepairError::Refused(Fault::Short));
@@ -365,8 +373,8 @@ impl SegmentRepair {
 
 impl Drop for SegmentRepair {
     fn drop(&mut self) {
-        // Best effort: the next open removes what is left. The directory of a closed log may belong to another
-        // process.
+        // Best effort: the next open removes what is left. The directory of a closed log may belong
+        // to another process.
         if !self.shared.lock_state().closed {
             let _ = remove_if_there(&*self.shared.disk, &temporary_name(self.segment.number()));
         }
@@ -374,7 +382,8 @@ impl Drop for SegmentRepair {
     }
 }
 
-/// The local data of a segment, read with the help of parity; `None` if it is missing or not reliable.
+/// The local data of a segment, read with the help of parity; `None` if it is missing or not
+/// reliable.
 fn local_file(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>> {
     let number = segment.number();
     if shared.scrub.fault_of(number) == Some(Fault::Digest) {
@@ -389,7 +398,8 @@ fn local_file(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>
     Some(Arc::new(LenientFile::new(file, CAREFUL_BYTES)))
 }
 
-/// Copies the old file, unless an earlier copy of this segment exists: repeated damage must not fill the disk.
+/// Copies the old file, unless an earlier copy of this segment exists: repeated damage must not
+/// fill the disk.
 fn keep_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
     let entries = shared.disk.list()?;
     if entries.iter().any(|entry| is_replaced(&entry.name, name)) {
@@ -399,8 +409,8 @@ fn keep_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
 }
 
 impl LogShared {
-    /// Searches for epochs before the known ones; `first` is the epoch in which the log starts. The caller holds
-    /// `maintenance`, so nothing is truncated meanwhile.
+    /// Searches for epochs before the known ones; `first` is the epoch in which the log starts. The
+    /// caller holds `maintenance`, so nothing is truncated meanwhile.
     fn find_older_epochs(&self, first: Option<EpochEntry>) {
         let first_lsn = self.segments.first().map_or(Lsn::FIRST, |first| first.header.base_lsn);
         let known_from = {

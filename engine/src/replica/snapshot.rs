@@ -1,18 +1,21 @@
-//! Replaces the whole log with the log of another replica, starting at the first segment that the other one keeps.
+//! Replaces the whole log with the log of another replica, starting at the first segment that the
+//! other one keeps.
 //!
-//! Checks the conditions and changes the superblock. From then on the log ends before that segment, its only
-//! checkpoint is the one that came with the snapshot, and its old content is void. Recovery then removes that
-//! content, as after a truncation. The replication crate decides when to install a snapshot.
+//! Checks the conditions and changes the superblock. From then on the log ends before that segment,
+//! its only checkpoint is the one that came with the snapshot, and its old content is void.
+//! Recovery then removes that content, as after a truncation. The replication crate decides when to
+//! install a snapshot.
 //!
 //! Invariants, test `a_refused_snapshot_changes_nothing` in tests/snapshot_install.rs
 //!  B1. A snapshot is refused if the log contains its position, or has committed records after it.
 //!  B2. Records that the other log may not have are copied to a fork before anything changes.
 //!
-//!  B3. A checkpoint of another replica gets its name after all its bytes are durable. It counts only after the superblock names
-//!      it: its LSN would otherwise prove records that this log lacks.
+//!  B3. A checkpoint of another replica gets its name after all its bytes are durable. It counts
+//!      only after the superblock names it: its LSN would otherwise prove records that this log
+//!      lacks.
 //!
-//! Threads: as for a truncation. Crash: the old log, perhaps with a transfer that the next open removes; or the new
-//! one.
+//! Threads: as for a truncation. Crash: the old log, perhaps with a transfer that the next open
+//! removes; or the new one.
 //!                                       test `a_power_cut_at_every_operation_of_an_installation`
 
 use std::io::{self, Write};
@@ -69,22 +72,22 @@ impl LogStart {
 }
 
 impl Replica {
-    /// The start of a trimmed log, for installing a snapshot on another replica. `None` if the log has its first
-    /// record, or if an older version trimmed it.
+    /// The start of a trimmed log, for installing a snapshot on another replica. `None` if the log
+    /// has its first record, or if an older version trimmed it.
     #[must_use]
     pub fn beginning(&self) -> Option<LogStart> {
         LogStart::of(self.shared().lock_maintenance().superblock.current())
     }
 
-    /// The LSN of the checkpoint that came with the last snapshot; 0 without one. The log may not have reached it
-    /// yet.
+    /// The LSN of the checkpoint that came with the last snapshot; 0 without one. The log may not
+    /// have reached it yet.
     #[must_use]
     pub fn state_lsn(&self) -> Lsn {
         self.shared().lock_maintenance().superblock.current().beginning.state_lsn
     }
 
-    /// Receives a checkpoint of another replica. It becomes one of this log's with [`Replica::install_snapshot`]. The
-    /// next transfer or the next open discards it.
+    /// Receives a checkpoint of another replica. It becomes one of this log's with
+    /// [`Replica::install_snapshot`]. The next transfer or the next open discards it.
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if it cannot be written.
@@ -92,14 +95,16 @@ impl Replica {
         TransferWriter::new(self.shared(), lsn)
     }
 
-    /// Replaces this log by the trimmed log of another replica: it becomes empty and starts at `beginning`. Its
-    /// records from `kept_lsn` on are first copied to a fork; the other log must have those before. `state_lsn` is
-    /// the LSN of the transfer that was finished before; 0 for none.
+    /// Replaces this log by the trimmed log of another replica: it becomes empty and starts at
+    /// `beginning`. Its records from `kept_lsn` on are first copied to a fork; the other log must
+    /// have those before. `state_lsn` is the LSN of the transfer that was finished before; 0 for
+    /// none.
     ///
     /// # Errors
-    /// Nothing was changed, except after [`ChangeError::Poisoned`]. [`ChangeError::Committed`] if this log has
-    /// committed records after the start. [`ChangeError::NoSuchPlace`] if this log contains the position or leads, if
-    /// no log can start there, or if there is no such transfer. Others as for [`Log::truncate`](crate::Log::truncate).
+    /// Nothing was changed, except after [`ChangeError::Poisoned`]. [`ChangeError::Committed`] if
+    /// this log has committed records after the start. [`ChangeError::NoSuchPlace`] if this log
+    /// contains the position or leads, if no log can start there, or if there is no such transfer.
+    /// Others as for [`Log::truncate`](crate::Log::truncate).
     pub fn install_snapshot(
         &self,
         beginning: &LogStart,
@@ -188,8 +193,8 @@ impl Replica {
     }
 }
 
-/// Writes the content of a checkpoint of another replica. If this is dropped before `finish`, the checkpoint does not
-/// count, and the next transfer or the next open removes its file.
+/// Writes the content of a checkpoint of another replica. If this is dropped before `finish`, the
+/// checkpoint does not count, and the next transfer or the next open removes its file.
 #[derive(Debug)]
 pub struct TransferWriter {
     shared: Arc<LogShared>,
@@ -212,11 +217,12 @@ impl TransferWriter {
         }
     }
 
-    /// Makes the transfer durable. It becomes a checkpoint of this log when the snapshot is installed.
+    /// Makes the transfer durable. It becomes a checkpoint of this log when the snapshot is
+    /// installed.
     ///
     /// # Errors
-    /// [`ChangeError::NotTaken`] if it could not be written, [`ChangeError::Poisoned`] if the directory could not be
-    /// synced.
+    /// [`ChangeError::NotTaken`] if it could not be written, [`ChangeError::Poisoned`] if the
+    /// directory could not be synced.
     pub fn finish(self) -> Result<(), ChangeError> {
         let TransferWriter { shared, mut header, writer } = self;
         let (disk, lsn) = (&*shared.disk, header.lsn);

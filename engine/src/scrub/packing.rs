@@ -1,14 +1,19 @@
-//! Packs old segments, and unpacks them for a truncation. The log keeps its segments, LSNs and offsets.
+//! Packs old segments, and unpacks them for a truncation. The log keeps its segments, LSNs and
+//! offsets.
 //!
-//! A segment waits for being packed if it is sealed, has its digest and a committed record behind it, and is not the newest
-//! sealed one.
+//! A segment waits for being packed if it is sealed, has its digest and a committed record behind
+//! it, and is not the newest sealed one.
 //!
 //! Invariants
 //!  K1. The superblock says that there are packed segments before the first one has its name.
-//!                                         test `a_power_cut_at_every_operation_of_packing` in tests/packing.rs
-//!  K2. A new file has its name only after it was read back, and the old one keeps its parity until that name is durable.
-//!                                                                                                   same test
-//!  K3. The superblock says so until none is left.      test `an_interrupted_unpack_can_be_repeated` in the same file
+//!                                         test `a_power_cut_at_every_operation_of_packing` in
+//!                                         tests/packing.rs
+//!  K2. A new file has its name only after it was read back, and the old one keeps its parity until
+//!      that name is durable.
+//!                                                                                                   same
+//!                                                                                                   test
+//!  K3. The superblock says so until none is left.
+//!      test `an_interrupted_unpack_can_be_repeated` in the same file
 //!
 //! Bounds: those of a rewriter; the pace of the scrub. Threads: the holder of the scrub's turn.
 //! Crash: the old or the new file, and temporary files that the next open removes.
@@ -61,8 +66,9 @@ impl Log {
         archive
     }
 
-    /// Makes all packed segments plain, so that versions without packing can open the log again. Open it without
-    /// [`Config::pack`](crate::Config::pack). If the log is closed or fails meanwhile, call this again.
+    /// Makes all packed segments plain, so that versions without packing can open the log again.
+    /// Open it without [`Config::pack`](crate::Config::pack). If the log is closed or fails
+    /// meanwhile, call this again.
     ///
     /// # Errors
     /// [`ChangeError::NotTaken`] if there is no room for a plain segment, or one is damaged.
@@ -90,7 +96,8 @@ impl LogShared {
         all
     }
 
-    /// Packs the oldest segment that waits for it. Returns false if there is none, or if packing is off.
+    /// Packs the oldest segment that waits for it. Returns false if there is none, or if packing is
+    /// off.
     pub(crate) fn pack_next(&self) -> bool {
         if !self.config.pack || self.check_health().is_err() {
             return false;
@@ -177,7 +184,8 @@ impl LogShared {
         };
         let replace = || self.replace(segment, Arc::clone(&file), true, &progress);
         match replace() {
-            // What frees space needs some. The space for a fork comes back afterwards, from the old file.
+            // What frees space needs some. The space for a fork comes back afterwards, from the old
+            // file.
             Err(error) if is_full(&error) && self.config.fork_reserve_bytes > 0 => {
                 self.scrub.reserve_taken_until_ms.store(u64::MAX, Ordering::SeqCst);
                 let replaced =
@@ -222,8 +230,8 @@ impl LogShared {
         Ok(())
     }
 
-    /// Gives a sealed segment a new file, packed or plain. Does nothing if the log drops the segment meanwhile. The caller has
-    /// the scrub's turn.
+    /// Gives a sealed segment a new file, packed or plain. Does nothing if the log drops the
+    /// segment meanwhile. The caller has the scrub's turn.
     fn replace(
         &self,
         segment: &Arc<Segment>,
@@ -248,7 +256,8 @@ impl LogShared {
         }
         let allowed = maintenance.superblock.set_packing(true);
         allowed.map_err(|failure| io::Error::other(self.not_changed(failure)))?;
-        // The old file is not reused: a program that copies the directory may still read it. A truncation may have removed the new one.
+        // The old file is not reused: a program that copies the directory may still read it. A
+        // truncation may have removed the new one.
         file.rename().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => io::ErrorKind::Interrupted.into(),
             _ => error,

@@ -1,16 +1,18 @@
-//! Reads the batches of a segment in order, through a buffer that slides over the file. Can read past the page cache,
-//! because recovery and verify must see the disk. Readers of records have a [`Cursor`], which reads sealed segments of an open
-//! log through the page cache, and whose records share what was read.
+//! Reads the batches of a segment in order, through a buffer that slides over the file. Can read
+//! past the page cache, because recovery and verify must see the disk. Readers of records have a
+//! [`Cursor`], which reads sealed segments of an open log through the page cache, and whose records
+//! share what was read.
 //!
-//! An [`Assembler`] gets the batches from pieces of any length, which its caller reads for another purpose too. It checks that
-//! a segment is whole, and computes its digest.
+//! An [`Assembler`] gets the batches from pieces of any length, which its caller reads for another
+//! purpose too. It checks that a segment is whole, and computes its digest.
 //!
 //! Invariants
-//!  K1. A failed read is an error and no signal.     test `a_failing_disk_kills_no_reader` in tests/regression.rs
+//!  K1. A failed read is an error and no signal.
+//!      test `a_failing_disk_kills_no_reader` in tests/regression.rs
 //!
-//! Bounds: [`SCAN_BYTES`] of memory, or one batch if that is larger; at most [`PREFETCH_BYTES`] are requested ahead of
-//! a reader. A length is trusted only after its header was accepted. An [`Assembler`] has one batch, or one piece if that is
-//! longer.
+//! Bounds: [`SCAN_BYTES`] of memory, or one batch if that is larger; at most [`PREFETCH_BYTES`] are
+//! requested ahead of a reader. A length is trusted only after its header was accepted. An
+//! [`Assembler`] has one batch, or one piece if that is longer.
 
 use std::io;
 use std::sync::Arc;
@@ -29,8 +31,8 @@ use crate::{Corruption, Fault, IoFailure, Lsn, ReadError};
 
 /// Bytes read at once past the page cache.
 const SCAN_BYTES: u64 = 1 << 20;
-/// Bytes read at once through the page cache. A piece of this size stays in the processor's cache until its batches are
-/// verified.
+/// Bytes read at once through the page cache. A piece of this size stays in the processor's cache
+/// until its batches are verified.
 const PIECE_BYTES: u64 = 128 << 10;
 /// If a read took longer, the data was not in memory.
 const WARM_MAX: Duration = Duration::from_micros(200);
@@ -99,7 +101,8 @@ impl Window {
         Ok(&self.buffer[from..self.filled.min(from + bytes)])
     }
 
-    /// Reads the requested bytes, and ahead. An unreadable block after the requested bytes is no error.
+    /// Reads the requested bytes, and ahead. An unreadable block after the requested bytes is no
+    /// error.
     fn fill(&mut self, offset: u64, bytes: usize) -> io::Result<()> {
         if offset >= self.no_readahead_before {
             self.prefetch(offset);
@@ -143,8 +146,9 @@ impl Window {
         }
     }
 
-    /// The batch that starts at `offset`, if `accept` takes its header. Its body is not checked. Reads at least one block of
-    /// the log or, if its length is unknown, [`ALIGNMENT`]: some disks read no less past the page cache.
+    /// The batch that starts at `offset`, if `accept` takes its header. Its body is not checked.
+    /// Reads at least one block of the log or, if its length is unknown, [`ALIGNMENT`]: some disks
+    /// read no less past the page cache.
     pub(crate) fn batch_at(
         &mut self,
         offset: u64,
@@ -189,7 +193,8 @@ impl Window {
         })
     }
 
-    /// Like [`Window::next_batch`], for records, which keep the bytes. Pieces of the page cache are not copied.
+    /// Like [`Window::next_batch`], for records, which keep the bytes. Pieces of the page cache are
+    /// not copied.
     fn next_kept(
         &mut self,
         chain: &Chain,
@@ -207,7 +212,8 @@ impl Window {
         Ok(Ok((header, BatchBytes::Piece(Arc::clone(&self.buffer), place))))
     }
 
-    /// Like [`Window::next_kept`], from the disk: this window and the page cache may be older than the batch.
+    /// Like [`Window::next_kept`], from the disk: this window and the page cache may be older than
+    /// the batch.
     fn next_on_disk(
         &mut self,
         chain: &Chain,
@@ -238,7 +244,8 @@ impl Window {
         }
     }
 
-    /// The first header between two offsets that proves that a batch of this segment was written there.
+    /// The first header between two offsets that proves that a batch of this segment was written
+    /// there.
     pub(crate) fn recognize(
         &mut self,
         chain: &Chain,
@@ -275,7 +282,8 @@ impl Window {
         Ok(None)
     }
 
-    /// Like [`Window::scan`], but continues after damage before `end_offset`. Calls `miss` for each damaged place.
+    /// Like [`Window::scan`], but continues after damage before `end_offset`. Calls `miss` for each
+    /// damaged place.
     pub(crate) fn scan_over(
         &mut self,
         chain: &mut Chain,
@@ -366,8 +374,9 @@ impl Cursor {
         Ok(Cursor { chain, window, segment_bytes, is_mending: false })
     }
 
-    /// Skips damage: moves to the next batch before `end_offset` that has a valid header. Returns the first LSN of
-    /// that batch. Returns `None` if there is no such batch, or if a header on the way cannot be read.
+    /// Skips damage: moves to the next batch before `end_offset` that has a valid header. Returns
+    /// the first LSN of that batch. Returns `None` if there is no such batch, or if a header on the
+    /// way cannot be read.
     pub(crate) fn skip_damage(&mut self, end_offset: u64) -> Option<Lsn> {
         let start = self.chain.offset + u64::from(self.chain.block_bytes);
         let header = self.window.recognize(&self.chain, start, end_offset).ok()??;
@@ -375,7 +384,8 @@ impl Cursor {
         Some(header.base_lsn)
     }
 
-    /// Reads the next batch. Damage that parity covers is repaired in memory; the file stays as it is.
+    /// Reads the next batch. Damage that parity covers is repaired in memory; the file stays as it
+    /// is.
     pub(crate) fn next(&mut self, disk: &dyn Disk) -> Result<(BatchHeader, BatchBytes), ReadError> {
         match self.next_as_it_is() {
             Err(error) if !self.is_mending && self.mend(disk) => {
@@ -416,7 +426,8 @@ impl Cursor {
     }
 }
 
-/// The batch that starts with the record `lsn`, at this offset of its segment. Reads nothing around it.
+/// The batch that starts with the record `lsn`, at this offset of its segment. Reads nothing around
+/// it.
 pub(crate) fn read_batch(
     disk: &dyn Disk,
     segment: &Segment,

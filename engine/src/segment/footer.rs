@@ -1,6 +1,7 @@
 //! The footer of a sealed segment: a sparse index of its batches, and the trailer.
 //!
-//! The index is derived from the batches. A reader that follows an entry verifies the batch that it finds.
+//! The index is derived from the batches. A reader that follows an entry verifies the batch that it
+//! finds.
 //!
 //! Invariants
 //!  X1. Entries ascend in LSN, offset and time.                     asserted in `note`
@@ -110,8 +111,8 @@ pub(crate) fn read_index(
 /// Bytes read at once.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Compares the header and, with the `index` of a sealed segment, zeros and footer with what follows from the batches.
-/// Returns the offset and the fault of the first difference, or `None`.
+/// Compares the header and, with the `index` of a sealed segment, zeros and footer with what
+/// follows from the batches. Returns the offset and the fault of the first difference, or `None`.
 pub(crate) fn check_ends(
     file: &dyn DiskFile,
     header: &SegmentHeader,

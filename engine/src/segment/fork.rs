@@ -1,17 +1,19 @@
 //! Writes and reads forks: copies of the records that a truncation discards.
 //!
-//! Owns the files (`format::fork`) and the reserve, a file that keeps disk space for a fork. Does not decide what
-//! is discarded (`log::truncate`).
+//! Owns the files (`format::fork`) and the reserve, a file that keeps disk space for a fork. Does
+//! not decide what is discarded (`log::truncate`).
 //!
 //! Invariants
 //!  F1. A fork gets its name after it was synced, and nothing is discarded before that.
 //!                      test `a_power_cut_at_every_operation_of_a_truncation`
 //!  F2. A fork never replaces another one, which may be the only copy of its records.
-//!                      test `two_forks_of_one_position_are_both_kept` in tests/replica/divergence.rs
+//!                      test `two_forks_of_one_position_are_both_kept` in
+//!                      tests/replica/divergence.rs
 //!  F3. Records are read in order and from whole batches. Damage is an error, never skipped.
 //!                      test `a_fork_contains_the_discarded_records` in tests/fork
 //!
-//! Bounds: one piece of memory, or a window and one batch; a fork is at most `Config::fork_bytes_max` long.
+//! Bounds: one piece of memory, or a window and one batch; a fork is at most
+//! `Config::fork_bytes_max` long.
 //! Crash: a temporary file, which the next open removes.
 
 use std::io;
@@ -39,12 +41,12 @@ pub(crate) struct Part {
     pub(crate) offsets: Range<u64>,
 }
 
-/// Writes a fork of these parts, makes it durable, and returns its name. Fills in length and checksum of the header.
-/// Calls `progress` after each piece.
+/// Writes a fork of these parts, makes it durable, and returns its name. Fills in length and
+/// checksum of the header. Calls `progress` after each piece.
 ///
 /// # Errors
-/// At most a temporary file is left. After a failed sync of the directory, marked by [`DirectoryInDoubt`], the fork
-/// may exist or not.
+/// At most a temporary file is left. After a failed sync of the directory, marked by
+/// [`DirectoryInDoubt`], the fork may exist or not.
 pub(crate) fn write(
     disk: &dyn Disk,
     mut header: ForkHeader,

@@ -3,13 +3,15 @@
 //! `wal::writer` writes segments, `log::maintenance` makes and drops them.
 //!
 //! Invariants
-//!  T2. A retired segment returns no new handle, so its file is reused only after the last reader of this process has
-//!      finished.                                                          test `retiring_waits_for_readers`
-//!  T3. Facts are returned without waiting for the disk, also while another thread opens the file: callers must send
-//!      heartbeats.                                                         test `a_slow_open_hides_nothing`
+//!  T2. A retired segment returns no new handle, so its file is reused only after the last reader
+//!      of this process has finished.
+//!      test `retiring_waits_for_readers`
+//!  T3. Facts are returned without waiting for the disk, also while another thread opens the file:
+//!      callers must send heartbeats.
+//!      test `a_slow_open_hides_nothing`
 //!
-//! Bounds: a sealed segment holds no file descriptor unless it is read. Threads: any. Of the two locks, the one
-//! around the handles is taken first; it is held during disk operations.
+//! Bounds: a sealed segment holds no file descriptor unless it is read. Threads: any. Of the two
+//! locks, the one around the handles is taken first; it is held during disk operations.
 
 use std::io;
 
@@ -83,7 +85,8 @@ impl Extent {
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
-    /// The header was unreadable and was derived from the footer, so it may differ from other replicas.
+    /// The header was unreadable and was derived from the footer, so it may differ from other
+    /// replicas.
     pub(crate) header_is_derived: bool,
     /// Packing it would save less than a tenth.
     pub(crate) stays_plain: AtomicBool,
@@ -244,7 +247,8 @@ impl Segment {
         facts.extent.extend(batch);
     }
 
-    /// The file that the segment is written through; `None` once the segment is sealed, released or retired.
+    /// The file that the segment is written through; `None` once the segment is sealed, released or
+    /// retired.
     pub(crate) fn writer(&self) -> Option<Arc<dyn DiskFile>> {
         self.facts.lock().writer.clone()
     }
@@ -257,7 +261,8 @@ impl Segment {
         facts.writer = None;
     }
 
-    /// A handle for reading. Fails with `NotFound` if the segment was dropped or its file was reused.
+    /// A handle for reading. Fails with `NotFound` if the segment was dropped or its file was
+    /// reused.
     pub(crate) fn file(&self, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
         self.shared_file(&mut self.handles.lock(), disk)
     }
@@ -281,8 +286,8 @@ impl Segment {
         Ok(file)
     }
 
-    /// Marks the file as read while the handle exists, so that other processes and later opens do not reuse it.
-    /// Returns `NotFound` if it was reused first.
+    /// Marks the file as read while the handle exists, so that other processes and later opens do
+    /// not reuse it. Returns `NotFound` if it was reused first.
     fn mark_as_read(&self, disk: &dyn Disk, file: &dyn DiskFile) -> io::Result<()> {
         match file.lock_shared() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -301,7 +306,8 @@ impl Segment {
                 disk.open(&name, Access::Read)?;
                 disk.has_file(&name, file).then_some(()).ok_or(io::ErrorKind::NotFound.into())
             }
-            // The header is damaged. Batches are verified one by one, so the segment can still be read.
+            // The header is damaged. Batches are verified one by one, so the segment can still be
+            // read.
             _ => Ok(()),
         }
     }
@@ -316,8 +322,8 @@ impl Segment {
         self.facts.lock().writer = None;
     }
 
-    /// The index. For a sealed segment it is read from the footer, unless it is still in memory. `None` if that index
-    /// is damaged: the reader then starts at the first batch.
+    /// The index. For a sealed segment it is read from the footer, unless it is still in memory.
+    /// `None` if that index is damaged: the reader then starts at the first batch.
     pub(super) fn index(&self, disk: &dyn Disk) -> io::Result<Option<Arc<Index>>> {
         let trailer = {
             let facts = self.facts.lock();

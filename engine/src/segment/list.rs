@@ -1,12 +1,13 @@
 //! The segments of an open log.
 //!
-//! Maps segment numbers to [`Segment`]. Writing them is the work of `wal::writer`; `log::maintenance` makes and drops
-//! them.
+//! Maps segment numbers to [`Segment`]. Writing them is the work of `wal::writer`;
+//! `log::maintenance` makes and drops them.
 //!
 //! Invariants
 //!  T1. Numbers in the table are dense.                                    asserted in `add`
 //!
-//! Bounds: [`INDEXES_MAX`] indexes of sealed segments are kept, about 24 KiB for each 64 MiB of segment.
+//! Bounds: [`INDEXES_MAX`] indexes of sealed segments are kept, about 24 KiB for each 64 MiB of
+//! segment.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -57,8 +58,8 @@ impl Segments {
         numbers.into_iter().filter_map(|number| self.get(number)).collect()
     }
 
-    /// The index of a segment, or `None` if the index is damaged. Indexes of sealed segments are kept for the next
-    /// reader.
+    /// The index of a segment, or `None` if the index is damaged. Indexes of sealed segments are
+    /// kept for the next reader.
     pub(crate) fn index(
         &self,
         segment: &Segment,
@@ -89,8 +90,8 @@ impl Segments {
         Some(segment)
     }
 
-    /// Replaces all segments by those that a truncation left. Sealed segments that did not change stay the same for
-    /// their readers. The others are retired.
+    /// Replaces all segments by those that a truncation left. Sealed segments that did not change
+    /// stay the same for their readers. The others are retired.
     pub(crate) fn handle_truncated(&self, found: Vec<Segment>) {
         let mut table = self.table.write();
         let behind = found.last().map_or(0, |last| last.number() + 1);
@@ -111,8 +112,8 @@ impl Segments {
         }
     }
 
-    /// Replaces the facts of a sealed segment by those in `entry`. Readers that have the old segment keep it. Has no
-    /// effect if the table holds another segment under this number by now.
+    /// Replaces the facts of a sealed segment by those in `entry`. Readers that have the old
+    /// segment keep it. Has no effect if the table holds another segment under this number by now.
     pub(crate) fn replace(&self, segment: &Arc<Segment>, entry: TableEntry) {
         let mut table = self.table.write();
         let number = segment.number();
@@ -124,7 +125,8 @@ impl Segments {
         }
     }
 
-    /// Stores the length of the new file of a sealed segment. A plain file that replaces a packed one needs parity.
+    /// Stores the length of the new file of a sealed segment. A plain file that replaces a packed
+    /// one needs parity.
     pub(crate) fn handle_file(&self, segment: &Segment, bytes: u64) {
         let was_packed = segment.packed_bytes().is_some();
         segment.set_file_bytes(bytes);
@@ -208,8 +210,8 @@ impl Segments {
         self.table.read().range(number..).map(|(_, segment)| Arc::clone(segment)).collect()
     }
 
-    /// The segment that holds the record `lsn`. For LSNs past the end of the log, the last segment; for LSNs before
-    /// the first segment, `None`.
+    /// The segment that holds the record `lsn`. For LSNs past the end of the log, the last segment;
+    /// for LSNs before the first segment, `None`.
     pub(crate) fn find(&self, lsn: Lsn) -> Option<Arc<Segment>> {
         let table = self.table.read();
         let mut low = *table.first_key_value()?.0;

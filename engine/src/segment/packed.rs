@@ -1,9 +1,12 @@
 //! Reads a packed segment as the plain file that it stands for: the same bytes at the same offsets.
 //!
-//! `parity` decides whether a file is packed, and rebuilds its damaged units. `rewriter` writes packed files.
+//! `parity` decides whether a file is packed, and rebuilds its damaged units. `rewriter` writes
+//! packed files.
 //!
-//! Invariant P1: a damaged frame reads as zeros, in which readers find no batch, so they report or rebuild it.
-//!                                                            test `damage_of_a_packed_segment` in tests/packing.rs
+//! Invariant P1: a damaged frame reads as zeros, in which readers find no batch, so they report or
+//! rebuild it.
+//!                                                            test `damage_of_a_packed_segment` in
+//!                                                            tests/packing.rs
 //!
 //! Bounds: the table of frames, 32 KiB for 64 MiB of segment, and two frames.
 

@@ -1,15 +1,17 @@
-//! Parity of sealed segments: writes it, and rebuilds damaged segments from it. Opens the files of segments.
+//! Parity of sealed segments: writes it, and rebuilds damaged segments from it. Opens the files of
+//! segments.
 //!
-//! Owns the parity (`format::parity`), which is in a file beside a plain segment and at the end of a packed one, and
-//! [`rebuilt`], which rebuilds damaged units of a segment during reads. Does not decide when parity is written, and does not
-//! replace damaged segments (`scrub`).
+//! Owns the parity (`format::parity`), which is in a file beside a plain segment and at the end of
+//! a packed one, and [`rebuilt`], which rebuilds damaged units of a segment during reads. Does not
+//! decide when parity is written, and does not replace damaged segments (`scrub`).
 //!
 //! Invariants
-//!  Z1. A rebuilt unit matches the checksum that was taken when the segment was whole.   checked in `rebuild`
-//!  Z2. A parity file gets its name after it was synced.                      `finish` before `publish`
+//!  Z1. A rebuilt unit matches the checksum that was taken when the segment was whole.
+//!      checked in `rebuild`
+//!  Z2. A parity file gets its name after it was synced. `finish` before `publish`
 //!
-//! Bounds: a `SlabEncoder` while parity is written; one slab (4 MiB), its parity, and 8 MiB for the decoder while
-//! units are rebuilt.
+//! Bounds: a `SlabEncoder` while parity is written; one slab (4 MiB), its parity, and 8 MiB for the
+//! decoder while units are rebuilt.
 //! Crash: perhaps a temporary file; the segment is then protected again.
 
 mod encoder;
@@ -172,8 +174,8 @@ pub(crate) struct Parity {
 }
 
 impl Parity {
-    /// Opens the parity of a segment. The error is `NotFound` if there is none. The fault is that no copy of header
-    /// and table is valid, or that they belong to another segment.
+    /// Opens the parity of a segment. The error is `NotFound` if there is none. The fault is that
+    /// no copy of header and table is valid, or that they belong to another segment.
     pub(crate) fn open(
         disk: &dyn Disk,
         log_id: u128,
@@ -229,7 +231,8 @@ impl Parity {
         Ok(Parity { file, start, layout, checksums, header, is_damaged })
     }
 
-    /// As [`Parity::open`]. It is also a fault if the segment had other records when the parity was written.
+    /// As [`Parity::open`]. It is also a fault if the segment had other records when the parity was
+    /// written.
     pub(crate) fn with(
         disk: &dyn Disk,
         header: &SegmentHeader,
@@ -337,8 +340,8 @@ impl Parity {
         (0..self.layout.slabs()).all(|slab| self.rebuilt_slab(segment, slab).is_ok())
     }
 
-    /// Reads a slab and rebuilds its damaged units. Returns the slab and the number of rebuilt units, or a fault if too
-    /// many are damaged or a rebuilt one does not match its checksum.
+    /// Reads a slab and rebuilds its damaged units. Returns the slab and the number of rebuilt
+    /// units, or a fault if too many are damaged or a rebuilt one does not match its checksum.
     pub(crate) fn rebuilt_slab(
         &self,
         segment: &dyn DiskFile,
@@ -382,8 +385,8 @@ impl Parity {
     }
 }
 
-/// A sealed segment whose damaged units are rebuilt when they are read. Units that cannot be rebuilt are returned
-/// as they are, and the reader finds the damage by its checksums.
+/// A sealed segment whose damaged units are rebuilt when they are read. Units that cannot be
+/// rebuilt are returned as they are, and the reader finds the damage by its checksums.
 pub(crate) fn rebuilt(file: Arc<dyn DiskFile>, parity: Parity) -> Arc<dyn DiskFile> {
     match PackedFile::of(&*file) {
         Some(packed) if parity.is_inside() => {

@@ -1,12 +1,15 @@
 //! Writes a segment to a new file, batch by batch: a plain or a packed one.
 //!
-//! Owns [`Rewriter`]. The caller passes the batches, from the old file, its parity, another replica, or as marks of lost
-//! records. After [`Rewriter::finish`] it gives the file the name of the segment.
+//! Owns [`Rewriter`]. The caller passes the batches, from the old file, its parity, another
+//! replica, or as marks of lost records. After [`Rewriter::finish`] it gives the file the name of
+//! the segment.
 //!
 //! Invariants
-//!  R1. A finished file was synced and read back.     test `d11_a_lost_write_while_a_segment_is_repaired`
+//!  R1. A finished file was synced and read back.
+//!      test `d11_a_lost_write_while_a_segment_is_repaired`
 //!
-//! Bounds: one piece of [`GATHER_BYTES`], and one batch; for a packed file also its table, and a `ParityWriter`.
+//! Bounds: one piece of [`GATHER_BYTES`], and one batch; for a packed file also its table, and a
+//! `ParityWriter`.
 
 use std::io;
 
@@ -47,8 +50,9 @@ pub(crate) struct Rewriter {
     packer: Option<Packer>,
 }
 
-/// Writes a sealed segment to a new file, packed or plain, from one that shows the same batches. Calls `progress` with the
-/// length of each batch, when it is written and when it is read back. The file has a temporary name.
+/// Writes a sealed segment to a new file, packed or plain, from one that shows the same batches.
+/// Calls `progress` with the length of each batch, when it is written and when it is read back. The
+/// file has a temporary name.
 pub(crate) fn rewrite<'a>(
     disk: &'a dyn Disk,
     segment: &Segment,
@@ -83,8 +87,8 @@ impl Rewriter {
         }
     }
 
-    /// Copies the next batches of another file up to an offset. Calls `progress` with the length of each, and ends with its
-    /// error.
+    /// Copies the next batches of another file up to an offset. Calls `progress` with the length of
+    /// each, and ends with its error.
     pub(crate) fn copy(
         &mut self,
         from: &mut Window,
@@ -140,8 +144,9 @@ impl Rewriter {
         }
     }
 
-    /// Writes the header, zeros after the last batch and, if the segment is sealed, its footer. Then syncs the file, and
-    /// reads it back, because the disk may have lost a write. Calls `progress` with the length of each piece.
+    /// Writes the header, zeros after the last batch and, if the segment is sealed, its footer.
+    /// Then syncs the file, and reads it back, because the disk may have lost a write. Calls
+    /// `progress` with the length of each piece.
     pub(crate) fn finish(
         &mut self,
         header: &SegmentHeader,
@@ -243,7 +248,8 @@ impl Packer {
         Ok(())
     }
 
-    /// Completes the file, and opens it as its readers do. Calls `progress` with the length of each piece that it reads back.
+    /// Completes the file, and opens it as its readers do. Calls `progress` with the length of each
+    /// piece that it reads back.
     fn finish(
         mut self,
         file: &Arc<dyn DiskFile>,

@@ -3,12 +3,14 @@
 //! `SimDisk` decides what can survive a cut. The [`Scenario`] decides what must be true afterwards.
 //!
 //! Invariants
-//!  L1. The same settings and code check the same states and report the same first failure, with any number of
-//!      threads.
-//!                                                      test `the_number_of_threads_changes_no_result`
+//!  L1. The same settings and code check the same states and report the same first failure, with
+//!      any number of threads.
+//!                                                      test
+//!                                                      `the_number_of_threads_changes_no_result`
 //!  L2. A replay checks exactly the named state.        test `a_failure_is_replayed_exactly`
 //!  L3. A scenario that is not deterministic is refused.
-//!                                                      test `a_nondeterministic_scenario_is_refused`
+//!                                                      test
+//!                                                      `a_nondeterministic_scenario_is_refused`
 //!
 //! Memory: 8 bytes for each distinct state, and one disk for each thread.
 
@@ -25,7 +27,8 @@ use crate::sync::plain::Mutex;
 
 /// Runs a scenario repeatedly, cuts the power, restarts and checks.
 ///
-/// By default it uses one seed, cuts at every operation, checks 8 outcomes of each cut, and uses all cores.
+/// By default it uses one seed, cuts at every operation, checks 8 outcomes of each cut, and uses
+/// all cores.
 #[derive(Clone, Debug)]
 pub struct Explorer {
     command: String,
@@ -58,8 +61,9 @@ impl Found {
 }
 
 impl Explorer {
-    /// Creates an explorer. `command` is the command that reproduces a failure, such as `cargo test --test NAME`.
-    /// With the environment variable [`REPLAY_VARIABLE`] it must call [`Explorer::explore`] with the same scenario.
+    /// Creates an explorer. `command` is the command that reproduces a failure, such as
+    /// `cargo test --test NAME`. With the environment variable [`REPLAY_VARIABLE`] it must call
+    /// [`Explorer::explore`] with the same scenario.
     #[must_use]
     pub fn new(command: &str) -> Explorer {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -89,24 +93,26 @@ impl Explorer {
         self
     }
 
-    /// Cuts at every `stride`-th operation only, and after the last one. The first cut depends on the seed.
+    /// Cuts at every `stride`-th operation only, and after the last one. The first cut depends on
+    /// the seed.
     #[must_use]
     pub fn cut_every(mut self, stride: u64) -> Explorer {
         self.cut_every = stride.max(1);
         self
     }
 
-    /// Sets how many outcomes of each cut are checked. In the first, everything that was not durable is lost; in the
-    /// second, everything survives; the others are random.
+    /// Sets how many outcomes of each cut are checked. In the first, everything that was not
+    /// durable is lost; in the second, everything survives; the others are random.
     #[must_use]
     pub fn outcomes(mut self, outcomes: u64) -> Explorer {
         self.outcomes = outcomes;
         self
     }
 
-    /// Checks every possible outcome of each cut instead of random ones. Use it for short scenarios, because each
-    /// sector that is not durable at least doubles the number of outcomes. If a cut has more than `states_max`
-    /// outcomes, only `states_max` are enumerated, and random ones are checked too. The [`Report`] counts these cuts.
+    /// Checks every possible outcome of each cut instead of random ones. Use it for short
+    /// scenarios, because each sector that is not durable at least doubles the number of outcomes.
+    /// If a cut has more than `states_max` outcomes, only `states_max` are enumerated, and random
+    /// ones are checked too. The [`Report`] counts these cuts.
     #[must_use]
     pub fn every_outcome(mut self, states_max: u64) -> Explorer {
         self.enumerated_max = states_max;
@@ -128,11 +134,12 @@ impl Explorer {
         self
     }
 
-    /// Runs the exploration. If [`REPLAY_VARIABLE`] is set in the environment, checks only the state that it names.
+    /// Runs the exploration. If [`REPLAY_VARIABLE`] is set in the environment, checks only the
+    /// state that it names.
     ///
     /// # Errors
-    /// The failure at the earliest operation of the first seed that fails. Also an error if the scenario is not
-    /// deterministic, or if the state to replay does not exist.
+    /// The failure at the earliest operation of the first seed that fails. Also an error if the
+    /// scenario is not deterministic, or if the state to replay does not exist.
     pub fn explore<S: Scenario>(&self, scenario: &S) -> Result<Report, Failure> {
         match std::env::var(REPLAY_VARIABLE) {
             Ok(replay) => self.replay(scenario, &replay),
@@ -214,7 +221,8 @@ impl Explorer {
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 let cut = if number < cuts { first + number * self.cut_every } else { last };
-                // Cuts before a failed one are still checked, so that the earliest failure is reported.
+                // Cuts before a failed one are still checked, so that the earliest failure is
+                // reported.
                 if number > cuts || cut > failed_at.load(Ordering::Relaxed) {
                     return found;
                 }
@@ -320,8 +328,8 @@ impl<S: Scenario> Attempt<'_, S> {
         Ok(())
     }
 
-    /// Cuts the power during a recovery. Returns the disk and the operation of the second cut, or `None` if the
-    /// recovery has no operation.
+    /// Cuts the power during a recovery. Returns the disk and the operation of the second cut, or
+    /// `None` if the recovery has no operation.
     fn cut_recovery(&self, disk: &SimDisk, first: Cut) -> Result<Option<(SimDisk, u64)>, Failure> {
         let Some(dry_run) = self.state(disk, first) else { return Ok(None) };
         let name = Replay { seed: self.seed, cut: first, second: None };

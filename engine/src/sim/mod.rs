@@ -1,12 +1,14 @@
 //! Crash tests for your own code, on a simulated disk that loses power at every operation.
 //!
-//! A [`SimDisk`] is a disk in memory. After a power cut it keeps what was durable, and any possible part of the rest.
-//! An [`Explorer`] runs a [`Scenario`] on it once for each operation, cuts the power there, and checks many or all of
-//! the states that the cut can leave. It reports a failure with a command that reproduces exactly that state.
+//! A [`SimDisk`] is a disk in memory. After a power cut it keeps what was durable, and any possible
+//! part of the rest. An [`Explorer`] runs a [`Scenario`] on it once for each operation, cuts the
+//! power there, and checks many or all of the states that the cut can leave. It reports a failure
+//! with a command that reproduces exactly that state.
 //!
-//! The code under test is yours: a state machine on [`Log::open_on`](crate::Log::open_on), or any code on the
-//! [`Disk`](crate::disk::Disk) trait. `examples/crash_lab.rs` is a tutorial: a small store that acknowledges too
-//! early, and how the explorer finds the bug. `tests/explorer.rs` is a longer example.
+//! The code under test is yours: a state machine on [`Log::open_on`](crate::Log::open_on), or any
+//! code on the [`Disk`](crate::disk::Disk) trait. `examples/crash_lab.rs` is a tutorial: a small
+//! store that acknowledges too early, and how the explorer finds the bug. `tests/explorer.rs` is a
+//! longer example.
 //!
 //! ```
 //! use std::sync::Arc;
@@ -42,9 +44,9 @@
 //! assert!(report.distinct_states > 10);
 //! ```
 //!
-//! A scenario must be deterministic: it takes its randomness from the seed and its time from the disk, and uses one
-//! thread. The explorer first runs each seed twice without a cut and compares the traces. If they differ, it returns
-//! an error.
+//! A scenario must be deterministic: it takes its randomness from the seed and its time from the
+//! disk, and uses one thread. The explorer first runs each seed twice without a cut and compares
+//! the traces. If they differ, it returns an error.
 
 mod explorer;
 mod report;

@@ -1,8 +1,10 @@
-//! What an exploration needs and returns: the trait of the code under test, the report, and the names of states.
+//! What an exploration needs and returns: the trait of the code under test, the report, and the
+//! names of states.
 //!
-//! A name is `seed:cut:outcome`, followed by a second `:cut:outcome` if the power was cut again during recovery. A cut is
-//! the number of an operation, counted from 1; during recovery, from its first operation. An outcome is the number of a
-//! random outcome or, after an `x`, its number in the enumeration of all outcomes.
+//! A name is `seed:cut:outcome`, followed by a second `:cut:outcome` if the power was cut again
+//! during recovery. A cut is the number of an operation, counted from 1; during recovery, from its
+//! first operation. An outcome is the number of a random outcome or, after an `x`, its number in
+//! the enumeration of all outcomes.
 
 use std::fmt;
 use std::str::FromStr;
@@ -16,8 +18,8 @@ pub struct SeedReport {
     pub seed: u64,
     /// Number of operations without a power cut.
     pub operations: u64,
-    /// A hash of these operations ([`SimDisk::trace`](super::SimDisk::trace)). It is the same in every process and on
-    /// every machine while the code does not change.
+    /// A hash of these operations ([`SimDisk::trace`](super::SimDisk::trace)). It is the same in
+    /// every process and on every machine while the code does not change.
     pub trace: u64,
 }
 
@@ -29,16 +31,17 @@ pub struct Report {
     pub seeds: Vec<SeedReport>,
     /// Power cuts, including those during recovery.
     pub cuts: u64,
-    /// States after the cuts, one for each outcome. If outcomes of a cut are equal, each is counted but only one is
-    /// checked.
+    /// States after the cuts, one for each outcome. If outcomes of a cut are equal, each is counted
+    /// but only one is checked.
     pub states: u64,
-    /// Number of distinct states by names and content. States of different seeds nearly always differ, because their
-    /// ids and records do.
+    /// Number of distinct states by names and content. States of different seeds nearly always
+    /// differ, because their ids and records do.
     pub distinct_states: u64,
     /// Cuts of which every possible outcome was checked. Only with
     /// [`Explorer::every_outcome`](super::Explorer::every_outcome).
     pub cuts_exhausted: u64,
-    /// Cuts with more outcomes than the limit. The first ones up to the limit were checked, and random ones.
+    /// Cuts with more outcomes than the limit. The first ones up to the limit were checked, and
+    /// random ones.
     pub cuts_over_bound: u64,
 }
 
@@ -64,9 +67,11 @@ impl fmt::Display for Report {
 /// A broken promise, or a scenario that cannot be explored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// What went wrong: the message of the check or of a panic, or why the scenario cannot be explored.
+    /// What went wrong: the message of the check or of a panic, or why the scenario cannot be
+    /// explored.
     pub message: String,
-    /// The name of the state, for [`REPLAY_VARIABLE`]. If the scenario is not deterministic, only the seed.
+    /// The name of the state, for [`REPLAY_VARIABLE`]. If the scenario is not deterministic, only
+    /// the seed.
     pub replay: String,
     /// The command given to [`Explorer::new`](super::Explorer::new).
     pub command: String,
@@ -85,31 +90,34 @@ impl std::error::Error for Failure {}
 ///
 /// A panic in any method counts as a failure, so assertions can be used.
 pub trait Scenario: Sync {
-    /// What the code promised before the cut: for example the acknowledged records, and those that may also exist.
+    /// What the code promised before the cut: for example the acknowledged records, and those that
+    /// may also exist.
     type Evidence;
 
-    /// Does the work on an empty disk until it is finished or the disk returns an error. After the cut, every
-    /// operation returns [`POWER_CUT`](super::POWER_CUT). Returns what was promised until then.
+    /// Does the work on an empty disk until it is finished or the disk returns an error. After the
+    /// cut, every operation returns [`POWER_CUT`](super::POWER_CUT). Returns what was promised
+    /// until then.
     ///
     /// Must be deterministic: the same seed causes the same operations. It may inject faults.
     fn run(&self, disk: &SimDisk, seed: u64) -> Self::Evidence;
 
-    /// Restarts after a power cut and closes again, without other work. With `Explorer::second_cuts`, the explorer
-    /// also cuts the power during this. The default does nothing, and is an error with second cuts.
+    /// Restarts after a power cut and closes again, without other work. With
+    /// `Explorer::second_cuts`, the explorer also cuts the power during this. The default does
+    /// nothing, and is an error with second cuts.
     fn recover(&self, disk: &SimDisk) {
         let _ = disk;
     }
 
-    /// Checks the disk after a cut: every promise in `evidence` must be kept. It may continue to use the disk and cut
-    /// its power ([`SimDisk::restart_losing_all`]) to check new promises.
+    /// Checks the disk after a cut: every promise in `evidence` must be kept. It may continue to
+    /// use the disk and cut its power ([`SimDisk::restart_losing_all`]) to check new promises.
     ///
     /// # Errors
     /// A message that names the broken promise.
     fn check(&self, disk: &SimDisk, evidence: &Self::Evidence) -> Result<(), String>;
 }
 
-/// The environment variable that makes [`Explorer::explore`](super::Explorer::explore) check only one state: the one
-/// named by a [`Failure`](super::Failure).
+/// The environment variable that makes [`Explorer::explore`](super::Explorer::explore) check only
+/// one state: the one named by a [`Failure`](super::Failure).
 pub const REPLAY_VARIABLE: &str = "CAIRNLOG_REPLAY";
 
 /// One of the states that a cut can leave.

@@ -1,6 +1,8 @@
-//! The state of a [`StateLog`](super::StateLog): applies records, and saves it. The invariants are those of the module above.
+//! The state of a [`StateLog`](super::StateLog): applies records, and saves it. The invariants are
+//! those of the module above.
 //!
-//! Threads: appenders, tasks that wait for tickets, and the one that takes checkpoints. One at a time has the turn.
+//! Threads: appenders, tasks that wait for tickets, and the one that takes checkpoints. One at a
+//! time has the turn.
 
 use std::borrow::Cow;
 use std::future::Future;
@@ -34,8 +36,8 @@ pub(super) struct Applied<S> {
 pub(super) struct Shared<S> {
     pub(super) log: Log,
     trims: bool,
-    /// Held while records are applied or the state is saved. Taken before `applied`: a thread that waits for
-    /// `applied` blocks readers.
+    /// Held while records are applied or the state is saved. Taken before `applied`: a thread that
+    /// waits for `applied` blocks readers.
     turn: Mutex<()>,
     /// Tasks that wait for the turn.
     tasks: Mutex<Vec<Waker>>,
@@ -48,7 +50,8 @@ pub(super) struct Shared<S> {
     applied_lsn: AtomicU64,
     /// Bytes of the batches applied.
     applied_bytes: AtomicU64,
-    /// Held while a checkpoint is taken. Taken first, so that a thread that waits for it blocks nothing else.
+    /// Held while a checkpoint is taken. Taken first, so that a thread that waits for it blocks
+    /// nothing else.
     schedule: Mutex<CheckpointSchedule>,
     /// Why the last background checkpoint failed.
     pub(super) failure: Mutex<Option<String>>,
@@ -141,8 +144,8 @@ impl<S: StateMachine> Shared<S> {
         } else if next > Lsn::FIRST {
             return Err(StateError::NoCheckpoint { first_lsn: next });
         }
-        // Replayed bytes count as appended now: otherwise a series of short-lived processes would never take a
-        // checkpoint.
+        // Replayed bytes count as appended now: otherwise a series of short-lived processes would
+        // never take a checkpoint.
         let now_ms = log.shared().now_ms();
         let age_ms = log.read(next).map_or(0, |record| now_ms.saturating_sub(record.time_ms));
         let taken_ms = log.shared().disk.elapsed_ms().wrapping_sub(age_ms);
@@ -305,8 +308,8 @@ impl<S: StateMachine> Shared<S> {
         *self.failure.lock() = failure;
     }
 
-    /// Takes a checkpoint of everything applied. If the policy trims, also drops the segments that are no longer
-    /// needed.
+    /// Takes a checkpoint of everything applied. If the policy trims, also drops the segments that
+    /// are no longer needed.
     pub(super) fn checkpoint(&self) -> Result<Lsn, StateError> {
         self.log.shared().check_process().map_err(ChangeError::Poisoned)?;
         let mut schedule = self.schedule.lock();
@@ -333,8 +336,8 @@ impl<S: StateMachine> Shared<S> {
         drop(held);
         let now_ms = self.elapsed_ms();
         schedule.note(bytes, now_ms, now_ms, true);
-        // The oldest checkpoint kept limits this. The checkpoint is taken even if this fails: the next one trims again, and
-        // a failed disk refuses the next append.
+        // The oldest checkpoint kept limits this. The checkpoint is taken even if this fails: the
+        // next one trims again, and a failed disk refuses the next append.
         if self.trims {
             let _trimmed = self.log.trim(lsn);
         }
@@ -359,8 +362,8 @@ impl<S: StateMachine> Shared<S> {
 
 /// Records on their way to the disk and into the state of a [`StateLog`](crate::StateLog).
 ///
-/// Wait with [`StateTicket::wait`], or `.await` it in any runtime. The records are durable and applied afterwards. The ticket
-/// keeps the log open.
+/// Wait with [`StateTicket::wait`], or `.await` it in any runtime. The records are durable and
+/// applied afterwards. The ticket keeps the log open.
 #[must_use = "the records are durable and applied only when the ticket says so"]
 pub struct StateTicket<S> {
     shared: Arc<Shared<S>>,

@@ -1,21 +1,26 @@
-//! A log with the state that its records produce. Recovery restores the newest checkpoint and applies the records
-//! after it.
+//! A log with the state that its records produce. Recovery restores the newest checkpoint and
+//! applies the records after it.
 //!
-//! [`StateLog`] applies records in LSN order when they are durable, and takes checkpoints in a thread of its own.
+//! [`StateLog`] applies records in LSN order when they are durable, and takes checkpoints in a
+//! thread of its own.
 //!
 //! Invariants
-//!  L1. A record is applied once, in LSN order, and only when it is durable.   asserted in `applied`
-//!  L2. A checkpoint at LSN n covers exactly the records below n: nothing is applied while it is saved.
+//!  L1. A record is applied once, in LSN order, and only when it is durable.
+//!      asserted in `applied`
+//!  L2. A checkpoint at LSN n covers exactly the records below n: nothing is applied while it is
+//!      saved.
 //!                                                          test `a_checkpoint_is_at_an_exact_lsn`
-//!  L3. No state lacks the first records of its log. They are kept until a checkpoint covers them. If both are gone, the log
-//!      does not open.                     tests `retention_keeps_records_without_a_checkpoint`,
+//!  L3. No state lacks the first records of its log. They are kept until a checkpoint covers them.
+//!      If both are gone, the log does not open.
+//!      tests `retention_keeps_records_without_a_checkpoint`,
 //!                                               `a_state_does_not_open_without_its_first_records`
 //!  L4. After a record that was not fully applied, nothing more is applied or saved.
 //!                                               test `a_panic_in_apply_stops_the_state`
 //!
-//! Threads: any number of appenders and readers, and one that takes checkpoints. While a state is saved, appends wait
-//! to be applied; reads continue.
-//!                                                  test `only_appends_wait_for_a_state_to_be_saved`
+//! Threads: any number of appenders and readers, and one that takes checkpoints. While a state is
+//! saved, appends wait to be applied; reads continue.
+//!                                                  test
+//!                                                  `only_appends_wait_for_a_state_to_be_saved`
 //! Crash: as for the log and its checkpoints.
 
 mod applied;
@@ -42,35 +47,39 @@ pub trait StateMachine: Send + Sync {
     /// Applies a record. It is durable. Records come in LSN order, each once.
     ///
     /// # Errors
-    /// The record is not valid for this state machine. The [`StateLog`] then applies nothing more, and every append
-    /// or checkpoint fails with this error: a state without the record would be silently wrong. The same happens
-    /// after a panic.
+    /// The record is not valid for this state machine. The [`StateLog`] then applies nothing more,
+    /// and every append or checkpoint fails with this error: a state without the record would be
+    /// silently wrong. The same happens after a panic.
     fn apply(&mut self, record: &RecordRef<'_>) -> io::Result<()>;
 
-    /// Writes the whole state. Nothing is applied meanwhile, so appends wait; reads continue. The sync of the disk
-    /// comes later and delays nothing.
+    /// Writes the whole state. Nothing is applied meanwhile, so appends wait; reads continue. The
+    /// sync of the disk comes later and delays nothing.
     ///
     /// # Errors
     /// Errors of `out`. The checkpoint is then not taken, as after a panic.
     fn save(&self, out: &mut dyn Write) -> io::Result<()>;
 
-    /// Replaces the whole state by a saved one. The checksums of its bytes were verified. Read `input` to its end.
+    /// Replaces the whole state by a saved one. The checksums of its bytes were verified. Read
+    /// `input` to its end.
     ///
     /// # Errors
     /// The bytes are not a state of this kind.
     fn restore(&mut self, input: &mut dyn Read) -> io::Result<()>;
 }
 
-/// When to take checkpoints. New settings are added to [`StateLogOptions`](crate::StateLogOptions) only.
+/// When to take checkpoints. New settings are added to [`StateLogOptions`](crate::StateLogOptions)
+/// only.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointPolicy {
-    /// Take one when this many bytes of batches were appended since the last one, also by earlier processes. `None`:
-    /// never for this reason. Default: 256 MiB.
+    /// Take one when this many bytes of batches were appended since the last one, also by earlier
+    /// processes. `None`: never for this reason. Default: 256 MiB.
     pub every_bytes: Option<u64>,
-    /// Take one when the last one is this many seconds old and records were appended since. Default: `None`.
+    /// Take one when the last one is this many seconds old and records were appended since.
+    /// Default: `None`.
     pub every_seconds: Option<u64>,
-    /// Drop the segments before the oldest checkpoint kept. Set this to false if other processes read the log
-    /// without a [`Consumer`](crate::Consumer): they may not have read the dropped records yet. Default: true.
+    /// Drop the segments before the oldest checkpoint kept. Set this to false if other processes
+    /// read the log without a [`Consumer`](crate::Consumer): they may not have read the dropped
+    /// records yet. Default: true.
     pub trims: bool,
 }
 
@@ -112,28 +121,30 @@ impl StateLogOptions {
         StateLogOptions::default()
     }
 
-    /// Limits of the log. [`Config::trim_needs_checkpoint`] is always on. Default: [`Config::default`].
+    /// Limits of the log. [`Config::trim_needs_checkpoint`] is always on. Default:
+    /// [`Config::default`].
     pub fn config(mut self, config: Config) -> StateLogOptions {
         self.config = config;
         self
     }
 
-    /// Takes a checkpoint when this many bytes of batches were appended since the last one, by this process or earlier
-    /// ones. `None`: never for this reason. Default: 256 MiB.
+    /// Takes a checkpoint when this many bytes of batches were appended since the last one, by this
+    /// process or earlier ones. `None`: never for this reason. Default: 256 MiB.
     pub fn checkpoint_every_bytes(mut self, bytes: impl Into<Option<u64>>) -> StateLogOptions {
         self.policy.every_bytes = bytes.into();
         self
     }
 
-    /// Takes a checkpoint when the last one is this many seconds old and records were appended since. `None`: never for
-    /// this reason. Default: `None`.
+    /// Takes a checkpoint when the last one is this many seconds old and records were appended
+    /// since. `None`: never for this reason. Default: `None`.
     pub fn checkpoint_every_seconds(mut self, seconds: impl Into<Option<u64>>) -> StateLogOptions {
         self.policy.every_seconds = seconds.into();
         self
     }
 
-    /// Drops the segments in front of the oldest checkpoint kept. Default: true. Set it to false if other processes read
-    /// the log without a [`Consumer`](crate::Consumer): they would miss the records dropped.
+    /// Drops the segments in front of the oldest checkpoint kept. Default: true. Set it to false if
+    /// other processes read the log without a [`Consumer`](crate::Consumer): they would miss the
+    /// records dropped.
     pub fn trim(mut self, trim: bool) -> StateLogOptions {
         self.policy.trims = trim;
         self
@@ -163,7 +174,8 @@ impl StateLogOptions {
         StateLog::open_with_threads_on(disk, self.config, self.policy, state)
     }
 
-    /// Opens the log on any disk, without threads: the append that makes a checkpoint due also takes it.
+    /// Opens the log on any disk, without threads: the append that makes a checkpoint due also
+    /// takes it.
     ///
     /// # Errors
     /// See [`StateError`].
@@ -192,16 +204,17 @@ pub enum StateError {
     /// The append failed; see [`AppendError`] for whether the record may be in the log.
     #[error(transparent)]
     Append(#[from] AppendError),
-    /// Records or checkpoints could not be read. If a repair gave up records after the newest checkpoint, a state
-    /// without them may be wrong. If you accept that: open the directory as a [`Log`], build the state from the
-    /// remaining records, and save it after the gap with [`Log::checkpoint`].
+    /// Records or checkpoints could not be read. If a repair gave up records after the newest
+    /// checkpoint, a state without them may be wrong. If you accept that: open the directory as a
+    /// [`Log`], build the state from the remaining records, and save it after the gap with
+    /// [`Log::checkpoint`].
     #[error(transparent)]
     Read(#[from] ReadError),
     /// The checkpoint was not taken. Earlier checkpoints are still there.
     #[error(transparent)]
     Change(#[from] ChangeError),
-    /// The state machine returned an error or panicked. The record is durable, but nothing after it is applied, and
-    /// no checkpoint is taken. Fix the state machine and open the log again.
+    /// The state machine returned an error or panicked. The record is durable, but nothing after it
+    /// is applied, and no checkpoint is taken. Fix the state machine and open the log again.
     #[error("the record at LSN {lsn} was not applied: {reason}")]
     Apply {
         /// The record.
@@ -209,9 +222,9 @@ pub enum StateError {
         /// The error of the state machine.
         reason: String,
     },
-    /// There is no checkpoint, and the log no longer has its first record: a state without the earlier records would
-    /// be wrong. Restore the directory from a copy. If a state that begins at `first_lsn` is good enough, save an
-    /// empty one there with [`Log::checkpoint`].
+    /// There is no checkpoint, and the log no longer has its first record: a state without the
+    /// earlier records would be wrong. Restore the directory from a copy. If a state that begins at
+    /// `first_lsn` is good enough, save an empty one there with [`Log::checkpoint`].
     #[error("there is no checkpoint, and the log begins at LSN {first_lsn}: restore the directory")]
     NoCheckpoint {
         /// The oldest record kept.
@@ -243,11 +256,11 @@ pub struct StateReport {
 
 /// A log with the state that its records produce, such as a map or an index.
 ///
-/// Appending a record makes it durable and applies it to the [`StateMachine`]. Opening restores the newest checkpoint
-/// and applies the records after it. Clones are cheap and are the same log.
+/// Appending a record makes it durable and applies it to the [`StateMachine`]. Opening restores the
+/// newest checkpoint and applies the records after it. Clones are cheap and are the same log.
 ///
-/// **Each checkpoint drops the records that it covers**, also those that readers in other processes have not read. A
-/// reader that holds its position by a name keeps them: see [`Log::consumer`].
+/// **Each checkpoint drops the records that it covers**, also those that readers in other processes
+/// have not read. A reader that holds its position by a name keeps them: see [`Log::consumer`].
 ///
 /// ```
 /// use std::io::{self, Read, Write};
@@ -291,7 +304,8 @@ pub struct StateLog<S> {
     checkpointer: Arc<Checkpointer<S>>,
 }
 
-/// Owns the checkpoint thread, if there is one, and stops it when the last clone of the log is dropped.
+/// Owns the checkpoint thread, if there is one, and stops it when the last clone of the log is
+/// dropped.
 struct Checkpointer<S> {
     shared: Arc<Shared<S>>,
     thread: Mutex<Option<JoinHandle<()>>>,
@@ -300,8 +314,8 @@ struct Checkpointer<S> {
 }
 
 impl<S: StateMachine + 'static> StateLog<S> {
-    /// Opens the log in a directory and brings `state`, which must be empty, up to its end. Nothing is trimmed before
-    /// there are two checkpoints: [`Config::trim_needs_checkpoint`] is always on.
+    /// Opens the log in a directory and brings `state`, which must be empty, up to its end. Nothing
+    /// is trimmed before there are two checkpoints: [`Config::trim_needs_checkpoint`] is always on.
     ///
     /// # Errors
     /// See [`StateError`].
@@ -347,7 +361,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
         Ok((StateLog { shared, checkpointer: Arc::new(checkpointer) }, report))
     }
 
-    /// Opens the log on any disk, without threads: the append that makes a checkpoint due also takes it.
+    /// Opens the log on any disk, without threads: the append that makes a checkpoint due also
+    /// takes it.
     ///
     /// # Errors
     /// See [`StateError`].
@@ -363,8 +378,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
     /// Appends a record. It is durable and applied when this returns.
     ///
     /// # Errors
-    /// [`StateError::Append`]; [`StateError::Apply`] or [`StateError::Read`] if the record is durable but was not
-    /// applied.
+    /// [`StateError::Append`]; [`StateError::Apply`] or [`StateError::Read`] if the record is
+    /// durable but was not applied.
     pub fn append(&self, record: &[u8]) -> Result<Lsn, StateError> {
         self.append_record(record)
     }
@@ -388,8 +403,9 @@ impl<S: StateMachine + 'static> StateLog<S> {
         Ok(lsns)
     }
 
-    /// Appends a record and returns a ticket, without waiting for the disk; see [`Log::submit`]. The ticket reports when
-    /// the record is durable and applied. A record whose ticket is dropped is applied with a later one.
+    /// Appends a record and returns a ticket, without waiting for the disk; see [`Log::submit`].
+    /// The ticket reports when the record is durable and applied. A record whose ticket is dropped
+    /// is applied with a later one.
     ///
     /// # Errors
     /// As for [`Log::submit`].
@@ -420,8 +436,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
         Ok(lsn)
     }
 
-    /// Reads the state, with every record applied whose append has returned. After a [`StateError::Apply`] it may
-    /// hold a part of that record.
+    /// Reads the state, with every record applied whose append has returned. After a
+    /// [`StateError::Apply`] it may hold a part of that record.
     ///
     /// `look` must not append, take a checkpoint or read here: it would wait for itself. Inside it,
     /// [`StateLog::applied_lsn`] is the LSN of the state.
@@ -444,25 +460,26 @@ impl<S: StateMachine + 'static> StateLog<S> {
         self.shared.checkpoint()
     }
 
-    /// Why the last background checkpoint failed; `None` if it succeeded, or if there was none yet. It is retried
-    /// after one second, then less often, down to every ten minutes. Raise an alarm for it: the log grows, and the
-    /// next open takes longer.
+    /// Why the last background checkpoint failed; `None` if it succeeded, or if there was none yet.
+    /// It is retried after one second, then less often, down to every ten minutes. Raise an alarm
+    /// for it: the log grows, and the next open takes longer.
     #[must_use]
     pub fn checkpoint_failure(&self) -> Option<String> {
         self.shared.failure.lock().clone()
     }
 
-    /// The log, for reading. Records appended to it directly are applied with the next append made here. Do not
-    /// truncate it below [`StateLog::applied_lsn`], because the state cannot undo records. To truncate it, close
-    /// this, open a [`Log`] with [`Config::trim_needs_checkpoint`], truncate that, and open this again.
+    /// The log, for reading. Records appended to it directly are applied with the next append made
+    /// here. Do not truncate it below [`StateLog::applied_lsn`], because the state cannot undo
+    /// records. To truncate it, close this, open a [`Log`] with [`Config::trim_needs_checkpoint`],
+    /// truncate that, and open this again.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.shared.log
     }
 
-    /// Takes the checkpoint that is due, if any, and closes the log, for every clone. If saving takes longer than a
-    /// quarter of [`Config::stall_deadline_ms`], the checkpoint is dropped. The directory stays locked until
-    /// [`StateMachine::save`] returns.
+    /// Takes the checkpoint that is due, if any, and closes the log, for every clone. If saving
+    /// takes longer than a quarter of [`Config::stall_deadline_ms`], the checkpoint is dropped. The
+    /// directory stays locked until [`StateMachine::save`] returns.
     ///
     /// # Errors
     /// As for [`Log::close`].

@@ -29,8 +29,8 @@ const MARK_BYTES_MAX: usize = 1024;
 
 /// Records for one stream, as a part of an append.
 ///
-/// Besides records, a part can create the stream, change it, and commit the position of a consumer. All of that happens together
-/// with the rest of the append, or not at all.
+/// Besides records, a part can create the stream, change it, and commit the position of a consumer.
+/// All of that happens together with the rest of the append, or not at all.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[must_use = "nothing happens before the append"]
@@ -82,7 +82,8 @@ struct BranchPoint<'a> {
 pub struct StreamPlace {
     /// The sequence numbers of its records.
     pub sequences: Range<u64>,
-    /// The LSN of the newest record of the stream then; 0 if it has none, or if the request was repeated and others came since.
+    /// The LSN of the newest record of the stream then; 0 if it has none, or if the request was
+    /// repeated and others came since.
     pub last_lsn: Lsn,
     /// The number of the newest request of its producer.
     pub request: Option<u64>,
@@ -172,15 +173,15 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
-    /// Appends only if the stream is the one of a claim, which has this id: not a later one of the same name, and not in a log that
-    /// was restored since.
+    /// Appends only if the stream is the one of a claim, which has this id: not a later one of the
+    /// same name, and not in a log that was restored since.
     pub fn claimed(mut self, id: &'a str) -> StreamAppend<'a> {
         self.claim_id = Some(Cow::Borrowed(id));
         self
     }
 
-    /// Appends only if the stream has this content type. For `application/json`, each record must be one JSON value: the caller
-    /// has checked that.
+    /// Appends only if the stream has this content type. For `application/json`, each record must
+    /// be one JSON value: the caller has checked that.
     pub fn of_type(mut self, content_type: &'a str) -> StreamAppend<'a> {
         self.content_type = Some(Cow::Borrowed(content_type));
         self
@@ -192,8 +193,9 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
-    /// Lets the new stream begin with the records of another one, before this sequence number or up to its end. They are not
-    /// copied, and stay if the other stream is trimmed or deleted. Use it with [`StreamAppend::creating_new`].
+    /// Lets the new stream begin with the records of another one, before this sequence number or up
+    /// to its end. They are not copied, and stay if the other stream is trimmed or deleted. Use it
+    /// with [`StreamAppend::creating_new`].
     pub fn branching(mut self, source: &'a str, sequence: Option<u64>) -> StreamAppend<'a> {
         let (source, source_id) = (Cow::Borrowed(source), None);
         let point = BranchPoint { source, source_id, sequence, copied_bytes: 0, last_lsn: None };
@@ -201,8 +203,8 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
-    /// Branches off only if the source has this id. Notes that the first record repeats this many bytes of the next record of
-    /// the source.
+    /// Branches off only if the source has this id. Notes that the first record repeats this many
+    /// bytes of the next record of the source.
     #[doc(hidden)]
     pub fn branching_exactly(mut self, source_id: Lsn, copied_bytes: u64) -> StreamAppend<'a> {
         if let Some(point) = &mut self.branch {
@@ -241,15 +243,18 @@ impl<'a> StreamAppend<'a> {
         self.with(Change::Delete)
     }
 
-    /// Numbers the request, so that it changes nothing if it is sent again. A producer counts its requests to a stream from 0
-    /// in each epoch, and takes a new epoch when it starts without knowing its last number.
+    /// Numbers the request, so that it changes nothing if it is sent again. A producer counts its
+    /// requests to a stream from 0 in each epoch, and takes a new epoch when it starts without
+    /// knowing its last number.
     ///
-    /// If one stream of an append has a numbered request, each stream that gets records needs exactly one.
+    /// If one stream of an append has a numbered request, each stream that gets records needs
+    /// exactly one.
     pub fn by_producer(self, producer: &'a str, epoch: u64, number: u64) -> StreamAppend<'a> {
         self.with(Change::Produce(Request { producer: Cow::Borrowed(producer), epoch, number }))
     }
 
-    /// Stores that a consumer of the stream, or of the log, has processed all records before `next`.
+    /// Stores that a consumer of the stream, or of the log, has processed all records before
+    /// `next`.
     pub fn committing(self, consumer: &'a str, next: u64) -> StreamAppend<'a> {
         self.with(Change::Commit(Cow::Borrowed(consumer), Some(next)))
     }
@@ -259,8 +264,9 @@ impl<'a> StreamAppend<'a> {
         self.with(Change::Advance(Cow::Borrowed(consumer), next))
     }
 
-    /// Stores that a consumer of the stream has processed the records of this range, and only if it had come to the start of the
-    /// range. So of two workers with the same records, one is refused. An end of 0 removes the consumer.
+    /// Stores that a consumer of the stream has processed the records of this range, and only if it
+    /// had come to the start of the range. So of two workers with the same records, one is refused.
+    /// An end of 0 removes the consumer.
     pub fn committing_from(self, consumer: &'a str, range: Range<u64>) -> StreamAppend<'a> {
         self.with(Change::CommitFrom(Cow::Borrowed(consumer), range))
     }
@@ -275,7 +281,8 @@ impl<'a> StreamAppend<'a> {
         self.with(Change::AcceptLoss)
     }
 
-    /// Lets streams and their records expire again, after the log was restored or cut back. For the log itself.
+    /// Lets streams and their records expire again, after the log was restored or cut back. For the
+    /// log itself.
     pub fn resuming_expiry(self) -> StreamAppend<'a> {
         self.with(Change::ResumeExpiry { line: String::new() })
     }
@@ -329,8 +336,8 @@ impl<'a> StreamAppend<'a> {
         &self.records
     }
 
-    /// Checks what the append and the stream expect of each other, besides the length. `found`: the stream, or the settings of
-    /// a new one.
+    /// Checks what the append and the stream expect of each other, besides the length. `found`: the
+    /// stream, or the settings of a new one.
     fn check_writer(
         &self,
         stream: &str,

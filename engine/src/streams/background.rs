@@ -1,9 +1,12 @@
-//! The background work for the streams of a directory: writes the index, removes what has expired, and takes checkpoints of the
-//! table.
+//! The background work for the streams of a directory: writes the index, removes what has expired,
+//! and takes checkpoints of the table.
 //!
-//! Crash: the next open reads the log again from the last checkpoint, and from the last file of the index.
-//! Bounds: a checkpoint for each [`DUE_BYTES`] of the log. They take at most 1/[`SHARE`] of the time.
-//! Threads: one of its own, if the log has threads. Otherwise the thread that appends does the work.
+//! Crash: the next open reads the log again from the last checkpoint, and from the last file of the
+//! index.
+//! Bounds: a checkpoint for each [`DUE_BYTES`] of the log. They take at most 1/[`SHARE`] of the
+//! time.
+//! Threads: one of its own, if the log has threads. Otherwise the thread that appends does the
+//! work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -122,7 +125,8 @@ impl Work {
         let _ = self.checkpoint(&mut self.schedule.lock());
     }
 
-    /// Errors are those of the disk: the log reports them to appenders, and the next round tries again.
+    /// Errors are those of the disk: the log reports them to appenders, and the next round tries
+    /// again.
     fn round(&self) {
         let _ = self.streams.write_index(false);
         let (bytes, now_ms) = self.length_and_time();
@@ -171,7 +175,8 @@ impl Work {
         Ok(())
     }
 
-    /// With it, a sync leaves the error for dropped records to the user, and fails if the log has refused some since.
+    /// With it, a sync leaves the error for dropped records to the user, and fails if the log has
+    /// refused some since.
     fn refusals(&self) -> u64 {
         self.streams.log.shared().lock_state().refusals
     }

@@ -1,16 +1,23 @@
-//! When clients use streams, and what the settings of streams remove: old records, records over a length, and expired streams.
+//! When clients use streams, and what the settings of streams remove: old records, records over a
+//! length, and expired streams.
 //!
-//! Only the writer of the log decides, and appends each decision as an operation. So all readers and replicas agree, whatever
-//! their clocks say.
+//! Only the writer of the log decides, and appends each decision as an operation. So all readers
+//! and replicas agree, whatever their clocks say.
 //!
 //! Invariants
 //!  E1. If the clock jumps while the log is open, no record gets too old more than an hour early.
-//!                                                                       test `a_clock_that_jumps_empties_no_stream`
-//!      The same holds for deadlines, but what begins after the jump ends on time (`clock`).
+//!                                                                       test
+//!                                                                       `a_clock_that_jumps_empties_no_stream`
+//!                                                                       The same holds for
+//!                                                                       deadlines, but what begins
+//!                                                                       after the jump ends on
+//!                                                                       time (`clock`).
 //!                                      tests in tests/streams/deadlines.rs
 //!  E2. A log that was restored or cut back removes nothing by age before an operator says so.
-//!                                                                   test `a_restored_log_keeps_expired_streams`
-//!  E3. After an outage, no stream is deleted because nothing was appended meanwhile.     test `an_outage_is_not_idleness`
+//!                                                                   test
+//!                                                                   `a_restored_log_keeps_expired_streams`
+//!  E3. After an outage, no stream is deleted because nothing was appended meanwhile.
+//!      test `an_outage_is_not_idleness`
 //!
 //! Bounds: the table is locked for [`SLOTS_AT_ONCE`] streams at a time.
 
@@ -28,14 +35,16 @@ use super::table::Stream;
 use crate::log::shared::LogShared;
 use crate::{Epoch, Lsn, LsnRange};
 
-/// After an outage, the clients of idle streams get this long to append, or the limit of the stream if that is shorter.
+/// After an outage, the clients of idle streams get this long to append, or the limit of the stream
+/// if that is shorter.
 const RETURN_MS: u64 = 3600 * 1000;
 /// Time between two looks at the settings of streams.
 const CHORES_INTERVAL_MS: u64 = 1000;
 /// Operations that are appended in one round.
 const OPERATIONS_MAX: usize = 1000;
 const SLOTS_AT_ONCE: usize = 8192;
-/// A stream that is read is renewed in the log after this part of its time. Only the writer knows later reads.
+/// A stream that is read is renewed in the log after this part of its time. Only the writer knows
+/// later reads.
 const RENEWAL_PARTS: u64 = 8;
 
 /// How a client uses a stream.
@@ -116,7 +125,8 @@ impl OldRecords {
     }
 }
 
-/// The line of a log: it changes when the log is restored, cut back, or continued without its other replicas.
+/// The line of a log: it changes when the log is restored, cut back, or continued without its other
+/// replicas.
 pub(super) fn line_of(shared: &LogShared) -> String {
     let maintenance = shared.lock_maintenance();
     let superblock = maintenance.superblock.current();
@@ -150,8 +160,8 @@ impl ReplicaStreams {
         self.usage.lock().clock.handle_reading(reading);
     }
 
-    /// Notes on a leader that a client uses a stream. Deletes it if it has expired, and renews it in the log if it is read.
-    /// Returns whether something was appended for that.
+    /// Notes on a leader that a client uses a stream. Deletes it if it has expired, and renews it
+    /// in the log if it is read. Returns whether something was appended for that.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::submit`].
@@ -212,8 +222,8 @@ impl ReplicaStreams {
         }
     }
 
-    /// What the settings of streams demand, looked up once a second. Only a leader asks, and appends it with
-    /// [`ReplicaStreams::submit_due`].
+    /// What the settings of streams demand, looked up once a second. Only a leader asks, and
+    /// appends it with [`ReplicaStreams::submit_due`].
     ///
     /// # Errors
     /// The log cannot be read.

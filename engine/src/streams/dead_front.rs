@@ -1,18 +1,26 @@
-//! Drops the oldest segments of a log when all their records are dead: deleted, expired or trimmed in their streams.
+//! Drops the oldest segments of a log when all their records are dead: deleted, expired or trimmed
+//! in their streams.
 //!
-//! The newest checkpoint from before [`Config::undo_seconds`](crate::Config::undo_seconds) says what is dead
-//! (`Stream::needed_lsn`). If the disk is full, the newest one does. Consumers of the log, other replicas and the backup keep what
-//! they need.
+//! The newest checkpoint from before [`Config::undo_seconds`](crate::Config::undo_seconds) says
+//! what is dead (`Stream::needed_lsn`). If the disk is full, the newest one does. Consumers of the
+//! log, other replicas and the backup keep what they need.
 //!
 //! Invariants, tests in tests/streams/dead_front.rs
-//!  D1. A truncation to any moment since `undo_seconds` brings all streams of that moment back, with their records.
-//!                                                      test `a_rollback_brings_deleted_streams_back`
-//!  D2. A branch keeps the records that it has from a deleted stream.        test `a_branch_keeps_its_source`
-//!  D3. A record that belongs to no stream keeps its segment.                test `plain_records_stay`
-//!  D4. Dead records stay as long as another replica or the backup needs them, unless the disk is full.
-//!                                                      test `dead_records_wait_for_others` in tests/replica/keeping.rs
+//!  D1. A truncation to any moment since `undo_seconds` brings all streams of that moment back,
+//!      with their records.
+//!                                                      test
+//!                                                      `a_rollback_brings_deleted_streams_back`
+//!  D2. A branch keeps the records that it has from a deleted stream.
+//!      test `a_branch_keeps_its_source`
+//!  D3. A record that belongs to no stream keeps its segment.
+//!      test `plain_records_stay`
+//!  D4. Dead records stay as long as another replica or the backup needs them, unless the disk is
+//!      full.
+//!                                                      test `dead_records_wait_for_others` in
+//!                                                      tests/replica/keeping.rs
 //!
-//! Bounds: reads [`STEP_BYTES`] of the log at once, in at most 1/[`SHARE`] of the time. A saved table is read without keeping it.
+//! Bounds: reads [`STEP_BYTES`] of the log at once, in at most 1/[`SHARE`] of the time. A saved
+//! table is read without keeping it.
 //! Crash: nothing is stored; the next open looks again.
 
 use std::io::{self, BufReader};
@@ -31,11 +39,13 @@ use crate::log::DropReason;
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 
-/// Shortest time between two looks, and between two checkpoints. The longest time between two looks is a minute.
+/// Shortest time between two looks, and between two checkpoints. The longest time between two looks
+/// is a minute.
 const LOOK_MS: u64 = 1000;
 const STEP_BYTES: u64 = 16 << 20;
 const SHARE: u64 = 20;
-/// Checkpoints in `undo_seconds`, if the log grows. Without new ones, nothing more would count as dead.
+/// Checkpoints in `undo_seconds`, if the log grows. Without new ones, nothing more would count as
+/// dead.
 const CHECKPOINTS: u64 = 24;
 
 /// What is known of the oldest records. Times are those of `Disk::elapsed_ms`.
@@ -45,7 +55,8 @@ pub(super) struct DeadFront {
     looked: (u64, u64, bool),
     /// The end of the log at some time. Needed if the clock was wrong when the log began.
     seen: (Lsn, u64),
-    /// What was deleted before this LSN is not brought back: the disk was full, or `seen` is old enough.
+    /// What was deleted before this LSN is not brought back: the disk was full, or `seen` is old
+    /// enough.
     given_up_lsn: Lsn,
     needed: Needed,
     /// The records before this LSN belong to streams.
@@ -67,8 +78,8 @@ struct Needed {
 
 impl ReplicaStreams {
     /// Drops the oldest segments if all their records were removed from their streams at least
-    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago. Call it often. Returns the time between two checkpoints that
-    /// this needs while the log grows.
+    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago. Call it often. Returns the time
+    /// between two checkpoints that this needs while the log grows.
     pub fn drop_dead(&self) -> Option<u64> {
         let shared = self.log.shared();
         let undo_ms = shared.config.undo_seconds?.saturating_mul(1000);
@@ -139,7 +150,8 @@ impl ReplicaStreams {
         Ok(())
     }
 
-    /// Reads on in the log, up to the first record that belongs to no stream or cannot be read: a replica may have that one.
+    /// Reads on in the log, up to the first record that belongs to no stream or cannot be read: a
+    /// replica may have that one.
     fn check_until(&self, front: &mut DeadFront, end_lsn: Lsn) {
         let (view, mut bytes) = (self.streams.view(), 0);
         let from_lsn = front.checked_lsn.max(view.first_lsn());

@@ -30,8 +30,8 @@ impl fmt::Display for Quoted<'_> {
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum StreamError {
-    /// The name is empty, has more than 1024 bytes, or contains control characters. Or it begins with `__cairnlog/`, which new
-    /// streams cannot. Choose another one.
+    /// The name is empty, has more than 1024 bytes, or contains control characters. Or it begins
+    /// with `__cairnlog/`, which new streams cannot. Choose another one.
     #[error(
         "{} is no name for a stream: it takes 1 to {NAME_BYTES_MAX} bytes without control characters, and cannot begin with \
          __cairnlog/",
@@ -47,7 +47,8 @@ pub enum StreamError {
     /// The stream was deleted, as its settings say. Its name can be used for a new one.
     #[error("the stream {0:?} has expired: create it to use the name again")]
     Expired(String),
-    /// The stream was deleted, but others that branch off it still have its records. Its name is free when they are deleted.
+    /// The stream was deleted, but others that branch off it still have its records. Its name is
+    /// free when they are deleted.
     #[error("the stream {0:?} was deleted, and its name is taken while others branch off it")]
     LeftToBranches(String),
     /// The stream exists already.
@@ -61,8 +62,8 @@ pub enum StreamError {
         /// The number of its records, also those that were trimmed.
         next_sequence: u64,
     },
-    /// The next record does not get the expected sequence number: another writer was faster. Nothing was written. Read from
-    /// the expected number on, then decide again.
+    /// The next record does not get the expected sequence number: another writer was faster.
+    /// Nothing was written. Read from the expected number on, then decide again.
     #[error("the next record of stream {name:?} gets the number {next_sequence}, not {expected}")]
     Unexpected {
         /// The stream.
@@ -92,7 +93,8 @@ pub enum StreamError {
         /// Its content type.
         content_type: String,
     },
-    /// The stream has the content type `application/json`, and takes only records with one JSON value.
+    /// The stream has the content type `application/json`, and takes only records with one JSON
+    /// value.
     #[error("the stream {name:?} takes JSON, and record {record} of the append is none: {reason}")]
     NotJson {
         /// The stream.
@@ -117,13 +119,15 @@ pub enum StreamError {
     /// An append names a stream twice. Give it all records at once.
     #[error("the append names stream {0:?} twice")]
     Twice(String),
-    /// The name is empty, has more than 1024 bytes, or contains control characters. Choose another one.
+    /// The name is empty, has more than 1024 bytes, or contains control characters. Choose another
+    /// one.
     #[error(
         "{} is no name for a consumer or producer: it takes 1 to {NAME_BYTES_MAX} bytes without control characters",
         Quoted(.0)
     )]
     Client(String),
-    /// The consumer is not where the append expects it: another worker was faster. Nothing was written.
+    /// The consumer is not where the append expects it: another worker was faster. Nothing was
+    /// written.
     #[error("consumer {consumer:?} of stream {name:?} is at {position}, not at {expected}")]
     Position {
         /// The stream.
@@ -135,8 +139,8 @@ pub enum StreamError {
         /// The first record that it has not processed.
         position: u64,
     },
-    /// The records of a claim are those of an earlier stream with this name, or were replaced by a restore. Nothing was written.
-    /// Claim again.
+    /// The records of a claim are those of an earlier stream with this name, or were replaced by a
+    /// restore. Nothing was written. Claim again.
     #[error(
         "the stream {name:?} of the claim {id:.QUOTED_CHARS$} is gone, or was replaced: claim again"
     )]
@@ -201,15 +205,17 @@ pub enum StreamError {
     /// An append, or a branch and its source, would reach several logs.
     #[error("one append reaches one log: {0}. Nothing was stored")]
     SeveralLogs(String),
-    /// The log was restored, cut back or promoted, and there may be a newer list of logs. Try again.
+    /// The log was restored, cut back or promoted, and there may be a newer list of logs. Try
+    /// again.
     #[error("the log begins no stream before it has the newest list of logs: try again")]
     #[serde(skip)]
     OldList,
     /// The log has as many streams as it takes. Delete some.
     #[error("the log has {0} streams, and takes no more")]
     TooMany(usize),
-    /// A repair gave up records of the log. They may have created, closed or deleted streams, so nothing is appended to
-    /// streams. Restore the log, or accept the loss with [`StreamLog::accept_loss`](super::StreamLog::accept_loss).
+    /// A repair gave up records of the log. They may have created, closed or deleted streams, so
+    /// nothing is appended to streams. Restore the log, or accept the loss with
+    /// [`StreamLog::accept_loss`](super::StreamLog::accept_loss).
     #[error(
         "records {}..{} were lost, and with them operations on streams: restore the log, or accept the loss", .0.start, .0.end
     )]
@@ -224,11 +230,13 @@ pub enum StreamError {
         /// What is unknown.
         reason: String,
     },
-    /// The log keeps the state of another program, for example of a [`StateLog`](crate::StateLog). Use another directory.
+    /// The log keeps the state of another program, for example of a [`StateLog`](crate::StateLog).
+    /// Use another directory.
     #[error("the log holds the state of another program: use another directory")]
     #[serde(skip)]
     AnotherState,
-    /// No checkpoint of the streams can be read, and the log no longer has its first record. Restore the directory.
+    /// No checkpoint of the streams can be read, and the log no longer has its first record.
+    /// Restore the directory.
     #[error(
         "the streams that were created before LSN {first_lsn} are unknown: restore the directory"
     )]

@@ -1,5 +1,5 @@
-//! What a server wants to know of all streams of a folder: those with work for a consumer, and their records in the order of the
-//! log. A folder is the start of names.
+//! What a server wants to know of all streams of a folder: those with work for a consumer, and
+//! their records in the order of the log. A folder is the start of names.
 
 use std::sync::Arc;
 
@@ -38,8 +38,8 @@ impl ReplicaStreams {
         self.streams.look(|_| ()).1
     }
 
-    /// Those of the next `max` streams by name that have records for a consumer. Returns also the last name that was looked at,
-    /// unless there is no further one.
+    /// Those of the next `max` streams by name that have records for a consumer. Returns also the
+    /// last name that was looked at, unless there is no further one.
     #[must_use]
     pub fn with_work(
         &self,
@@ -73,14 +73,16 @@ impl ReplicaStreams {
         self.streams.look(|table| Some(Arc::clone(&table.at(table.slot_of(id)?).name))).0
     }
 
-    /// What [`StreamAppend::claimed`](super::StreamAppend::claimed) expects of the stream with this id.
+    /// What [`StreamAppend::claimed`](super::StreamAppend::claimed) expects of the stream with this
+    /// id.
     #[must_use]
     pub fn claim_id(&self, id: Lsn) -> String {
         self.streams.look(|table| table.claim_id(id)).0
     }
 
-    /// The next committed records of all streams whose names begin with `prefix`, with the names: `count` at most, and so many bytes
-    /// or one longer record. Returns also the next LSN to read, which may be before the end of the log.
+    /// The next committed records of all streams whose names begin with `prefix`, with the names:
+    /// `count` at most, and so many bytes or one longer record. Returns also the next LSN to read,
+    /// which may be before the end of the log.
     ///
     /// # Errors
     /// The log cannot be read.

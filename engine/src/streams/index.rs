@@ -1,17 +1,22 @@
 //! Finds the records of one stream: which batches hold them.
 //!
-//! The index is derived from the batches and proves nothing: a reader looks for the stream in the batch that it finds. It is
-//! written beside the log by background work, and never synced. Where files are missing or damaged, it is built again.
+//! The index is derived from the batches and proves nothing: a reader looks for the stream in the
+//! batch that it finds. It is written beside the log by background work, and never synced. Where
+//! files are missing or damaged, it is built again.
 //!
-//! New entries are kept in memory in the order of the log, and are written to a file sorted by stream, [`ENTRIES_IN_MEMORY`] at
-//! a time. [`FILES_MERGED`] files of one size become one, so a reader looks into few files however long the log is.
+//! New entries are kept in memory in the order of the log, and are written to a file sorted by
+//! stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one size become one, so a
+//! reader looks into few files however long the log is.
 //!
 //! Invariants
-//!  X1. Every record of a stream up to [`Index::end`] has an entry at or before it, which leads to its batch.
+//!  X1. Every record of a stream up to [`Index::end`] has an entry at or before it, which leads to
+//!      its batch.
 //!                                                                    test `every_record_is_found`
-//!  X2. The files and the entries in memory cover consecutive parts of the log.                checked in `add_file`
+//!  X2. The files and the entries in memory cover consecutive parts of the log.
+//!      checked in `add_file`
 //!
-//! Bounds: the entries in memory, and one block of each file that is merged. Open files grow with the logarithm of the log.
+//! Bounds: the entries in memory, and one block of each file that is merged. Open files grow with
+//! the logarithm of the log.
 
 mod file;
 
@@ -112,8 +117,8 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// The files of this log in a directory that continue each other, from the oldest record on. The others are of no use.
-    /// `holds`: whether the log has a position.
+    /// The files of this log in a directory that continue each other, from the oldest record on.
+    /// The others are of no use. `holds`: whether the log has a position.
     pub(super) fn open(
         disk: &dyn Disk,
         log_id: u128,
@@ -224,7 +229,8 @@ impl Index {
         self.end = LogPosition { lsn, ..LogPosition::START };
     }
 
-    /// Entries that lead to the records of a stream from this one on, in order, at most `max`. `within`: the stream has no others.
+    /// Entries that lead to the records of a stream from this one on, in order, at most `max`.
+    /// `within`: the stream has no others.
     pub(super) fn find(
         &self,
         stream_id: Lsn,
@@ -275,7 +281,8 @@ impl Index {
         Some(Unwritten { entries, taken, bytes, start_lsn, end: self.end })
     }
 
-    /// Adds the file with the entries that were taken before, and drops those that only have records below an LSN.
+    /// Adds the file with the entries that were taken before, and drops those that only have
+    /// records below an LSN.
     pub(super) fn add_file(&mut self, unwritten: &Unwritten, file: IndexFile, first_lsn: Lsn) {
         if (self.recent_lsn, self.recent.len() >= unwritten.taken) != (file.start_lsn, true) {
             // The index was restarted meanwhile.

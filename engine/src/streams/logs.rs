@@ -1,13 +1,17 @@
 //! The list of logs: which log a stream belongs to.
 //!
-//! A log has its own leader, directory and limits. An operator gives folders to logs: the start of stream names, up to a `/`.
-//! Log 1 has all other streams. Each log has a copy of the list in its table, and begins only the streams that it allows.
+//! A log has its own leader, directory and limits. An operator gives folders to logs: the start of
+//! stream names, up to a `/`. Log 1 has all other streams. Each log has a copy of the list in its
+//! table, and begins only the streams that it allows.
 //!
 //! Invariants
-//!  L1. The name of a new stream decides its log. The longest folder counts, and of equal ones the newest.
+//!  L1. The name of a new stream decides its log. The longest folder counts, and of equal ones the
+//!      newest.
 //!                                                        test `the_name_decides`
-//!  L2. Names move to newer logs only, and numbers are never used again.    test `names_move_to_newer_logs_only`
-//!  L6. An append to one log is never an accident of hashing.               test `one_append_reaches_one_log`
+//!  L2. Names move to newer logs only, and numbers are never used again.
+//!      test `names_move_to_newer_logs_only`
+//!  L6. An append to one log is never an accident of hashing.
+//!      test `one_append_reaches_one_log`
 //!
 //! Bounds: [`LOGS_MAX`] logs, with numbers up to [`NUMBER_MAX`].
 
@@ -43,7 +47,8 @@ pub struct LogEntry {
     /// Its identity, on every replica.
     #[serde(serialize_with = "put_hex", deserialize_with = "take_hex")]
     pub log_id: u128,
-    /// Its streams begin with this text, which ends with a `/`. `None` until all members have opened the log.
+    /// Its streams begin with this text, which ends with a `/`. `None` until all members have
+    /// opened the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<String>,
     /// The first of the logs that were made together for this folder.
@@ -68,12 +73,14 @@ fn take_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error
 }
 
 impl LogEntry {
-    /// The part of a name between the folder and the next `/`; `None` if the name is outside the folder.
+    /// The part of a name between the folder and the next `/`; `None` if the name is outside the
+    /// folder.
     fn part<'a>(&self, stream: &'a str) -> Option<&'a str> {
         stream.strip_prefix(self.folder.as_deref()?)?.split('/').next()
     }
 
-    /// Whether new streams with this part in their names are for this log, and not for one that was made with it.
+    /// Whether new streams with this part in their names are for this log, and not for one that was
+    /// made with it.
     fn takes(&self, part: &str) -> bool {
         let [a, b, c, d, ..] = *blake3::hash(part.as_bytes()).as_bytes();
         u32::from_le_bytes([a, b, c, d]).checked_rem(self.count)
@@ -139,7 +146,8 @@ impl LogList {
         Ok(log)
     }
 
-    /// Checks that streams are not in a log by chance: if it shares its folder, their names need the same next part.
+    /// Checks that streams are not in a log by chance: if it shares its folder, their names need
+    /// the same next part.
     pub(super) fn check_together(&self, log: u32, streams: &[&str]) -> Result<(), StreamError> {
         let shared = self.logs.iter().find(|entry| entry.number == log && entry.count > 1);
         let (Some(log), Some(first)) = (shared, streams.first()) else { return Ok(()) };

@@ -1,11 +1,13 @@
 //! Many named streams of records in one log.
 //!
-//! A [`StreamLog`] keeps any number of streams in one directory. One sync serves all of them, so 100,000 streams cost what
-//! one costs. [`StreamReader`] reads the streams of a log that another process writes.
+//! A [`StreamLog`] keeps any number of streams in one directory. One sync serves all of them, so
+//! 100,000 streams cost what one costs. [`StreamReader`] reads the streams of a log that another
+//! process writes.
 //!
-//! - A **stream** is a named sequence of records with the sequence numbers 0, 1, 2 ... without gaps. Each record also has
-//!   its LSN in the log.
-//! - A **name** has 1 to 1024 bytes of UTF-8 without control characters, for example `orders/2026/eu`.
+//! - A **stream** is a named sequence of records with the sequence numbers 0, 1, 2 ... without
+//!   gaps. Each record also has its LSN in the log.
+//! - A **name** has 1 to 1024 bytes of UTF-8 without control characters, for example
+//!   `orders/2026/eu`.
 //! - One append can write to several streams, all or nothing: see [`StreamAppend`].
 //!
 //! ```
@@ -32,9 +34,10 @@
 //! # }
 //! ```
 //!
-//! Inside: an operation on a stream, such as its creation, is a record of the log. `table` has the streams as a function of
-//! the log up to an LSN, and `operation` what those records say. `logs` says which of several logs a stream belongs to. `index` finds the records of one stream. It is derived from
-//! the log, and never synced.
+//! Inside: an operation on a stream, such as its creation, is a record of the log. `table` has the
+//! streams as a function of the log up to an LSN, and `operation` what those records say. `logs`
+//! says which of several logs a stream belongs to. `index` finds the records of one stream. It is
+//! derived from the log, and never synced.
 
 mod append;
 mod background;

@@ -1,6 +1,7 @@
 //! Operations on streams, as the log stores them.
 //!
-//! An operation is one record: a line of JSON, so that plain readers of the log can show it. Layout: FORMAT.md, "Streams".
+//! An operation is one record: a line of JSON, so that plain readers of the log can show it.
+//! Layout: FORMAT.md, "Streams".
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +9,8 @@ use super::logs::KnownLogs;
 use super::settings::StreamSettings;
 use crate::Lsn;
 
-/// An operation. A field or an operation that this version does not know is an error: the log needs a newer one.
+/// An operation. A field or an operation that this version does not know is an error: the log needs
+/// a newer one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "operation", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Operation {
@@ -38,7 +40,8 @@ pub(crate) enum Operation {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_expired: bool,
     },
-    /// A consumer has processed all records before `next`: a sequence number of the stream, or an LSN without a stream.
+    /// A consumer has processed all records before `next`: a sequence number of the stream, or an
+    /// LSN without a stream.
     Commit {
         consumer: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,7 +51,8 @@ pub(crate) enum Operation {
         next: Option<u64>,
         time_ms: u64,
     },
-    /// The last `records` of the stream, in the same append, are the request `number` of this producer.
+    /// The last `records` of the stream, in the same append, are the request `number` of this
+    /// producer.
     Produce {
         stream: String,
         producer: String,
@@ -87,8 +91,8 @@ fn is_zero(value: &u64) -> bool {
     *value == 0
 }
 
-/// Whether a record of a log is an operation on its streams, such as the creation of one: a line of JSON. A record of a user
-/// with exactly such a text is taken for one.
+/// Whether a record of a log is an operation on its streams, such as the creation of one: a line of
+/// JSON. A record of a user with exactly such a text is taken for one.
 #[must_use]
 pub fn is_operation(record: &[u8]) -> bool {
     record.starts_with(br#"{"operation":"#) && Operation::decode(record).is_ok()

@@ -117,8 +117,8 @@ impl StreamRecords {
     /// The next record; `None` at the end.
     ///
     /// # Errors
-    /// [`StreamError::Deleted`] or [`StreamError::OutOfRange`] if the record was removed meanwhile, or [`StreamError::Read`].
-    /// No record follows after an error.
+    /// [`StreamError::Deleted`] or [`StreamError::OutOfRange`] if the record was removed meanwhile,
+    /// or [`StreamError::Read`]. No record follows after an error.
     pub fn next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
         if self.has_failed {
             return Ok(None);
@@ -212,7 +212,8 @@ impl StreamRecords {
         Ok(Some(stream.records_end()).filter(|_| self.next_sequence < range.end))
     }
 
-    /// If the stream is closed and this was its last record: the LSN below which that is in the log.
+    /// If the stream is closed and this was its last record: the LSN below which that is in the
+    /// log.
     #[doc(hidden)]
     #[must_use]
     pub fn ended_at(&self) -> Option<Lsn> {
@@ -233,7 +234,8 @@ impl Iterator for StreamRecords {
 
 /// The streams of a log, as they were at the last `open` or `refresh`.
 ///
-/// It keeps the table of all streams in memory. To read a log again and again, keep the reader, and refresh it.
+/// It keeps the table of all streams in memory. To read a log again and again, keep the reader, and
+/// refresh it.
 #[derive(Clone, Debug)]
 pub struct StreamReader {
     reader: LogReader,
@@ -357,8 +359,8 @@ impl StreamReader {
         live.table.slot_of(id).map(|slot| live.table.at(slot).name.to_string())
     }
 
-    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next ones, pass the last name as
-    /// `after`.
+    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
+    /// ones, pass the last name as `after`.
     ///
     /// # Errors
     /// The index of streams cannot be read.
@@ -371,8 +373,8 @@ impl StreamReader {
         self.streams.list(prefix, after, max).0
     }
 
-    /// The number of the first record that was appended at or after a time, in milliseconds since 1970. That of the next record
-    /// if there is none.
+    /// The number of the first record that was appended at or after a time, in milliseconds
+    /// since 1970. That of the next record if there is none.
     ///
     /// # Errors
     /// As for [`StreamReader::read`].

@@ -1,16 +1,20 @@
-//! The streams of a log that this process writes: those of a replica, or of a directory, which is a cluster of one.
+//! The streams of a log that this process writes: those of a replica, or of a directory, which is a
+//! cluster of one.
 //!
-//! The table of a follower has the committed records only, so a truncation does not change it. That of a leader goes to the end
-//! of the log, because it decides about appends. What is not committed is taken back when the replica leads no more.
+//! The table of a follower has the committed records only, so a truncation does not change it. That
+//! of a leader goes to the end of the log, because it decides about appends. What is not committed
+//! is taken back when the replica leads no more.
 //!
-//! An append is checked, its records get their LSNs, and the table takes them, all under one lock. Waiting for room and for the
-//! disk comes before or after that.
+//! An append is checked, its records get their LSNs, and the table takes them, all under one lock.
+//! Waiting for room and for the disk comes before or after that.
 //!
 //! Invariants
-//!  R1. The table never keeps a record that the log has lost.  test `no_promise_is_broken` in replication/tests/cluster.rs
-//!  R2. Readers get committed records only.                                   see `Streams::end_lsn`
+//!  R1. The table never keeps a record that the log has lost.
+//!      test `no_promise_is_broken` in replication/tests/cluster.rs
+//!  R2. Readers get committed records only. see `Streams::end_lsn`
 //!
-//! Threads: any. No call waits for the disk while it holds the table, except [`ReplicaStreams::follow`] on a follower.
+//! Threads: any. No call waits for the disk while it holds the table, except
+//! [`ReplicaStreams::follow`] on a follower.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, Write};
@@ -65,7 +69,8 @@ pub struct ReplicaStreams {
 pub enum StreamSubmission {
     /// The records have their place in each stream.
     New(Ticket, Vec<StreamPlace>),
-    /// The log has the append already, or it changes nothing. That is final once everything below this LSN is committed.
+    /// The log has the append already, or it changes nothing. That is final once everything below
+    /// this LSN is committed.
     Repeated(Vec<StreamPlace>, Lsn),
     /// A condition does not hold. That is final once everything below this LSN is committed.
     Refused(StreamError, Lsn),
@@ -156,7 +161,8 @@ impl ReplicaStreams {
         epoch != Epoch::NONE && (is_only() || leads())
     }
 
-    /// Takes back what the log has refused, and what is not committed if this replica leads no more. Returns whether it leads.
+    /// Takes back what the log has refused, and what is not committed if this replica leads no
+    /// more. Returns whether it leads.
     fn still_leads(&self, live: &mut LiveTable) -> bool {
         let leads = self.leads(live.led);
         if leads {
@@ -176,8 +182,8 @@ impl ReplicaStreams {
         follow(&view, &mut live.table, end_lsn, is_final)
     }
 
-    /// Lets the table go to the end of the log, for appends in an epoch that this replica leads. All earlier records are
-    /// durable or refused.
+    /// Lets the table go to the end of the log, for appends in an epoch that this replica leads.
+    /// All earlier records are durable or refused.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::follow`].
@@ -203,7 +209,8 @@ impl ReplicaStreams {
         taken.inspect_err(|_| live.step_down())
     }
 
-    /// Looks up what an append needs to know. May read the disk if [`StreamAppend::needs_preparation`].
+    /// Looks up what an append needs to know. May read the disk if
+    /// [`StreamAppend::needs_preparation`].
     ///
     /// # Errors
     /// The index of streams cannot be read.
@@ -219,8 +226,8 @@ impl ReplicaStreams {
         live.table.logs_at(committed_lsn).map(|logs| Arc::clone(&logs.list)).unwrap_or_default()
     }
 
-    /// Whether this is the newest list that the log had. After the log was restored, cut back or promoted, it begins no stream
-    /// until the newest list is stored again.
+    /// Whether this is the newest list that the log had. After the log was restored, cut back or
+    /// promoted, it begins no stream until the newest list is stored again.
     #[must_use]
     pub fn has_newest_logs(&self) -> bool {
         let line = self.streams.lock().table.rest.logs.as_ref().map(|logs| logs.line.clone());
@@ -228,8 +235,8 @@ impl ReplicaStreams {
         line.map_or(!self.expects_logs.load(Relaxed), |line| line == line_of(self.shared()))
     }
 
-    /// Lets the log begin no stream before it has a list of logs, because there are others. Call it before
-    /// [`ReplicaStreams::lead`].
+    /// Lets the log begin no stream before it has a list of logs, because there are others. Call it
+    /// before [`ReplicaStreams::lead`].
     pub fn expect_logs(&self) {
         self.expects_logs.store(true, Relaxed);
     }
@@ -240,7 +247,8 @@ impl ReplicaStreams {
         if live.led == epoch { Ok(live) } else { Err(AppendError::NotLeading.into()) }
     }
 
-    /// Appends at the end of the log of a leader, without waiting. `number`: the producer and the number of this append.
+    /// Appends at the end of the log of a leader, without waiting. `number`: the producer and the
+    /// number of this append.
     ///
     /// # Errors
     /// [`AppendError::NotLeading`], or the log failed.
@@ -284,8 +292,8 @@ impl ReplicaStreams {
         self.streams.lock().led
     }
 
-    /// The LSNs of an append that the log has, and the places of its parts, which have so many records. Its first record has
-    /// this LSN.
+    /// The LSNs of an append that the log has, and the places of its parts, which have so many
+    /// records. Its first record has this LSN.
     ///
     /// # Errors
     /// The record cannot be read.
@@ -349,7 +357,8 @@ impl ReplicaStreams {
         self.streams.look(|table| table.find(stream).is_ok()).0
     }
 
-    /// Lists streams like [`StreamLog::list`](super::StreamLog::list), and the LSN as for [`ReplicaStreams::info`].
+    /// Lists streams like [`StreamLog::list`](super::StreamLog::list), and the LSN as for
+    /// [`ReplicaStreams::info`].
     ///
     /// # Errors
     /// The index of streams cannot be read.
@@ -382,7 +391,8 @@ impl ReplicaStreams {
         self.streams.lock().table.len()
     }
 
-    /// The LSN of the record before a sequence number; `None` if the log does not have it, and 0 for the first number.
+    /// The LSN of the record before a sequence number; `None` if the log does not have it, and 0
+    /// for the first number.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::info`], or the record cannot be read.
@@ -398,8 +408,8 @@ impl ReplicaStreams {
         self.streams.end_lsn()
     }
 
-    /// Tells which streams the committed records from an LSN on have changed. Returns the next LSN to look at, which may be before
-    /// the end: a look takes up to [`LOOKED_BYTES`].
+    /// Tells which streams the committed records from an LSN on have changed. Returns the next LSN
+    /// to look at, which may be before the end: a look takes up to [`LOOKED_BYTES`].
     ///
     /// # Errors
     /// The log cannot be read.
@@ -471,7 +481,8 @@ impl ReplicaStreams {
         Ok(())
     }
 
-    /// Reads the newest batches into the index. Writes a file if there are enough entries, or some with `is_last`.
+    /// Reads the newest batches into the index. Writes a file if there are enough entries, or some
+    /// with `is_last`.
     pub(super) fn write_index(&self, is_last: bool) -> Result<(), StreamError> {
         self.streams.cover()?;
         let bytes = self.shared().counters.lock().batch_bytes;
@@ -484,8 +495,8 @@ impl ReplicaStreams {
         Ok(())
     }
 
-    /// Begins to save the table as it is now. Save it when everything below the LSN is committed, and
-    /// [`ReplicaStreams::may_save`] agrees.
+    /// Begins to save the table as it is now. Save it when everything below the LSN is committed,
+    /// and [`ReplicaStreams::may_save`] agrees.
     #[must_use]
     pub fn begin_saving(&self) -> SavedStreams<'_> {
         let mut live = self.streams.lock();
@@ -494,8 +505,9 @@ impl ReplicaStreams {
         SavedStreams { streams: &self.streams, lsn, led: live.led }
     }
 
-    /// Whether the records of the table are those that are committed. Ask after everything below its LSN is: another leader
-    /// may have committed other records. If the log has refused some, [`SavedStreams::write`] fails.
+    /// Whether the records of the table are those that are committed. Ask after everything below
+    /// its LSN is: another leader may have committed other records. If the log has refused some,
+    /// [`SavedStreams::write`] fails.
     #[must_use]
     pub fn may_save(&self, saved: &SavedStreams<'_>) -> bool {
         saved.led == Epoch::NONE
@@ -557,8 +569,8 @@ pub(super) struct Placed {
     pub(super) pushed: Option<Ticket>,
 }
 
-/// Gives the records of a prepared append their places, if its conditions hold; `None` if the log has no room. `number`: a run
-/// for its first record.
+/// Gives the records of a prepared append their places, if its conditions hold; `None` if the log
+/// has no room. `number`: a run for its first record.
 pub(super) fn place<'a>(
     live: &mut LiveTable,
     shared: &Arc<LogShared>,

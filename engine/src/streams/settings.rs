@@ -20,12 +20,13 @@ const CONTENT_TYPE_BYTES_MAX: usize = 256;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct StreamSettings {
-    /// The type of the records, for their readers, such as `application/json`. The log does not interpret it. Default:
-    /// `None`.
+    /// The type of the records, for their readers, such as `application/json`. The log does not
+    /// interpret it. Default: `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// Remove the oldest records while the stream has more bytes than this, and up to a sixteenth more. Counts the records that
-    /// are appended after the limit was set. Default: `None`, keep everything.
+    /// Remove the oldest records while the stream has more bytes than this, and up to a sixteenth
+    /// more. Counts the records that are appended after the limit was set. Default: `None`, keep
+    /// everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retain_bytes: Option<u64>,
     /// Remove records that are older than this. Default: `None`, keep everything.
@@ -59,8 +60,8 @@ impl StreamSettings {
         self.has_type("application/json")
     }
 
-    /// Whether this is the content type of the stream, apart from parameters such as `charset`. A stream without one has
-    /// `application/octet-stream`.
+    /// Whether this is the content type of the stream, apart from parameters such as `charset`. A
+    /// stream without one has `application/octet-stream`.
     #[must_use]
     pub fn has_type(&self, content_type: &str) -> bool {
         let own = self.content_type.as_deref().unwrap_or(UNKNOWN_TYPE);

@@ -1,7 +1,8 @@
-//! What the appenders, readers and background work of a log with streams share: its table and its index.
+//! What the appenders, readers and background work of a log with streams share: its table and its
+//! index.
 //!
-//! Threads: any. The lock on the table is held while records get their LSNs, and never while a thread waits for the disk. The
-//! lock on the index is taken without it.
+//! Threads: any. The lock on the table is held while records get their LSNs, and never while a
+//! thread waits for the disk. The lock on the index is taken without it.
 
 use std::collections::VecDeque;
 use std::io::{self, BufReader, ErrorKind, Write};
@@ -59,8 +60,8 @@ pub(super) struct LiveTable {
     pub(super) table: StreamTable,
     /// Number of refusals by the log that the table knows.
     pub(super) refusals: u64,
-    /// In a replica: the epoch that it leads, while the table goes to the end of the log. Otherwise the table has only
-    /// committed records.
+    /// In a replica: the epoch that it leads, while the table goes to the end of the log. Otherwise
+    /// the table has only committed records.
     pub(super) led: Epoch,
 }
 
@@ -73,7 +74,8 @@ impl LiveTable {
         }
     }
 
-    /// Takes back what records have changed that the log has refused since. Returns false if there are none.
+    /// Takes back what records have changed that the log has refused since. Returns false if there
+    /// are none.
     pub(super) fn note_refused(&mut self, shared: &LogShared) -> bool {
         let mut state = shared.lock_state();
         if state.refusals == self.refusals {
@@ -228,7 +230,8 @@ pub(super) fn stored_table(
     let lsn = checkpoint.lsn();
     let read = StreamTable::read(&mut BufReader::new(&mut checkpoint));
     let table = read.map_err(|error| IoFailure::new("read", "the checkpoint of streams", error))?;
-    // The checkpoints of other programs must not be replaced. Those of replicas only have a table once there are streams.
+    // The checkpoints of other programs must not be replaced. Those of replicas only have a table
+    // once there are streams.
     let is_own = matches!(view, View::Live(shared) if !shared.config.is_replica);
     match table {
         Some(table) if table.end_lsn() >= lsn => Ok(table),
@@ -349,7 +352,8 @@ impl Streams {
         self.cover_up_to(&mut index, &view, self.end_lsn())
     }
 
-    /// Writes the entries in memory to a file if there are at least `due`, and merges files. Returns whether it did.
+    /// Writes the entries in memory to a file if there are at least `due`, and merges files.
+    /// Returns whether it did.
     pub(super) fn write_index(&self, due: usize) -> io::Result<bool> {
         let (view, first_lsn) = (self.view(), self.view().first_lsn());
         let disk = view.disk();
@@ -439,7 +443,8 @@ impl Streams {
         Ok(stream)
     }
 
-    /// The number of the first record of a stream at or after an LSN; that of its next record if there is none.
+    /// The number of the first record of a stream at or after an LSN; that of its next record if
+    /// there is none.
     pub(super) fn sequence_at(&self, stream: &Stream, lsn: Lsn) -> Result<u64, StreamError> {
         for (id, end) in stream.parts() {
             let places = self.find((id, Key::Lsn(lsn), self.extent_of(stream), 2))?;

@@ -4,8 +4,10 @@
 //!
 //! Invariants
 //!  S1. An append to several streams is in all of them or in none, also after a crash.
-//!                                                    test `an_append_is_whole_after_a_power_cut` in tests/streams
-//!  S2. A refusal rests on durable records only.      test `a_refusal_waits_for_what_it_rests_on` in tests/streams
+//!                                                    test `an_append_is_whole_after_a_power_cut`
+//!                                                    in tests/streams
+//!  S2. A refusal rests on durable records only.
+//!      test `a_refusal_waits_for_what_it_rests_on` in tests/streams
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -36,12 +38,14 @@ use crate::{AppendError, Config, Log, Lsn, RecoveryReport};
 /// Changes of the table that are settled together.
 const UNSETTLED_MAX: usize = 1024;
 
-/// A directory with many named streams of records. One process writes to it, from any number of threads and tasks.
+/// A directory with many named streams of records. One process writes to it, from any number of
+/// threads and tasks.
 ///
 /// Clones are cheap and are the same log. See the [module](crate::streams) for an example.
 ///
-/// Old segments are dropped as [`Config::retain_bytes`] and [`Config::retain_seconds`] say, for all streams together. By
-/// default everything is kept; [`StreamLog::drop_unused`] drops what no stream needs.
+/// Old segments are dropped as [`Config::retain_bytes`] and [`Config::retain_seconds`] say, for all
+/// streams together. By default everything is kept; [`StreamLog::drop_unused`] drops what no stream
+/// needs.
 #[derive(Clone, Debug)]
 pub struct StreamLog {
     streams: Arc<ReplicaStreams>,
@@ -80,11 +84,12 @@ impl Future for StreamTicket {
 }
 
 impl StreamLog {
-    /// Opens the streams in a directory. With [`Config::create`], creates the log if there is none. A log that has only
-    /// records without streams can be opened too, and keeps them.
+    /// Opens the streams in a directory. With [`Config::create`], creates the log if there is none.
+    /// A log that has only records without streams can be opened too, and keeps them.
     ///
     /// # Errors
-    /// [`StreamError::Open`], [`StreamError::AnotherState`], [`StreamError::NoTable`] or [`StreamError::Newer`].
+    /// [`StreamError::Open`], [`StreamError::AnotherState`], [`StreamError::NoTable`] or
+    /// [`StreamError::Newer`].
     pub fn open(directory: impl AsRef<Path>, config: Config) -> Result<StreamLog, StreamError> {
         StreamLog::start(Log::open(directory, of_streams(config))?)
     }
@@ -121,8 +126,9 @@ impl StreamLog {
         &self.recovery
     }
 
-    /// The log under the streams. Its records include those of all streams, and the operations on them. Records that are
-    /// appended to it directly belong to no stream. Do not truncate it while this is open.
+    /// The log under the streams. Its records include those of all streams, and the operations on
+    /// them. Records that are appended to it directly belong to no stream. Do not truncate it while
+    /// this is open.
     #[must_use]
     pub fn log(&self) -> &Log {
         &self.streams.log
@@ -133,12 +139,14 @@ impl StreamLog {
     /// The first stream of a log makes it unreadable for versions that know no streams.
     ///
     /// # Errors
-    /// [`StreamError::Name`], [`StreamError::Exists`], [`StreamError::Setting`] or [`StreamError::TooMany`].
+    /// [`StreamError::Name`], [`StreamError::Exists`], [`StreamError::Setting`] or
+    /// [`StreamError::TooMany`].
     pub fn create(&self, stream: &str, settings: StreamSettings) -> Result<(), StreamError> {
         self.change(StreamAppend::to(stream).creating_new(settings))
     }
 
-    /// Appends records to a stream, all or none. They are durable when this returns their sequence numbers.
+    /// Appends records to a stream, all or none. They are durable when this returns their sequence
+    /// numbers.
     ///
     /// ```
     /// # use cairnlog_engine::streams::{StreamError, StreamLog};
@@ -150,7 +158,8 @@ impl StreamLog {
     /// ```
     ///
     /// # Errors
-    /// [`StreamError::Unknown`], [`StreamError::Deleted`] or [`StreamError::Closed`], or [`StreamError::Append`].
+    /// [`StreamError::Unknown`], [`StreamError::Deleted`] or [`StreamError::Closed`], or
+    /// [`StreamError::Append`].
     pub fn append<R: AsRef<[u8]>>(
         &self,
         stream: &str,
@@ -176,11 +185,12 @@ impl StreamLog {
         Ok(StreamTicket { ticket, sequences })
     }
 
-    /// Appends to several streams, all or nothing: either all records are in their streams, or none, also after a crash.
-    /// Returns the sequence numbers for each stream.
+    /// Appends to several streams, all or nothing: either all records are in their streams, or
+    /// none, also after a crash. Returns the sequence numbers for each stream.
     ///
     /// # Errors
-    /// That of the first stream that refuses its records; [`StreamError::Unexpected`] for a number that was not expected.
+    /// That of the first stream that refuses its records; [`StreamError::Unexpected`] for a number
+    /// that was not expected.
     pub fn append_all(&self, appends: &[StreamAppend<'_>]) -> Result<Vec<Range<u64>>, StreamError> {
         let shared = self.log().shared();
         shared.check_process().map_err(AppendError::Poisoned)?;
@@ -218,7 +228,8 @@ impl StreamLog {
     /// Removes the records of a stream before this sequence number.
     ///
     /// # Errors
-    /// [`StreamError::Unknown`], [`StreamError::Deleted`], or [`StreamError::OutOfRange`] past the end of the stream.
+    /// [`StreamError::Unknown`], [`StreamError::Deleted`], or [`StreamError::OutOfRange`] past the
+    /// end of the stream.
     pub fn trim(&self, stream: &str, first_sequence: u64) -> Result<(), StreamError> {
         self.change(StreamAppend::to(stream).trimming(first_sequence))
     }
@@ -239,12 +250,14 @@ impl StreamLog {
         self.change(StreamAppend::to(stream).setting(settings))
     }
 
-    /// Stores that a consumer of a stream has processed all records before `next`. To do so together with an append, use
-    /// [`StreamAppend::committing`]. [`StreamLog::info`] has the positions of all consumers. Those that have not committed for 30
-    /// days give way to a new one if there are 1,000.
+    /// Stores that a consumer of a stream has processed all records before `next`. To do so
+    /// together with an append, use [`StreamAppend::committing`]. [`StreamLog::info`] has the
+    /// positions of all consumers. Those that have not committed for 30 days give way to a new one
+    /// if there are 1,000.
     ///
     /// # Errors
-    /// [`StreamError::Client`], [`StreamError::OutOfRange`], [`StreamError::TooManyConsumers`], or as for [`StreamLog::info`].
+    /// [`StreamError::Client`], [`StreamError::OutOfRange`], [`StreamError::TooManyConsumers`], or
+    /// as for [`StreamLog::info`].
     pub fn commit(&self, stream: &str, consumer: &str, next: u64) -> Result<(), StreamError> {
         self.change(StreamAppend::to(stream).committing(consumer, next))
     }
@@ -257,7 +270,8 @@ impl StreamLog {
         self.change(StreamAppend::to(stream).removing_consumer(consumer))
     }
 
-    /// Like [`StreamLog::commit`], for a consumer of the whole log: it has processed all records before this LSN.
+    /// Like [`StreamLog::commit`], for a consumer of the whole log: it has processed all records
+    /// before this LSN.
     ///
     /// # Errors
     /// As for [`StreamLog::commit`].
@@ -273,8 +287,9 @@ impl StreamLog {
         self.settled(ReplicaStreams::log_consumers)
     }
 
-    /// Whether streams and their records expire, as their settings say. After the log was restored or cut back, they do not
-    /// until [`StreamLog::resume_expiry`]: otherwise the restored data could be gone at once.
+    /// Whether streams and their records expire, as their settings say. After the log was restored
+    /// or cut back, they do not until [`StreamLog::resume_expiry`]: otherwise the restored data
+    /// could be gone at once.
     #[must_use]
     pub fn expires(&self) -> bool {
         self.streams.expires().0
@@ -296,8 +311,8 @@ impl StreamLog {
         self.settled(|streams| streams.info(stream))?
     }
 
-    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next ones, pass the last name as
-    /// `after`.
+    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
+    /// ones, pass the last name as `after`.
     ///
     /// # Errors
     /// [`StreamError::Append`] if the log has failed.
@@ -324,8 +339,8 @@ impl StreamLog {
         self.streams.read(stream, sequence)
     }
 
-    /// The number of the first record that was appended at or after a time, in milliseconds since 1970. That of the next record
-    /// if there is none.
+    /// The number of the first record that was appended at or after a time, in milliseconds
+    /// since 1970. That of the next record if there is none.
     ///
     /// # Errors
     /// As for [`StreamLog::read`].
@@ -341,8 +356,8 @@ impl StreamLog {
         Ok(StreamTail(Waiter::new(self.log().shared(), self.read(stream, sequence)?)))
     }
 
-    /// Accepts that a repair gave up records of this log, and perhaps operations on streams: deleted streams may be back, and
-    /// sequence numbers may be given again.
+    /// Accepts that a repair gave up records of this log, and perhaps operations on streams:
+    /// deleted streams may be back, and sequence numbers may be given again.
     ///
     /// # Errors
     /// [`StreamError::Append`].
@@ -350,9 +365,9 @@ impl StreamLog {
         self.change(StreamAppend::to_log().accepting_loss())
     }
 
-    /// Drops the segments before the first one that a stream or a [consumer of the log](StreamLog::commit_log) needs, and returns
-    /// the first LSN kept. Records that belong to no stream are dropped with them. What was appended since the second newest
-    /// checkpoint stays.
+    /// Drops the segments before the first one that a stream or a [consumer of the
+    /// log](StreamLog::commit_log) needs, and returns the first LSN kept. Records that belong to no
+    /// stream are dropped with them. What was appended since the second newest checkpoint stays.
     ///
     /// # Errors
     /// [`StreamError::Change`].
@@ -362,8 +377,8 @@ impl StreamLog {
         Ok(self.log().trim(self.settled(needed)?.min(self.log().durable_lsn()))?)
     }
 
-    /// Saves the state of all streams, so that the next open reads only the records after this. The log also does this by
-    /// itself, after each 16 MiB, and when it is closed.
+    /// Saves the state of all streams, so that the next open reads only the records after this. The
+    /// log also does this by itself, after each 16 MiB, and when it is closed.
     ///
     /// # Errors
     /// [`StreamError::Change`] or [`StreamError::Append`]. Earlier checkpoints are still there.
@@ -464,7 +479,8 @@ impl StreamLog {
         }
     }
 
-    /// Waits until all records below an LSN are durable. Returns false if the log has refused some since `refusals`.
+    /// Waits until all records below an LSN are durable. Returns false if the log has refused some
+    /// since `refusals`.
     fn is_durable(&self, end_lsn: Lsn, refusals: u64) -> Result<bool, StreamError> {
         let shared = self.log().shared();
         let is_there = end_lsn <= shared.progress.durable_lsn();

@@ -1,8 +1,9 @@
-//! What operators want to know about all streams together, and what they should hear: consumers that lack records, settings
-//! of the log that overrule those of a stream, and what keeps removed records on the disk.
+//! What operators want to know about all streams together, and what they should hear: consumers
+//! that lack records, settings of the log that overrule those of a stream, and what keeps removed
+//! records on the disk.
 //!
-//! Bounds: a consumer is named each time it begins to lack records, and up to [`OVERRULED_MAX`] streams when their records begin to
-//! be removed early.
+//! Bounds: a consumer is named each time it begins to lack records, and up to [`OVERRULED_MAX`]
+//! streams when their records begin to be removed early.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,7 +28,8 @@ const HELD_SEGMENTS_MIN: usize = 4;
 /// Shortest time between two warnings about removed records that stay on the disk.
 const HELD_WARNING_INTERVAL_MS: u64 = 3600 * 1000;
 
-/// Records that were removed before a consumer had processed them, by stream, or nothing for the log, and consumer.
+/// Records that were removed before a consumer had processed them, by stream, or nothing for the
+/// log, and consumer.
 type Missing = BTreeMap<(Option<String>, String), Range<u64>>;
 
 /// All streams together, and the worst ones by name.
@@ -38,7 +40,8 @@ pub struct StreamsSummary {
     pub streams: u64,
     /// Length of their records in bytes, about.
     pub bytes: u64,
-    /// Length of deleted, expired and trimmed records that are still on the disk, because other records need their segments.
+    /// Length of deleted, expired and trimmed records that are still on the disk, because other
+    /// records need their segments.
     pub dead_bytes: u64,
     /// The stream with the oldest record, which keeps the most segments. `None` without records.
     pub oldest: Option<String>,
@@ -46,9 +49,11 @@ pub struct StreamsSummary {
     pub consumers: u64,
     /// Number of records that they have not processed, all together. Removed ones do not count.
     pub lag: u64,
-    /// The ten consumers with the most such records: the stream, or nothing for the log, the consumer, and its lag.
+    /// The ten consumers with the most such records: the stream, or nothing for the log, the
+    /// consumer, and its lag.
     pub slowest: Vec<(Option<String>, String, u64)>,
-    /// Whether streams and their records do not expire, as after a restore: see [`StreamLog::expires`](crate::streams::StreamLog::expires).
+    /// Whether streams and their records do not expire, as after a restore: see
+    /// [`StreamLog::expires`](crate::streams::StreamLog::expires).
     pub expiry_paused: bool,
     /// Settings of the log that remove records which a stream would keep, for up to ten streams.
     pub overruled: Vec<String>,
@@ -249,8 +254,8 @@ impl ReplicaStreams {
     }
 }
 
-/// Which setting of the log removes records that the settings of the stream keep. `first`: LSN and time of the oldest record in
-/// the log.
+/// Which setting of the log removes records that the settings of the stream keep. `first`: LSN and
+/// time of the oldest record in the log.
 fn overruling(stream: &Stream, log: &Config, first: (Lsn, u64), now_ms: u64) -> Option<String> {
     let settings = stream.settings()?;
     // The log has dropped records of its time that were not older.

@@ -1,12 +1,13 @@
 //! The streams of a log, as a function of the log up to an LSN.
 //!
-//! A state machine without I/O and clock. An appender changes the table together with the log, and `follow` does the same from
-//! the records: both lead to equal tables. `saved` encodes it.
+//! A state machine without I/O and clock. An appender changes the table together with the log, and
+//! `follow` does the same from the records: both lead to equal tables. `saved` encodes it.
 //!
 //! Invariants
 //!  T1. Two tables that took the same records are equal, however they took them.
 //!                                        test `a_table_does_not_depend_on_how_records_are_grouped`
-//!  T2. Records that the log refuses leave no trace in the table.             test `refused_records_leave_no_trace`
+//!  T2. Records that the log refuses leave no trace in the table.
+//!      test `refused_records_leave_no_trace`
 //!  T3. A table that is being saved is that of one LSN, whatever is appended meanwhile.
 //!                                        test `a_saved_table_is_that_of_one_lsn`
 //!
@@ -107,8 +108,8 @@ impl StreamTable {
     /// The stream with this name.
     ///
     /// # Errors
-    /// [`StreamError::Name`], [`StreamError::Deleted`], [`StreamError::Expired`], [`StreamError::Unknown`] or
-    /// [`StreamError::LeftToBranches`].
+    /// [`StreamError::Name`], [`StreamError::Deleted`], [`StreamError::Expired`],
+    /// [`StreamError::Unknown`] or [`StreamError::LeftToBranches`].
     pub(super) fn find(&self, name: &str) -> Result<(u32, &Stream), StreamError> {
         let Some(slot) = self.by_name.get(name) else { return Err(self.why_missing(name)) };
         let stream = self.at(*slot);
@@ -222,8 +223,8 @@ impl StreamTable {
         self.check_complete()
     }
 
-    /// Checks the position of a consumer of a stream, or of the log. The same append may create the stream, and has these
-    /// records and other consumers for it.
+    /// Checks the position of a consumer of a stream, or of the log. The same append may create the
+    /// stream, and has these records and other consumers for it.
     pub(super) fn check_commit(
         &self,
         stream: Option<&str>,
@@ -324,8 +325,8 @@ impl StreamTable {
         (!self.at(slot).is_deleted).then_some(slot)
     }
 
-    /// Takes records of a stream with these lengths. The first one has this LSN and sequence number. The result does not
-    /// depend on how many are taken at once.
+    /// Takes records of a stream with these lengths. The first one has this LSN and sequence
+    /// number. The result does not depend on how many are taken at once.
     pub(super) fn take_records(
         &mut self,
         slot: u32,

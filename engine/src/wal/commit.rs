@@ -4,7 +4,8 @@
 //!
 //! Invariants
 //!  C1. `DURABLE` and `FAILED` are final.                           asserted in `finish`
-//!  C2. A waiter is woken only when its own batch ends, or to write it. It takes no lock after its batch has ended.
+//!  C2. A waiter is woken only when its own batch ends, or to write it. It takes no lock after its
+//!      batch has ended.
 //!  C3. A failure is stored before the state becomes `FAILED`.
 
 use std::task::{Context, Poll, Waker};
@@ -73,8 +74,9 @@ impl Commit {
         }
     }
 
-    /// Withdraws the request to write. The thread that was asked calls this first, then checks whether there is still
-    /// something to write. Returns false if another thread was faster or the batch has ended.
+    /// Withdraws the request to write. The thread that was asked calls this first, then checks
+    /// whether there is still something to write. Returns false if another thread was faster or the
+    /// batch has ended.
     pub(crate) fn accept_write(&self) -> bool {
         // Other threads may be asleep.
         self.change(LEAD, WAITED).is_ok()
@@ -120,8 +122,8 @@ impl Commit {
     }
 }
 
-/// Batches that ended while the lock was held. They are finished after its release, at the latest when this value is
-/// dropped: if the writing thread panics, no thread waits forever.
+/// Batches that ended while the lock was held. They are finished after its release, at the latest
+/// when this value is dropped: if the writing thread panics, no thread waits forever.
 pub(crate) struct FinishedCommits<'a> {
     feed: &'a ReplicationBuffer,
     commits: Vec<(Arc<Commit>, Result<(), AppendError>)>,
@@ -156,8 +158,8 @@ impl<'a> FinishedCommits<'a> {
         self.commits.iter().any(|(ended, _)| Arc::ptr_eq(ended, commit))
     }
 
-    /// Finishes the commits, then sends the event and wakes the tasks. Called before the next disk operation, which
-    /// may never return: waiting threads must not depend on it.
+    /// Finishes the commits, then sends the event and wakes the tasks. Called before the next disk
+    /// operation, which may never return: waiting threads must not depend on it.
     pub(crate) fn finish(&mut self) {
         for (commit, result) in self.commits.drain(..) {
             commit.finish(result);
@@ -172,7 +174,8 @@ impl<'a> FinishedCommits<'a> {
 impl Drop for FinishedCommits<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // The batch may not have been written: replace the result that was about to be reported.
+            // The batch may not have been written: replace the result that was about to be
+            // reported.
             let error = std::io::Error::other("a thread of the log panicked");
             let failure = IoFailure::new("end", "a batch", error);
             for (_, result) in &mut self.commits {

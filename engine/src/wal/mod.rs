@@ -3,7 +3,8 @@
 //! - [`writer::Writer`] turns records into writes, and completed writes into durable LSNs.
 //! - [`commit::Commit`] is the outcome of a batch, for threads and tasks that wait for it.
 //! - [`progress::Progress`] publishes how far the log is durable.
-//! - [`scan::Chain`] decides whether bytes continue the log, and [`scan::LogPosition`] names a point between two batches.
+//! - [`scan::Chain`] decides whether bytes continue the log, and [`scan::LogPosition`] names a
+//!   point between two batches.
 //! - [`tail_cache::TailCache`] holds the newest batches for readers.
 //! - [`replication_buffer::ReplicationBuffer`] holds what is being written, for followers.
 

@@ -1,7 +1,7 @@
 //! Publishes how far the log is durable, and lets readers wait for more.
 //!
-//! The committer advances `durable_lsn`. Otherwise only a truncation or an installed snapshot changes it; readers
-//! learn of that from [`Progress::truncated_below`].
+//! The committer advances `durable_lsn`. Otherwise only a truncation or an installed snapshot
+//! changes it; readers learn of that from [`Progress::truncated_below`].
 //!
 //! Threads: one publishes, any read and wait.
 
@@ -60,8 +60,8 @@ impl Drop for Truncating<'_> {
     }
 }
 
-/// Number of truncations remembered. Older ones are merged into the oldest of these, which gets the lowest LSN of
-/// them.
+/// Number of truncations remembered. Older ones are merged into the oldest of these, which gets the
+/// lowest LSN of them.
 const CUTS_MAX: usize = 64;
 
 impl Progress {
@@ -74,8 +74,8 @@ impl Progress {
         self.truncations.load(Ordering::Acquire)
     }
 
-    /// Number of truncations so far, after the current one has ended. Data read between two equal answers belongs to
-    /// one log.
+    /// Number of truncations so far, after the current one has ended. Data read between two equal
+    /// answers belongs to one log.
     pub(crate) fn finished_truncations(&self) -> u64 {
         loop {
             // Load this first: a truncation that ends in between has already been counted.
@@ -98,14 +98,15 @@ impl Progress {
         !self.is_truncating() && self.truncations() == seen
     }
 
-    /// Whether this thread is the one that truncates. It runs wakers, which may read the log, and must not wait for
-    /// itself.
+    /// Whether this thread is the one that truncates. It runs wakers, which may read the log, and
+    /// must not wait for itself.
     fn truncates_here(&self) -> bool {
         let truncating = self.truncating.lock();
         *truncating == Some(thread::current().id())
     }
 
-    /// Makes readers wait until the returned value is dropped or the log has failed. One truncation at a time.
+    /// Makes readers wait until the returned value is dropped or the log has failed. One truncation
+    /// at a time.
     pub(crate) fn begin_truncation(&self) -> Truncating<'_> {
         let mut truncating = self.truncating.lock();
         *truncating = Some(thread::current().id());
@@ -120,8 +121,8 @@ impl Progress {
         }
     }
 
-    /// Publishes a truncation to `lsn`; readers past it must start again. `durable_lsn` may be lower for a moment:
-    /// kept records of a split batch are appended again.
+    /// Publishes a truncation to `lsn`; readers past it must start again. `durable_lsn` may be
+    /// lower for a moment: kept records of a split batch are appended again.
     pub(crate) fn truncate(&self, lsn: Lsn, durable_lsn: Lsn) {
         let mut cuts = self.cuts.lock();
         let number = self.truncations() + 1;
@@ -197,7 +198,8 @@ impl Progress {
         answer
     }
 
-    /// Registers the task of a tail for the next change. The caller must check for changes after this call.
+    /// Registers the task of a tail for the next change. The caller must check for changes after
+    /// this call.
     pub(crate) fn register(&self, tail: u64, context: &Context<'_>) {
         let waker = context.waker().clone();
         let _before = self.waiting_tasks.lock().insert(tail, waker);

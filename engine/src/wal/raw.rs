@@ -1,7 +1,7 @@
 //! Parses pieces of a log that another replica wrote.
 //!
-//! Headers and bodies are checked here, before any lock is taken. The writer decides whether a piece continues this
-//! log.
+//! Headers and bodies are checked here, before any lock is taken. The writer decides whether a
+//! piece continues this log.
 //!
 //! Bounds: one copy of the bytes, in whole blocks, and the idle buffers of [`ReceiveBuffer`].
 
@@ -53,8 +53,8 @@ impl RawPiece {
     }
 }
 
-/// Copies received bytes into aligned memory. Small pieces share a buffer: allocating one for each would take more time
-/// than all other work on it.
+/// Copies received bytes into aligned memory. Small pieces share a buffer: allocating one for each
+/// would take more time than all other work on it.
 pub(crate) struct ReceiveBuffer {
     pool: Pool,
     current: Mutex<Option<Appendable>>,
@@ -90,8 +90,9 @@ pub(crate) fn copy_alone(bytes: &[u8]) -> Shared {
     buffer.freeze()
 }
 
-/// Copies received bytes with `copy`, and splits them into pieces. A piece with several batches has at most
-/// `piece_bytes_max` bytes: it becomes one write, and recovery treats only that much after the end of the log as torn.
+/// Copies received bytes with `copy`, and splits them into pieces. A piece with several batches has
+/// at most `piece_bytes_max` bytes: it becomes one write, and recovery treats only that much after
+/// the end of the log as torn.
 pub(crate) fn parse(
     bytes: &[u8],
     block_bytes: u32,

@@ -1,15 +1,16 @@
 //! The newest pieces of the log, for sending them to followers while they are written.
 //!
-//! Holds segment headers and batches in log order, durable or not. A reader that falls behind the bound reads
-//! segments instead.
+//! Holds segment headers and batches in log order, durable or not. A reader that falls behind the
+//! bound reads segments instead.
 //!
 //! Invariants
 //!  F1. Pieces follow each other without a gap.                                  asserted in `push`
 //!  F2. Never notify while holding the committer's lock: the woken thread takes that lock first.
-//!                                                        test `readers_of_the_buffer_are_notified` in tests/replica
+//!                                                        test `readers_of_the_buffer_are_notified`
+//!                                                        in tests/replica
 //!
-//! Bounds: `bytes_max` bytes of pieces, besides dropped pieces that readers still hold. Threads: the writer pushes,
-//! any read.
+//! Bounds: `bytes_max` bytes of pieces, besides dropped pieces that readers still hold. Threads:
+//! the writer pushes, any read.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -48,7 +49,8 @@ pub enum BufferRead {
 pub enum LogEvent {
     /// New pieces are in the buffer.
     Placed,
-    /// More records are durable, or records were refused because no segment was available. Their tickets say which.
+    /// More records are durable, or records were refused because no segment was available. Their
+    /// tickets say which.
     Settled,
     /// The log has failed.
     Failed,
@@ -83,8 +85,8 @@ impl ReplicationBuffer {
         ReplicationBuffer { bytes_max, state: Mutex::new(state), ..ReplicationBuffer::default() }
     }
 
-    /// Sets the callback. Returns false if there already is one, which then stays. Appending threads call it, so it
-    /// must be quick.
+    /// Sets the callback. Returns false if there already is one, which then stays. Appending
+    /// threads call it, so it must be quick.
     pub(crate) fn set_notify(&self, notify: Notify) -> bool {
         self.notify.set(notify).is_ok()
     }
@@ -115,8 +117,8 @@ impl ReplicationBuffer {
         }
     }
 
-    /// Returns whether pieces were pushed since the last call of this or [`ReplicationBuffer::announce`]. The caller
-    /// then notifies the readers.
+    /// Returns whether pieces were pushed since the last call of this or
+    /// [`ReplicationBuffer::announce`]. The caller then notifies the readers.
     pub(crate) fn take_unannounced(&self) -> bool {
         // Read first: appenders then share the cache line.
         self.is_unannounced.load(Ordering::SeqCst)
@@ -145,7 +147,8 @@ impl ReplicationBuffer {
         is_unread
     }
 
-    /// The pieces after a position: at least one, and at most `bytes_max` bytes if there are several.
+    /// The pieces after a position: at least one, and at most `bytes_max` bytes if there are
+    /// several.
     pub(crate) fn read(&self, from: (u64, u64), bytes_max: usize) -> BufferRead {
         let mut state = self.state.lock();
         if from == (state.end.segment, state.end.offset) {

@@ -1,12 +1,15 @@
-//! Decides whether bytes continue the log, and names positions between batches, by which replicas compare their logs.
+//! Decides whether bytes continue the log, and names positions between batches, by which replicas
+//! compare their logs.
 //!
-//! Holds the rules by which a batch is valid at its place (FORMAT.md). Recovery, readers, verify and inspect all use
-//! them. Reads nothing itself.
+//! Holds the rules by which a batch is valid at its place (FORMAT.md). Recovery, readers, verify
+//! and inspect all use them. Reads nothing itself.
 //!
 //! Invariants
-//!  S1. A batch accepted by [`Chain::accept`] carries its own address (log, segment, offset, LSN), continues the checksum
-//!      chain, has no older epoch than its predecessor, and is not void by a cut.
-//!                                             tests `wrong_addresses_are_refused`, `the_chain_holds`
+//!  S1. A batch accepted by [`Chain::accept`] carries its own address (log, segment, offset, LSN),
+//!      continues the checksum chain, has no older epoch than its predecessor, and is not void by a
+//!      cut.
+//!                                             tests `wrong_addresses_are_refused`,
+//!                                             `the_chain_holds`
 
 use crate::format::batch::Kind;
 use crate::format::superblock::StoredLogStart;
@@ -14,12 +17,14 @@ use crate::format::{BatchHeader, Cut, SegmentHeader, Superblock};
 use crate::{Corruption, Epoch, Fault, Lsn, layout};
 
 layout! {
-    /// The end of a batch, or the start of the log. Two logs that both contain a position hold the same bytes before it.
+    /// The end of a batch, or the start of the log. Two logs that both contain a position hold the
+    /// same bytes before it.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct LogPosition {
         /// The segment in which this position lies; 0 at the start of the log.
         pub segment: u64,
-        /// The offset at which the preceding batch ends. In a segment without batches, the end of its header block.
+        /// The offset at which the preceding batch ends. In a segment without batches, the end of
+        /// its header block.
         pub offset: u64,
         /// The LSN of the next record.
         pub lsn: Lsn,
@@ -48,8 +53,8 @@ impl LogPosition {
         *self = LogPosition { epoch, ..LogPosition::after(batch) };
     }
 
-    /// The position before the first segment kept. Its epoch is 0 at the start of a log, and where the preceding
-    /// batch is unknown.
+    /// The position before the first segment kept. Its epoch is 0 at the start of a log, and where
+    /// the preceding batch is unknown.
     pub(crate) fn in_front_of(superblock: &Superblock) -> LogPosition {
         let StoredLogStart { offset, epoch, link, .. } = superblock.beginning;
         let (segment, lsn) = (superblock.first_segment - 1, superblock.first_lsn);
@@ -103,7 +108,8 @@ impl Chain {
         Chain { cut, ..Chain::behind(front, beginning.time_ms, log_id, block_bytes) }
     }
 
-    /// The chain behind the batch that ends at a position and has this time. The caller sets `data_end`.
+    /// The chain behind the batch that ends at a position and has this time. The caller sets
+    /// `data_end`.
     pub(crate) fn behind(end: LogPosition, time_ms: u64, log_id: u128, block_bytes: u32) -> Chain {
         let LogPosition { segment, offset, lsn, epoch, link } = end;
         let chain =
@@ -150,7 +156,8 @@ impl Chain {
         self.offset = header.end_offset();
         self.lsn = header.end_lsn();
         self.checksum = Some(header.link());
-        // A lost-range batch was written long after the batches that follow it, so its time does not count.
+        // A lost-range batch was written long after the batches that follow it, so its time does
+        // not count.
         if header.lost.is_none() {
             self.epoch = header.epoch;
             self.time_ms = header.time_ms;
@@ -169,8 +176,8 @@ impl Chain {
         LogPosition { segment, offset, lsn, epoch, link: self.checksum.unwrap_or_default() }
     }
 
-    /// The header of a batch without records that continues this chain. Lengths and checksums are added when it is
-    /// complete.
+    /// The header of a batch without records that continues this chain. Lengths and checksums are
+    /// added when it is complete.
     pub(crate) fn batch_header(&self, kind: Kind) -> BatchHeader {
         BatchHeader {
             kind,
@@ -213,7 +220,8 @@ impl Chain {
         Corruption { segment: self.segment, offset: self.offset, lsn: self.lsn, fault }
     }
 
-    /// Whether the next segment continues this chain: its header must name the end that was found here.
+    /// Whether the next segment continues this chain: its header must name the end that was found
+    /// here.
     pub(crate) fn continues_in(&self, next: &SegmentHeader) -> bool {
         next.log_id == self.log_id
             && next.segment == self.segment + 1
@@ -223,8 +231,8 @@ impl Chain {
             && !self.cut.voids(next.segment, 0, next.epoch)
     }
 
-    /// Recognizes a batch that carries its own address in this segment, at any `offset`. That proves that it was
-    /// written there, also if data before it is damaged.
+    /// Recognizes a batch that carries its own address in this segment, at any `offset`. That
+    /// proves that it was written there, also if data before it is damaged.
     pub(crate) fn recognize(&self, bytes: &[u8], offset: u64) -> Option<BatchHeader> {
         let header = BatchHeader::decode(bytes).ok()?;
         let here = header.log_id == self.log_id

@@ -2,8 +2,8 @@
 //!
 //! Holds only durable batches, in LSN order without gaps.
 //!
-//! Bounds: `bytes_max` bytes of batches, besides evicted batches that readers still hold. Threads: one pushes, any
-//! read.
+//! Bounds: `bytes_max` bytes of batches, besides evicted batches that readers still hold. Threads:
+//! one pushes, any read.
 
 use std::collections::VecDeque;
 

@@ -1,20 +1,25 @@
-//! Group commit: turns records into batches, batches into writes, and completed writes into durable LSNs.
+//! Group commit: turns records into batches, batches into writes, and completed writes into durable
+//! LSNs.
 //!
-//! A state machine without I/O or clock: [`Writer::poll_write`] returns the next write, [`Writer::handle_completion`]
-//! takes its result, [`Writer::handle_prepared`] takes a new segment. Files are opaque handles, and time is an
-//! argument.
+//! A state machine without I/O or clock: [`Writer::poll_write`] returns the next write,
+//! [`Writer::handle_completion`] takes its result, [`Writer::handle_prepared`] takes a new segment.
+//! Files are opaque handles, and time is an argument.
 //!
 //! Invariants
-//!  W1. LSNs are dense: a batch starts where its predecessor ended.           asserted in `handle_completion`
+//!  W1. LSNs are dense: a batch starts where its predecessor ended.
+//!      asserted in `handle_completion`
 //!  W2. `durable_lsn` passes a batch only after its write and all earlier writes have completed.
 //!                                                                  test `acks_are_in_order`
-//!  W3. After a failed write nothing more is written or acknowledged.           test `poison_is_final`
+//!  W3. After a failed write nothing more is written or acknowledged.
+//!      test `poison_is_final`
 //!  W4. Writes of a segment never overlap, and never touch a block that was written before.
 //!                                                                  test `writes_do_not_overlap`
-//!  W5. At most `inflight_bytes_max` bytes, or one write, are in flight.       asserted in `poll_write`
+//!  W5. At most `inflight_bytes_max` bytes, or one write, are in flight.
+//!      asserted in `poll_write`
 //!
-//! Units: lengths and offsets in bytes, `now_ms` in milliseconds since 1970. Crash: of the writes past `durable_lsn`,
-//! any subset may be on disk, each whole, torn or absent. Threads: one at a time, under the committer's lock.
+//! Units: lengths and offsets in bytes, `now_ms` in milliseconds since 1970. Crash: of the writes
+//! past `durable_lsn`, any subset may be on disk, each whole, torn or absent. Threads: one at a
+//! time, under the committer's lock.
 
 mod placing;
 mod room;
@@ -39,10 +44,11 @@ use crate::format::version::LEVEL_MIN;
 use crate::format::{BatchHeader, EpochStart, ProducerRun, file_name, to_usize};
 use crate::{AppendError, Config, Epoch, IoFailure, Lsn};
 
-/// No batch starts in the last eighth of a buffer. Otherwise the end of the buffer would often split a group of
-/// appends into two writes, and the tail cache would hold mostly unused memory.
+/// No batch starts in the last eighth of a buffer. Otherwise the end of the buffer would often
+/// split a group of appends into two writes, and the tail cache would hold mostly unused memory.
 const ROOM_DIVISOR: usize = 8;
-/// A batch with records of streams ends here, unless one append is longer: a reader of one stream reads whole batches.
+/// A batch with records of streams ends here, unless one append is longer: a reader of one stream
+/// reads whole batches.
 const STREAMS_BYTES_MAX: usize = 64 << 10;
 
 /// A record can have a run of its producer, of its stream, and of its append.
@@ -233,8 +239,8 @@ impl Writer {
         self.open.is_some() || !self.ready.is_empty() || self.lacks_room()
     }
 
-    /// The commit of the first batch that is not handed out yet and has waiting threads that can write it. `None` if
-    /// no such batch exists.
+    /// The commit of the first batch that is not handed out yet and has waiting threads that can
+    /// write it. `None` if no such batch exists.
     pub(crate) fn pending_leader(&self) -> Option<&Arc<Commit>> {
         let ready = self.ready.iter().map(|placed| (placed.waiters, placed.commit.as_ref()));
         let open = self.open.iter().map(|open| (open.waiters, Some(&open.commit)));
@@ -265,8 +271,8 @@ impl Writer {
         self.open.as_mut().expect("records were just pushed").waiters += 1;
     }
 
-    /// Adds records and their runs to the open batch, all or none. The runs count from the first of these records. The
-    /// caller has checked the limits of record and batch.
+    /// Adds records and their runs to the open batch, all or none. The runs count from the first of
+    /// these records. The caller has checked the limits of record and batch.
     pub(crate) fn push<R: AsRef<[u8]>>(&mut self, records: &[R], runs: &[ProducerRun]) -> Push {
         let payload = payload_bytes(records);
         let has_streams = runs.iter().any(is_of_streams);
@@ -324,8 +330,8 @@ impl Writer {
         self.open = Some(Open::default());
     }
 
-    /// Closes the open batch, if there is one, and assigns its place, so that the next batch can be opened. After an
-    /// error the batch is still open.
+    /// Closes the open batch, if there is one, and assigns its place, so that the next batch can be
+    /// opened. After an error the batch is still open.
     pub(crate) fn close(&mut self, now_ms: u64) -> Result<(), NoSegment> {
         let Some(open) = &self.open else { return Ok(()) };
         let runs = open.runs.len() * ProducerRun::BYTES;
@@ -348,7 +354,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Queues the epoch start, unless this epoch already has one. It comes before the first batch of the epoch.
+    /// Queues the epoch start, unless this epoch already has one. It comes before the first batch
+    /// of the epoch.
     fn start_epoch(&mut self, now_ms: u64) -> Result<(), NoSegment> {
         let Some(epoch_start) = self.epoch_start else { return Ok(()) };
         let length = self.batch_bytes(EpochStart::BYTES);
@@ -442,10 +449,11 @@ impl Writer {
         Poll::Write(write)
     }
 
-    /// Takes the result of a write, and appends the writes that are durable now to `durable`, in log order.
+    /// Takes the result of a write, and appends the writes that are durable now to `durable`, in
+    /// log order.
     ///
-    /// After an error the log is poisoned. The commits of everything that was not durable are returned; the caller
-    /// finishes them.
+    /// After an error the log is poisoned. The commits of everything that was not durable are
+    /// returned; the caller finishes them.
     pub(crate) fn handle_completion(
         &mut self,
         id: u64,
@@ -483,8 +491,8 @@ impl Writer {
         Vec::new()
     }
 
-    /// Poisons the log: nothing more is written or acknowledged. Returns the commits of everything that is not
-    /// durable; the caller finishes them.
+    /// Poisons the log: nothing more is written or acknowledged. Returns the commits of everything
+    /// that is not durable; the caller finishes them.
     pub(crate) fn handle_failure(&mut self, failure: IoFailure) -> Vec<Arc<Commit>> {
         if self.poison.is_some() {
             return Vec::new();
@@ -506,9 +514,9 @@ impl Writer {
         }
     }
 
-    /// Drops the open batch because no segment is available. Its records were not written, and their LSNs are
-    /// assigned again. Returns its commit, which the caller finishes, and whether it holds records whose appender
-    /// does not wait for it.
+    /// Drops the open batch because no segment is available. Its records were not written, and
+    /// their LSNs are assigned again. Returns its commit, which the caller finishes, and whether it
+    /// holds records whose appender does not wait for it.
     pub(crate) fn give_up_open(&mut self) -> Option<(Arc<Commit>, bool)> {
         let open = self.open.take()?;
         self.buffer.discard();

@@ -1,7 +1,7 @@
 //! `StateLog`:
-//!  C9 after a power cut at any operation, the old or the new checkpoint exists, and every acknowledged record is
-//!     applied once;
-//!  D8 if the newest checkpoint is damaged, the one before it is used, and more records are replayed.
+//!  C9 after a power cut at any operation, the old or the new checkpoint exists, and every
+//!  acknowledged record is applied once; D8 if the newest checkpoint is damaged, the one before it
+//!  is used, and more records are replayed.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -130,8 +130,8 @@ fn a_state_matches_its_lsn() {
     });
 }
 
-/// Records from earlier opens count towards the next checkpoint. Otherwise a process that restarts often would never
-/// take one.
+/// Records from earlier opens count towards the next checkpoint. Otherwise a process that restarts
+/// often would never take one.
 #[test]
 fn checkpoints_are_taken_despite_many_restarts() {
     let hourly = CheckpointPolicy { every_bytes: None, every_seconds: Some(3600), trims: true };
@@ -170,7 +170,8 @@ impl<F: Fn(&mut dyn Write) -> io::Result<()> + Send + Sync> StateMachine for Sav
     }
 }
 
-/// While a state is saved, appends wait and reads do not. Appends do not wait for the sync that follows.
+/// While a state is saved, appends wait and reads do not. Appends do not wait for the sync that
+/// follows.
 #[test]
 fn only_appends_wait_for_a_state_to_be_saved() {
     let (begins, has_begun) = mpsc::channel();
@@ -311,7 +312,8 @@ fn checkpoints_continue_after_a_panic_in_save() {
     assert_eq!(store.log().checkpoints(), [Lsn::new(2)]);
 }
 
-/// The pause after a failed checkpoint doubles. Otherwise each append on a full disk would write the whole state.
+/// The pause after a failed checkpoint doubles. Otherwise each append on a full disk would write
+/// the whole state.
 #[test]
 fn failed_checkpoints_are_retried_with_backoff() {
     let tries = Arc::new(AtomicU64::new(0));
@@ -446,7 +448,8 @@ fn a_failed_apply_stops_the_state() {
     assert!(matches!(open_state(&disk), Err(StateError::Apply { .. })));
 }
 
-/// After a panic in `apply`, the state may contain a part of the record. It is neither changed nor saved any more.
+/// After a panic in `apply`, the state may contain a part of the record. It is neither changed nor
+/// saved any more.
 #[test]
 fn a_panic_in_apply_stops_the_state() {
     let disk = SimDisk::new(1);
@@ -459,7 +462,8 @@ fn a_panic_in_apply_stops_the_state() {
     assert_eq!((store.applied_lsn(), store.log().checkpoints()), (Lsn::new(4), vec![]));
 }
 
-/// C9: a power cut at every operation of a workload with checkpoints, trims, segment changes and reopens.
+/// C9: a power cut at every operation of a workload with checkpoints, trims, segment changes and
+/// reopens.
 #[test]
 fn a_power_cut_during_checkpoints() {
     let run = |disk: &SimDisk, acknowledged: &mut u64| -> Result<(), StateError> {

@@ -1,7 +1,7 @@
 //! Shared by several tests: a small log, and a model of what it must contain after a power cut.
 //!
-//! The model records what was appended and what was acknowledged. A clone is cheap, so one run can be checked against
-//! many outcomes.
+//! The model records what was appended and what was acknowledged. A clone is cheap, so one run can
+//! be checked against many outcomes.
 //!  P1. Every acknowledged record is there.
 //!  P2. The log is exactly a prefix of what was appended, byte for byte.
 //!  P3, P4. A torn write damages no acknowledged record, and recovery removes it.
@@ -23,8 +23,8 @@ pub(crate) fn config() -> Config {
     config_of(64 << 10)
 }
 
-/// Like [`config`], with another segment size. Only the first 64 KiB of a recycled file are zeroed, so a larger
-/// segment contains old data after that.
+/// Like [`config`], with another segment size. Only the first 64 KiB of a recycled file are zeroed,
+/// so a larger segment contains old data after that.
 pub(crate) fn config_of(segment_bytes: u64) -> Config {
     let mut config = Config::with_segment_bytes(segment_bytes);
     config.block_bytes = 512;
@@ -409,7 +409,8 @@ impl Model {
         let opened = Log::open_on(Arc::new(disk.clone()), config.clone());
         let (log, report) = opened.unwrap_or_else(|e| panic!("the log does not open: {e}"));
         if let Ok(range) = before {
-            // If a truncation split a batch, the records kept from it are back only after the next open.
+            // If a truncation split a batch, the records kept from it are back only after the next
+            // open.
             let seen = range.end == report.end_lsn || self.truncating.is_some();
             assert!(seen, "a reader sees what recovery keeps");
         }

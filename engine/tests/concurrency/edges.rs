@@ -63,7 +63,8 @@ fn only_one_of_many_concurrent_opens_succeeds() {
     assert_eq!((report.end_lsn, log.durable_lsn()), (Lsn::new(4), Lsn::new(4)));
 }
 
-/// A reader whose records are dropped by retention in another process gets `OutOfRange`, not a missing file.
+/// A reader whose records are dropped by retention in another process gets `OutOfRange`, not a
+/// missing file.
 #[test]
 fn dropped_records_are_out_of_range_for_other_readers() {
     let disk = SimDisk::new(1);
@@ -211,8 +212,8 @@ fn records_from_empty_to_the_limit() {
     assert_eq!(count, 2 * expected.len());
 }
 
-/// If no segment can be created, buffered records are dropped. The next call must return an error: a successful sync
-/// covers everything accepted before it.
+/// If no segment can be created, buffered records are dropped. The next call must return an error:
+/// a successful sync covers everything accepted before it.
 #[test]
 fn dropped_buffered_records_are_reported() {
     let scratch = Scratch::new("buffered");
@@ -220,8 +221,8 @@ fn dropped_buffered_records_are_reported() {
     config.segment_bytes = 1 << 20;
     let (log, _) = Log::open(&scratch.0, config).expect("an empty directory opens");
     log.append(&record(0, 0)).expect("nothing fails");
-    // Directories with the names of the next temporary files make the creation of segments fail. The second segment
-    // may already exist.
+    // Directories with the names of the next temporary files make the creation of segments fail.
+    // The second segment may already exist.
     let in_the_way = |segment: u64| scratch.0.join(format!("{segment:020}.seg.tmp"));
     for segment in 3..20 {
         std::fs::create_dir(in_the_way(segment)).expect("a new name");
@@ -316,7 +317,8 @@ fn a_waker_can_call_the_log() {
     assert!(calls.1.load(Ordering::SeqCst) > 0, "it was woken");
 }
 
-/// Records in memory keep the file of their sealed segment. A truncation and later appends use another file.
+/// Records in memory keep the file of their sealed segment. A truncation and later appends use
+/// another file.
 #[test]
 fn records_outlive_a_truncation() {
     let scratch = Scratch::new("held");

@@ -140,7 +140,8 @@ fn mixed_load(backend: BackendChoice, name: &str) {
     println!("{} records, {} batches", expected.len(), report.batches_scanned);
 }
 
-/// The expected content. Checks that each LSN was assigned once without gaps, and in order for each writer.
+/// The expected content. Checks that each LSN was assigned once without gaps, and in order for each
+/// writer.
 fn by_lsn(written: &[Vec<Lsn>]) -> Vec<(u32, u64)> {
     let mut all = BTreeMap::new();
     for (writer, lsns) in (0..).zip(written) {

@@ -111,8 +111,8 @@ fn retention_recycles_under_readers() {
     }
 }
 
-/// A segment that is dropped while the scrub reads it must be recycled. Otherwise the next segment would be written
-/// twice.
+/// A segment that is dropped while the scrub reads it must be recycled. Otherwise the next segment
+/// would be written twice.
 #[test]
 fn a_scrubbed_segment_can_be_recycled() {
     let disk = SimDisk::new(1);
@@ -134,7 +134,8 @@ fn a_scrubbed_segment_can_be_recycled() {
     log.close().expect("nothing fails");
 }
 
-/// The search for an unknown producer reads back to the start of the log, while retention moves that start.
+/// The search for an unknown producer reads back to the start of the log, while retention moves
+/// that start.
 #[test]
 fn a_producer_search_works_during_retention() {
     let scratch = Scratch::new("looked-for");
@@ -158,7 +159,8 @@ enum Holder {
     BesideTheWriter,
 }
 
-/// A segment with readers in any process is not overwritten. Its file is unlinked and stays unchanged for them.
+/// A segment with readers in any process is not overwritten. Its file is unlinked and stays
+/// unchanged for them.
 #[test]
 fn a_segment_with_readers_is_not_recycled() {
     for holder in [Holder::ThisLife, Holder::EarlierLife, Holder::BesideTheWriter] {

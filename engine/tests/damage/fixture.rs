@@ -116,8 +116,8 @@ impl Fixture {
         verify_on(&self.disk, &mut |_, _| {}).expect("there is a log to verify")
     }
 
-    /// Runs `verify`, `inspect` and a reader on the damaged log. They must not panic, change a byte, or return records
-    /// that were not appended.
+    /// Runs `verify`, `inspect` and a reader on the damaged log. They must not panic, change a
+    /// byte, or return records that were not appended.
     pub(crate) fn check_readers(&self) {
         let before = files(&self.disk);
         let _ = verify_on(&self.disk, &mut |_, _| {});
@@ -132,7 +132,8 @@ impl Fixture {
         assert_same(&before, &files(&self.disk));
     }
 
-    /// Reads up to the end or the first damage. Returns the number of records, and the LSN to continue from.
+    /// Reads up to the end or the first damage. Returns the number of records, and the LSN to
+    /// continue from.
     pub(crate) fn check_until_damage(&self, records: cairnlog_engine::Records) -> (u64, Lsn) {
         let mut count = 0;
         let mut next = records.next_lsn();
@@ -154,7 +155,8 @@ impl Fixture {
         &self.records[usize::try_from(lsn.get()).expect("64-bit targets") - 1]
     }
 
-    /// Returns the verdict with which `open` refuses the log. Neither `open` nor a reader may change a file.
+    /// Returns the verdict with which `open` refuses the log. Neither `open` nor a reader may
+    /// change a file.
     pub(crate) fn refused(&self) -> Verdict {
         self.check_readers();
         let before = files(&self.disk);
@@ -177,7 +179,8 @@ impl Fixture {
         }
     }
 
-    /// Checks that the log opens with all its records, accepts another one, and has all of them after the next open.
+    /// Checks that the log opens with all its records, accepts another one, and has all of them
+    /// after the next open.
     pub(crate) fn opens_intact(&self) -> RecoveryReport {
         self.check_readers();
         let (log, report) = self.open().expect("nothing durable is damaged");

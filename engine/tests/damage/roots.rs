@@ -63,7 +63,8 @@ fn one_damaged_superblock_copy_is_repaired() {
     assert_eq!(fixture.disk.read_file("superblock").len(), 8192);
 }
 
-/// The damaged copy is rewritten before the intact one changes, so a power cut always leaves one intact.
+/// The damaged copy is rewritten before the intact one changes, so a power cut always leaves one
+/// intact.
 #[test]
 fn a_power_cut_while_a_superblock_copy_is_repaired() {
     for copy in 0..2 {
@@ -148,7 +149,8 @@ fn a_superblock_of_a_newer_version_is_refused() {
     }
 }
 
-/// If a newer binary wrote the last batch or segment, open refuses and changes nothing, with or without a watermark.
+/// If a newer binary wrote the last batch or segment, open refuses and changes nothing, with or
+/// without a watermark.
 #[test]
 fn the_tail_of_a_newer_version_is_refused() {
     for has_watermark in [true, false] {

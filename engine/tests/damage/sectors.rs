@@ -18,9 +18,9 @@ use super::fixture::{
     patch,
 };
 
-/// I7. Each sector of every file gets a flipped bit, zeros, or the content of another sector. Nothing panics, readers
-/// return no wrong bytes, and every lost record is reported. The first and last three sectors of a file get all three
-/// kinds of damage, the others one of them.
+/// I7. Each sector of every file gets a flipped bit, zeros, or the content of another sector.
+///     Nothing panics, readers return no wrong bytes, and every lost record is reported. The first
+///     and last three sectors of a file get all three kinds of damage, the others one of them.
 #[test]
 fn every_damaged_sector_is_detected() {
     let fixture = Fixture::new(1);
@@ -89,7 +89,8 @@ fn make_unreadable(fixture: &Fixture, segment: u64, offset: u64) {
     fixture.disk.make_unreadable(&file_name(segment), offset..offset + 1);
 }
 
-/// Checks that `open` returns an I/O error and changes nothing, and that `verify` reports the unreadable block.
+/// Checks that `open` returns an I/O error and changes nothing, and that `verify` reports the
+/// unreadable block.
 fn refused_as_unreadable(fixture: &Fixture, what: &str) {
     fixture.check_readers();
     let before = files(&fixture.disk);
@@ -127,7 +128,8 @@ fn an_unreadable_block_after_the_end_is_harmless() {
     fixture.opens_intact();
 }
 
-/// The block is zeroed and read back before anything is appended. If that fails, the next open tries again.
+/// The block is zeroed and read back before anything is appended. If that fails, the next open
+/// tries again.
 #[test]
 fn an_unreadable_block_that_cannot_be_zeroed_is_refused() {
     let end = end_offset(&Fixture::new(1));
@@ -231,7 +233,8 @@ fn an_unreadable_start_of_the_next_segment_is_refused() {
     refused_as_unreadable(&fixture, "the header of the active segment");
 }
 
-/// D4. A disk without spare sectors refuses writes to a bad sector too. The engine then writes the data to a new file.
+/// D4. A disk without spare sectors refuses writes to a bad sector too. The engine then writes the
+///     data to a new file.
 #[test]
 fn a_log_opens_with_a_permanently_bad_sector() {
     let end = end_offset(&Fixture::new(1));
@@ -289,8 +292,8 @@ fn results(disk: &SimDisk) -> String {
     format!("{seen:?} {inspected:?} {verified:?} {readable:?} {repaired:?} {opened:?}")
 }
 
-/// Some drives have logical blocks of 4096 bytes and read no less. An unreadable block then hides no more than on other
-/// drives.
+/// Some drives have logical blocks of 4096 bytes and read no less. An unreadable block then hides
+/// no more than on other drives.
 #[test]
 fn drives_with_large_blocks_lose_no_more() {
     let written = SimDisk::new(1);

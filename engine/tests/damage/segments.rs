@@ -90,7 +90,8 @@ fn a_lengthened_segment_is_refused() {
     }
 }
 
-/// An outdated copy of the active segment, for example from a backup. Only the watermark shows the difference.
+/// An outdated copy of the active segment, for example from a backup. Only the watermark shows the
+/// difference.
 #[test]
 fn an_older_copy_of_the_active_segment_is_refused() {
     let fixture = Fixture::new(1);
@@ -161,8 +162,8 @@ fn a_segment_of_another_log_is_named() {
     }
 }
 
-/// With another log's segment after the end, open succeeds or refuses. It never changes or removes the file, which may
-/// be the only copy of those records.
+/// With another log's segment after the end, open succeeds or refuses. It never changes or removes
+/// the file, which may be the only copy of those records.
 #[test]
 fn a_segment_of_another_log_after_the_end_is_not_changed() {
     for distance in 1..=2 {

@@ -1,5 +1,6 @@
-//! The format of streams does not change: the directory `fixtures/streams` has the original streams, and the same calls
-//! write the same bytes. The directory `fixtures/logs` has the same streams, and a list of logs.
+//! The format of streams does not change: the directory `fixtures/streams` has the original
+//! streams, and the same calls write the same bytes. The directory `fixtures/logs` has the same
+//! streams, and a list of logs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -22,7 +22,8 @@ enum Between {
     AnyPowerCut,
 }
 
-/// Counts the operations of a kind in the workload, from the remaining countdown of a distant fault.
+/// Counts the operations of a kind in the workload, from the remaining countdown of a distant
+/// fault.
 fn operations_of(kind: OperationKind) -> u64 {
     let disk = SimDisk::new(1);
     disk.fail_nth(kind, OPERATIONS_MAX, io::ErrorKind::Other);

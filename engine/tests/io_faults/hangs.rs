@@ -1,8 +1,8 @@
 //! D19: each operation of a workload hangs once.
 //!
-//! A thread inside the operation returns when the disk does. All others get a typed error after the deadline. No
-//! backlog grows meanwhile, and after a power cut every acknowledged record is there. The disk has a simulated clock,
-//! which the test advances.
+//! A thread inside the operation returns when the disk does. All others get a typed error after the
+//! deadline. No backlog grows meanwhile, and after a power cut every acknowledged record is there.
+//! The disk has a simulated clock, which the test advances.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
@@ -19,7 +19,8 @@ use cairnlog_engine::{
 
 const RECORD_BYTES: usize = 3000;
 const DEADLINE_MS: u32 = 40;
-/// Polls, 1 ms apart, until the test gives up. A paused machine does not poll, so it causes no failure.
+/// Polls, 1 ms apart, until the test gives up. A paused machine does not poll, so it causes no
+/// failure.
 const POLLS: u32 = 3000;
 /// Attempts of a test that depends on which of two threads is first.
 const ATTEMPTS: u32 = 100;
@@ -96,8 +97,8 @@ impl Appended {
     }
 }
 
-/// The result of a call. `None` if the disk hangs, or if the power cut ended the operation. Any other error fails the
-/// test.
+/// The result of a call. `None` if the disk hangs, or if the power cut ended the operation. Any
+/// other error fails the test.
 fn unless_stalled<T>(result: Result<T, AppendError>) -> Option<T> {
     match result {
         Ok(answer) => Some(answer),
@@ -136,7 +137,8 @@ fn run(log: &Log, appended: &Appended) -> Option<()> {
     Some(())
 }
 
-/// Advances the clock until a thread ends. Returns false if it hangs, or is itself inside the operation.
+/// Advances the clock until a thread ends. Returns false if it hangs, or is itself inside the
+/// operation.
 fn ends<T>(disk: &SimDisk, thread: &JoinHandle<T>) -> bool {
     let is_inside = || disk.hung_threads().contains(&thread.thread().id());
     for _ in 0..POLLS {
@@ -182,7 +184,8 @@ fn one_hang(kind: OperationKind, nth: u64) -> Ended {
         assert!(ends(&disk, &witness), "{what}: an append never returns");
         witness.join().expect("every error is typed");
         let ended = is_inside || ends(&disk, &worker);
-        // A thread that opens or reads a sealed segment holds its lock, and another call may need that lock.
+        // A thread that opens or reads a sealed segment holds its lock, and another call may need
+        // that lock.
         let holds_a_segment = matches!(kind, OperationKind::Open | OperationKind::Read);
         assert!(ended || holds_a_segment, "{what}: a call never returns");
         is_inside |= !ended;
@@ -231,8 +234,8 @@ fn d19_each_operation_hangs() {
     }
 }
 
-/// A log whose background thread hangs. The second write after an append is usually that of the watermark. If it
-/// belongs to the append instead, the result is `None`.
+/// A log whose background thread hangs. The second write after an append is usually that of the
+/// watermark. If it belongs to the append instead, the result is `None`.
 fn hung_in_the_background(config: Config) -> Option<(SimDisk, Log, Appended)> {
     let disk = SimDisk::new(1);
     let opened = Log::open_with_threads_on(Arc::new(disk.clone()), config);
@@ -312,8 +315,8 @@ fn d19_a_log_whose_checkpoint_hangs_can_be_closed() {
     assert!(matches!(closed, Err(StateError::Append(AppendError::Poisoned(_)))), "{closed:?}");
 }
 
-/// A durable record is acknowledged even if the next one waits for a segment that the disk does not create. No
-/// deadline ends that wait here.
+/// A durable record is acknowledged even if the next one waits for a segment that the disk does not
+/// create. No deadline ends that wait here.
 #[test]
 fn a_durable_record_does_not_wait_for_the_next_segment() {
     for _ in 0..ATTEMPTS {
@@ -359,7 +362,8 @@ fn a_durable_record_does_not_wait_for_the_next_segment() {
     }
 }
 
-/// `try_submit_batch` returns `None` instead of waiting for a segment, and `wait_for_room` returns when there is one.
+/// `try_submit_batch` returns `None` instead of waiting for a segment, and `wait_for_room` returns
+/// when there is one.
 #[test]
 fn try_submit_does_not_wait_for_a_segment() {
     let mut config = config();
@@ -402,7 +406,8 @@ fn try_submit_does_not_wait_for_a_segment() {
     log.close().expect("nothing hangs any more");
 }
 
-/// A task that awaits a ticket checks no deadline, and every thread of the log can hang in the disk.
+/// A task that awaits a ticket checks no deadline, and every thread of the log can hang in the
+/// disk.
 #[test]
 fn the_deadline_applies_to_awaited_tickets() {
     let mut config = config();
@@ -424,8 +429,8 @@ fn the_deadline_applies_to_awaited_tickets() {
     appended.check(&disk);
 }
 
-/// The first of several waiting threads writes the batch and hangs. So does the only background thread that checks
-/// the deadline.
+/// The first of several waiting threads writes the batch and hangs. So does the only background
+/// thread that checks the deadline.
 #[test]
 fn the_deadline_applies_to_all_waiting_appends() {
     let mut config = config();

@@ -195,7 +195,8 @@ impl Model {
         }
     }
 
-    /// Reads everything. A failed read must succeed when it is repeated, because each fault occurs once.
+    /// Reads everything. A failed read must succeed when it is repeated, because each fault occurs
+    /// once.
     pub(crate) fn read(&self, log: &Log) {
         for read in [Model::read_all, Model::read_one, Model::read_by_time] {
             if let Err(error) = read(self, log) {
@@ -314,7 +315,8 @@ impl Model {
         Ok(())
     }
 
-    /// Checks after the fault that the log opens, has every acknowledged record, and works, even after a power cut.
+    /// Checks after the fault that the log opens, has every acknowledged record, and works, even
+    /// after a power cut.
     pub(crate) fn check_after(&mut self, disk: &SimDisk) {
         for _ in 0..2 {
             let (log, report) = open(disk).expect("the fault occurs once");

@@ -1,5 +1,5 @@
-//! D13: the directory of an open log, or a file that it writes, is removed, moved or replaced. Writes still succeed, but
-//! the next open would not find them.
+//! D13: the directory of an open log, or a file that it writes, is removed, moved or replaced.
+//! Writes still succeed, but the next open would not find them.
 
 use std::sync::Arc;
 use std::thread::sleep;
@@ -67,7 +67,8 @@ fn an_idle_log_notices_that_its_directory_is_gone() {
     }
 }
 
-/// A job that removes old files does not stop the log, but the log reports them before anyone reads them.
+/// A job that removes old files does not stop the log, but the log reports them before anyone reads
+/// them.
 #[test]
 fn a_removed_segment_is_reported() {
     let disk = SimDisk::new(1);

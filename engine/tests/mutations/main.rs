@@ -1,9 +1,9 @@
-//! Mutation tests: do the crash and fault tests fail if the engine is broken? Each mutation changes a copy of the
-//! engine, and the named test must detect it.
+//! Mutation tests: do the crash and fault tests fail if the engine is broken? Each mutation changes
+//! a copy of the engine, and the named test must detect it.
 //!
-//! The lists: `writing` (appends and recovery), `keeping` (checkpoints, parity, repair, deadlines), `truncating`,
-//! `replicating`, `splicing` (segment repair), `packing`, `raft`, `streaming`, and `handing` (group commit between threads).
-//! `mutation` runs them.
+//! The lists: `writing` (appends and recovery), `keeping` (checkpoints, parity, repair, deadlines),
+//! `truncating`, `replicating`, `splicing` (segment repair), `packing`, `raft`, `streaming`, and
+//! `handing` (group commit between threads). `mutation` runs them.
 //!
 //! The run takes minutes, so the test is ignored by default and is a part of `.ci/deep`.
 

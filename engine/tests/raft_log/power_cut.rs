@@ -1,5 +1,5 @@
-//! The power is cut during every operation on a Raft log. The log must then be in the state after some number of its
-//! writes, with at least the acknowledged ones.
+//! The power is cut during every operation on a Raft log. The log must then be in the state after
+//! some number of its writes, with at least the acknowledged ones.
 
 use std::marker::PhantomData;
 

@@ -1,12 +1,14 @@
-//! Directories that were copied while their log was written. Each file, and each part of a file, is of another moment.
+//! Directories that were copied while their log was written. Each file, and each part of a file, is
+//! of another moment.
 
 use super::*;
 
 /// Bytes that are copied at once.
 const PIECE_BYTES: usize = 24 << 10;
 
-/// Copies a log file by file, in the order that `sort` makes, and appends records between the pieces. With `reopens`,
-/// the log is closed and opened between the files. Returns the copy, and the end of the log when copying began.
+/// Copies a log file by file, in the order that `sort` makes, and appends records between the
+/// pieces. With `reopens`, the log is closed and opened between the files. Returns the copy, and
+/// the end of the log when copying began.
 fn copied(sort: fn(&mut [String]), records: u64, reopens: bool) -> (SimDisk, Lsn) {
     let (disk, _, _) = closed_log_of(7, true);
     let open = || Log::open_on(Arc::new(disk.clone()), config(true)).expect("it is whole").0;

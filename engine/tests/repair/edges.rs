@@ -133,8 +133,8 @@ fn d16_swapped_segments_are_not_repaired() {
     }
 }
 
-/// One segment has only its header, and the next one has none. The lost range ends at the first intact batch of the
-/// next one.
+/// One segment has only its header, and the next one has none. The lost range ends at the first
+/// intact batch of the next one.
 #[test]
 fn d7_an_emptied_segment_before_one_without_a_header() {
     let (whole, batches, end) = closed_log(false);

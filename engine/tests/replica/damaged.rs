@@ -1,5 +1,5 @@
-//! A replica with a damaged log, or with missing durable records. It opens without the records after the damage,
-//! reports the loss, and fetches the records from another replica.
+//! A replica with a damaged log, or with missing durable records. It opens without the records
+//! after the damage, reports the loss, and fetches the records from another replica.
 
 use std::io::{ErrorKind, Write};
 
@@ -156,8 +156,8 @@ fn kept_of(disk: &SimDisk, name: &str) -> Vec<Vec<u8>> {
     kept.map(|kept| disk.read_file(&kept)).collect()
 }
 
-/// Checks that each segment with records after the damage was kept under another name, unchanged, with its unreadable
-/// blocks.
+/// Checks that each segment with records after the damage was kept under another name, unchanged,
+/// with its unreadable blocks.
 fn assert_is_kept(before: &SimDisk, after: &SimDisk, from: u64, name: &str) {
     for file in before.files() {
         let number = cairnlog_engine::format::segment::parse_file_name(&file);
@@ -190,7 +190,8 @@ fn a_damaged_replica_fetches_its_records() {
         assert_eq!(node.log().cell(), b"cell", "{name}");
         let cut_segment = damage.first_cut_segment(&node);
         assert_is_kept(&damaged, &disk, cut_segment, &name);
-        // The data loss stays recorded after a power cut, also for an open that may not discard damage.
+        // The data loss stays recorded after a power cut, also for an open that may not discard
+        // damage.
         drop(node);
         disk.restart_losing_all();
         let node = Node::open(2, disk.clone());
@@ -266,7 +267,8 @@ fn a_repair_accepts_the_loss() {
     assert_eq!(repair_on(&disk, false).expect("a repair is possible").steps, []);
 }
 
-/// G1 of `log::damage`: damage is discarded only in a replicated log, and only if the configuration allows it.
+/// G1 of `log::damage`: damage is discarded only in a replicated log, and only if the configuration
+/// allows it.
 #[test]
 fn damage_is_not_discarded_without_permission() {
     for damage in ALL {
@@ -362,8 +364,8 @@ fn a_checkpoint_before_the_last_segment_is_kept() {
     assert!(replica.log().newest_checkpoint().expect("readable").is_some());
 }
 
-/// G2 of `log::damage`. C9. After the power cut the log is damaged as before, or reports the loss. All damaged bytes
-/// are kept.
+/// G2 of `log::damage`. C9. After the power cut the log is damaged as before, or reports the loss.
+/// All damaged bytes are kept.
 #[test]
 fn a_power_cut_at_every_operation_of_discarding_damage() {
     let (mut unchanged, mut discarded) = (0, 0);
@@ -405,8 +407,8 @@ fn a_power_cut_at_every_operation_of_discarding_damage() {
     assert!(unchanged > 4 && discarded > 4, "{unchanged} and {discarded}");
 }
 
-/// D4. G3 of `log::damage`, and W1 of `recovery::examine::unreadable`. The block becomes readable at any moment of the
-/// open.
+/// D4. G3 of `log::damage`, and W1 of `recovery::examine::unreadable`. The block becomes readable
+///     at any moment of the open.
 #[test]
 fn a_short_read_failure_loses_nothing() {
     let Prepared { disk: prepared, before, whole, .. } = Prepared::new(Damage::Nothing, 17);
@@ -463,7 +465,8 @@ fn a_full_segment_may_end_with_an_unreadable_block() {
     assert_eq!((replica.missing(), replica.durable_place()), (None, before));
 }
 
-/// D21. Errors that do not come from the disk make the open fail, or have no effect. Nothing is discarded.
+/// D21. Errors that do not come from the disk make the open fail, or have no effect. Nothing is
+///      discarded.
 #[test]
 fn other_errors_discard_nothing() {
     let Prepared { disk: prepared, before, .. } = Prepared::new(Damage::Nothing, 23);
@@ -529,7 +532,8 @@ fn further_damage_while_damage_is_discarded() {
     assert!(lost > 8, "{lost}");
 }
 
-/// After a repair of the last batches, the epochs stay known. Replicas compare them to recognize each other's logs.
+/// After a repair of the last batches, the epochs stay known. Replicas compare them to recognize
+/// each other's logs.
 #[test]
 fn a_repair_of_the_end_keeps_the_epochs() {
     let leader = Node::new(1, LOG);

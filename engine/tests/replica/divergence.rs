@@ -56,8 +56,8 @@ fn every_end_of_a_batch_is_a_position() {
     assert_eq!(at(last).expect("the unreadable blocks are not read"), Some(*last));
 }
 
-/// An old leader discards the records that only it has, and copies the log of the new leader. A power cut may interrupt
-/// the truncation at any operation.
+/// An old leader discards the records that only it has, and copies the log of the new leader. A
+/// power cut may interrupt the truncation at any operation.
 #[test]
 fn a_diverged_end_is_truncated() {
     for cut in 0..60 {
@@ -164,8 +164,9 @@ fn logs_diverge_between_two_segments() {
     assert_eq!(old.replica.epochs(9), new.replica.epochs(9));
 }
 
-/// U4 of `log::truncate`. The old leader sealed a segment, and lost the header of the next one in a power cut. The new
-/// leader never had that header, and appends to the segment that is sealed on the old one.
+/// U4 of `log::truncate`. The old leader sealed a segment, and lost the header of the next one in a
+/// power cut. The new leader never had that header, and appends to the segment that is sealed on
+/// the old one.
 #[test]
 fn a_leader_appends_to_a_segment_sealed_elsewhere() {
     let mut random = Random(4);
@@ -193,8 +194,9 @@ fn a_leader_appends_to_a_segment_sealed_elsewhere() {
     assert_identical(&old, &new);
 }
 
-/// D6. If an epoch start is damaged, the epochs before it are not listed. Otherwise the previous epoch would seem to
-/// last until the next one, and a replica could truncate committed records at the wrong position.
+/// D6. If an epoch start is damaged, the epochs before it are not listed. Otherwise the previous
+///     epoch would seem to last until the next one, and a replica could truncate committed records
+///     at the wrong position.
 #[test]
 fn a_damaged_epoch_start_hides_earlier_epochs() {
     for (body, to_the_end) in [(true, false), (false, false), (true, true), (false, true)] {

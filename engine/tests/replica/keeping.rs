@@ -58,8 +58,8 @@ fn a_new_lineage_survives_a_power_cut() {
     assert_eq!((node.log().cell(), node.replica.promised()), (b"cell".to_vec(), promised));
 }
 
-/// A new leader may have a replica discard its uncommitted records. If the committed ones were trimmed, the two logs
-/// would have no common position.
+/// A new leader may have a replica discard its uncommitted records. If the committed ones were
+/// trimmed, the two logs would have no common position.
 #[test]
 fn a_replica_trims_only_what_is_committed() {
     let mut config = replica_config();
@@ -86,8 +86,8 @@ fn a_replica_trims_only_what_is_committed() {
     assert_eq!(leader.log().first_lsn(), ends[2], "retention drops committed records");
 }
 
-/// D17. The leader's clock is right, the one of the follower is a year ahead. The follower stays open for long enough to
-/// believe its clock.
+/// D17. The leader's clock is right, the one of the follower is a year ahead. The follower stays
+///      open for long enough to believe its clock.
 #[test]
 fn a_replica_with_a_wrong_clock_drops_nothing_early() {
     const DAY_MS: u64 = 24 * 3600 * 1000;
@@ -206,8 +206,9 @@ fn dead_records_wait_for_others() {
     assert!(look() > 3);
 }
 
-/// D5. If each write needs free space, a full disk refuses records. A leader repeats the write instead if another replica
-/// may have the batch. A follower refuses the batch and gets it again.
+/// D5. If each write needs free space, a full disk refuses records. A leader repeats the write
+///     instead if another replica may have the batch. A follower refuses the batch and gets it
+///     again.
 #[test]
 fn replicas_continue_when_the_disk_has_space_again() {
     let mut random = Random(9);

@@ -1,5 +1,5 @@
-//! A replica goes back to an earlier record and starts a new lineage there. The removed records are committed, and
-//! are kept in a fork.
+//! A replica goes back to an earlier record and starts a new lineage there. The removed records are
+//! committed, and are kept in a fork.
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::{
@@ -78,7 +78,8 @@ fn a_replica_goes_back_to_any_record() {
     }
 }
 
-/// The log is either as before, or rolled back in its new lineage. A power cut during recovery changes nothing.
+/// The log is either as before, or rolled back in its new lineage. A power cut during recovery
+/// changes nothing.
 #[test]
 fn a_power_cut_at_every_operation_of_a_rollback() {
     let prepared = filled();

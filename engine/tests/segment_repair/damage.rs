@@ -146,7 +146,8 @@ fn d13_the_only_copy_needs_every_segment() {
     }
 }
 
-/// A repair marks the last records of a replica as lost. Then another replica returns that has them.
+/// A repair marks the last records of a replica as lost. Then another replica returns that has
+/// them.
 #[test]
 fn records_marked_as_lost_at_the_end_are_fetched() {
     let [leader, node] = pair(false);

@@ -73,7 +73,8 @@ fn a_header_is_not_derived_from_an_epoch_start() {
     assert!(node.segment(2) == other.segment(2));
 }
 
-/// If the first batch is damaged too, the header is fetched: the one derived from the footer may differ.
+/// If the first batch is damaged too, the header is fetched: the one derived from the footer may
+/// differ.
 #[test]
 fn a_damaged_header_is_fetched_from_another_replica() {
     for segment in 1..=SEALED {

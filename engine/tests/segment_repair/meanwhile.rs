@@ -183,8 +183,8 @@ fn only_committed_segments_have_digests() {
     assert!(node.replica.digests(1, 99).is_empty());
     node.replica.set_commit_lsn(Lsn::new(digests[1].end_lsn.get() - 1));
     assert_eq!(node.replica.digests(1, 99), digests[..1]);
-    // The end of a segment is committed only when a later record is: another leader may have appended batches without
-    // records to the segment.
+    // The end of a segment is committed only when a later record is: another leader may have
+    // appended batches without records to the segment.
     node.replica.set_commit_lsn(digests[1].end_lsn);
     assert_eq!(node.replica.digests(1, 99), digests[..1]);
     node.replica.set_commit_lsn(digests[1].end_lsn.next());

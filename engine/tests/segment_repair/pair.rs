@@ -39,7 +39,8 @@ impl Node {
         node
     }
 
-    /// Kills the process and opens the log again. The engine's checkpoint does not list further segments then.
+    /// Kills the process and opens the log again. The engine's checkpoint does not list further
+    /// segments then.
     pub(crate) fn reopened(self) -> Node {
         let (disk, config) = (self.disk.clone(), self.config.clone());
         disk.kill_process();

@@ -111,7 +111,8 @@ fn a_segment_with_a_lost_range_is_repaired() {
     }
 }
 
-/// Q2. Segment files of another history: all batches are valid, but they are not those that were sealed.
+/// Q2. Segment files of another history: all batches are valid, but they are not those that were
+///     sealed.
 #[test]
 fn d12_segments_of_another_history_are_replaced() {
     let written_with = |history: u8| {
@@ -155,7 +156,8 @@ fn d12_segments_of_another_history_are_replaced() {
         );
     }
     assert_mended(&node, &other);
-    // If a file is half of one history and half of the other, no replica contains the position between them.
+    // If a file is half of one history and half of the other, no replica contains the position
+    // between them.
     let mut mixed = theirs.segment(1);
     mixed[9000..].copy_from_slice(&node.segment(1)[9000..]);
     node.disk.write_file(&file_name(1), &mixed);
@@ -168,8 +170,8 @@ fn d12_segments_of_another_history_are_replaced() {
     assert_mended(&node, &other);
 }
 
-/// Damage that keeps every checksum valid is found by the digest. The test adds the generator polynomial of CRC-32 to a
-/// record, which does not change its checksum.
+/// Damage that keeps every checksum valid is found by the digest. The test adds the generator
+/// polynomial of CRC-32 to a record, which does not change its checksum.
 #[test]
 fn d12_damage_with_a_valid_checksum_is_repaired() {
     let [node, other] = pair(false);

@@ -1,5 +1,5 @@
-//! The power is cut at every operation of random work on streams. Afterwards every acknowledged operation is there, and an
-//! append to several streams is in all of them or in none.
+//! The power is cut at every operation of random work on streams. Afterwards every acknowledged
+//! operation is there, and an append to several streams is in all of them or in none.
 
 use cairnlog_engine::Config;
 use cairnlog_engine::sim::{Explorer, Scenario, SimDisk};

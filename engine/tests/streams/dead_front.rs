@@ -1,4 +1,5 @@
-//! Segments at the front of the log go when all their records are dead, and a rollback still finds what it needs.
+//! Segments at the front of the log go when all their records are dead, and a rollback still finds
+//! what it needs.
 
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
@@ -234,7 +235,8 @@ fn a_log_from_1970_frees_its_space() {
     assert!(log.log().stats().segments <= 2, "{:?}", log.log().stats());
 }
 
-/// Without spare files, dropped records are nowhere once the two files that were made before are full.
+/// Without spare files, dropped records are nowhere once the two files that were made before are
+/// full.
 #[test]
 fn dropped_text_is_gone() {
     let disk = SimDisk::new(1);
@@ -259,7 +261,8 @@ fn dropped_text_is_gone() {
 /// Streams come and go over days.
 struct ComeAndGo;
 
-/// The end of the log, the time, and what its streams have, after each day, and what was begun last.
+/// The end of the log, the time, and what its streams have, after each day, and what was begun
+/// last.
 #[derive(Default)]
 struct Days {
     known: Vec<(Lsn, u64, Content)>,

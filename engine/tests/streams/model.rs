@@ -97,7 +97,8 @@ impl Model {
         done.inspect(|()| self.acknowledged = self.states.len() - 1)
     }
 
-    /// Checks that the log has all acknowledged operations, and perhaps the one that was interrupted. Continues from there.
+    /// Checks that the log has all acknowledged operations, and perhaps the one that was
+    /// interrupted. Continues from there.
     pub(crate) fn check(&mut self, log: &StreamLog) -> Result<(), String> {
         let found = content_of(log).map_err(|error| error.to_string())?;
         let possible = self.acknowledged..self.states.len();

@@ -8,7 +8,8 @@ use super::model::{Content, content_of};
 use super::{create, open};
 use crate::common::{config, sim};
 
-/// The content of the streams after appends, by the end of the log. `None` after those that others follow at once.
+/// The content of the streams after appends, by the end of the log. `None` after those that others
+/// follow at once.
 fn filled(disk: &SimDisk) -> Vec<(Lsn, Option<Content>)> {
     let log = open(disk);
     let mut all = Vec::new();

@@ -113,7 +113,8 @@ fn appenders_wait_while_the_log_is_truncated() {
     std::fs::remove_dir_all(&directory).expect("the test created it");
 }
 
-/// U5. If the cut is in the middle of a batch, its kept records are appended again. They stay readable meanwhile.
+/// U5. If the cut is in the middle of a batch, its kept records are appended again. They stay
+///     readable meanwhile.
 #[test]
 fn kept_records_stay_readable_during_a_truncation() {
     let name = format!("cairnlog-kept-{}", std::process::id());
@@ -161,7 +162,8 @@ fn kept_records_stay_readable_during_a_truncation() {
     std::fs::remove_dir_all(&directory).expect("the test created it");
 }
 
-/// A log without threads executes one call at a time. A concurrent truncation and append must not deadlock.
+/// A log without threads executes one call at a time. A concurrent truncation and append must not
+/// deadlock.
 #[test]
 fn a_truncation_and_an_append_do_not_deadlock() {
     for _ in 0..20 {
@@ -180,7 +182,8 @@ fn a_truncation_and_an_append_do_not_deadlock() {
     }
 }
 
-/// If a segment is truncated after a scrub found damage in it, the scrub does not replace the segment.
+/// If a segment is truncated after a scrub found damage in it, the scrub does not replace the
+/// segment.
 #[test]
 fn a_scrub_does_not_repair_a_truncated_segment() {
     let disk = SimDisk::new(1);
@@ -250,7 +253,8 @@ fn a_scrub_ignores_truncated_blocks() {
     log.close().expect("the log closes");
 }
 
-/// A reader in another process that opened the log before a truncation gets `Truncated`, not an error about damage.
+/// A reader in another process that opened the log before a truncation gets `Truncated`, not an
+/// error about damage.
 #[test]
 fn an_older_reader_reports_no_damage() {
     let (disk, mut model, log) = new_log(&config());

@@ -1,7 +1,7 @@
 //! The logs whose files are damaged.
 //!
-//! Owns [`Image`]: the files of a log, with its model. Each image was left in another way: closed, after a power cut,
-//! after a truncation. The engine itself writes each image, once.
+//! Owns [`Image`]: the files of a log, with its model. Each image was left in another way: closed,
+//! after a power cut, after a truncation. The engine itself writes each image, once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
@@ -111,8 +111,8 @@ impl Maker {
         self.disk.restart(4);
     }
 
-    /// Truncates between two batches, across a segment. With `unfinished`, a crash follows right after the cut was
-    /// recorded.
+    /// Truncates between two batches, across a segment. With `unfinished`, a crash follows right
+    /// after the cut was recorded.
     fn truncate(&mut self, unfinished: bool) {
         let log = self.append(LARGE, 6);
         let lsn = Lsn::new(5);
@@ -125,8 +125,8 @@ impl Maker {
             let copies = self.disk.read_file("superblock");
             let copy = Superblock::decode(&copies[..ROOT_BYTES]).expect("the copy is valid");
             assert!(copy.cut.is_pending(), "the cut is recorded, but not finished");
-            // `truncate` returned an error, so the records may exist: without the superblock a repair finds all of
-            // them.
+            // `truncate` returned an error, so the records may exist: without the superblock a
+            // repair finds all of them.
             self.model.acknowledged = lsn;
             return;
         }
@@ -152,8 +152,8 @@ impl Maker {
 }
 
 impl Image {
-    /// Whether a file contains a structure with a correct checksum that is not from this image. An input can contain a
-    /// correct checksum, and most properties do not hold for forged structures.
+    /// Whether a file contains a structure with a correct checksum that is not from this image. An
+    /// input can contain a correct checksum, and most properties do not hold for forged structures.
     pub(super) fn is_forged(&self, files: &BTreeMap<String, Vec<u8>>) -> bool {
         let changed = files.iter().filter(|(name, bytes)| self.files.get(*name) != Some(bytes));
         let mut found = changed.flat_map(|(_, bytes)| structures(bytes));

@@ -1,7 +1,7 @@
 //! Damage to the files of a log.
 //!
-//! Owns [`Edit`] and its effect. The numbers of files, blocks and bytes are taken modulo the number that exists, so
-//! that every input has an effect.
+//! Owns [`Edit`] and its effect. The numbers of files, blocks and bytes are taken modulo the number
+//! that exists, so that every input has an effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -99,7 +99,8 @@ impl World {
         self.producers.extend(numbers.map(|n| producer.map(|(id, first)| (id, first + n))));
     }
 
-    /// Continues after an append that was refused or failed. After a failure the records may be in the log.
+    /// Continues after an append that was refused or failed. After a failure the records may be in
+    /// the log.
     fn failed(&mut self, records: &[Vec<u8>], producer: Producer, error: &AppendError) {
         if matches!(error, AppendError::Poisoned(_)) {
             let (before, end) = (self.model.end_lsn(), self.log().end_lsn());

@@ -1,4 +1,5 @@
-//! Reads through the open log and through a `LogReader`, also with iterators that live for several operations.
+//! Reads through the open log and through a `LogReader`, also with iterators that live for several
+//! operations.
 
 use std::sync::Arc;
 use std::time::Duration;

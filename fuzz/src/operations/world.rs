@@ -1,7 +1,7 @@
 //! The log under test, its disk, and its model.
 //!
-//! Owns [`World`], and how it returns to an open log after a failure. The operations are in `appends`, `reads`,
-//! `consumers` and `checkpoints`.
+//! Owns [`World`], and how it returns to an open log after a failure. The operations are in
+//! `appends`, `reads`, `consumers` and `checkpoints`.
 
 use std::collections::VecDeque;
 use std::io;
@@ -47,7 +47,8 @@ pub(super) struct World {
     truncating: Option<Lsn>,
     /// Possible values of the cell: the last one set, and those of interrupted calls since.
     cells: Vec<Vec<u8>>,
-    /// A sync of the directory may have failed. The simulated disk then makes no name durable until the next power cut.
+    /// A sync of the directory may have failed. The simulated disk then makes no name durable until
+    /// the next power cut.
     directory_sync_failed: bool,
     pub(super) iterator: Option<(Records, Lsn)>,
     pub(super) reader_records: Option<(Records, Lsn)>,
@@ -165,7 +166,8 @@ impl World {
         self.buffered = self.buffered.filter(|lsn| *lsn >= durable);
     }
 
-    /// Removes the records from `end` on from the model, if the log dropped them because it had no segment for them.
+    /// Removes the records from `end` on from the model, if the log dropped them because it had no
+    /// segment for them.
     pub(super) fn note_dropped(&mut self, end: Lsn) {
         if end < self.model.end_lsn() {
             self.must_report_drop |= self.buffered.is_some_and(|lsn| lsn >= end);

@@ -1,7 +1,7 @@
 //! A model of the node's log: the positions at which its batches end.
 //!
-//! Owns the order and epochs of these positions, and which of them are durable. Like the engine, it accepts only
-//! batches that continue the log. It does not check their bytes.
+//! Owns the order and epochs of these positions, and which of them are durable. Like the engine, it
+//! accepts only batches that continue the log. It does not check their bytes.
 
 use std::collections::BTreeMap;
 
@@ -166,7 +166,8 @@ impl Disk {
         self.places[..self.durable].iter().find(|place| position(place) == at).copied()
     }
 
-    /// The position after `from`. `None` if `from` is not in the log, `Some(None)` if it is the end.
+    /// The position after `from`. `None` if `from` is not in the log, `Some(None)` if it is the
+    /// end.
     pub(super) fn next(&self, from: LogPosition) -> Option<Option<LogPosition>> {
         let index = self.places.iter().position(|place| *place == from)?;
         Some(self.places.get(index + 1).copied())

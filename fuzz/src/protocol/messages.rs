@@ -147,7 +147,8 @@ pub(super) struct Context {
     pub(super) last: LogPosition,
     pub(super) stream: u64,
     pub(super) members: Members,
-    /// Number of the next piece. It is sent as the bytes of the piece, so that the disk can identify them.
+    /// Number of the next piece. It is sent as the bytes of the piece, so that the disk can
+    /// identify them.
     pub(super) piece: u64,
 }
 

@@ -419,7 +419,8 @@ impl World {
         }
     }
 
-    /// Checks that accepted batches are from a stream for the current promise: from its leader, or to a candidate.
+    /// Checks that accepted batches are from a stream for the current promise: from its leader, or
+    /// to a candidate.
     fn check_accepted(&self) {
         let promised = self.node.promised();
         let offers = |connection: &Connection| {

@@ -1,7 +1,9 @@
-//! The addresses at which a log has had a backup: `backups.json` beside the log, a list of lineages with URLs.
+//! The addresses at which a log has had a backup: `backups.json` beside the log, a list of lineages
+//! with URLs.
 //!
-//! Invariant A1. A backup begins only at a new address, or in a new lineage. Without this file, a disk that is not mounted
-//! looks like a new address.      test `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs
+//! Invariant A1. A backup begins only at a new address, or in a new lineage. Without this file, a
+//! disk that is not mounted looks like a new address. test
+//! `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs
 
 use std::collections::BTreeSet;
 use std::path::Path;

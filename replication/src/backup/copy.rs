@@ -1,19 +1,25 @@
 //! Copies what a backup lacks of a log.
 //!
-//! Only committed batches are copied, so no change of leader makes a copy wrong. Objects are written before the manifest
-//! names them. So a copy that stops at any point leaves a whole backup, and the next one, from any node, continues it.
+//! Only committed batches are copied, so no change of leader makes a copy wrong. Objects are
+//! written before the manifest names them. So a copy that stops at any point leaves a whole backup,
+//! and the next one, from any node, continues it.
 //!
-//! The newest objects of a segment are small, because the end of the log is copied every few seconds. A new one takes the place
-//! of those before it that are not longer ([`merge`]), so each byte is copied a few times, and a segment has few objects.
+//! The newest objects of a segment are small, because the end of the log is copied every few
+//! seconds. A new one takes the place of those before it that are not longer ([`merge`]), so each
+//! byte is copied a few times, and a segment has few objects.
 //!
 //! Invariants
-//!  Y1. A backup never holds batches of two logs or lineages: the manifest is replaced only if it has not changed, and
-//!      only by a log that contains its end.                          test `another_log_is_refused` in tests/backup.rs
-//!  Y2. Objects that a stored manifest named are deleted [`REMOVED_MS`] after a newer one stopped naming them, if the store
-//!      allows it.                test `a_store_that_forbids_deletion_gets_no_endless_list` in tests/backup.rs
-//!  Y3. A backup keeps records that the log has lost since.   test `a_backup_keeps_what_the_log_has_lost` there
+//!  Y1. A backup never holds batches of two logs or lineages: the manifest is replaced only if it
+//!      has not changed, and only by a log that contains its end.
+//!      test `another_log_is_refused` in tests/backup.rs
+//!  Y2. Objects that a stored manifest named are deleted [`REMOVED_MS`] after a newer one stopped
+//!      naming them, if the store allows it.
+//!      test `a_store_that_forbids_deletion_gets_no_endless_list` in tests/backup.rs
+//!  Y3. A backup keeps records that the log has lost since.
+//!      test `a_backup_keeps_what_the_log_has_lost` there
 //!
-//! Bounds: the objects that are being written and two more, each at most [`OBJECT_BYTES`] and one batch.
+//! Bounds: the objects that are being written and two more, each at most [`OBJECT_BYTES`] and one
+//! batch.
 
 use std::collections::VecDeque;
 use std::io::Read;
@@ -48,7 +54,8 @@ const SPARE_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) const REMOVED_MS: u64 = 600_000;
 /// After this time they stay for good, because the store refuses to delete them.
 const REFUSED_MS: u64 = 1_200_000;
-/// A checkpoint is copied when the last copied one is this old, or when the log has grown this much since.
+/// A checkpoint is copied when the last copied one is this old, or when the log has grown this much
+/// since.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3600);
 const CHECKPOINT_BYTES: u64 = 1 << 30;
 /// Another copier may have replaced the manifest this often while one call runs.
@@ -151,7 +158,8 @@ impl Copier {
         std::mem::take(&mut self.notes)
     }
 
-    /// Writes up to this many objects at the same time, each of which needs 8 MiB of memory and more. Default: 1.
+    /// Writes up to this many objects at the same time, each of which needs 8 MiB of memory and
+    /// more. Default: 1.
     #[must_use]
     pub fn with_writes_max(self, writes_max: usize) -> Copier {
         Copier { writes_max: writes_max.max(1), ..self }
@@ -163,8 +171,8 @@ impl Copier {
         Copier { packs, format: if packs { FORMAT } else { self.format }, ..self }
     }
 
-    /// Copies everything that is committed and missing in the backup. With `with_checkpoint` also the newest checkpoint,
-    /// however old the last copied one is.
+    /// Copies everything that is committed and missing in the backup. With `with_checkpoint` also
+    /// the newest checkpoint, however old the last copied one is.
     ///
     /// # Errors
     /// [`BackupError`]. What was copied before the error is not copied again.
@@ -194,7 +202,8 @@ impl Copier {
         Err(last)
     }
 
-    /// The pause before the next copy. Of a large backup the manifest is long, and saving it must not take most of the time.
+    /// The pause before the next copy. Of a large backup the manifest is long, and saving it must
+    /// not take most of the time.
     #[must_use]
     pub fn pause(&self, interval: Duration) -> Duration {
         interval.max(SAVE_SHARE * self.save_time)
@@ -222,7 +231,8 @@ impl Copier {
     ) -> Result<Option<Copied>, BackupError> {
         let mut state = source.state()?;
         let before = self.load(&state)?.clone();
-        // Now, because every entry of the list is in a stored manifest: no copier needs these objects any more.
+        // Now, because every entry of the list is in a stored manifest: no copier needs these
+        // objects any more.
         self.delete_removed(now_ms());
         let checkpoint = if with_checkpoint || self.is_checkpoint_due() {
             let newest = source.checkpoint()?;
@@ -253,7 +263,8 @@ impl Copier {
             }
             let is_recent = |at: Instant| at.elapsed() < SPARE_INTERVAL;
             if with_checkpoint || !self.spared.is_some_and(is_recent) {
-                // The copy only helps if the manifest is damaged one day, so an error does not matter now.
+                // The copy only helps if the manifest is damaged one day, so an error does not
+                // matter now.
                 let format = self.format;
                 let copy = self.manifest().encode_as(format);
                 let _ = self.store.put(MANIFEST_COPY, copy);
@@ -294,7 +305,8 @@ impl Copier {
         Ok(self.manifest())
     }
 
-    /// Makes sure that the log continues the backup, or begins a new span. Returns false if this log ends before the backup.
+    /// Makes sure that the log continues the backup, or begins a new span. Returns false if this
+    /// log ends before the backup.
     fn find_start(
         &mut self,
         source: &mut dyn Source,
@@ -324,8 +336,8 @@ impl Copier {
         Ok(true)
     }
 
-    /// Copies the committed batches behind the backup. Returns their bytes, or `None` if another copier has replaced the
-    /// manifest.
+    /// Copies the committed batches behind the backup. Returns their bytes, or `None` if another
+    /// copier has replaced the manifest.
     fn copy_log(
         &mut self,
         source: &mut dyn Source,
@@ -376,7 +388,8 @@ impl Copier {
         })
     }
 
-    /// The first new object behind `at`: where it begins, how many earlier ones it replaces (see [`merge`]), and its content.
+    /// The first new object behind `at`: where it begins, how many earlier ones it replaces (see
+    /// [`merge`]), and its content.
     fn first_object(
         &mut self,
         source: &mut dyn Source,
@@ -390,7 +403,8 @@ impl Copier {
         let count = merge(&span.objects, new.0.end.segment, new.0.bytes as u64);
         if count > 0 {
             let begin = span.objects[span.objects.len() - count].start;
-            // The log may have deleted or lost some of this since. The backup must keep what it has.
+            // The log may have deleted or lost some of this since. The backup must keep what it
+            // has.
             if let Ok(Some(merged)) = read_object(source, begin, state.commit_lsn)
                 && !merged.0.has_lost
             {
@@ -464,7 +478,8 @@ impl Copier {
         Ok(())
     }
 
-    /// Deletes objects that have not been needed for a while. After an error, the others wait for the next time.
+    /// Deletes objects that have not been needed for a while. After an error, the others wait for
+    /// the next time.
     fn delete_removed(&mut self, now_ms: u64) {
         let (store, mut refused) = (Arc::clone(&self.store), None);
         self.manifest().removed.retain(|(name, at_ms)| {
@@ -523,8 +538,9 @@ fn read_object(
     Ok(Some((found, bytes)))
 }
 
-/// The number of objects at the end of a span whose place a new object takes, with their content and `bytes` of new batches in
-/// the same segment. Their lengths at least halve from one to the next.
+/// The number of objects at the end of a span whose place a new object takes, with their content
+/// and `bytes` of new batches in the same segment. Their lengths at least halve from one to the
+/// next.
 fn merge(objects: &[Object], segment: u64, mut bytes: u64) -> usize {
     let mut count = 0;
     for object in objects.iter().rev() {

@@ -1,4 +1,5 @@
-//! The backups of the logs of a server. That of log 2 is in the folder `logs/2` of that of log 1, and is complete by itself.
+//! The backups of the logs of a server. That of log 2 is in the folder `logs/2` of that of log 1,
+//! and is complete by itself.
 
 use std::fmt;
 use std::ops::Deref;
@@ -93,7 +94,8 @@ pub fn directory_of(directory: &Path, log: u32) -> PathBuf {
     }
 }
 
-/// The numbers and directories of the logs of a server. Log 1 is the first. A new disk may have other files.
+/// The numbers and directories of the logs of a server. Log 1 is the first. A new disk may have
+/// other files.
 #[must_use]
 pub fn directories(directory: &Path) -> Vec<(u32, PathBuf)> {
     let all = (1..=LOG_MAX).map(|log| (log, directory_of(directory, log)));

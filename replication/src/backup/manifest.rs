@@ -1,16 +1,20 @@
 //! The manifest of a backup: the one object that says which others there are.
 //!
-//! Format: one line of JSON, and a line with the first half of its BLAKE3 hash. The copied log is a chain of *objects*, each
-//! a run of whole batches from one segment, as on disk. A *span* is a part of the log without gaps. There is more than
-//! one if the log deleted records before they were copied.
+//! Format: one line of JSON, and a line with the first half of its BLAKE3 hash. The copied log is a
+//! chain of *objects*, each a run of whole batches from one segment, as on disk. A *span* is a part
+//! of the log without gaps. There is more than one if the log deleted records before they were
+//! copied.
 //!
-//! An object may be compressed: it then begins with `CLpk`. Its name, its length and its digest here are those of its content.
+//! An object may be compressed: it then begins with `CLpk`. Its name, its length and its digest
+//! here are those of its content.
 //!
 //! Invariants
-//!  M1. Whatever the bytes are, decoding gives an error or a manifest whose objects continue each other.
-//!                                                                test `a_damaged_manifest_is_refused`
-//!  M2. The name of an object follows from its place in the log and its last checksum, so that a node that continues the
-//!      work of another one writes the same bytes under the same name.
+//!  M1. Whatever the bytes are, decoding gives an error or a manifest whose objects continue each
+//!      other.
+//!                                                                test
+//!                                                                `a_damaged_manifest_is_refused`
+//!  M2. The name of an object follows from its place in the log and its last checksum, so that a
+//!      node that continues the work of another one writes the same bytes under the same name.
 
 use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::{Epoch, EpochEntry, LogPosition, LogStart, Lsn};
@@ -34,12 +38,13 @@ pub struct Manifest {
     pub lineage_id: u128,
     /// The durable cell of an embedder's log. `None` for the log of a server.
     pub cell: Option<Vec<u8>>,
-    /// The backup has every record that is dated before this time, in milliseconds since 1970; 0 without records.
+    /// The backup has every record that is dated before this time, in milliseconds since 1970; 0
+    /// without records.
     pub complete_ms: u64,
     /// The copied parts of the log, oldest first.
     pub spans: Vec<Span>,
-    /// Objects that are not needed any more, and since when. They are deleted later, because a restore may be reading
-    /// them.
+    /// Objects that are not needed any more, and since when. They are deleted later, because a
+    /// restore may be reading them.
     pub removed: Vec<(String, u64)>,
 }
 

@@ -1,8 +1,11 @@
-//! Copies of a log in a directory or a bucket, from which it can be restored as it was at any moment.
+//! Copies of a log in a directory or a bucket, from which it can be restored as it was at any
+//! moment.
 //!
-//! - [`Copier`] adds to a backup what it lacks. A server with `ServerConfig::backup` does so all the time.
+//! - [`Copier`] adds to a backup what it lacks. A server with `ServerConfig::backup` does so all
+//!   the time.
 //! - [`restore`] makes a log of a backup, up to its end, an LSN or a time.
-//! - [`verify`] reads a backup and finds damaged objects, [`prune`] deletes old ones, [`Manifest`] says what there is.
+//! - [`verify`] reads a backup and finds damaged objects, [`prune`] deletes old ones, [`Manifest`]
+//!   says what there is.
 //!
 //! A server with several logs has a backup for each, all at one address: see [`LogStore`].
 //!

@@ -30,7 +30,8 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// Whether it holds records, or the mark of lost ones. If its last record is committed, all before it is too.
+    /// Whether it holds records, or the mark of lost ones. If its last record is committed, all
+    /// before it is too.
     pub(super) fn has_records(&self) -> bool {
         self.batch.as_ref().is_some_and(|batch| batch.end_lsn() > batch.base_lsn)
     }
@@ -105,8 +106,9 @@ pub(super) struct Committed {
     pub(super) has_lost: bool,
 }
 
-/// Finds the start of some pieces that no change of leader can remove, if records below `end_lsn` are committed; `None` if
-/// there is none. A batch without records is certain only when a record behind it is committed.
+/// Finds the start of some pieces that no change of leader can remove, if records below `end_lsn`
+/// are committed; `None` if there is none. A batch without records is certain only when a record
+/// behind it is committed.
 pub(super) fn committed(
     bytes: &[u8],
     at: LogPosition,

@@ -1,7 +1,7 @@
 //! Decides which objects a restore reads, and which ones a backup may lose. Pure: no I/O.
 //!
-//! Invariant P1: a plan has all records from its start to its end, and a checkpoint of the log's state if records before
-//! its start are missing.                                          test `a_plan_needs_a_checkpoint_of_a_trimmed_log`
+//! Invariant P1: a plan has all records from its start to its end, and a checkpoint of the log's
+//! state if records before its start are missing. test `a_plan_needs_a_checkpoint_of_a_trimmed_log`
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -67,8 +67,8 @@ impl Span {
 }
 
 impl Manifest {
-    /// The ends that a log can have that is restored from a span. `None` if a server's log needs a checkpoint, and the
-    /// span has none.
+    /// The ends that a log can have that is restored from a span. `None` if a server's log needs a
+    /// checkpoint, and the span has none.
     #[must_use]
     pub fn restorable(&self, span: &Span) -> Option<Restorable> {
         span.restorable(self.cell.is_none())
@@ -100,8 +100,9 @@ impl Manifest {
         objects.find(|object| object.last_ms >= time_ms)
     }
 
-    /// Removes what is needed neither for the newest `count` checkpoints and the records after them, nor to restore the log as
-    /// it was at `kept_ms` or later. Returns the names and lengths of the removed objects.
+    /// Removes what is needed neither for the newest `count` checkpoints and the records after
+    /// them, nor to restore the log as it was at `kept_ms` or later. Returns the names and lengths
+    /// of the removed objects.
     pub(super) fn prune(&mut self, kept_ms: Option<u64>, count: usize) -> Vec<(String, u64)> {
         let before: Vec<_> = self.all().map(|(name, bytes, _)| (name, bytes)).collect();
         let spans = self.spans.iter().enumerate();

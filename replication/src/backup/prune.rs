@@ -15,7 +15,8 @@ const ATTEMPTS_MAX: usize = 20;
 /// What stays in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// The newest checkpoints, at least one. The log can be restored to each of them, and to every later moment.
+    /// The newest checkpoints, at least one. The log can be restored to each of them, and to every
+    /// later moment.
     pub checkpoints: usize,
     /// Every moment of this time before now.
     pub time: Option<Duration>,
@@ -31,8 +32,8 @@ pub struct Pruned {
     pub manifest: Option<Manifest>,
 }
 
-/// Finds what is needed neither for the kept checkpoints nor for the kept time, and deletes it if `is_confirmed`. Does so for each
-/// log of a server; the manifest is that of log 1.
+/// Finds what is needed neither for the kept checkpoints nor for the kept time, and deletes it if
+/// `is_confirmed`. Does so for each log of a server; the manifest is that of log 1.
 ///
 /// # Errors
 /// [`BackupError`]. The next prune or copy deletes what is left.
@@ -81,7 +82,8 @@ fn prune_log(
         if store.replace(MANIFEST, encoded.clone(), Some(&version))?.is_none() {
             continue;
         }
-        // The copy must not name deleted objects. It matters only if the manifest is damaged one day.
+        // The copy must not name deleted objects. It matters only if the manifest is damaged one
+        // day.
         let _ = store.put(MANIFEST_COPY, encoded);
         let total_bytes = objects.iter().map(|(_, bytes)| bytes).sum();
         let mut done_bytes = 0;

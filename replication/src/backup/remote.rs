@@ -1,5 +1,5 @@
-//! Reads the log of a server over the network, piece by piece. Any replica can answer any request, because all hold the same
-//! bytes.
+//! Reads the log of a server over the network, piece by piece. Any replica can answer any request,
+//! because all hold the same bytes.
 
 use std::io::{self, Cursor, Read};
 
@@ -76,7 +76,8 @@ impl StoredState {
     }
 }
 
-/// A part of a server's log; `None` if the log does not have it. `now_ms` is the time of the clock that dates records.
+/// A part of a server's log; `None` if the log does not have it. `now_ms` is the time of the clock
+/// that dates records.
 pub(crate) fn part_of(
     storage: &Storage,
     part: CopyPart,
@@ -98,7 +99,8 @@ pub(crate) fn part_of(
     }
 }
 
-/// The newest checkpoint behind its LSN and time, from this byte on. `None` if there is none, or another one than that of `lsn`.
+/// The newest checkpoint behind its LSN and time, from this byte on. `None` if there is none, or
+/// another one than that of `lsn`.
 fn checkpoint_bytes(
     storage: &Storage,
     (lsn, from): (Lsn, u64),

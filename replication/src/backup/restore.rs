@@ -1,15 +1,18 @@
 //! Makes a log of a backup.
 //!
-//! `build` makes the log in the folder [`UNFINISHED`] of the directory. Then its files move up, the superblock last. Until
-//! that, no server and no program can open it.
+//! `build` makes the log in the folder [`UNFINISHED`] of the directory. Then its files move up, the
+//! superblock last. Until that, no server and no program can open it.
 //!
 //! Invariants
-//!  Z1. The log ends exactly before the requested record. A batch that the end splits is shortened; its records keep their
-//!      times, epochs and producers.                       test `a_restore_ends_at_every_record` in tests/backup.rs
-//!  Z2. An interrupted restore continues where it stopped.   test `an_interrupted_restore_continues` there
-//!  Z3. A server gets all its logs or none, as they were at one time.   test `all_logs_are_restored` in tests/backup_server.rs
-//!  Z4. No log names another one that is missing. One that the backup lacks begins again, empty: a server never begins a log
-//!      that has a folder.                                             same test
+//!  Z1. The log ends exactly before the requested record. A batch that the end splits is shortened;
+//!      its records keep their times, epochs and producers.
+//!      test `a_restore_ends_at_every_record` in tests/backup.rs
+//!  Z2. An interrupted restore continues where it stopped.
+//!      test `an_interrupted_restore_continues` there
+//!  Z3. A server gets all its logs or none, as they were at one time.
+//!      test `all_logs_are_restored` in tests/backup_server.rs
+//!  Z4. No log names another one that is missing. One that the backup lacks begins again, empty: a
+//!      server never begins a log that has a folder. same test
 //!  Z5. The backup of log 2 alone gives log 2 alone.
 //!                        test `a_lost_log_is_restored_alone` in cli/tests/backup/several_logs.rs
 
@@ -96,8 +99,8 @@ pub struct Restored {
     pub is_server: bool,
     /// Records that are lost, because their objects are damaged.
     pub lost: Vec<LsnRange>,
-    /// Set if the backup of this log ends before the wanted moment: it has every record that is dated before this time, in
-    /// milliseconds since 1970. 0 if it has none.
+    /// Set if the backup of this log ends before the wanted moment: it has every record that is
+    /// dated before this time, in milliseconds since 1970. 0 if it has none.
     pub complete_ms: Option<u64>,
     /// The other logs of a server, by their numbers.
     pub logs: Vec<(u32, Restored)>,
@@ -166,8 +169,8 @@ fn salvaged_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
     }
 }
 
-/// Restores a log to an empty directory, and the other logs of its server below it. A server's log becomes the first node of a
-/// new cluster; others join it with empty directories.
+/// Restores a log to an empty directory, and the other logs of its server below it. A server's log
+/// becomes the first node of a new cluster; others join it with empty directories.
 ///
 /// # Errors
 /// [`RestoreError`]. The same call continues the work, if the cause is gone.
@@ -362,7 +365,8 @@ fn check_empty(directory: &Path) -> Result<(), RestoreError> {
     Ok(())
 }
 
-/// Moves the files of a finished log to its directory. Only the last one, the superblock, makes them a log.
+/// Moves the files of a finished log to its directory. Only the last one, the superblock, makes
+/// them a log.
 fn move_up(finished: &Path, directory: &Path) -> io::Result<()> {
     let mut names: Vec<_> = std::fs::read_dir(finished)?
         .map(|entry| Ok(entry?.file_name()))
@@ -451,7 +455,8 @@ fn read(store: &dyn Store, name: &str, expected: (u64, &str)) -> Result<Vec<u8>,
     content.map_err(|fault| RestoreError::Damaged { name: name.to_owned(), fault })
 }
 
-/// Reads an object and checks that it is the one that was written, compressed or not. The inner error says what is wrong with it.
+/// Reads an object and checks that it is the one that was written, compressed or not. The inner
+/// error says what is wrong with it.
 pub(super) fn content_of(
     store: &dyn Store,
     name: &str,

@@ -1,4 +1,5 @@
-//! The logs that a backup reads: one in this process, or a directory that another process may have open.
+//! The logs that a backup reads: one in this process, or a directory that another process may have
+//! open.
 
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
@@ -34,8 +35,8 @@ pub struct SourceState {
     pub commit_lsn: Lsn,
     /// The LSN of the next record.
     pub end_lsn: Lsn,
-    /// Every record that is dated before this time is committed, in milliseconds since 1970. `None` if that is known only
-    /// for the time of the last committed record.
+    /// Every record that is dated before this time is committed, in milliseconds since 1970. `None`
+    /// if that is known only for the time of the last committed record.
     pub complete_ms: Option<u64>,
 }
 
@@ -95,8 +96,9 @@ pub trait Source {
     /// [`SourceError`]
     fn state(&mut self) -> Result<SourceState, SourceError>;
 
-    /// The batches after a position, all of one segment: at least one, and no more after `bytes_max` bytes are reached. Empty
-    /// at the end of the log. `None` if the log does not contain the position. Batches at the end may be uncommitted.
+    /// The batches after a position, all of one segment: at least one, and no more after
+    /// `bytes_max` bytes are reached. Empty at the end of the log. `None` if the log does not
+    /// contain the position. Batches at the end may be uncommitted.
     ///
     /// # Errors
     /// [`SourceError`]
@@ -142,14 +144,16 @@ fn start_of(first_lsn: Lsn, beginning: Option<LogStart>) -> SourceStart {
     }
 }
 
-/// The cell of an embedder's log. That of a server names its directory, so it is of no use elsewhere.
+/// The cell of an embedder's log. That of a server names its directory, so it is of no use
+/// elsewhere.
 fn cell_of(cell: &[u8]) -> Option<Vec<u8>> {
     let state = cluster_state::decode(cell);
     let is_server = state.is_some_and(|state| !state.members.directories.is_empty());
     (!is_server).then(|| cell.to_vec())
 }
 
-/// The state of a server's log, in its own process. `now_ms` is the current time of the clock that dates records.
+/// The state of a server's log, in its own process. `now_ms` is the current time of the clock that
+/// dates records.
 pub(crate) fn state_of(storage: &Storage, now_ms: u64) -> SourceState {
     let replica = storage.replica();
     let (log, Identity { log_id, lineage_id, .. }) = (replica.log(), storage.identity());
@@ -193,7 +197,8 @@ impl DirectorySource {
         Ok(DirectorySource { directory, reader, has_members, reading, end: LogPosition::START })
     }
 
-    /// Has the kernel read what comes after the next `bytes` bytes, while those are read and written. Errors do not matter.
+    /// Has the kernel read what comes after the next `bytes` bytes, while those are read and
+    /// written. Errors do not matter.
     fn read_ahead(&self, from: LogPosition, bytes: usize) {
         let length = NonZeroU64::new(2 * bytes as u64);
         for (segment, offset) in [(from.segment, from.offset), (from.segment + 1, 0)] {
@@ -203,8 +208,8 @@ impl DirectorySource {
         }
     }
 
-    /// Reads on in a sealed segment. Its file is read straight into the result, which saves two copies of each batch. `None` if
-    /// that is not possible, or if a batch is damaged.
+    /// Reads on in a sealed segment. Its file is read straight into the result, which saves two
+    /// copies of each batch. `None` if that is not possible, or if a batch is damaged.
     fn read_on(&mut self, from: LogPosition, bytes_max: usize) -> Option<Vec<u8>> {
         let (segment, end_offset) = self.reading.0.as_ref()?.sealed_end()?;
         if from != self.end || from.segment != segment {

@@ -1,11 +1,14 @@
 //! Where backups are kept: a directory, or a bucket of an S3-compatible store.
 //!
-//! Objects are written whole and never changed, except for the manifest, whose replacement is conditional. All calls block.
+//! Objects are written whole and never changed, except for the manifest, whose replacement is
+//! conditional. All calls block.
 //!
 //! Invariants
 //!  O1. An object that was written survives a power cut.
 //!  O2. Of two writers that replace the same version of an object, one succeeds.
-//!                                                             test `one_of_two_writers_replaces_an_object` in store/local.rs
+//!                                                             test
+//!                                                             `one_of_two_writers_replaces_an_object`
+//!                                                             in store/local.rs
 
 mod local;
 #[cfg(feature = "s3")]
@@ -144,7 +147,8 @@ pub trait Store: Send + Sync + fmt::Debug {
     /// [`StoreError`]
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<(), StoreError>;
 
-    /// Writes an object if it still has this version, or if there is none yet. Returns `None` if it has changed.
+    /// Writes an object if it still has this version, or if there is none yet. Returns `None` if it
+    /// has changed.
     ///
     /// # Errors
     /// [`StoreError`]: the object may or may not have been replaced.
@@ -162,8 +166,8 @@ pub trait Store: Send + Sync + fmt::Debug {
     fn delete(&self, name: &str) -> Result<(), StoreError>;
 }
 
-/// Opens the store at an address. Creates a missing directory only with the first object. Requests over the network that fail
-/// are repeated for the time `patience`.
+/// Opens the store at an address. Creates a missing directory only with the first object. Requests
+/// over the network that fail are repeated for the time `patience`.
 ///
 /// # Errors
 /// The address or the keys cannot be used, or this program has no support for buckets.

@@ -1,7 +1,8 @@
 //! Reads a backup and finds what is damaged, without restoring it.
 //!
-//! The store keeps a list of the objects that were verified, with their versions. An object is read again when the store shows
-//! another version of it, and in any case after [`VERIFIED_MAX_MS`], because a disk may change bytes unnoticed.
+//! The store keeps a list of the objects that were verified, with their versions. An object is read
+//! again when the store shows another version of it, and in any case after [`VERIFIED_MAX_MS`],
+//! because a disk may change bytes unnoticed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +49,8 @@ pub struct Verified {
 /// Name of an object, with its version and the time of its verification.
 type Known = BTreeMap<String, (String, u64)>;
 
-/// Verifies a backup, with all logs of a server. With `reads_all`, also objects that were verified before.
+/// Verifies a backup, with all logs of a server. With `reads_all`, also objects that were verified
+/// before.
 ///
 /// # Errors
 /// The manifest or the store cannot be read. Damaged objects are no error.

@@ -26,7 +26,8 @@ fn is_valid(address: &str) -> bool {
         return address.port() > 0;
     }
     let Some((host, port)) = address.rsplit_once(':') else { return false };
-    // The resolver also takes IPv6 addresses without brackets, and with an interface: `fe80::1%eth0`.
+    // The resolver also takes IPv6 addresses without brackets, and with an interface:
+    // `fe80::1%eth0`.
     let ip = host.trim_matches(['[', ']']).split('%').next().unwrap_or_default();
     let is_host = !host.is_empty() && (!host.contains(':') || ip.parse::<Ipv6Addr>().is_ok());
     is_host && port.parse::<u16>().is_ok_and(|port| port > 0)

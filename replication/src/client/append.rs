@@ -1,12 +1,16 @@
 //! A single append: its limits and retries. `appender` has pipelines of appends.
 //!
 //! Invariants
-//!  S1. An append with an unknown outcome is retried only with a sequence number. tests `an_unknown_append_is_not_repeated`,
-//!      `a_sequence_makes_a_repeat_safe`
-//!  S2. A producer that the client numbers for has one append at a time, and no further one after an append in doubt.
-//!                                                             test `single_appends_share_few_producers`
-//!  S3. Numbers advance only with accepted appends.                            test `numbers_count_on`
-//!  S4. The first append of a producer is repeated only if the servers have not forgotten the producer.
+//!  S1. An append with an unknown outcome is retried only with a sequence number. tests
+//!      `an_unknown_append_is_not_repeated`, `a_sequence_makes_a_repeat_safe`
+//!  S2. A producer that the client numbers for has one append at a time, and no further one after
+//!      an append in doubt.
+//!                                                             test
+//!                                                             `single_appends_share_few_producers`
+//!  S3. Numbers advance only with accepted appends.
+//!      test `numbers_count_on`
+//!  S4. The first append of a producer is repeated only if the servers have not forgotten the
+//!      producer.
 //!                                              test `a_first_append_in_doubt_is_not_stored_twice`
 //!
 //! Bounds: those of a frame, and the deadline.
@@ -38,8 +42,8 @@ pub struct Appended {
     pub lsns: LsnRange,
     /// The epoch of the leader that stored them.
     pub epoch: Epoch,
-    /// The level that was reached. Lower than [`AppendOptions::ack`](crate::AppendOptions::ack) if the servers run degraded,
-    /// which they only do if they are configured to.
+    /// The level that was reached. Lower than [`AppendOptions::ack`](crate::AppendOptions::ack) if
+    /// the servers run degraded, which they only do if they are configured to.
     pub ack: Ack,
     /// The replicas that have the records, as far as the leader knows. Empty for [`Ack::Buffered`].
     pub replicas: Vec<NodeId>,
@@ -129,8 +133,8 @@ pub(super) async fn send_as_client<T, F: Future<Output = Result<T, ClientError>>
         let sent = send(sequence).await;
         match &sent {
             Ok(_) => producers.put_back(after(sequence, numbers)),
-            // The servers have forgotten the producer, or have lost its earlier records. This append was refused and
-            // never stored, so it can be sent under a new producer.
+            // The servers have forgotten the producer, or have lost its earlier records. This
+            // append was refused and never stored, so it can be sent under a new producer.
             Err(ClientError::Final(why))
                 if matches!(why.reason, Some(Reason::UnknownProducer | Reason::Gap(_)))
                     && sequence.first > 0 =>
@@ -146,8 +150,8 @@ pub(super) async fn send_as_client<T, F: Future<Output = Result<T, ClientError>>
     }
 }
 
-/// Sends an append to the leader until it has an answer. `sequence`: its number, if it can be repeated. `is_in_doubt`: it may
-/// have been stored already.
+/// Sends an append to the leader until it has an answer. `sequence`: its number, if it can be
+/// repeated. `is_in_doubt`: it may have been stored already.
 pub(super) async fn send<T>(
     cluster: &Arc<Cluster>,
     encode: impl Fn(Option<Sequence>) -> Result<Vec<u8>, ClientError>,

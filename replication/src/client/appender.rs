@@ -1,10 +1,10 @@
 //! A pipeline of appends on one lane.
 //!
-//! Its task sends frames to the leader and returns the answers. `window` decides what to send, to retry or to drop,
-//! `retry` where.
+//! Its task sends frames to the leader and returns the answers. `window` decides what to send, to
+//! retry or to drop, `retry` where.
 //!
-//! Bounds: frames of `in_flight_bytes_max` bytes, or one longer frame; [`APPENDS_IN_FLIGHT_MAX`] numbered appends.
-//! Answers that the caller has not taken stay in memory, about 100 bytes each.
+//! Bounds: frames of `in_flight_bytes_max` bytes, or one longer frame; [`APPENDS_IN_FLIGHT_MAX`]
+//! numbered appends. Answers that the caller has not taken stay in memory, about 100 bytes each.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,13 +27,13 @@ use crate::wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome, Reason, Sequence};
 
 /// A pipeline of appends: many in flight, stored in order.
 ///
-/// If the leader changes, the appender resends unanswered appends to the new one, unless they have no sequence
-/// numbers. It gives up when no append was acknowledged for
+/// If the leader changes, the appender resends unanswered appends to the new one, unless they have
+/// no sequence numbers. It gives up when no append was acknowledged for
 /// [`ClientConfig::deadline`](crate::ClientConfig::deadline).
 ///
-/// The first append that fails ends the appender, so that nothing is stored behind a gap. Appends that were already
-/// sent then get the answer of the server or [`ClientError::Unknown`]. Appends that were never sent get
-/// [`ClientError::Final`].
+/// The first append that fails ends the appender, so that nothing is stored behind a gap. Appends
+/// that were already sent then get the answer of the server or [`ClientError::Unknown`]. Appends
+/// that were never sent get [`ClientError::Final`].
 #[derive(Debug)]
 pub struct Appender {
     submitter: AppendSubmitter,
@@ -111,8 +111,9 @@ impl Appender {
         Ok(Appender { submitter, answers: AppendAnswers(answered), in_flight: 0 })
     }
 
-    /// Waits for room, then sends the records as one append: all are stored, or none. [`next`](Self::next) returns the
-    /// answer. Cancel safe: if the future is dropped, nothing was submitted.
+    /// Waits for room, then sends the records as one append: all are stored, or none.
+    /// [`next`](Self::next) returns the answer. Cancel safe: if the future is dropped, nothing was
+    /// submitted.
     ///
     /// # Errors
     /// [`ClientError::Final`]: nothing was submitted, because the append exceeds a limit or the appender has ended.
@@ -170,8 +171,8 @@ impl AppendSubmitter {
 }
 
 impl AppendAnswers {
-    /// The next answer, in the order of submission. `None` when the submitter was dropped and every append was answered.
-    /// Cancel safe.
+    /// The next answer, in the order of submission. `None` when the submitter was dropped and every
+    /// append was answered. Cancel safe.
     ///
     /// # Errors
     /// The append failed, and the appender has ended.
@@ -253,8 +254,8 @@ impl Carrier {
         }
     }
 
-    /// Passes answers to the caller, and sends the frames that the window allows. Starts to open a lane if there is
-    /// none.
+    /// Passes answers to the caller, and sends the frames that the window allows. Starts to open a
+    /// lane if there is none.
     fn push(&mut self) {
         while let Some(answer) = self.window.answer() {
             // Fails only if the caller dropped the receiver.
@@ -356,7 +357,8 @@ impl Carrier {
         self.last = None;
     }
 
-    /// If the servers have forgotten this producer, continues as another one. Returns false if nothing was changed.
+    /// If the servers have forgotten this producer, continues as another one. Returns false if
+    /// nothing was changed.
     fn begins_anew(&mut self, error: &ClientError) -> bool {
         let is_forgotten = error.reason() == Some(&Reason::UnknownProducer);
         let names = self.names.as_mut().filter(|names| is_forgotten && names.may_change());

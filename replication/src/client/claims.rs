@@ -28,9 +28,10 @@ pub(crate) struct Claimed<'a> {
 }
 
 impl Client {
-    /// Gets records of one stream to process. No other worker of the consumer gets them for [`ClaimOptions::seconds`]. Append their
-    /// result together with [`Claim::commit`]: each record then has one result, also if workers die or servers fail. Without a
-    /// commit, the records come back. Returns `None` if there is no work for [`ClaimOptions::wait`].
+    /// Gets records of one stream to process. No other worker of the consumer gets them for
+    /// [`ClaimOptions::seconds`]. Append their result together with [`Claim::commit`]: each record
+    /// then has one result, also if workers die or servers fail. Without a commit, the records come
+    /// back. Returns `None` if there is no work for [`ClaimOptions::wait`].
     ///
     /// ```no_run
     /// # use cairnlog_replication::{AppendOptions, ClaimOptions, Client, ClientError, StreamAppend};
@@ -46,7 +47,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// No leader was found before the deadline, or a connected server has a version that would forget positions.
+    /// No leader was found before the deadline, or a connected server has a version that would
+    /// forget positions.
     pub async fn claim(
         &self,
         wanted: &ClaimOptions,
@@ -149,8 +151,9 @@ impl Client {
         }
     }
 
-    /// Keeps the records of a claim for so many seconds from now on. 0 gives them back, which is no failed attempt. Returns false if
-    /// they were committed, or another worker has claimed them since.
+    /// Keeps the records of a claim for so many seconds from now on. 0 gives them back, which is no
+    /// failed attempt. Returns false if they were committed, or another worker has claimed them
+    /// since.
     ///
     /// # Errors
     /// No leader was found before the deadline.

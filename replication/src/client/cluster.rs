@@ -1,11 +1,12 @@
 //! The servers of a client and the connections to them.
 //!
-//! All calls share one connection for each address, and the last known leader. Calls do their own retries. A failed
-//! connection is dropped and made again when needed. So is one that takes no more lanes, which stays open for those
-//! it has, and one to a node that could not help if its name has several addresses.
+//! All calls share one connection for each address, and the last known leader. Calls do their own
+//! retries. A failed connection is dropped and made again when needed. So is one that takes no more
+//! lanes, which stays open for those it has, and one to a node that could not help if its name has
+//! several addresses.
 //!
-//! Bounds: an attempt to connect takes at most [`CONNECT_MAX`]. There is one connection for each known address, and
-//! more only if more lanes are open than a server accepts on one.
+//! Bounds: an attempt to connect takes at most [`CONNECT_MAX`]. There is one connection for each
+//! known address, and more only if more lanes are open than a server accepts on one.
 
 mod asking;
 
@@ -37,15 +38,19 @@ use crate::transport::LINEAGES_VERSION;
 use crate::wire::request::{Request, Response};
 use crate::wire::request_codec::encode_request;
 
-/// Time to connect to a server before the next one is tried. With long round trips it is [`CONNECT_ROUND_TRIPS`].
+/// Time to connect to a server before the next one is tried. With long round trips it is
+/// [`CONNECT_ROUND_TRIPS`].
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 const CONNECT_ROUND_TRIPS: u32 = 9;
-/// If a server has not answered after this time, or [`SOON_ROUND_TRIPS`] if that is longer, the others are tried as well.
+/// If a server has not answered after this time, or [`SOON_ROUND_TRIPS`] if that is longer, the
+/// others are tried as well.
 const SOON: Duration = Duration::from_millis(200);
 const SOON_ROUND_TRIPS: u32 = 4;
-/// If opening a lane takes longer than this, the connection counts as full, and the client makes another one.
+/// If opening a lane takes longer than this, the connection counts as full, and the client makes
+/// another one.
 const OPEN_MAX: Duration = Duration::from_secs(1);
-/// Shortest time between two switches to another node of the same name. Without a leader, no other node is better.
+/// Shortest time between two switches to another node of the same name. Without a leader, no other
+/// node is better.
 const LEAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why and when connecting to an address failed.
@@ -114,14 +119,16 @@ impl Cluster {
         CONNECT_MAX.max(CONNECT_ROUND_TRIPS * self.config.round_trip)
     }
 
-    /// The deadline of a call that started earlier. It starts again when the process resumes after a suspension.
+    /// The deadline of a call that started earlier. It starts again when the process resumes after
+    /// a suspension.
     pub(super) fn renewed(&self, deadline: Instant) -> Instant {
         let resumed_at = self.suspensions.resumed_at();
         let again = resumed_at.and_then(|at| at.checked_add(self.config.deadline));
         again.map_or(deadline, |again| again.max(deadline))
     }
 
-    /// The new deadline of a call that tries again after this pause, if the program waits on after this failure.
+    /// The new deadline of a call that tries again after this pause, if the program waits on after
+    /// this failure.
     pub(super) fn prolonged(&self, error: &ClientError, pause: Duration) -> Option<Instant> {
         let Handler(waits_on) = self.config.failed_attempt_handler.as_ref()?;
         waits_on(error).then(|| self.deadline() + pause)
@@ -157,8 +164,8 @@ impl Cluster {
         Route::new(self.config.servers.clone(), turn, hint, backoff)
     }
 
-    /// The route of an append, starting at the known leader. Leader changes up to the returned epoch are not new to
-    /// it.
+    /// The route of an append, starting at the known leader. Leader changes up to the returned
+    /// epoch are not new to it.
     pub(super) fn route_to_leader(&self) -> (Route, Epoch) {
         let known = self.known.lock();
         // Without a known leader any server is tried, possibly an old leader.
@@ -207,8 +214,8 @@ impl Cluster {
     /// Handles a leader change. Older ones are ignored.
     pub(super) fn hear(&self, heard: LeaderChange) {
         let mut known = self.known.lock();
-        // In the same epoch the known address stays. It may have acknowledged an append, and is then reachable from
-        // here.
+        // In the same epoch the known address stays. It may have acknowledged an append, and is
+        // then reachable from here.
         if heard.epoch > known.epoch {
             (known.leader, known.epoch) = (Some(heard.address.clone()), heard.epoch);
         }
@@ -236,8 +243,8 @@ impl Cluster {
         }
     }
 
-    /// Handles a failed append to `target`: the route of that append now has the best guess at the leader, unless
-    /// another leader was announced meanwhile.
+    /// Handles a failed append to `target`: the route of that append now has the best guess at the
+    /// leader, unless another leader was announced meanwhile.
     pub(super) fn led_no_more(&self, target: &str, route: &Route) {
         let mut known = self.known.lock();
         if known.leader.as_deref().is_none_or(|leader| leader == target) {
@@ -245,8 +252,9 @@ impl Cluster {
         }
     }
 
-    /// Advances the route after a failure, and returns the pause before the next attempt. If the address has several nodes, the next
-    /// connection goes to another one, unless that happened less than `LEAVE_INTERVAL` ago.
+    /// Advances the route after a failure, and returns the pause before the next attempt. If the
+    /// address has several nodes, the next connection goes to another one, unless that happened
+    /// less than `LEAVE_INTERVAL` ago.
     pub(super) fn failed(&self, route: &mut Route, error: &ClientError) -> Duration {
         let target = route.target().to_owned();
         let wait = route.failed(error, self.roll());
@@ -262,8 +270,8 @@ impl Cluster {
         wait
     }
 
-    /// Pauses, then continues with the next target of the route. Renews the deadline after a suspension, and while the program
-    /// waits on.
+    /// Pauses, then continues with the next target of the route. Renews the deadline after a
+    /// suspension, and while the program waits on.
     ///
     /// # Errors
     /// The given error, if the deadline comes first.
@@ -286,8 +294,8 @@ impl Cluster {
     /// Connects to one of the servers.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if no server was reached before `deadline`, or if no server can be reached by trying
-    /// again.
+    /// [`ClientError::Unreachable`] if no server was reached before `deadline`, or if no server can
+    /// be reached by trying again.
     pub(super) async fn reach(
         &self,
         route: &mut Route,
@@ -337,8 +345,8 @@ impl Cluster {
         }
     }
 
-    /// Connects to the target of the route. If that does not answer soon, the first other server that does becomes the
-    /// target.
+    /// Connects to the target of the route. If that does not answer soon, the first other server
+    /// that does becomes the target.
     async fn link_first(&self, route: &mut Route, until: Instant) -> Result<(), NoLink> {
         let target = route.target().to_owned();
         let mut linked = pin!(self.link(&target, until));
@@ -373,7 +381,8 @@ impl Cluster {
         }
     }
 
-    /// Connects. If another call is connecting to the same address, waits for it and uses its result.
+    /// Connects. If another call is connecting to the same address, waits for it and uses its
+    /// result.
     async fn connect(&self, address: &str, deadline: Instant) -> Result<Arc<dyn Link>, NoLink> {
         let text = "it did not answer in time";
         let late = || NoLink { text: text.to_owned(), cause: Cause::Temporary };
@@ -410,7 +419,8 @@ impl Cluster {
         }
     }
 
-    /// Exchanges with a server what both know of the lineages of its log, if the client has news for it.
+    /// Exchanges with a server what both know of the lineages of its log, if the client has news
+    /// for it.
     ///
     /// # Errors
     /// The server has not taken the news, so it must not be used yet.

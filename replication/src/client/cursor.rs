@@ -1,11 +1,17 @@
-//! The position of a reader: decides which records the caller still gets, whatever the servers send. No I/O.
+//! The position of a reader: decides which records the caller still gets, whatever the servers
+//! send. No I/O.
 //!
 //! Invariants
-//!  C1. Records come in order, each once, without a gap.          tests `duplicates_are_left_out`, `a_gap_is_seen`
-//!  C2. A server asked later waits until it has the records that were already returned.        test `it_goes_on_behind`
-//!  C3. At most `count` records, none at or after `to`.                            test `it_ends_where_it_should`
-//!  C4. A reader never continues in a log without the records it returned: the last record is requested again and compared. This
-//!      does not apply to records that are only durable, because those may leave the log.      test `another_log_is_seen`
+//!  C1. Records come in order, each once, without a gap.
+//!      tests `duplicates_are_left_out`, `a_gap_is_seen`
+//!  C2. A server asked later waits until it has the records that were already returned.
+//!      test `it_goes_on_behind`
+//!  C3. At most `count` records, none at or after `to`.
+//!      test `it_ends_where_it_should`
+//!  C4. A reader never continues in a log without the records it returned: the last record is
+//!      requested again and compared. This does not apply to records that are only durable, because
+//!      those may leave the log.
+//!      test `another_log_is_seen`
 //!
 //! Bounds: none; it holds numbers only.
 
@@ -24,8 +30,8 @@ pub(super) struct Cursor {
     is_at_end: bool,
 }
 
-/// Identifies a record: LSN, epoch and time. Epoch and LSN alone are not enough: after an operator continued with one
-/// node, it may lead in an epoch that the others had too.
+/// Identifies a record: LSN, epoch and time. Epoch and LSN alone are not enough: after an operator
+/// continued with one node, it may lead in an epoch that the others had too.
 type Mark = (Lsn, Epoch, u64);
 
 /// A received record cannot be the next one.
@@ -53,7 +59,8 @@ impl Cursor {
         Request::Read { from, to, count, min_lsn, visibility: visibility.into(), follows }
     }
 
-    /// Takes a received record. Returns `None` if the caller already has it, or needs no more records.
+    /// Takes a received record. Returns `None` if the caller already has it, or needs no more
+    /// records.
     pub(super) fn take(&mut self, record: WireRecord) -> Result<Option<WireRecord>, Misfit> {
         let mark = (record.lsn, record.epoch, record.time_ms);
         if let Some(next) = self.left.from {
@@ -105,8 +112,8 @@ impl Cursor {
         }
     }
 
-    /// Whether the node lacks records that another one returned, so that others should be asked. Always false for
-    /// committed records: if a leader lacks those, no node has them.
+    /// Whether the node lacks records that another one returned, so that others should be asked.
+    /// Always false for committed records: if a leader lacks those, no node has them.
     pub(super) fn is_behind(&self, reason: Option<&Reason>) -> bool {
         let may_leave = self.has_given && self.left.visibility == Visibility::Durable;
         match (reason, self.left.from) {
@@ -115,8 +122,8 @@ impl Cursor {
         }
     }
 
-    /// Whether the node may have refused only because of the last record, which was trimmed or damaged meanwhile. It
-    /// is then not requested again.
+    /// Whether the node may have refused only because of the last record, which was trimmed or
+    /// damaged meanwhile. It is then not requested again.
     pub(super) fn leaves_out_last(&mut self, reason: Option<&Reason>) -> bool {
         let may_be_last = match (reason, self.left.from) {
             (Some(Reason::OutOfRange(kept)), Some(next)) => kept.start == next,
@@ -197,7 +204,8 @@ mod tests {
         }
     }
 
-    /// The server no longer has the last record. If the reader requested it again, it could not continue.
+    /// The server no longer has the last record. If the reader requested it again, it could not
+    /// continue.
     #[test]
     fn a_last_record_that_is_gone_does_not_come_again() {
         let trimmed = Reason::OutOfRange(Lsn::new(8)..Lsn::new(20));

@@ -1,8 +1,8 @@
 //! Errors of the client.
 //!
-//! Owns what an error says: whether something may have been done, and why the call failed. `retry` decides whether a call
-//! is retried before its caller sees an error.
-//! An error never says "nothing was done" if something may have been done.   tests of `window` and of the client
+//! Owns what an error says: whether something may have been done, and why the call failed. `retry`
+//! decides whether a call is retried before its caller sees an error. An error never says "nothing
+//! was done" if something may have been done. tests of `window` and of the client
 
 use cairnlog_engine::streams::StreamError;
 
@@ -14,8 +14,8 @@ use crate::{Lsn, LsnRange};
 /// The cause of an error: see [`ClientError::kind`] and the error's message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Why {
-    /// What the server reported, or what the client found itself: an invalid request, a missed deadline, or another
-    /// leader. `None` for other failures of the client or the network.
+    /// What the server reported, or what the client found itself: an invalid request, a missed
+    /// deadline, or another leader. `None` for other failures of the client or the network.
     #[doc(hidden)]
     pub reason: Option<Reason>,
     /// The message.
@@ -28,15 +28,17 @@ pub struct Why {
 pub enum ErrorKind {
     /// The server does not lead. It names the leader and its address if it knows them.
     NotLeader(Option<(NodeId, String)>),
-    /// The next record gets this LSN, not the expected one: see [`AppendOptions::expected_lsn`](crate::AppendOptions).
+    /// The next record gets this LSN, not the expected one: see
+    /// [`AppendOptions::expected_lsn`](crate::AppendOptions).
     UnexpectedLsn(Lsn),
-    /// The log does not know the producer any more, or where its records are. Start with a new producer, or read the log to
-    /// see what was stored.
+    /// The log does not know the producer any more, or where its records are. Start with a new
+    /// producer, or read the log to see what was stored.
     UnknownProducer,
-    /// Records of the producer are missing in front of these: the log expects this sequence number. They were never sent,
-    /// or were lost because an operator continued the log without a majority.
+    /// Records of the producer are missing in front of these: the log expects this sequence number.
+    /// They were never sent, or were lost because an operator continued the log without a majority.
     SequenceGap(u64),
-    /// The log does not have the record: it was trimmed, or is not there yet. These records can be read.
+    /// The log does not have the record: it was trimmed, or is not there yet. These records can be
+    /// read.
     OutOfRange(LsnRange),
     /// The servers have another log, with this id, than the one that was read before. See
     /// [`ReadOptions::log_id`](crate::ReadOptions::log_id).
@@ -63,18 +65,20 @@ pub enum ErrorKind {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// Nothing was done, and the caller may try again. Calls that retry by themselves did so until the deadline.
+    /// Nothing was done, and the caller may try again. Calls that retry by themselves did so until
+    /// the deadline.
     #[error("not done, try again: {}", .0.text)]
     Retryable(Why),
     /// Nothing was done, and the same call would fail again.
     #[error("cannot be done: {}", .0.text)]
     Final(Why),
-    /// It may have been done, or may be done later. Read the log to find out. Idempotent appends can simply be repeated
-    /// under the same numbers: see [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence).
+    /// It may have been done, or may be done later. Read the log to find out. Idempotent appends
+    /// can simply be repeated under the same numbers: see
+    /// [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence).
     #[error("outcome unknown, it may have been done: {}", .0.text)]
     Unknown(Why),
-    /// No server could be reached before the deadline, or the names of all servers do not exist. Nothing was done; the
-    /// caller may try again.
+    /// No server could be reached before the deadline, or the names of all servers do not exist.
+    /// Nothing was done; the caller may try again.
     #[error("cannot reach {}: {text}", servers.join(", "))]
     Unreachable {
         /// The addresses that were tried.
@@ -84,7 +88,8 @@ pub enum ClientError {
         /// The servers refuse this client because of its certificates. Trying again does not help.
         is_refused: bool,
     },
-    /// A stream refuses it, for example because it is closed. Nothing was done, and the same call would fail again.
+    /// A stream refuses it, for example because it is closed. Nothing was done, and the same call
+    /// would fail again.
     #[error("{0}")]
     Stream(StreamError),
 }

@@ -38,9 +38,9 @@ impl Client {
     /// [`ClientConfig::on_slow_connect`] tells so after 1 s.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if no server answered before the deadline, or at once if the names of all servers do not
-    /// exist; [`ClientError::Final`] if no address has the form `host:port`, if the certificates are invalid, or if no
-    /// server was given.
+    /// [`ClientError::Unreachable`] if no server answered before the deadline, or at once if the
+    /// names of all servers do not exist; [`ClientError::Final`] if no address has the form
+    /// `host:port`, if the certificates are invalid, or if no server was given.
     pub async fn connect(config: ClientConfig) -> Result<Client, ClientError> {
         let mut checked = config.servers.iter().map(|server| address::check(server));
         // One good address is enough.
@@ -64,7 +64,8 @@ impl Client {
         Ok(Client { logs, ..client })
     }
 
-    /// A client that uses the endpoint of a server. It connects when it is used. `is_told`: the server notes each leader.
+    /// A client that uses the endpoint of a server. It connects when it is used. `is_told`: the
+    /// server notes each leader.
     pub(crate) fn of_endpoint(config: ClientConfig, endpoint: Endpoint, is_told: bool) -> Client {
         let tls_folder = config.tls_folder.clone();
         let cluster = Cluster::new(config, Box::new(Quic { endpoint, tls_folder }));
@@ -93,9 +94,10 @@ impl Client {
         Ok(Client { cluster: Arc::new(cluster), logs: None })
     }
 
-    /// Appends records, all or none, with consecutive LSNs, and waits until they reach [`AppendOptions::ack`]: by default
-    /// until a majority of the replicas has them on disk. Finds the leader and retries until the deadline. If the future is
-    /// dropped, the records may be stored or not.
+    /// Appends records, all or none, with consecutive LSNs, and waits until they reach
+    /// [`AppendOptions::ack`]: by default until a majority of the replicas has them on disk. Finds
+    /// the leader and retries until the deadline. If the future is dropped, the records may be
+    /// stored or not.
     ///
     /// # Errors
     /// [`ClientError`] says whether the records may have been stored.
@@ -120,8 +122,8 @@ impl Client {
     /// Starts a pipeline of appends: many in flight, stored in order.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if no server answered before the deadline; [`ClientError::Final`] if the system has no
-    /// random numbers.
+    /// [`ClientError::Unreachable`] if no server answered before the deadline;
+    /// [`ClientError::Final`] if the system has no random numbers.
     pub async fn appender(&self, options: AppendOptions) -> Result<Appender, ClientError> {
         let (mut route, _) = self.cluster.route_to_leader();
         self.cluster.reach(&mut route, self.cluster.deadline()).await?;
@@ -129,19 +131,21 @@ impl Client {
         Appender::start(Arc::clone(&self.cluster), options)
     }
 
-    /// The next sequence number of a producer: 0 if the log has no records of it. Waits until its stored records have
-    /// reached `ack`. Appends of this producer that are still in flight do not count. They may be stored later; the log
-    /// then ignores records with the same numbers.
+    /// The next sequence number of a producer: 0 if the log has no records of it. Waits until its
+    /// stored records have reached `ack`. Appends of this producer that are still in flight do not
+    /// count. They may be stored later; the log then ignores records with the same numbers.
     ///
     /// # Errors
-    /// [`ClientError::Final`] with [`ErrorKind::UnknownProducer`](crate::ErrorKind::UnknownProducer) if the last records of
-    /// the producer are too old; [`ClientError::Retryable`] if no leader was found before the deadline.
+    /// [`ClientError::Final`] with
+    /// [`ErrorKind::UnknownProducer`](crate::ErrorKind::UnknownProducer) if the last records of the
+    /// producer are too old; [`ClientError::Retryable`] if no leader was found before the deadline.
     pub async fn next_sequence(&self, producer_id: u128, ack: Ack) -> Result<u64, ClientError> {
         let request = Request::NextSequence { producer_id, ack: ack.into() };
         self.cluster.ask_leader((&request, true), sequence).await
     }
 
-    /// Reads records from one of the servers. Each reader starts at a random server, to spread the load.
+    /// Reads records from one of the servers. Each reader starts at a random server, to spread the
+    /// load.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`] if no server answered before the deadline.
@@ -149,9 +153,9 @@ impl Client {
         Reader::start(Arc::clone(&self.cluster), options).await
     }
 
-    /// The first committed record that was appended at or after `time_ms`, in milliseconds since 1970. If there is none,
-    /// the LSN of the next record. Reads about one record for each doubling of the length of the log, each within the time
-    /// limit of a call.
+    /// The first committed record that was appended at or after `time_ms`, in milliseconds
+    /// since 1970. If there is none, the LSN of the next record. Reads about one record for each
+    /// doubling of the length of the log, each within the time limit of a call.
     ///
     /// # Errors
     /// As for [`Reader::next_record`].
@@ -159,7 +163,8 @@ impl Client {
         time_search::lsn_at_time(&self.cluster, time_ms).await
     }
 
-    /// The status of the first server that answers, as JSON: see [`Status::to_json`](crate::Status::to_json).
+    /// The status of the first server that answers, as JSON: see
+    /// [`Status::to_json`](crate::Status::to_json).
     ///
     /// # Errors
     /// No server answered before the deadline, or one refused.
@@ -176,21 +181,22 @@ impl Client {
         self.ask_server(server, &Request::Status).await.map_err(ClientError::into_undone)
     }
 
-    /// Makes this server the leader. With `dry_run` it only reports what would happen. The report is JSON, and also
-    /// says if the server did not become the leader. Does not retry.
+    /// Makes this server the leader. With `dry_run` it only reports what would happen. The report
+    /// is JSON, and also says if the server did not become the leader. Does not retry.
     ///
     /// # Errors
-    /// The server cannot take the request or cannot be reached; [`ClientError::Unknown`] if it did not answer before
-    /// the deadline: then look at its status.
+    /// The server cannot take the request or cannot be reached; [`ClientError::Unknown`] if it did
+    /// not answer before the deadline: then look at its status.
     pub async fn promote(&self, server: &str, dry_run: bool) -> Result<String, ClientError> {
         self.ask_server(server, &Request::Promote { dry_run }).await
     }
 
-    /// Asks this server, which must be the leader, to add or remove a voting member. The report is JSON. Does not retry.
+    /// Asks this server, which must be the leader, to add or remove a voting member. The report is
+    /// JSON. Does not retry.
     ///
     /// # Errors
-    /// The server refused, does not lead or cannot be reached; [`ClientError::Unknown`] if the change was not done before the
-    /// deadline: then ask again.
+    /// The server refused, does not lead or cannot be reached; [`ClientError::Unknown`] if the
+    /// change was not done before the deadline: then ask again.
     pub async fn change_member(
         &self,
         server: &str,
@@ -211,9 +217,10 @@ impl Client {
         self.cluster.ask_leader((&Request::ChangeMember(wish), true), json).await
     }
 
-    /// The log of the cluster, for [`Copier`](crate::backup::Copier). Any node answers, but the leader is asked first: others may
-    /// lack the newest records. Its calls block, and need a running Tokio runtime: use the source in a thread that may block, such
-    /// as those of `spawn_blocking`.
+    /// The log of the cluster, for [`Copier`](crate::backup::Copier). Any node answers, but the
+    /// leader is asked first: others may lack the newest records. Its calls block, and need a
+    /// running Tokio runtime: use the source in a thread that may block, such as those of
+    /// `spawn_blocking`.
     ///
     /// # Panics
     /// Outside of a Tokio runtime.
@@ -240,8 +247,8 @@ impl Client {
         }))
     }
 
-    /// Closes the connections and waits briefly for the servers to notice. Other clones of this client, its appenders
-    /// and its readers fail from then on.
+    /// Closes the connections and waits briefly for the servers to notice. Other clones of this
+    /// client, its appenders and its readers fail from then on.
     pub async fn close(self) {
         self.cluster.close().await;
     }

@@ -1,13 +1,14 @@
-//! Learns of new leaders from the other servers. A killed leader announces nothing, and its connection breaks only
-//! after a while.
+//! Learns of new leaders from the other servers. A killed leader announces nothing, and its
+//! connection breaks only after a while.
 //!
-//! Each server is watched by a task, because any of them may fail next. `append` and `appender` react to the change.
+//! Each server is watched by a task, because any of them may fail next. `append` and `appender`
+//! react to the change.
 //!
 //! Invariants
 //!  L1. An append follows each leader change once.          test `a_new_leader_is_followed_at_once`
 //!
-//! Bounds: one lane to each server, for clients with several servers. A server that names no leader, such as a
-//! witness, is asked less and less often, down to once in [`PAUSE_MAX`].
+//! Bounds: one lane to each server, for clients with several servers. A server that names no
+//! leader, such as a witness, is asked less and less often, down to once in [`PAUSE_MAX`].
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::protocol::node_id::NodeId;
 use crate::wire::request::{Reason, Request, Response};
 use crate::wire::request_codec::encode_request;
 
-/// First pause before a server without an answer is asked again. It doubles until the server names a leader.
+/// First pause before a server without an answer is asked again. It doubles until the server names
+/// a leader.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -34,7 +36,8 @@ pub(crate) struct LeaderChange {
 }
 
 impl LeaderChange {
-    /// The error for a call that stops waiting for the old leader. Its request may have been carried out.
+    /// The error for a call that stops waiting for the old leader. Its request may have been
+    /// carried out.
     pub(super) fn into_error(self) -> ClientError {
         let text = format!("node {} leads by now, at {}", self.node, self.address);
         ClientError::Unknown(Why {

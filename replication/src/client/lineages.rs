@@ -1,13 +1,16 @@
 //! What a client knows of the log of each server, and of its lineages.
 //!
-//! The client passes on what it learns: before it uses a server, and when another server tells something new. So a
-//! server stops if its log was continued in another lineage, also when it cannot reach the nodes of that one.
+//! The client passes on what it learns: before it uses a server, and when another server tells
+//! something new. So a server stops if its log was continued in another lineage, also when it
+//! cannot reach the nodes of that one.
 //!
 //! Invariants
 //!  L2. A client that knows a later lineage opens no lane to a server that was not told of it.
-//!                                                     test `a_server_is_told_of_a_later_lineage` in `client_tests`
+//!                                                     test `a_server_is_told_of_a_later_lineage`
+//!                                                     in `client_tests`
 //!
-//! Bounds: [`LOGS_MAX`] logs. There is more than one only if a log was replaced, or if the servers belong to several.
+//! Bounds: [`LOGS_MAX`] logs. There is more than one only if a log was replaced, or if the servers
+//! belong to several.
 
 use std::collections::BTreeMap;
 

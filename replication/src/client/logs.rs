@@ -1,7 +1,9 @@
 //! The logs of a cluster: finds the one that has a stream, by the answers of the logs themselves.
 //!
 //! Invariant G1. A request goes to another log only after the last one has refused it for good.
-//!                                                             test `a_client_finds_the_log_of_a_stream` in tests/logs.rs
+//!                                                             test
+//!                                                             `a_client_finds_the_log_of_a_stream`
+//!                                                             in tests/logs.rs
 //!
 //! Bounds: one set of connections for each log, and [`STREAMS_MAX`] names.
 
@@ -98,8 +100,8 @@ impl Client {
         self.by_name(stream, info).await
     }
 
-    /// The clients of all logs that can have streams below a prefix, each time in another order. If the program has chosen a log, only
-    /// that.
+    /// The clients of all logs that can have streams below a prefix, each time in another order. If
+    /// the program has chosen a log, only that.
     pub(super) async fn of_all_logs(&self, prefix: &str) -> Vec<Client> {
         let Some(logs) = self.logs.as_ref().filter(|_| self.cluster.config.log == 1) else {
             return vec![self.clone()];
@@ -170,7 +172,8 @@ impl Client {
     /// Makes logs for a folder of streams, or only says what that would do.
     ///
     /// # Errors
-    /// The servers refuse it, and say why. Then the same request may be repeated: it finishes what it has begun.
+    /// The servers refuse it, and say why. Then the same request may be repeated: it finishes what
+    /// it has begun.
     pub async fn add_logs(&self, logs: &NewLogs) -> Result<LogChange, ClientError> {
         self.ask_about_streams(&StreamRequest::AddLogs(logs.clone())).await
     }

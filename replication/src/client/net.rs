@@ -1,8 +1,9 @@
-//! The client's view of the network: two small traits, so that tests can replace the servers, and a lane as a pair of
-//! queues.
+//! The client's view of the network: two small traits, so that tests can replace the servers, and a
+//! lane as a pair of queues.
 //!
-//! Two tasks move frames between the queues and the stream, because a partial send or receive must not be cancelled.
-//! They end with the [`Lane`]. Frames that arrive together are passed on together, and so are waiting frames.
+//! Two tasks move frames between the queues and the stream, because a partial send or receive must
+//! not be cancelled. They end with the [`Lane`]. Frames that arrive together are passed on
+//! together, and so are waiting frames.
 //!
 //! Bounds: [`ANSWERS_MAX`] groups of received frames wait. The sender limits what waits to be sent.
 
@@ -39,7 +40,8 @@ pub(super) struct NoLink {
 pub(super) enum Cause {
     /// It can.
     Temporary,
-    /// It cannot: this client has no certificates, but the server requires them or is on another machine.
+    /// It cannot: this client has no certificates, but the server requires them or is on another
+    /// machine.
     Refused,
     /// It cannot: the name of the server does not exist.
     UnknownName,
@@ -59,7 +61,8 @@ pub(super) trait Dial: Send + Sync + fmt::Debug {
 pub(super) trait Link: Send + Sync + fmt::Debug {
     /// Opens a lane. After an error, the connection is of no more use.
     fn open(&self) -> Wait<'_, Result<Lane, String>>;
-    /// The protocol version of the server. It closes the connection after a request that its version does not know.
+    /// The protocol version of the server. It closes the connection after a request that its
+    /// version does not know.
     fn version(&self) -> u8;
 }
 
@@ -108,8 +111,8 @@ impl Lane {
         lane.tasks.spawn(async move {
             let mut frames = Vec::new();
             while sent.recv_many(&mut frames, FRAMES_AT_ONCE).await > 0 {
-                // Answers that the server sent before it stopped reading are still valid, so only the reading task
-                // ends the lane.
+                // Answers that the server sent before it stopped reading are still valid, so only
+                // the reading task ends the lane.
                 if sender.send_all(std::mem::take(&mut frames)).await.is_err() {
                     return;
                 }
@@ -157,15 +160,16 @@ impl Dial for Quic {
     fn connect<'a>(&'a self, address: &'a str) -> Wait<'a, Result<Arc<dyn Link>, NoLink>> {
         Box::pin(async move {
             if let Some(folder) = &self.tls_folder {
-                // The certificates of a long-running client may have been renewed. Incomplete ones are read next
-                // time.
+                // The certificates of a long-running client may have been renewed. Incomplete ones
+                // are read next time.
                 let _renewed = self.endpoint.renew(folder.clone()).await;
             }
             let connection = self.endpoint.connect_server(address).await.map_err(|error| {
                 use transport::TransportError::{Connect, NotLoopback, UnknownName, Untrusted};
                 let cause = match &error {
                     UnknownName(_) => Cause::UnknownName,
-                    // With certificates, a refusal may be temporary: either side may be about to renew them.
+                    // With certificates, a refusal may be temporary: either side may be about to
+                    // renew them.
                     NotLoopback(_) | Untrusted(_) if self.tls_folder.is_none() => Cause::Refused,
                     _ => Cause::Temporary,
                 };

@@ -18,20 +18,21 @@ use crate::wire::request::{self, Sequence};
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClientConfig {
-    /// Addresses of servers of one cluster, as `host:port`. One is enough to find the leader; with more the client also
-    /// works while some are down.
+    /// Addresses of servers of one cluster, as `host:port`. One is enough to find the leader; with
+    /// more the client also works while some are down.
     pub servers: Vec<String>,
-    /// The folder with this client's certificates: `ca.pem`, `cert.pem` and `key.pem`. Default: `None`. The client then
-    /// reaches only servers on this machine that run without certificates.
+    /// The folder with this client's certificates: `ca.pem`, `cert.pem` and `key.pem`. Default:
+    /// `None`. The client then reaches only servers on this machine that run without certificates.
     pub tls_folder: Option<PathBuf>,
-    /// The time limit of each call, retries included. Default: 30 s. An [`Appender`](crate::Appender) fails if no append
-    /// was acknowledged for this long. The limit starts again when the process resumes after a suspension, for example
-    /// of a laptop.
+    /// The time limit of each call, retries included. Default: 30 s. An
+    /// [`Appender`](crate::Appender) fails if no append was acknowledged for this long. The limit
+    /// starts again when the process resumes after a suspension, for example of a laptop.
     pub deadline: Duration,
-    /// The longest round trip to a server, from which the time limits of connections follow. Default: 20 ms.
+    /// The longest round trip to a server, from which the time limits of connections follow.
+    /// Default: 20 ms.
     pub round_trip: Duration,
-    /// The number of the log, if the cluster has several. Default: 1. Calls that name a stream find its log themselves,
-    /// but not appends that the program numbers: numbers count in each log.
+    /// The number of the log, if the cluster has several. Default: 1. Calls that name a stream find
+    /// its log themselves, but not appends that the program numbers: numbers count in each log.
     pub log: u32,
     /// The most bytes that an [`Appender`](crate::Appender) keeps in flight. Default: 17 MiB.
     pub in_flight_bytes_max: usize,
@@ -80,8 +81,9 @@ impl ClientConfig {
         }
     }
 
-    /// Calls `handler` if a call has tried to connect for 1 s, and keeps trying. It is called once in such a call, and must
-    /// not block. Default: the client is silent until it is connected, or until the deadline.
+    /// Calls `handler` if a call has tried to connect for 1 s, and keeps trying. It is called once
+    /// in such a call, and must not block. Default: the client is silent until it is connected, or
+    /// until the deadline.
     ///
     /// ```
     /// # use cairnlog_replication::ClientConfig;
@@ -97,9 +99,10 @@ impl ClientConfig {
         self
     }
 
-    /// Calls `handler` after each failed attempt of a call, and when its time limit ends. If it returns true, the limit starts
-    /// again. So a program can wait for servers that are away for hours: appends are still stored once, and in order. The
-    /// handler must not block. Default: each call ends at its limit.
+    /// Calls `handler` after each failed attempt of a call, and when its time limit ends. If it
+    /// returns true, the limit starts again. So a program can wait for servers that are away for
+    /// hours: appends are still stored once, and in order. The handler must not block. Default:
+    /// each call ends at its limit.
     #[must_use]
     pub fn on_failed_attempt(
         mut self,
@@ -126,7 +129,8 @@ impl ClientConfig {
 pub enum Ack {
     /// The leader has the records in memory. No failure is survived.
     Buffered,
-    /// The leader has them on disk. They survive a crash of the leader if it comes back before another node takes over.
+    /// The leader has them on disk. They survive a crash of the leader if it comes back before
+    /// another node takes over.
     Local,
     /// A majority of the replicas has them on disk. They survive the loss of all other replicas.
     #[default]
@@ -139,27 +143,29 @@ pub enum Ack {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Visibility {
-    /// Committed records, which never leave the log. Any server answers; a follower may be a little behind.
+    /// Committed records, which never leave the log. Any server answers; a follower may be a little
+    /// behind.
     #[default]
     Committed,
-    /// Committed records, from the leader: includes every record that was acknowledged at [`Ack::Quorum`] before the read
-    /// began.
+    /// Committed records, from the leader: includes every record that was acknowledged at
+    /// [`Ack::Quorum`] before the read began.
     Linearizable,
-    /// All records that are on the disk of the server that answers. They may leave the log if another node takes over.
+    /// All records that are on the disk of the server that answers. They may leave the log if
+    /// another node takes over.
     Durable,
 }
 
 /// How to append.
 ///
-/// By default an append waits for a majority of the replicas ([`Ack::Quorum`]), and is idempotent: if the response is
-/// lost, the client retries, and each record is stored once.
+/// By default an append waits for a majority of the replicas ([`Ack::Quorum`]), and is idempotent:
+/// if the response is lost, the client retries, and each record is stored once.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct AppendOptions {
     /// What the append waits for. Default: [`Ack::Quorum`].
     pub ack: Ack,
-    /// Append only if the first record gets this LSN. An [`Appender`](crate::Appender) counts on from it. Default:
-    /// `None`, at the end of the log.
+    /// Append only if the first record gets this LSN. An [`Appender`](crate::Appender) counts on
+    /// from it. Default: `None`, at the end of the log.
     pub expected_lsn: Option<Lsn>,
     pub(crate) numbering: Numbering,
 }
@@ -170,18 +176,18 @@ impl AppendOptions {
         with_expected_lsn(expected_lsn: Lsn => Some(expected_lsn)),
     }
 
-    /// Numbers the records in the name of a producer: the first one gets `first`, the next ones count on without gaps. The
-    /// log stores each number once, so a program that was restarted can append the same records again.
-    /// [`Client::next_sequence`](crate::Client::next_sequence) tells where to go on. Default: the client picks a producer
-    /// and numbers the records itself.
+    /// Numbers the records in the name of a producer: the first one gets `first`, the next ones
+    /// count on without gaps. The log stores each number once, so a program that was restarted can
+    /// append the same records again. [`Client::next_sequence`](crate::Client::next_sequence) tells
+    /// where to go on. Default: the client picks a producer and numbers the records itself.
     #[must_use]
     pub fn with_sequence(mut self, producer_id: u128, first: u64) -> AppendOptions {
         self.numbering = Numbering::From(Sequence { producer_id, first });
         self
     }
 
-    /// Sends the records without numbers. If a response is lost, the client does not retry, and the append fails with
-    /// [`ClientError::Unknown`](crate::ClientError::Unknown).
+    /// Sends the records without numbers. If a response is lost, the client does not retry, and the
+    /// append fails with [`ClientError::Unknown`](crate::ClientError::Unknown).
     #[must_use]
     pub fn without_idempotence(mut self) -> AppendOptions {
         self.numbering = Numbering::Nobody;
@@ -189,7 +195,8 @@ impl AppendOptions {
     }
 }
 
-/// Who numbers the records of an append. Numbered records can be sent again: the log stores each of them once.
+/// Who numbers the records of an append. Numbered records can be sent again: the log stores each of
+/// them once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Numbering {
     /// The client, in the name of a producer of its own.
@@ -201,7 +208,8 @@ pub enum Numbering {
     Nobody,
 }
 
-/// What to read. The default reads all committed records, from the oldest kept to the end of the log.
+/// What to read. The default reads all committed records, from the oldest kept to the end of the
+/// log.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ReadOptions {
@@ -211,15 +219,16 @@ pub struct ReadOptions {
     pub to: Option<Lsn>,
     /// Read at most this many records. Default: `None`.
     pub count: Option<u64>,
-    /// Wait until the server has all records in front of this one: to read what this program has just written. Default:
-    /// `None`.
+    /// Wait until the server has all records in front of this one: to read what this program has
+    /// just written. Default: `None`.
     pub min_lsn: Option<Lsn>,
     /// Which records to return. Default: [`Visibility::Committed`].
     pub visibility: Visibility,
     /// Wait for more records at the end of the log. Default: false.
     pub follows: bool,
-    /// Read only this log, as [`Reader::log_id`](crate::Reader::log_id) named it. Keep the id beside the LSN at which a later
-    /// reader continues: if the log was emptied and begun again, the same LSN is another record. Default: `None`, any log.
+    /// Read only this log, as [`Reader::log_id`](crate::Reader::log_id) named it. Keep the id
+    /// beside the LSN at which a later reader continues: if the log was emptied and begun again,
+    /// the same LSN is another record. Default: `None`, any log.
     pub log_id: Option<u128>,
 }
 

@@ -1,10 +1,12 @@
 //! The producers that a client creates for itself.
 //!
-//! Keeps idle ones for reuse, so that a client that appends now and then is one producer, and concurrent appends do
-//! not wait for each other. Also changes the producer of an appender when the servers have forgotten the first one.
+//! Keeps idle ones for reuse, so that a client that appends now and then is one producer, and
+//! concurrent appends do not wait for each other. Also changes the producer of an appender when the
+//! servers have forgotten the first one.
 //!
 //! Invariants
-//!  P1. A frame that changes its producer equals a frame made for that producer.   test `a_frame_gets_another_name`
+//!  P1. A frame that changes its producer equals a frame made for that producer.
+//!      test `a_frame_gets_another_name`
 //!
 //! Bounds: [`IDLE_MAX`] idle producers.
 
@@ -15,8 +17,9 @@ use super::error::ClientError;
 use super::options::Ack;
 use crate::wire::request::Sequence;
 
-/// Number of idle producers kept: 32 bytes each, 128 KiB in total. Every new producer makes the servers forget an old
-/// one, and the first append of a forgotten producer is stored twice if it is retried.
+/// Number of idle producers kept: 32 bytes each, 128 KiB in total. Every new producer makes the
+/// servers forget an old one, and the first append of a forgotten producer is stored twice if it is
+/// retried.
 const IDLE_MAX: usize = 1 << 12;
 /// Length of the producer id in a frame; the number of the first record follows.
 const ID_BYTES: usize = 16;
@@ -56,13 +59,14 @@ impl Producers {
     }
 }
 
-/// The producer under which the frames of an appender are sent. Frames are created for its first producer.
+/// The producer under which the frames of an appender are sent. Frames are created for its first
+/// producer.
 #[derive(Debug)]
 pub(super) struct Names {
     /// Offset of the sequence in the frames.
     at: usize,
-    /// The current producer, and the number that its first record has in the frames. `None` while that is the first
-    /// producer.
+    /// The current producer, and the number that its first record has in the frames. `None` while
+    /// that is the first producer.
     heir: Option<Sequence>,
     /// Whether the client has chosen the producer.
     is_own: bool,
@@ -81,8 +85,8 @@ impl Names {
         self.is_kept = ack >= Ack::Quorum;
     }
 
-    /// Whether to change the producer if the servers do not know the current one. If acknowledged records may be
-    /// lost, "unknown" can also mean that records are missing.
+    /// Whether to change the producer if the servers do not know the current one. If acknowledged
+    /// records may be lost, "unknown" can also mean that records are missing.
     pub(super) fn may_change(&self) -> bool {
         self.is_own && self.is_kept
     }

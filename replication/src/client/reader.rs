@@ -1,13 +1,16 @@
-//! Reads records in order, and continues at another server when a lane breaks. `cursor` decides which records the
-//! caller gets.
+//! Reads records in order, and continues at another server when a lane breaks. `cursor` decides
+//! which records the caller gets.
 //!
 //! Invariants
 //!  R1. After a change of server, no record is missing or returned twice.
-//!                                      tests `a_reader_survives_broken_lanes`, `a_follower_goes_on_elsewhere`
-//!  R2. A reader never continues in a log without the records it returned. tests `a_reader_does_not_go_on_in_another_log`,
+//!                                      tests `a_reader_survives_broken_lanes`,
+//!                                      `a_follower_goes_on_elsewhere`
+//!  R2. A reader never continues in a log without the records it returned. tests
+//!      `a_reader_does_not_go_on_in_another_log`,
 //!                                                                              `a_reader_knows_its_log`
 //!
-//! [`Reader`] is what programs have. `Fetcher` does the work, for `next_record` and for the `Stream` alike.
+//! [`Reader`] is what programs have. `Fetcher` does the work, for `next_record` and for the
+//! `Stream` alike.
 //!
 //! Bounds: the records of one frame, and the frames that wait on a lane.
 
@@ -44,7 +47,8 @@ pub struct Record {
     pub epoch: Epoch,
     /// When it was appended, in milliseconds since 1970, by the clock of that leader.
     pub time_ms: u64,
-    /// Its content. It shares memory with the records next to it, about 512 KiB: copy it to keep it for long.
+    /// Its content. It shares memory with the records next to it, about 512 KiB: copy it to keep it
+    /// for long.
     pub data: Bytes,
 }
 
@@ -85,8 +89,8 @@ impl From<Record> for WireRecord {
 
 /// Reads records in order. Continues at another server if the connection breaks.
 ///
-/// It is also a [`Stream`] of the same records, which ends after a [`ClientError::Final`]. For the methods of streams, use
-/// a crate such as `futures`.
+/// It is also a [`Stream`] of the same records, which ends after a [`ClientError::Final`]. For the
+/// methods of streams, use a crate such as `futures`.
 pub struct Reader {
     /// `None` while the stream waits for the next record: then `polled` has it.
     fetcher: Option<Box<Fetcher>>,
@@ -94,7 +98,8 @@ pub struct Reader {
     has_stream_ended: bool,
 }
 
-/// The next record, for which a stream waits. The position of the reader does not change until then.
+/// The next record, for which a stream waits. The position of the reader does not change until
+/// then.
 struct Polled {
     /// The mutex is never locked. It makes the reader `Sync`.
     next: Mutex<Wait<'static, (Box<Fetcher>, Next)>>,
@@ -125,14 +130,15 @@ impl Reader {
         Ok(Reader { fetcher: Some(Box::new(fetcher)), polled: None, has_stream_ended: false })
     }
 
-    /// The next record, or `None` at the end of the log or of the requested records. With [`ReadOptions::follows`] it
-    /// waits at the end of the log for new records, as long as it takes. Cancel safe: if the future is dropped, the
-    /// next call returns the same record.
+    /// The next record, or `None` at the end of the log or of the requested records. With
+    /// [`ReadOptions::follows`] it waits at the end of the log for new records, as long as it
+    /// takes. Cancel safe: if the future is dropped, the next call returns the same record.
     ///
     /// # Errors
-    /// After an error the next call continues at the same record. [`ClientError::Final`]: the record was trimmed, or the
-    /// request is invalid, or the servers have another log, or an operator continued the log without records that this
-    /// reader returned; then start another reader. Other errors: no server sent the record before the deadline.
+    /// After an error the next call continues at the same record. [`ClientError::Final`]: the
+    /// record was trimmed, or the request is invalid, or the servers have another log, or an
+    /// operator continued the log without records that this reader returned; then start another
+    /// reader. Other errors: no server sent the record before the deadline.
     pub async fn next_record(&mut self) -> Result<Option<Record>, ClientError> {
         match &mut self.fetcher {
             Some(fetcher) => fetcher.next().await,
@@ -148,7 +154,8 @@ impl Reader {
         self.next_record().await
     }
 
-    /// The LSN of the next record. `None` if the reader starts at the oldest record and has returned none yet.
+    /// The LSN of the next record. `None` if the reader starts at the oldest record and has
+    /// returned none yet.
     #[must_use]
     pub fn next_lsn(&self) -> Option<Lsn> {
         match &self.fetcher {
@@ -157,8 +164,8 @@ impl Reader {
         }
     }
 
-    /// The id of the log that this reader reads. `None` before the first record, or if the server is too old to tell. See
-    /// [`ReadOptions::log_id`].
+    /// The id of the log that this reader reads. `None` before the first record, or if the server
+    /// is too old to tell. See [`ReadOptions::log_id`].
     #[must_use]
     pub fn log_id(&self) -> Option<u128> {
         match &self.fetcher {
@@ -268,7 +275,8 @@ impl ReadLane {
         decode_answer(answer.map_err(broke)?).map_err(ClientError::into_undone)
     }
 
-    /// Leaves the lane after a failure, and pauses before the next one. `follows`: as in the request.
+    /// Leaves the lane after a failure, and pauses before the next one. `follows`: as in the
+    /// request.
     ///
     /// # Errors
     /// The failure, if it is final or the deadline comes first.
@@ -326,7 +334,8 @@ impl Fetcher {
                     return Ok(None);
                 }
                 Ok(None) => {
-                    // The last record may have been sent again, which takes as long as the next one.
+                    // The last record may have been sent again, which takes as long as the next
+                    // one.
                     if !self.came.is_empty() && !is_renewed {
                         (deadline, is_renewed) = (self.lane.cluster.deadline(), true);
                     }

@@ -1,12 +1,17 @@
-//! Decides whether, where and when a failed request is retried. No I/O and no clock; the caller provides random
-//! numbers. A [`Route`] is the path of one call through the servers.
+//! Decides whether, where and when a failed request is retried. No I/O and no clock; the caller
+//! provides random numbers. A [`Route`] is the path of one call through the servers.
 //!
 //! Invariants
-//!  T1. A request that may have been carried out is retried only with a sequence number, and one that failed for good never is.
-//!                                                                                      test `what_is_sent_again`
-//!  T2. If a node names the leader, that is asked next, the first time without a pause.  test `hints_are_followed`
-//!  T3. Otherwise every server gets its turn.                                           test `every_server_has_its_turn`
-//!  T4. A leader that is only busy is asked again.                                      test `a_busy_leader_is_asked_again`
+//!  T1. A request that may have been carried out is retried only with a sequence number, and one
+//!      that failed for good never is.
+//!                                                                                      test
+//!                                                                                      `what_is_sent_again`
+//!  T2. If a node names the leader, that is asked next, the first time without a pause.
+//!      test `hints_are_followed`
+//!  T3. Otherwise every server gets its turn.
+//!      test `every_server_has_its_turn`
+//!  T4. A leader that is only busy is asked again.
+//!      test `a_busy_leader_is_asked_again`
 //!
 //! Bounds: a pause is at most `backoff_max`, with full jitter.
 
@@ -15,7 +20,8 @@ use std::time::Duration;
 use super::error::{ClientError, Why};
 use crate::wire::request::{Outcome, Reason};
 
-/// Whether a failed request may be sent again. `is_idempotent`: sending it twice has the same effect as once.
+/// Whether a failed request may be sent again. `is_idempotent`: sending it twice has the same
+/// effect as once.
 pub(super) fn may_repeat(error: &ClientError, is_idempotent: bool) -> bool {
     let outcome = error.outcome();
     outcome == Outcome::Retryable || (is_idempotent && outcome == Outcome::Unknown)
@@ -29,8 +35,8 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// The pause before attempt `attempt`, counted from 0. Its upper limit doubles each time. `roll` is a random
-    /// number.
+    /// The pause before attempt `attempt`, counted from 0. Its upper limit doubles each time.
+    /// `roll` is a random number.
     pub(super) fn wait(self, attempt: u32, roll: u64) -> Duration {
         let doubled = 1_u32.checked_shl(attempt).map(|times| self.min.saturating_mul(times));
         let most = doubled.unwrap_or(self.max).min(self.max);
@@ -44,7 +50,8 @@ impl Backoff {
 pub(super) struct Route {
     servers: Vec<String>,
     turn: usize,
-    /// The address of the supposed leader, unless it failed since. It may not be one of the servers.
+    /// The address of the supposed leader, unless it failed since. It may not be one of the
+    /// servers.
     pub(super) hint: Option<String>,
     /// Only a leader can carry out the request.
     needs_leader: bool,
@@ -112,8 +119,8 @@ impl Route {
                 return Duration::ZERO;
             }
         } else if was_hint && self.needs_leader && is_unable {
-            // A leader that is busy, or whose storage refuses records, is asked again. If it did not lead any more,
-            // it would say that instead.
+            // A leader that is busy, or whose storage refuses records, is asked again. If it did
+            // not lead any more, it would say that instead.
         } else {
             self.hint = None;
             // The server whose turn it was before the hint was already asked.
@@ -230,7 +237,8 @@ mod tests {
         assert_eq!(route.last_error(gone(true)), gone(true));
     }
 
-    /// A busy leader is asked again only for requests that need a leader. Any other server can answer a read.
+    /// A busy leader is asked again only for requests that need a leader. Any other server can
+    /// answer a read.
     #[test]
     fn a_busy_leader_is_asked_again() {
         for (route, reason, expected) in [

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //!  T1. A reader gets every record of its stream once, in order, also after a change of server.
-//!                                                        test `a_reader_survives_failover` in tests/streams.rs
+//!                                                        test `a_reader_survives_failover` in
+//!                                                        tests/streams.rs
 //!
 //! Bounds: those of a frame, and the records of one frame for a reader.
 
@@ -56,11 +57,12 @@ pub struct AppendedToStreams {
 impl Client {
     /// Creates a stream.
     ///
-    /// The first stream of a log makes it unreadable for versions that know no streams. So it is refused until all nodes are
-    /// connected, with a version that does.
+    /// The first stream of a log makes it unreadable for versions that know no streams. So it is
+    /// refused until all nodes are connected, with a version that does.
     ///
     /// # Errors
-    /// [`ClientError::Stream`] with [`StreamError::Exists`], or as for [`append_to_streams`](Self::append_to_streams).
+    /// [`ClientError::Stream`] with [`StreamError::Exists`], or as for
+    /// [`append_to_streams`](Self::append_to_streams).
     pub async fn create_stream(
         &self,
         stream: &str,
@@ -70,8 +72,8 @@ impl Client {
         self.append_to_streams(&[create], AppendOptions::default()).await.map(drop)
     }
 
-    /// Appends records to a stream, all or none, and waits until a majority of the replicas has them on disk. Returns their
-    /// sequence numbers.
+    /// Appends records to a stream, all or none, and waits until a majority of the replicas has
+    /// them on disk. Returns their sequence numbers.
     ///
     /// ```no_run
     /// # async fn example(client: cairnlog_replication::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -95,14 +97,17 @@ impl Client {
         Ok(place.map(|place| place.sequences).unwrap_or_default())
     }
 
-    /// Appends to several streams of one log, and changes them, all or nothing. [`StreamAppend`] says what an append can do: create, close,
-    /// trim and delete streams, and commit the positions of consumers. Like [`append`](Self::append) it finds the leader,
-    /// retries until the deadline, and stores everything once. With
-    /// [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence) an append takes one number, however many records
-    /// it has. An append that changes nothing has no LSNs, and takes no number.
+    /// Appends to several streams of one log, and changes them, all or nothing. [`StreamAppend`]
+    /// says what an append can do: create, close, trim and delete streams, and commit the positions
+    /// of consumers. Like [`append`](Self::append) it finds the leader, retries until the deadline,
+    /// and stores everything once. With
+    /// [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence) an append takes one
+    /// number, however many records it has. An append that changes nothing has no LSNs, and takes
+    /// no number.
     ///
     /// # Errors
-    /// [`ClientError::Stream`] if a stream refuses its part. Other errors say whether the append may have been stored.
+    /// [`ClientError::Stream`] if a stream refuses its part. Other errors say whether the append
+    /// may have been stored.
     pub async fn append_to_streams(
         &self,
         appends: &[StreamAppend<'_>],
@@ -117,7 +122,8 @@ impl Client {
             let answer = append(&client.cluster, (options.numbering, 1), encode, appended).await;
             client.corrected(appends, answer).await
         };
-        // Numbers of producers and positions in the log count in each log. So the program chooses it.
+        // Numbers of producers and positions in the log count in each log. So the program chooses
+        // it.
         let is_own = matches!(options.numbering, Numbering::From(_))
             || appends.iter().any(|append| append.stream_name().is_none());
         if is_own { send(self.clone()).await } else { self.by_name(first, send).await }
@@ -183,8 +189,8 @@ impl Client {
         self.ask_about_streams(&StreamRequest::Info { stream: stream.to_owned() }).await
     }
 
-    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next ones, pass the last name as
-    /// `after`. The server sends at most 10,000.
+    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
+    /// ones, pass the last name as `after`. The server sends at most 10,000.
     ///
     /// # Errors
     /// No leader was found before the deadline.
@@ -220,8 +226,8 @@ impl Client {
         self.ask_about_streams(&StreamRequest::LogConsumers).await
     }
 
-    /// Whether streams and their records expire, as their settings say. After a restore they do not, until
-    /// [`StreamAppend::resuming_expiry`].
+    /// Whether streams and their records expire, as their settings say. After a restore they do
+    /// not, until [`StreamAppend::resuming_expiry`].
     ///
     /// # Errors
     /// No leader was found before the deadline.
@@ -229,11 +235,12 @@ impl Client {
         self.ask_about_streams(&StreamRequest::Expires).await
     }
 
-    /// Reads a stream from any server. The reader continues at another one if the connection breaks.
+    /// Reads a stream from any server. The reader continues at another one if the connection
+    /// breaks.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if no server answered before the deadline. With a consumer also as for
-    /// [`stream_info`](Self::stream_info).
+    /// [`ClientError::Unreachable`] if no server answered before the deadline. With a consumer also
+    /// as for [`stream_info`](Self::stream_info).
     pub async fn read_stream(
         &self,
         stream: &str,
@@ -366,15 +373,16 @@ impl StreamReadOptions {
         self
     }
 
-    /// Begins with the first record that was appended at or after this time, in milliseconds since 1970.
+    /// Begins with the first record that was appended at or after this time, in milliseconds
+    /// since 1970.
     #[must_use]
     pub fn with_since_ms(mut self, time_ms: u64) -> StreamReadOptions {
         self.start = StreamStart::TimeMs(time_ms);
         self
     }
 
-    /// Begins where this consumer continues: with the first record that it has not processed, or the oldest one. See
-    /// [`StreamReader::missing`].
+    /// Begins where this consumer continues: with the first record that it has not processed, or
+    /// the oldest one. See [`StreamReader::missing`].
     #[must_use]
     pub fn with_consumer(mut self, consumer: impl Into<String>) -> StreamReadOptions {
         self.consumer = Some(consumer.into());
@@ -410,7 +418,8 @@ pub struct StreamReader {
 }
 
 impl StreamReader {
-    /// The number of the next record. `None` if the reader has not begun yet, unless it begins at a number.
+    /// The number of the next record. `None` if the reader has not begun yet, unless it begins at a
+    /// number.
     #[must_use]
     pub fn next_sequence(&self) -> Option<u64> {
         match self.left.from {
@@ -419,20 +428,21 @@ impl StreamReader {
         }
     }
 
-    /// Records that were removed before the consumer had processed them, when the read began. `None` if it has missed none, and
-    /// without [`StreamReadOptions::with_consumer`].
+    /// Records that were removed before the consumer had processed them, when the read began.
+    /// `None` if it has missed none, and without [`StreamReadOptions::with_consumer`].
     #[must_use]
     pub fn missing(&self) -> Option<Range<u64>> {
         self.missing.clone()
     }
 
-    /// The next record, or `None` at the end of the stream or of the requested records. With [`StreamReadOptions::follows`] it
-    /// waits for new records, as long as it takes, until the stream is closed. Cancel safe: if the future is dropped, the next
-    /// call returns the same record.
+    /// The next record, or `None` at the end of the stream or of the requested records. With
+    /// [`StreamReadOptions::follows`] it waits for new records, as long as it takes, until the
+    /// stream is closed. Cancel safe: if the future is dropped, the next call returns the same
+    /// record.
     ///
     /// # Errors
-    /// [`ClientError::Stream`] if there is no such stream or record. After other errors the next call continues at the same
-    /// record: no server sent it before the deadline.
+    /// [`ClientError::Stream`] if there is no such stream or record. After other errors the next
+    /// call continues at the same record: no server sent it before the deadline.
     pub async fn next_record(&mut self) -> Result<Option<StreamRecord>, ClientError> {
         let mut deadline = self.lane.cluster.deadline();
         loop {

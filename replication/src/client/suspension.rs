@@ -1,10 +1,13 @@
-//! Notices when the process was suspended: the machine slept, or a virtual machine or the process was stopped.
+//! Notices when the process was suspended: the machine slept, or a virtual machine or the process
+//! was stopped.
 //!
-//! A task checks the time every [`INTERVAL`]. If the last check is older than [`GAP_MAX`], the process did not run. Its
-//! connections have ended by then, and a call that waited needs time for another attempt.
+//! A task checks the time every [`INTERVAL`]. If the last check is older than [`GAP_MAX`], the
+//! process did not run. Its connections have ended by then, and a call that waited needs time for
+//! another attempt.
 //!
 //! Invariant U1. After a suspension, a call has its whole time limit again.
-//!                                             tests `a_suspension_counts_for_no_deadline`, `a_request_follows_each_suspension`
+//!                                             tests `a_suspension_counts_for_no_deadline`,
+//!                                             `a_request_follows_each_suspension`
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;

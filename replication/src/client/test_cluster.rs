@@ -1,5 +1,5 @@
-//! A cluster in memory for the client's tests: nodes that share one log, answer every request, and fail as the test
-//! says.
+//! A cluster in memory for the client's tests: nodes that share one log, answer every request, and
+//! fail as the test says.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};

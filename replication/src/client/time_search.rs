@@ -1,14 +1,18 @@
 //! Finds a record by its time, with requests that every version of the server answers.
 //!
-//! The times of records never decrease, so a binary search finds the first one from a time on. Each step reads one
-//! record.
+//! The times of records never decrease, so a binary search finds the first one from a time on. Each
+//! step reads one record.
 //!
 //! Invariants
-//!  T1. The result is the first readable record from that time on, among those that the server keeps.
-//!                                      tests `a_record_is_found_by_its_time`, `lost_records_do_not_stop_a_search`
-//!  T2. Only committed records count. They are the same on every server, and never change.      see `Search::run`
+//!  T1. The result is the first readable record from that time on, among those that the server
+//!      keeps.
+//!                                      tests `a_record_is_found_by_its_time`,
+//!                                      `lost_records_do_not_stop_a_search`
+//!  T2. Only committed records count. They are the same on every server, and never change. see
+//!      `Search::run`
 //!
-//! Bounds: about one request for each doubling of the number of records. Each has the time limit of a call.
+//! Bounds: about one request for each doubling of the number of records. Each has the time limit of
+//! a call.
 
 use tokio::time::Instant;
 
@@ -94,7 +98,8 @@ impl Search<'_> {
         Ok(found)
     }
 
-    /// The record at `lsn`, or the oldest one if retention has dropped it. `None` at the end of the log.
+    /// The record at `lsn`, or the oldest one if retention has dropped it. `None` at the end of the
+    /// log.
     async fn first_kept(&mut self, mut lsn: Lsn) -> Result<Option<Dated>, ClientError> {
         loop {
             match self.read(Some(lsn), Visibility::Durable).await {

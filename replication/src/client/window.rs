@@ -1,16 +1,22 @@
 //! The unanswered appends of an appender.
 //!
-//! Decides which of them are on the lane, and what happens to them if one is refused, the lane breaks or time runs
-//! out. No I/O and no clock: the task in `appender` drives it.
+//! Decides which of them are on the lane, and what happens to them if one is refused, the lane
+//! breaks or time runs out. No I/O and no clock: the task in `appender` drives it.
 //!
 //! Invariants
-//!  A1. Every accepted append gets exactly one answer, in order.                         test `every_append_is_answered_once`
-//!  A2. Without a sequence number, an append is retried only if it was refused while alone on its lane. So nothing is stored twice or
-//!      after a gap.                                   tests `only_the_first_moves`, `a_break_ends_it_without_a_sequence`
-//!  A3. With sequence numbers, all unanswered appends are sent again, in order.          test `a_sequence_is_sent_again`
-//!  A4. After a failed append, no more are sent.                                         test `nothing_is_sent_behind_a_failure`
-//!  A5. Until a lane has acknowledged something, only one append is on it: the node may not lead. test `only_the_first_moves`
-//!  A6. An append sent under another producer was never accepted under the first. test `nothing_in_doubt_changes_its_name`
+//!  A1. Every accepted append gets exactly one answer, in order.
+//!      test `every_append_is_answered_once`
+//!  A2. Without a sequence number, an append is retried only if it was refused while alone on its
+//!      lane. So nothing is stored twice or after a gap.
+//!      tests `only_the_first_moves`, `a_break_ends_it_without_a_sequence`
+//!  A3. With sequence numbers, all unanswered appends are sent again, in order.
+//!      test `a_sequence_is_sent_again`
+//!  A4. After a failed append, no more are sent.
+//!      test `nothing_is_sent_behind_a_failure`
+//!  A5. Until a lane has acknowledged something, only one append is on it: the node may not lead.
+//!      test `only_the_first_moves`
+//!  A6. An append sent under another producer was never accepted under the first. test
+//!      `nothing_in_doubt_changes_its_name`
 //!
 //! Bounds: the appender's semaphore, whose permits (`G`) are held until the answer.
 
@@ -78,7 +84,8 @@ impl<G> Window<G> {
         Some(frame.expect("what was sent for the last time is on the lane"))
     }
 
-    /// Takes the answer to the first append on the lane. Returns false if the lane is of no more use.
+    /// Takes the answer to the first append on the lane. Returns false if the lane is of no more
+    /// use.
     #[must_use]
     pub(super) fn answered(&mut self, answer: Answer) -> bool {
         if self.sent == 0 {
@@ -111,9 +118,10 @@ impl<G> Window<G> {
         true
     }
 
-    /// Called if the producer of the first append on the lane is unknown. If that append was never accepted, the
-    /// following ones were not either, and all can be sent under another producer on a new lane. Then returns the
-    /// first frame; `None` if the append may have been accepted, or the appender has ended.
+    /// Called if the producer of the first append on the lane is unknown. If that append was never
+    /// accepted, the following ones were not either, and all can be sent under another producer on
+    /// a new lane. Then returns the first frame; `None` if the append may have been accepted, or
+    /// the appender has ended.
     pub(super) fn begin_anew(&mut self) -> Option<&[u8]> {
         if self.is_over || self.sent == 0 || self.pending[0].is_in_doubt {
             return None;
@@ -159,7 +167,8 @@ impl<G> Window<G> {
         self.pending.front().filter(|head| head.is_in_doubt)?.frame.as_deref()
     }
 
-    /// Restarts the deadline of the next append after an acknowledgement, because it had to wait for that.
+    /// Restarts the deadline of the next append after an acknowledgement, because it had to wait
+    /// for that.
     pub(super) fn renew(&mut self, deadline: Instant) {
         if let Some(head) = self.pending.front_mut() {
             head.deadline = deadline;

@@ -1,11 +1,13 @@
 //! Deprecated names in the modules `client`, `server` and `status`.
 //!
-//! Each type here has a successor of the same name at the crate root, which may gain fields and variants. These types
-//! keep their shape, convert to and from their successors, and do nothing else.
+//! Each type here has a successor of the same name at the crate root, which may gain fields and
+//! variants. These types keep their shape, convert to and from their successors, and do nothing
+//! else.
 #![allow(deprecated, reason = "they use each other")]
 
-/// Defines a struct with public fields, and the conversions to and from the struct at the crate root that has the same
-/// name and fields. Fields behind `lists` are vectors whose items are converted. `rest` gives the new fields.
+/// Defines a struct with public fields, and the conversions to and from the struct at the crate
+/// root that has the same name and fields. Fields behind `lists` are vectors whose items are
+/// converted. `rest` gives the new fields.
 macro_rules! old_struct {
     (
         $(#[$attribute:meta])*

@@ -6,8 +6,8 @@
 //! Leases and watches of etcd are not used: the promises on the replicas' disks already fence old
 //! leaders, and the nodes detect the loss of a leader themselves.
 //!
-//! If etcd has authentication on, [`EtcdStore::with_user`] sets the user. The gateway gives no rights to certificates,
-//! and refuses those with a CommonName then.
+//! If etcd has authentication on, [`EtcdStore::with_user`] sets the user. The gateway gives no
+//! rights to certificates, and refuses those with a CommonName then.
 //!
 //! Invariants
 //!
@@ -61,8 +61,8 @@ const ENDPOINTS_MAX: usize = 16;
 const PORT: u16 = 2379;
 /// Delay before the next endpoint or address is tried too.
 const HEAD_START: Duration = Duration::from_millis(100);
-/// Time limit of a request to one endpoint. Less than the 2 s that nodes wait for the register, so that the error
-/// usually names the endpoint.
+/// Time limit of a request to one endpoint. Less than the 2 s that nodes wait for the register, so
+/// that the error usually names the endpoint.
 const REQUEST_MAX: Duration = Duration::from_millis(1500);
 /// A version that no key has.
 const VERSION_NEVER: u64 = u64::MAX >> 1;
@@ -99,7 +99,8 @@ impl EtcdStore {
     /// nodes of a cluster must use the same key, and other clusters another one.
     ///
     /// # Errors
-    /// There are no URLs or too many, a URL is invalid, the certificates are missing or damaged, or the key is empty.
+    /// There are no URLs or too many, a URL is invalid, the certificates are missing or damaged, or
+    /// the key is empty.
     pub fn new(
         urls: &[String],
         key: &str,
@@ -130,8 +131,9 @@ impl EtcdStore {
         Ok(EtcdStore { endpoints, key, preferred, user: None })
     }
 
-    /// Sends requests as this user of etcd, which needs read and write access to the key. The file contains the
-    /// password, and is read again when etcd asks for it. Does no harm while authentication is off.
+    /// Sends requests as this user of etcd, which needs read and write access to the key. The file
+    /// contains the password, and is read again when etcd asks for it. Does no harm while
+    /// authentication is off.
     ///
     /// # Errors
     /// The name is empty, or the file cannot be read or is empty.

@@ -183,8 +183,8 @@ pub trait ConfigStore: Debug + Send + Sync {
     /// [`StoreError`] if the outcome is unknown.
     fn compare_and_set(&self, version: u64, register: Register) -> Answer<'_, Outcome>;
 
-    /// Reads the register and checks that it could be changed. Called periodically, even while no change is needed.
-    /// Without an implementation of its own, a store only reads.
+    /// Reads the register and checks that it could be changed. Called periodically, even while no
+    /// change is needed. Without an implementation of its own, a store only reads.
     ///
     /// # Errors
     /// [`StoreError`] if the register does not answer, or cannot be changed.
@@ -212,7 +212,8 @@ pub trait ConfigStore: Debug + Send + Sync {
 /// Requests an epoch for this process.
 ///
 /// # Errors
-/// [`StoreError`]. The epoch may have been granted nevertheless. The node uses it only if a later request returns it.
+/// [`StoreError`]. The epoch may have been granted nevertheless. The node uses it only if a later
+/// request returns it.
 pub(crate) async fn acquire(
     store: &dyn ConfigStore,
     lineage_id: u128,
@@ -425,7 +426,8 @@ mod tests {
             .expect_err("this register granted it to another node");
         check_register(&second, 7, promised(1)).await.expect_err("the check finds it too");
         check_register(&first, 7, promised(1)).await.expect("this register granted it");
-        // The second node has heard of epoch 2 but promised nothing. Its register only knows epoch 1.
+        // The second node has heard of epoch 2 but promised nothing. Its register only knows
+        // epoch 1.
         taken(&second, 2, 2, nothing()).await.expect_err("the register does not know that epoch");
         let taken = taken(&first, 1, 1, promised(1)).await;
         assert!(matches!(taken, Ok(EpochGrant::Yours(..))), "{taken:?}");

@@ -1,5 +1,5 @@
-//! Reads and repairs segments for `protocol::anti_entropy`. This runs in the repair thread, so that neither the loop nor
-//! the reads for followers wait for it.
+//! Reads and repairs segments for `protocol::anti_entropy`. This runs in the repair thread, so that
+//! neither the loop nor the reads for followers wait for it.
 //!
 //! Limits: one segment in repair, and one cached range that peers fetch in parts. After a crash,
 //! the engine discards an unfinished repair.

@@ -12,9 +12,9 @@
 //!
 //! Limits how fast the log is read for replicas that are behind, so that appends keep their rate.
 //!
-//! Both compete for disk, network and processor. Without appends there is no limit, unless other logs
-//! share the machine. Otherwise a replica that is behind gets twice the rate of the appends, so that it
-//! does catch up, and at least 32 MiB/s.
+//! Both compete for disk, network and processor. Without appends there is no limit, unless other
+//! logs share the machine. Otherwise a replica that is behind gets twice the rate of the appends,
+//! so that it does catch up, and at least 32 MiB/s.
 //!
 //! - P1. Appends keep their rate while a replica catches up, and it does catch up. Test:
 //!   `appends_keep_their_rate_during_a_catch_up`.
@@ -62,8 +62,8 @@ impl Lookup {
         }
     }
 
-    /// Runs the request. Chunks of checkpoints have at most `chunk_bytes`. `None` if there is no result: the caller
-    /// stores the lineages.
+    /// Runs the request. Chunks of checkpoints have at most `chunk_bytes`. `None` if there is no
+    /// result: the caller stores the lineages.
     pub(crate) fn run(
         &self,
         storage: &Storage,
@@ -253,8 +253,9 @@ pub(super) struct CatchUpThrottle {
 }
 
 impl CatchUpThrottle {
-    /// Returns the pause before the next read. It is 0 without appends to any log, and if the append rate is unknown.
-    /// `read_bytes` were read from `began_us` until now, and `appended_bytes` is the total since the start.
+    /// Returns the pause before the next read. It is 0 without appends to any log, and if the
+    /// append rate is unknown. `read_bytes` were read from `began_us` until now, and
+    /// `appended_bytes` is the total since the start.
     pub(super) fn pause_us(
         &mut self,
         began_us: u64,

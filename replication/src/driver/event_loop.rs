@@ -1,4 +1,5 @@
-//! Runs the `NodeLoop` of a server: feeds it the events of the connections and threads, and the time.
+//! Runs the `NodeLoop` of a server: feeds it the events of the connections and threads, and the
+//! time.
 //!
 //! The loop is a task of the runtime that also serves the connections, so a message needs no other
 //! thread on its way to the log and back, except for the disk. The loop never waits for the disk.
@@ -74,8 +75,8 @@ async fn run(
     loop {
         let wait_ms = node_loop.poll_timeout().saturating_sub(clock.now_ms());
         if node_loop.take_appended() {
-            // The tasks of the connections first send the records: an answer of a follower takes longer than the own
-            // disk.
+            // The tasks of the connections first send the records: an answer of a follower takes
+            // longer than the own disk.
             if node_loop.has_peers() {
                 tokio::task::yield_now().await;
             }
@@ -126,8 +127,8 @@ pub(super) fn spawn_disk(
     Ok(())
 }
 
-/// Runs an operation. If the superblock cannot be changed because the disk is full, repeats it until there is room or
-/// the loop has ended.
+/// Runs an operation. If the superblock cannot be changed because the disk is full, repeats it
+/// until there is room or the loop has ended.
 fn run_with_room(
     storage: &Storage,
     operation: Operation,
@@ -146,8 +147,8 @@ fn run_with_room(
     }
 }
 
-/// Combines an append with those that arrived during the last write. `next` takes the next waiting operation. Returns
-/// the operation to run, and the one that follows if that was taken too.
+/// Combines an append with those that arrived during the last write. `next` takes the next waiting
+/// operation. Returns the operation to run, and the one that follows if that was taken too.
 pub(crate) fn gather(
     first: Operation,
     mut next: impl FnMut() -> Option<Operation>,

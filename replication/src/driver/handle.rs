@@ -152,26 +152,29 @@ pub(crate) enum Event {
     Told(NodeId, Message),
     /// The register answered the request with this number, or did not answer in time.
     Taken(u64, EpochGrant),
-    /// Result of asking the register to mark an epoch as active, or of a failed check of the register.
+    /// Result of asking the register to mark an epoch as active, or of a failed check of the
+    /// register.
     Activated(Epoch, ActivationResult),
     /// An operator wants this node to lead. The response is the epoch, or the reason why it does
     /// not lead.
     Stand(oneshot::Sender<Result<Epoch, String>>),
     /// A client tells what it knows of the log's lineages, and gets what this node knows.
     Lineages(Lineages, oneshot::Sender<Lineages>),
-    /// The leader of an epoch has committed everything below this LSN. It said so to a program that waits for records.
+    /// The leader of an epoch has committed everything below this LSN. It said so to a program that
+    /// waits for records.
     Committed(NodeId, Epoch, Lsn),
     /// An operator wants to change the members.
     Wish(MembershipChange),
-    /// This node is about to stop. If it leads, it asks other nodes to take over. The response comes when another node
-    /// leads, or none can.
+    /// This node is about to stop. If it leads, it asks other nodes to take over. The response
+    /// comes when another node leads, or none can.
     HandOver(oneshot::Sender<()>),
     /// Ends the loop.
     Stop,
 }
 
 impl Event {
-    /// Whether the event only says that records were appended, written or acknowledged, or that a node is alive.
+    /// Whether the event only says that records were appended, written or acknowledged, or that a
+    /// node is alive.
     pub(super) fn is_progress(&self) -> bool {
         match self {
             Event::Moved
@@ -195,8 +198,8 @@ impl Event {
 #[derive(Clone)]
 pub(crate) struct LogWakeup {
     is_pending: Arc<AtomicBool>,
-    /// Whether changes of the log wake the loop. Off while only operations change the log, because their results do
-    /// that already.
+    /// Whether changes of the log wake the loop. Off while only operations change the log, because
+    /// their results do that already.
     is_listening: Arc<AtomicBool>,
     events: UnboundedSender<Event>,
 }

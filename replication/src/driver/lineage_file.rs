@@ -1,10 +1,11 @@
-//! The file in which a node keeps what it knows of its log's lineages. Only logs with several lineages have one.
+//! The file in which a node keeps what it knows of its log's lineages. Only logs with several
+//! lineages have one.
 //!
-//! Format: magic (4 bytes), the lineages as in messages, and the CRC-32 of all that. The superblock has no room
-//! for it.
+//! Format: magic (4 bytes), the lineages as in messages, and the CRC-32 of all that. The superblock
+//! has no room for it.
 //!
-//! Crash: the old file or the new one. A lost or damaged file costs nothing while a peer or client knows its
-//! content.
+//! Crash: the old file or the new one. A lost or damaged file costs nothing while a peer or client
+//! knows its content.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -1,11 +1,11 @@
 //! Runs a node: passes events to the state machines in `protocol`, and carries out their actions on
 //! disk, network and clock.
 //!
-//! - `node_loop`: the event loop, without threads, sockets and clock. On a server `event_loop` runs it with its threads.
-//!   In tests the simulated cluster in `sim` does.
+//! - `node_loop`: the event loop, without threads, sockets and clock. On a server `event_loop` runs
+//!   it with its threads. In tests the simulated cluster in `sim` does.
 //! - `handle`: how a server creates and controls the loop, and the events that the loop receives.
-//! - `storage`: the operations on the log. `catch_up` reads for replicas that are behind, and `anti_entropy` repairs
-//!   segments.
+//! - `storage`: the operations on the log. `catch_up` reads for replicas that are behind, and
+//!   `anti_entropy` repairs segments.
 //! - `register_client`: asks the register that grants epochs, for `protocol::failover`.
 //! - `cluster_state`: the members and their history, as stored in the superblock.
 //! - `lineage_file`: what the node knows of its log's lineages, in a file of its own.

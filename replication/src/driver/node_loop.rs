@@ -1,10 +1,10 @@
-//! The event loop of a node, without its I/O: passes events to the state machines, and their actions to the log, the
-//! peers and the threads of the node.
+//! The event loop of a node, without its I/O: passes events to the state machines, and their
+//! actions to the log, the peers and the threads of the node.
 //!
-//! The server (`event_loop`) and the simulated cluster (`sim`) run this same code, so the simulator tests the order in
-//! which events are handled, the log is summarized, and appends are acknowledged. It needs no runtime, thread or
-//! socket: time and random numbers are passed in, requests leave through [`Outputs`] and [`Link`]s, and their results
-//! come back as events.
+//! The server (`event_loop`) and the simulated cluster (`sim`) run this same code, so the simulator
+//! tests the order in which events are handled, the log is summarized, and appends are
+//! acknowledged. It needs no runtime, thread or socket: time and random numbers are passed in,
+//! requests leave through [`Outputs`] and [`Link`]s, and their results come back as events.
 //!
 //! - V1. Operations reach the disk in the order in which the node requested them: they use one
 //!   queue and one thread. Exception: the catch-up thread stores the cluster state.
@@ -42,8 +42,8 @@ use crate::protocol::{
 /// Maximum time between two checks of the node and its log.
 const CHECK_MS: u64 = 100;
 
-/// Maximum size of a message with batches. A single larger batch gets its own message. Longer messages take the leader
-/// more memory, and make a follower catch up no faster.
+/// Maximum size of a message with batches. A single larger batch gets its own message. Longer
+/// messages take the leader more memory, and make a follower catch up no faster.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
 
 /// Where the loop sends its requests. Their results come back as [`Event`]s.
@@ -62,8 +62,9 @@ pub(crate) struct Outputs {
     pub(crate) notices: Option<Sender<Notice>>,
 }
 
-/// See the description of this file. Call [`NodeLoop::begin`] first. Then pass each event to [`NodeLoop::handle`], and
-/// call [`NodeLoop::advance`] after the last one that is there, and when [`NodeLoop::poll_timeout`] is due.
+/// See the description of this file. Call [`NodeLoop::begin`] first. Then pass each event to
+/// [`NodeLoop::handle`], and call [`NodeLoop::advance`] after the last one that is there, and when
+/// [`NodeLoop::poll_timeout`] is due.
 pub(crate) struct NodeLoop {
     now_ms: u64,
     pub(crate) node: Node,
@@ -216,7 +217,8 @@ impl NodeLoop {
         Ok(())
     }
 
-    /// Whether records may have been appended since the last call whose write the caller must start now.
+    /// Whether records may have been appended since the last call whose write the caller must start
+    /// now.
     pub(crate) fn take_appended(&mut self) -> bool {
         std::mem::take(&mut self.has_appended)
     }

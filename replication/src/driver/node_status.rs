@@ -11,7 +11,8 @@
 //!
 //! Says why no node leads, and what an operator can do.
 //!
-//! Every message that reports a missing leader uses this text. It names the nodes that are needed, and the next step.
+//! Every message that reports a missing leader uses this text. It names the nodes that are needed,
+//! and the next step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +26,8 @@ use crate::protocol::{Conflict, Mismatch, Node, NodeId, RoleKind, commit_quorum,
 /// After this many missed heartbeats, the leader counts as lost.
 pub(crate) const MISSED_HEARTBEATS: u32 = 25;
 
-/// The loop updates the status at least ten times a second. After a longer gap than this, the process was suspended.
+/// The loop updates the status at least ten times a second. After a longer gap than this, the
+/// process was suspended.
 const GAP_MS_MAX: u64 = 1000;
 
 /// A follower, as its leader sees it.
@@ -46,8 +48,8 @@ pub struct FollowerStatus {
     pub in_service: bool,
     /// Whether the leader is connected to it.
     pub connected: bool,
-    /// Whether the leader still has the next records that this follower needs. If not, retention no longer waits for it, and it
-    /// needs a snapshot.
+    /// Whether the leader still has the next records that this follower needs. If not, retention no
+    /// longer waits for it, and it needs a snapshot.
     pub retained: bool,
 }
 
@@ -77,8 +79,8 @@ pub(crate) struct NodeStatus {
     pub(crate) heard_ms: Option<u64>,
     /// On the leader: its followers.
     pub(crate) followers: BTreeMap<NodeId, FollowerStatus>,
-    /// Whether acknowledged records may be on fewer nodes than requested, because too few followers keep up or the
-    /// node leads alone.
+    /// Whether acknowledged records may be on fewer nodes than requested, because too few followers
+    /// keep up or the node leads alone.
     pub(crate) degraded: bool,
     /// Whether the node leads, and has committed a record of its epoch.
     pub(crate) has_committed: bool,
@@ -107,15 +109,18 @@ pub(crate) struct NodeStatus {
     pub(crate) lacks_lsn: Option<Lsn>,
     /// Why this node has stopped, if another lineage continues its log.
     pub(crate) conflict: Option<Conflict>,
-    /// Why the log refused records. `None` as soon as a record becomes durable again, or there is room.
+    /// Why the log refused records. `None` as soon as a record becomes durable again, or there is
+    /// room.
     pub(crate) refused: Option<String>,
     /// What the register of epochs says while no node leads.
     pub(crate) register: RegisterState,
     /// Whether an operator chooses the leader.
     pub(crate) is_manual: bool,
-    /// Why this node did not become the leader the last time. `None` if it has known a leader since.
+    /// Why this node did not become the leader the last time. `None` if it has known a leader
+    /// since.
     pub(crate) election_failure: Option<String>,
-    /// How long the register took to mark an epoch as active the last time, in milliseconds. `None` if unknown.
+    /// How long the register took to mark an epoch as active the last time, in milliseconds. `None`
+    /// if unknown.
     pub(crate) register_ms: Option<u64>,
 }
 
@@ -208,7 +213,8 @@ impl Degradation {
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     acked: LogPosition,
-    /// The member has all records below it. `None` if the member does not count, or has not reported its log.
+    /// The member has all records below it. `None` if the member does not count, or has not
+    /// reported its log.
     held_lsn: Option<Lsn>,
     /// Time of the last progress, or when there was nothing left to acknowledge.
     progress_ms: u64,
@@ -422,10 +428,11 @@ pub(crate) struct AckProgress {
     /// Whether `quorum` and `all` are acknowledged at `local`, because too few followers keep up
     /// and the configuration allows it.
     pub(crate) degraded: bool,
-    /// Whether this node alone counts although its operator configured others, so that no record is on a quorum.
+    /// Whether this node alone counts although its operator configured others, so that no record is
+    /// on a quorum.
     pub(crate) awaits_members: bool,
-    /// On the leader: for each voting replica that has reported its log, the LSN below which it has all records.
-    /// Includes this node.
+    /// On the leader: for each voting replica that has reported its log, the LSN below which it has
+    /// all records. Includes this node.
     pub(crate) replicas: Arc<[(NodeId, Lsn)]>,
     /// Whether a record of this epoch is committed. Before that, the leader does not know which
     /// replicas have the records that earlier leaders committed.
@@ -462,8 +469,8 @@ impl NodeStatus {
         self.members.iter().copied().filter(|node| !is_there(node)).collect()
     }
 
-    /// Why this node, `own`, knows no leader, and the next step. `unreachable`: the configured nodes without a
-    /// connection.
+    /// Why this node, `own`, knows no leader, and the next step. `unreachable`: the configured
+    /// nodes without a connection.
     pub(crate) fn leaderless_because(&self, own: NodeId, unreachable: &[NodeId]) -> String {
         if let Some(conflict) = self.conflict {
             return conflict.to_string();

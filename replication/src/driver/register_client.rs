@@ -30,8 +30,8 @@ const FAILURES_REPORTED: u32 = 3;
 
 /// Asks the register that grants epochs. Never blocks: results arrive as events.
 pub(crate) trait RegisterClient: Send {
-    /// Takes the current state of the node. Returns whether the register is kept on this node, so that another one
-    /// should lead.
+    /// Takes the current state of the node. Returns whether the register is kept on this node, so
+    /// that another one should lead.
     fn note_node(&mut self, node: &Node, now_ms: u64) -> bool;
 
     /// Requests an epoch. Result: [`Event::Taken`](super::handle::Event::Taken).
@@ -40,8 +40,8 @@ pub(crate) trait RegisterClient: Send {
     /// Marks an epoch as active. Result: [`Event::Activated`](super::handle::Event::Activated).
     fn activate(&self, epoch: Epoch, limit: Duration);
 
-    /// What the register said last, and how long it took to mark an epoch as active the last time, in milliseconds.
-    /// `None` if it has not done so yet, or does not answer.
+    /// What the register said last, and how long it took to mark an epoch as active the last time,
+    /// in milliseconds. `None` if it has not done so yet, or does not answer.
     fn state(&self) -> (RegisterState, Option<u64>);
 }
 
@@ -65,7 +65,8 @@ struct RegisterHealth {
     event_sink: Arc<EventSink>,
     /// Failures in a row.
     failures: AtomicU32,
-    /// How long the register took to mark an epoch as active, in milliseconds. [`u64::MAX`] if unknown.
+    /// How long the register took to mark an epoch as active, in milliseconds. [`u64::MAX`] if
+    /// unknown.
     change_ms: AtomicU64,
     is_checking: AtomicBool,
     /// What it said last.
@@ -73,8 +74,8 @@ struct RegisterHealth {
 }
 
 impl RegisterHealth {
-    /// Waits for the register's answer, up to the time limit. Counts failures, and reports when the register stops or
-    /// resumes answering.
+    /// Waits for the register's answer, up to the time limit. Counts failures, and reports when the
+    /// register stops or resumes answering.
     async fn wait<T>(
         &self,
         limit: Duration,
@@ -154,8 +155,8 @@ impl StoreClient {
                 let newest = members.directories.keys().copied().filter(|_| is_left_out);
                 health.state.lock().newest = newest.collect();
             }
-            // The register may be lost or restored from a backup. So the leader marks its epoch as active again. It
-            // requests a new epoch if the register no longer knows this one.
+            // The register may be lost or restored from a backup. So the leader marks its epoch as
+            // active again. It requests a new epoch if the register no longer knows this one.
             if let (Err(_), Some(epoch)) = (checked, led) {
                 let _ = events.send(Event::Activated(epoch, ActivationResult::Unknown));
             }

@@ -1,7 +1,8 @@
 //! Runs the operations of the node on its log.
 //!
-//! An operation returns when it is durable. Only the chunks of a checkpoint become durable together, with the last
-//! one. The disk thread runs the operations one after the other, but `catch_up` stores the cluster state.
+//! An operation returns when it is durable. Only the chunks of a checkpoint become durable
+//! together, with the last one. The disk thread runs the operations one after the other, but
+//! `catch_up` stores the cluster state.
 //!
 //! - G1. Operations run in the order in which the node requested them, so everything appended
 //!   before a promise is durable with it. Test: `no_promise_is_broken` in `tests/cluster.rs`.
@@ -10,8 +11,8 @@
 //!
 //! Reads the log for the streams to other nodes.
 //!
-//! Invariant G2: A stream reads the current log, even if the log was truncated since its last read. Test:
-//! `a_stream_notices_a_truncation`.
+//! Invariant G2: A stream reads the current log, even if the log was truncated since its last read.
+//! Test: `a_stream_notices_a_truncation`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{Chain, Cursor, Write};
@@ -50,8 +51,8 @@ pub(crate) struct GivenUp {
 pub(crate) enum Done {
     /// This promise is durable. It is not the requested one if the log already had a later one.
     Promised(Promise),
-    /// Result of the truncation or installation with this number: whether the log now has the requested end. False if
-    /// the log refused the change, for example because no batch ends there.
+    /// Result of the truncation or installation with this number: whether the log now has the
+    /// requested end. False if the log refused the change, for example because no batch ends there.
     Cut(u64, bool),
     /// Whether the chunk with this number was written.
     StateTaken(u64, bool),
@@ -70,14 +71,15 @@ pub(crate) enum Done {
 }
 
 impl Done {
-    /// Whether the log refused the operation. Then the disk pauses for [`RETRY_PAUSE`](super::event_loop::RETRY_PAUSE).
+    /// Whether the log refused the operation. Then the disk pauses for
+    /// [`RETRY_PAUSE`](super::event_loop::RETRY_PAUSE).
     pub(crate) fn is_refusal(&self) -> bool {
         matches!(self, Done::Refused | Done::Cut(_, false) | Done::StateTaken(_, false))
     }
 }
 
-/// An error of the log. After a failed append or change, the outcome of the operation is unknown, and the log must be
-/// reopened.
+/// An error of the log. After a failed append or change, the outcome of the operation is unknown,
+/// and the log must be reopened.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// An append failed.
@@ -177,7 +179,8 @@ impl Storage {
     /// Waits until the log accepts records again, like [`Log::wait_for_room`].
     ///
     /// # Errors
-    /// Those of [`Log::wait_for_room`]. If the log was full, [`Storage::take_refused`] returns the error too.
+    /// Those of [`Log::wait_for_room`]. If the log was full, [`Storage::take_refused`] returns the
+    /// error too.
     ///
     /// [`Log::wait_for_room`]: cairnlog_engine::Log::wait_for_room
     pub(crate) async fn wait_for_room(&self) -> Result<(), AppendError> {
@@ -191,16 +194,17 @@ impl Storage {
         Arc::strong_count(&self.waiting) > 1
     }
 
-    /// Keeps the error for [`Storage::take_refused`] if the log was full or could not create a segment. Other errors
-    /// are ignored.
+    /// Keeps the error for [`Storage::take_refused`] if the log was full or could not create a
+    /// segment. Other errors are ignored.
     pub(crate) fn note_refused(&self, error: &AppendError) {
         if matches!(error, AppendError::Full(_) | AppendError::NoSegment(_)) {
             *self.refused.lock() = Some(error.to_string());
         }
     }
 
-    /// Returns the error if the log must be reopened. Otherwise keeps it for [`Storage::take_refused`], because an
-    /// operator must act. Ignores it if the log only lacks the requested position.
+    /// Returns the error if the log must be reopened. Otherwise keeps it for
+    /// [`Storage::take_refused`], because an operator must act. Ignores it if the log only lacks
+    /// the requested position.
     fn note_change_error(&self, error: ChangeError) -> Result<(), StorageError> {
         match error {
             ChangeError::Poisoned(_) | ChangeError::Closed => return Err(error.into()),
@@ -342,8 +346,8 @@ impl Storage {
         }
     }
 
-    /// Writes a chunk of a checkpoint. False if it does not continue the previous one, makes the checkpoint too
-    /// large, or cannot be written.
+    /// Writes a chunk of a checkpoint. False if it does not continue the previous one, makes the
+    /// checkpoint too large, or cannot be written.
     fn write_chunk(&self, chunk: &SnapshotChunk) -> Result<bool, ChangeError> {
         let mut received = self.received_checkpoint.lock();
         if chunk.offset == 0 {
@@ -467,8 +471,8 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// Whether the next part of this stream starts at this position, and the segment was not truncated or trimmed
-    /// since.
+    /// Whether the next part of this stream starts at this position, and the segment was not
+    /// truncated or trimmed since.
     fn continues_at(&self, stream: u64, from: LogPosition) -> bool {
         let at = self.ahead.as_ref().map_or(self.reader.place(), |(before, _)| *before);
         self.stream == stream && at == from && self.reader.is_current()

@@ -100,7 +100,8 @@ pub(super) struct Watcher {
     links: BTreeMap<NodeId, Flap>,
     degraded: Flap,
     refusing: Flap,
-    /// Why the log refused records. `None` as soon as a record becomes durable again, or there is room.
+    /// Why the log refused records. `None` as soon as a record becomes durable again, or there is
+    /// room.
     refused: Option<String>,
     refused_ms: u64,
     followers: BTreeMap<NodeId, FollowerStatus>,
@@ -191,7 +192,8 @@ impl Watcher {
         self.emit(event);
     }
 
-    /// This leader asks another node to take over. It repeats that until another one leads, which is reported once.
+    /// This leader asks another node to take over. It repeats that until another one leads, which
+    /// is reported once.
     pub(super) fn handle_handover(&mut self, to: NodeId, now_ms: u64) {
         let is_again = |asked_ms: u64| now_ms < asked_ms + HANDS_OVER_AGAIN_MS;
         if !self.handed_over_ms.replace(now_ms).is_some_and(is_again) {
@@ -250,7 +252,8 @@ impl Watcher {
         self.emit(Event::new(EventKind::SegmentMended).number("segment", segment));
     }
 
-    /// Whether [`Watcher::handle_damaged`] is due. If so, it is due again only after the check interval.
+    /// Whether [`Watcher::handle_damaged`] is due. If so, it is due again only after the check
+    /// interval.
     pub(super) fn is_damage_check_due(&mut self, now_ms: u64) -> bool {
         let is_due = now_ms >= self.damage_check_ms;
         if is_due {
@@ -280,8 +283,8 @@ impl Watcher {
         (self.refused, self.refused_ms) = (Some(reason), now_ms);
     }
 
-    /// The log has room for more records. It may get none while the node is not ready, so the refusal is forgotten
-    /// unless it is repeated.
+    /// The log has room for more records. It may get none while the node is not ready, so the
+    /// refusal is forgotten unless it is repeated.
     pub(super) fn handle_room(&mut self, now_ms: u64) {
         self.refused.take_if(|_| now_ms >= self.refused_ms + REFUSED_MS);
     }
@@ -402,8 +405,8 @@ impl Watcher {
         self.election_failure.as_deref()
     }
 
-    /// Reports a lost leader, and when it is heard again. A new leader may not have sent a heartbeat yet, so its
-    /// silence counts from when the node began to follow it.
+    /// Reports a lost leader, and when it is heard again. A new leader may not have sent a
+    /// heartbeat yet, so its silence counts from when the node began to follow it.
     fn check_leader(&mut self, status: &NodeStatus, now_ms: u64) {
         let heard_ms = if status.role == RoleKind::Leader { Some(0) } else { status.heard_ms };
         self.led_ms = self.led_ms.max(heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms)));
@@ -466,7 +469,8 @@ impl Watcher {
 
     fn check_followers(&mut self, status: &NodeStatus) {
         for (&node, is) in &status.followers {
-            // A new follower counts as in service, with all records that it needs. So only a problem causes an event.
+            // A new follower counts as in service, with all records that it needs. So only a
+            // problem causes an event.
             let was = self.followers.get(&node);
             let was_retained = was.is_none_or(|was| was.retained);
             match (was.is_none_or(|was| was.in_service), is.in_service) {
@@ -482,8 +486,8 @@ impl Watcher {
     }
 }
 
-/// The reason as text, for events and for the operator who requested the promotion. `absent`: members that are not
-/// connected.
+/// The reason as text, for events and for the operator who requested the promotion. `absent`:
+/// members that are not connected.
 fn text_of(reason: Reason, absent: &[NodeId]) -> String {
     match reason {
         Reason::TooFewPromises if absent.is_empty() => {

@@ -1,9 +1,11 @@
 //! The events of a server: their names, levels, texts and fields.
 //!
-//! Names, levels and fields are an interface for operators and their scripts: a name never changes its meaning.
+//! Names, levels and fields are an interface for operators and their scripts: a name never changes
+//! its meaning.
 //!
 //! Invariants
-//!  E1. Every kind has one name, and the places of the kinds have no gap.    test `every_kind_is_there_once`
+//!  E1. Every kind has one name, and the places of the kinds have no gap.
+//!      test `every_kind_is_there_once`
 //!
 //! Units: the last word of a field, `_ms` or `_bytes`. LSNs, epochs and segments are numbers.
 
@@ -39,8 +41,9 @@ impl Level {
     }
 }
 
-/// Declares the kinds in the order of the manual: the place of each one in the order of [`EventKind`], its level, name and text.
-/// Names, levels and places of released kinds stay. A new kind gets the next place.
+/// Declares the kinds in the order of the manual: the place of each one in the order of
+/// [`EventKind`], its level, name and text. Names, levels and places of released kinds stay. A new
+/// kind gets the next place.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $at:literal => $kind:ident: $level:ident, $name:literal, $text:literal;)*) => {
         /// The kind of an event. Each variant lists its fields.
@@ -60,12 +63,12 @@ kinds! {
     52 => Starting: Info, "starting", "the server opens its log";
     /// The log is open, and needed no recovery. `end_lsn`, `segments`, `backend`.
     0 => Opened: Info, "opened", "the log is open";
-    /// The log is open. Recovery removed a torn tail, which was never acknowledged. `verdict`, and the
-    /// fields of `Opened`.
+    /// The log is open. Recovery removed a torn tail, which was never acknowledged. `verdict`, and
+    /// the fields of `Opened`.
     1 => OpenedTorn: Warn, "opened_torn", "the log is open; a torn tail was removed";
-    /// The log is open without records that were durable: they are damaged or lost. Recovery removed them
-    /// and everything after them, and kept every byte beside the log. `verdict`, and the fields of
-    /// `Opened`.
+    /// The log is open without records that were durable: they are damaged or lost. Recovery
+    /// removed them and everything after them, and kept every byte beside the log. `verdict`, and
+    /// the fields of `Opened`.
     2 => OpenedDamaged: Error, "opened_damaged", "the log is open without its damaged records";
     /// Both addresses are bound. The log is open, or the node waits for it. `node`, `quic`, `http`.
     3 => Serving: Info, "serving", "listening for clients and other nodes";
@@ -82,17 +85,18 @@ kinds! {
     8 => Stands: Info, "stands", "this node started an election";
     /// This node did not become the leader. `epoch`, `reason`.
     9 => PromotionFailed: Warn, "promotion_failed", "this node did not become the leader";
-    /// This node became the leader. `epoch`; after another leader also `leaderless_ms`, the time without a
-    /// leader as far as this node knows.
+    /// This node became the leader. `epoch`; after another leader also `leaderless_ms`, the time
+    /// without a leader as far as this node knows.
     10 => Leads: Info, "leads", "this node is the leader";
-    /// This leader asks another node to lead, because its own disk is full or much slower than theirs. `node`.
+    /// This leader asks another node to lead, because its own disk is full or much slower than
+    /// theirs. `node`.
     11 => HandsOver: Warn, "hands_over", "the disk is full or slow: asking another node to lead";
     /// This node stopped leading. `epoch`.
     12 => LeadershipLost: Warn, "leadership_lost", "this node stopped leading";
     /// No node has led for 10 s. `reason`: why, and the next step.
     53 => NoLeader: Error, "no_leader", "no node leads: nothing can be appended";
-    /// This node cannot get an epoch, and so cannot become the leader: the register of epochs does not
-    /// answer, is full, or belongs to another cluster. `reason`.
+    /// This node cannot get an epoch, and so cannot become the leader: the register of epochs does
+    /// not answer, is full, or belongs to another cluster. `reason`.
     13 => RegisterSilent: Warn, "register_silent",
         "the epoch register does not answer: no node can get a new epoch from it";
     /// The register of epochs answers again.
@@ -103,11 +107,12 @@ kinds! {
     16 => LeaderLost: Warn, "leader_lost", "no heartbeats from the leader";
     /// The heartbeats of the leader arrive again. `node`.
     17 => LeaderHeard: Info, "leader_heard", "heartbeats from the leader arrive again";
-    /// This node voted for another one: it accepts no other leader in this epoch, and no lower epoch.
+    /// This node voted for another one: it accepts no other leader in this epoch, and no lower
+    /// epoch.
     /// `node`, `epoch`.
     18 => Promised: Info, "promised", "this node promised an epoch to another node";
-    /// The leader acknowledges `quorum` and `all` at `local`. `reason`; `changes` if the state changed
-    /// several times since the last event.
+    /// The leader acknowledges `quorum` and `all` at `local`. `reason`; `changes` if the state
+    /// changed several times since the last event.
     19 => DegradedBegan: Warn, "degraded_began",
         "appends are acknowledged below the requested level";
     /// The leader acknowledges appends at their own level again. `changes`.
@@ -122,11 +127,12 @@ kinds! {
     /// Retention no longer waits for a follower, which must replace its log. `node`.
     23 => FollowerLetGo: Warn, "follower_let_go",
         "retention no longer waits for this follower: it must replace its log";
-    /// A peer needs records that this node has trimmed, and cannot replace its log from here. `node`.
+    /// A peer needs records that this node has trimmed, and cannot replace its log from here.
+    /// `node`.
     24 => PeerTooFarBehind: Warn, "peer_too_far_behind",
         "the peer needs records that are trimmed here";
-    /// A peer's directory is an older copy of itself, for example after a restore from a backup. It does not count for
-    /// a quorum before it has all records again. `node`.
+    /// A peer's directory is an older copy of itself, for example after a restore from a backup. It
+    /// does not count for a quorum before it has all records again. `node`.
     25 => PeerCameWithLess: Error, "peer_came_with_less",
         "the directory of the peer is an older copy of itself: it counts when it has all records again";
     /// A peer violated the protocol. `node`.
@@ -137,52 +143,56 @@ kinds! {
     /// A node was refused: the log has streams, which its version does not know. `node`.
     67 => PeerTooOld: Error, "peer_too_old",
         "the log has streams, which the version of the peer does not know: upgrade it";
-    /// Two servers have the same number. The one whose directory counts stays connected, the other one is refused. On
-    /// the refused one: `address` of the other one, `refused_by`. On other nodes: `node`, `address` of the refused one,
-    /// and `connected`: the address of the other one.
+    /// Two servers have the same number. The one whose directory counts stays connected, the other
+    /// one is refused. On the refused one: `address` of the other one, `refused_by`. On other
+    /// nodes: `node`, `address` of the refused one, and `connected`: the address of the other one.
     54 => NodeIdTaken: Error, "node_id_taken",
         "two servers have the same node_id: the second one is refused";
-    /// A setting that should be the same on all nodes differs: with other limits, records that one leader accepts are
-    /// refused by the next. `node`, `setting`, `own`, `theirs`: the values here and on that node.
+    /// A setting that should be the same on all nodes differs: with other limits, records that one
+    /// leader accepts are refused by the next. `node`, `setting`, `own`, `theirs`: the values here
+    /// and on that node.
     55 => SettingsDiffer: Warn, "settings_differ",
         "a setting should be the same on all nodes, but differs";
-    /// The clock of a node differs from that of most nodes by more than 10 s. Records are dated by the clock of most
-    /// nodes. `node`, and `ahead_ms` or `behind_ms`.
+    /// The clock of a node differs from that of most nodes by more than 10 s. Records are dated by
+    /// the clock of most nodes. `node`, and `ahead_ms` or `behind_ms`.
     56 => ClockDiffers: Warn, "clock_differs",
         "the clock of a node differs from that of most nodes: check its time service";
-    /// The newest record is dated ahead of now, because a clock was wrong. New records get the same date until then.
-    /// `ahead_ms`.
+    /// The newest record is dated ahead of now, because a clock was wrong. New records get the same
+    /// date until then. `ahead_ms`.
     57 => DatesAhead: Warn, "dates_ahead",
         "the newest record is dated ahead of now: new records get the same date until then";
     /// The other nodes continued without this directory, in another lineage. The server renamed it.
     /// `directory`: its new name.
     28 => SetAside: Warn, "set_aside",
         "the other nodes continued without this directory: it was renamed";
-    /// Operators continued this log in another lineage, so this node no longer leads, votes or acknowledges.
-    /// `reason`: also the ways out.
+    /// Operators continued this log in another lineage, so this node no longer leads, votes or
+    /// acknowledges. `reason`: also the ways out.
     58 => LineageStopped: Error, "lineage_stopped",
         "another cluster continues this log: this node has stopped";
     /// The lineage of this node may continue, because an operator gave up the other one.
     59 => LineageResumed: Info, "lineage_resumed",
         "the other cluster was given up: this node continues";
-    /// A connection to a peer is open. `node`; `changes` if it changed several times since the last event.
+    /// A connection to a peer is open. `node`; `changes` if it changed several times since the last
+    /// event.
     29 => Connected: Info, "connected", "connected to a peer";
     /// A connection to a peer has closed. `node`, `changes`.
     30 => ConnectionLost: Warn, "connection_lost", "lost the connection to a peer";
-    /// Three attempts to reach a peer failed in a row, or one failed for a new reason. `node`, `reason`.
+    /// Three attempts to reach a peer failed in a row, or one failed for a new reason. `node`,
+    /// `reason`.
     31 => PeerUnreachable: Warn, "peer_unreachable", "cannot reach a peer";
     /// The log was truncated: it had records that the leader does not have. `first_lsn`, `end_lsn`
     /// (half-open), `fork`: the file with these records.
     32 => SuffixCut: Warn, "suffix_cut", "removed records that the leader does not have";
-    /// The log was replaced, and starts where the leader's does, with the leader's checkpoint. `state_lsn`;
-    /// if the old log had other records, also the fields of `SuffixCut`.
+    /// The log was replaced, and starts where the leader's does, with the leader's checkpoint.
+    /// `state_lsn`; if the old log had other records, also the fields of `SuffixCut`.
     33 => LogBegunAnew: Warn, "log_begun_anew",
         "replaced the log: it now starts where the leader's does";
-    /// Old records were deleted from this node's disk. `first_lsn`, `end_lsn` (half-open), `first_time`, `last_time`: when
-    /// the first and the last of them were appended, in UTC; `reason`: the setting that caused it.
+    /// Old records were deleted from this node's disk. `first_lsn`, `end_lsn` (half-open),
+    /// `first_time`, `last_time`: when the first and the last of them were appended, in UTC;
+    /// `reason`: the setting that caused it.
     60 => RecordsDropped: Info, "records_dropped", "old records were deleted";
-    /// This leader removes no stream or record by age, because the log was restored, rolled back, or continued in a new
-    /// cluster.
+    /// This leader removes no stream or record by age, because the log was restored, rolled back,
+    /// or continued in a new cluster.
     68 => ExpiryPaused: Warn, "expiry_paused",
         "streams do not expire, as after each restore or rollback: `cairnlog stream resume-expiry` resumes it";
     /// The backup cannot be written or read. The server keeps trying. `reason`.
@@ -193,42 +203,45 @@ kinds! {
     34 => SegmentDamaged: Error, "segment_damaged", "a segment is damaged beyond its parity";
     /// A segment was repaired with data from a peer. `segment`.
     35 => SegmentMended: Info, "segment_mended", "a segment was repaired from a peer";
-    /// Records that were durable here are damaged or lost. The node does not count for a quorum until it
-    /// has them again. `lsn`: all of them are below it.
+    /// Records that were durable here are damaged or lost. The node does not count for a quorum
+    /// until it has them again. `lsn`: all of them are below it.
     36 => RecordsMissing: Error, "records_missing", "records that were durable are damaged or lost";
     /// The node has the lost records again, and counts for a quorum.
     37 => RecordsRefilled: Info, "records_refilled", "the damaged or lost records are restored";
     /// Damaged blocks were repaired from parity. `blocks`.
     38 => BlocksMended: Warn, "blocks_mended", "damaged blocks were repaired from parity";
-    /// Replicas have different records in a sealed segment. `segment`, `node`: the replica that differs
-    /// from the majority, if known.
+    /// Replicas have different records in a sealed segment. `segment`, `node`: the replica that
+    /// differs from the majority, if known.
     39 => DigestsDiffer: Error, "digests_differ", "replicas have different records in a segment";
     /// The disk does not answer, so nothing becomes durable. `stalled_ms`.
     40 => DiskStalled: Error, "disk_stalled", "the disk does not answer";
     /// The disk answers again. `stalled_ms`.
     41 => DiskAnswers: Info, "disk_answers", "the disk answers again";
-    /// The log refuses records, for example on a full disk. It accepts them again by itself, without a
-    /// restart. `reason`; `changes` if the state changed several times since the last event.
+    /// The log refuses records, for example on a full disk. It accepts them again by itself,
+    /// without a restart. `reason`; `changes` if the state changed several times since the last
+    /// event.
     42 => StorageRefuses: Error, "storage_refuses", "records cannot be stored at the moment";
     /// The log accepts records again. `changes`.
     43 => StorageTakes: Info, "storage_takes", "records are stored again";
     /// The server uses new certificates, without a restart.
     44 => CertificatesRenewed: Info, "certificates_renewed", "new certificates are in use";
-    /// The certificate files have changed, but are not valid. The server keeps the old certificates. `reason`.
+    /// The certificate files have changed, but are not valid. The server keeps the old
+    /// certificates. `reason`.
     45 => CertificatesUnusable: Error, "certificates_unusable",
         "the new certificates are not valid: the old ones stay in use";
-    /// A certificate ends within 30 days. Repeated once a day. `certificate`: `own`, `authority`, or `node-N` for a
-    /// connected node; `days`.
+    /// A certificate ends within 30 days. Repeated once a day. `certificate`: `own`, `authority`,
+    /// or `node-N` for a connected node; `days`.
     63 => CertificateEnds: Warn, "certificate_ends", "a certificate ends soon: replace its files";
-    /// A certificate has ended, or is not valid yet. Unless it is the authority's, new connections with it fail.
-    /// Repeated once a day. `certificate`, `reason`.
+    /// A certificate has ended, or is not valid yet. Unless it is the authority's, new connections
+    /// with it fail. Repeated once a day. `certificate`, `reason`.
     64 => CertificateInvalid: Error, "certificate_invalid",
         "a certificate is not valid today: replace its files";
     /// The server was asked to stop. It answers the requests in flight, and syncs the log.
     65 => Stopping: Info, "stopping", "finishing requests and syncing the log";
     /// The log is synced and closed, and the server ends. `end_lsn`, if the log was open.
     66 => Stopped: Info, "stopped", "the log is closed, and the server ends";
-    /// The server cannot continue, for example after a failed write, which poisons the log. `reason`.
+    /// The server cannot continue, for example after a failed write, which poisons the log.
+    /// `reason`.
     46 => Failed: Error, "failed", "the server cannot continue";
     /// A log of this server has failed, or cannot be opened. The other logs go on. `log`, `reason`.
     69 => LogClosed: Error, "log_closed", "one log is closed, the others go on";
@@ -238,7 +251,8 @@ kinds! {
     48 => ClientGone: Debug, "client_gone", "a client disconnected";
     /// The server refused a client, because its memory for clients is used up. `address`.
     49 => ClientRefused: Debug, "client_refused", "a client was refused: no memory is left for it";
-    /// The server disconnected a client that held memory which others needed, and was idle. `address`.
+    /// The server disconnected a client that held memory which others needed, and was idle.
+    /// `address`.
     50 => ClientCutOff: Warn, "client_cut_off",
         "an idle client was disconnected: it held memory that others needed";
     /// Events were not read in time, and are missing here. `events`: their number.
@@ -293,7 +307,8 @@ pub enum Value {
 }
 
 impl fmt::Display for Value {
-    /// Always one line. A text with characters other than letters, digits and `._:/-,[]` is quoted and escaped.
+    /// Always one line. A text with characters other than letters, digits and `._:/-,[]` is quoted
+    /// and escaped.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._:/-,[]".contains(c);
         match self {
@@ -348,7 +363,8 @@ impl Event {
         self.number("epoch", epoch.get())
     }
 
-    /// Adds the range of removed records and the fork file with them. Adds nothing if the range is empty.
+    /// Adds the range of removed records and the fork file with them. Adds nothing if the range is
+    /// empty.
     #[must_use]
     pub fn given_up(self, lsns: &LsnRange, fork: Option<&str>) -> Event {
         if lsns.is_empty() {

@@ -1,7 +1,7 @@
 //! Events of a server, for its operator.
 //!
-//! [`kind`] defines names, levels and fields, which are an interface. [`queue`] passes events to the thread
-//! that prints them. `driver::watcher` emits most of them.
+//! [`kind`] defines names, levels and fields, which are an interface. [`queue`] passes events to
+//! the thread that prints them. `driver::watcher` emits most of them.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -24,7 +24,8 @@ pub fn utc(time_ms: u64) -> String {
     let (seconds, ms) = (time_ms / 1000, time_ms % 1000);
     let (days, of_day) = (seconds / 86400, seconds % 86400);
     let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
-    // Count years from March, so that a leap day is the last day of its year. 400 years have 146,097 days.
+    // Count years from March, so that a leap day is the last day of its year. 400 years have
+    // 146,097 days.
     let days = days + 719_468;
     let (era, of_era) = (days / 146_097, days % 146_097);
     let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;

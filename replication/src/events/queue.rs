@@ -1,11 +1,13 @@
-//! A bounded queue between a server and the thread that prints its events, and the counters of all events.
+//! A bounded queue between a server and the thread that prints its events, and the counters of all
+//! events.
 //!
-//! The server never waits for the queue. If it is full, new events are lost, and an `events_lost` event
-//! takes their place.
+//! The server never waits for the queue. If it is full, new events are lost, and an `events_lost`
+//! event takes their place.
 //!
 //! Invariants
 //!  Q1. Events keep their order. Where events are missing, their number is reported.
-//!                                                               test `a_slow_reader_learns_how_many_it_missed`
+//!                                                               test
+//!                                                               `a_slow_reader_learns_how_many_it_missed`
 //!  Q2. Every event is counted, even if no thread reads it.      test `everything_is_counted`
 //!
 //! Bounds: the maximum number of events is set when the queue is made.
@@ -58,7 +60,8 @@ impl Queue {
     }
 }
 
-/// Makes a queue for up to `events_max` events (at least 2) of the level `least` or a more severe one.
+/// Makes a queue for up to `events_max` events (at least 2) of the level `least` or a more severe
+/// one.
 #[must_use]
 pub fn queue(events_max: usize, least: Level) -> (EventSender, EventReceiver) {
     let (state, changed) = (Mutex::default(), Condvar::new());
@@ -66,7 +69,8 @@ pub fn queue(events_max: usize, least: Level) -> (EventSender, EventReceiver) {
     (EventSender(Arc::new(Sending(Arc::clone(&queue)))), EventReceiver(queue))
 }
 
-/// The sending end, for a server; see [`ServerConfig::events`](crate::server::ServerConfig::events).
+/// The sending end, for a server; see
+/// [`ServerConfig::events`](crate::server::ServerConfig::events).
 #[derive(Clone, Debug)]
 pub struct EventSender(Arc<Sending>);
 
@@ -81,8 +85,8 @@ impl Drop for Sending {
 }
 
 impl EventSender {
-    /// Adds an event to the queue. Drops it if the queue is full or closed, or if the event is less severe than the
-    /// queue's level. Never waits.
+    /// Adds an event to the queue. Drops it if the queue is full or closed, or if the event is less
+    /// severe than the queue's level. Never waits.
     pub fn send(&self, event: Event) {
         let queue = &self.0.0;
         if event.kind.level() > queue.least {
@@ -115,8 +119,9 @@ impl EventSender {
 pub struct EventReceiver(Arc<Queue>);
 
 impl EventReceiver {
-    /// Waits for the next event. Call it on a thread of its own, because it blocks. Returns `None` when the
-    /// queue is empty and every sender is dropped, or one has [closed](EventSender::close) the queue.
+    /// Waits for the next event. Call it on a thread of its own, because it blocks. Returns `None`
+    /// when the queue is empty and every sender is dropped, or one has [closed](EventSender::close)
+    /// the queue.
     #[must_use]
     pub fn recv(&self) -> Option<Entry> {
         let mut state = self.0.state.lock();

@@ -2,7 +2,8 @@
 //!
 //! Invariants
 //!  N1. A stream is missing only if each log that can have it says so.
-//!  N2. An append stays with its log until that has refused it for good.  test `one_append_reaches_one_log` in tests/logs.rs
+//!  N2. An append stays with its log until that has refused it for good.
+//!      test `one_append_reaches_one_log` in tests/logs.rs
 //!
 //! Without a list of logs, every call goes to log 1 at once.
 
@@ -165,7 +166,8 @@ impl NodeStreams {
     }
 }
 
-/// Begins with the log that has the stream as far as this node knows, else with the newest that can have it.
+/// Begins with the log that has the stream as far as this node knows, else with the newest that can
+/// have it.
 fn way_to<'a>(stream: &'a str, process: &Process) -> Way<'a> {
     let logs = process.logs.list().logs_with(stream);
     let has_stream =

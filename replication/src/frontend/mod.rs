@@ -1,19 +1,23 @@
-//! The streams of a cluster for a program in the process of a node, such as its HTTP server. `by_name` finds the log that has one.
+//! The streams of a cluster for a program in the process of a node, such as its HTTP server.
+//! `by_name` finds the log that has one.
 //!
-//! Every node answers. It uses its own log where it can: appends and questions if it leads, reads if it has the records. All else
-//! goes to the other nodes.
+//! Every node answers. It uses its own log where it can: appends and questions if it leads, reads
+//! if it has the records. All else goes to the other nodes.
 //!
 //! Invariants
 //!  H1. A read has every record that was acknowledged at `quorum` before it began, on any node.
-//!                                                        test `every_node_has_what_was_acknowledged` in tests/node_streams.rs
-//!  H2. A reader that waits is woken by records of its own stream only.                                     see `node::watch`
-//!  H3. A node that stops finishes what it has begun, and begins nothing new.       test `a_stopping_node_finishes_appends`
+//!                                                        test
+//!                                                        `every_node_has_what_was_acknowledged` in
+//!                                                        tests/node_streams.rs
+//!  H2. A reader that waits is woken by records of its own stream only. see `node::watch`
+//!  H3. A node that stops finishes what it has begun, and begins nothing new.
+//!      test `a_stopping_node_finishes_appends`
 //!  H4. Whatever takes a `StreamInfo` is about that stream, never about a later one of its name,
 //!      and is refused only because of committed records.
 //!          test `a_description_stays_with_its_stream` in tests/node_streams/responses.rs
 //!
-//! Bounds: one question to the leader at a time, for all reads that wait, and [`READS_MAX`] reads of the log, which have a batch
-//! in memory each. Nothing takes longer than [`LONGEST`].
+//! Bounds: one question to the leader at a time, for all reads that wait, and [`READS_MAX`] reads
+//! of the log, which have a batch in memory each. Nothing takes longer than [`LONGEST`].
 
 mod by_name;
 mod folder;
@@ -156,8 +160,8 @@ impl NodeStreams {
         self.0.node.upgrade().filter(running).ok_or_else(stopping)
     }
 
-    /// A mark of a log's lineage, for readers that keep an LSN: after a `rollback` or `restore`, the log may have another
-    /// record there. 0 for a node without a log.
+    /// A mark of a log's lineage, for readers that keep an LSN: after a `rollback` or `restore`,
+    /// the log may have another record there. 0 for a node without a log.
     #[must_use]
     pub fn lineage(&self, log: u32) -> u32 {
         let Ok(of_log) = self.of(log) else { return 0 };
@@ -300,7 +304,8 @@ impl NodeStreams {
         node.client().look_at_stream(stream, kind).await
     }
 
-    /// How far the leader has committed. It also learns how a stream is used. One question serves all reads that wait.
+    /// How far the leader has committed. It also learns how a stream is used. One question serves
+    /// all reads that wait.
     async fn committed(
         &self,
         node: &Arc<Node>,
@@ -327,10 +332,12 @@ impl NodeStreams {
         answer
     }
 
-    /// Reads committed records from a sequence number on, and adds them to `all` until `add` breaks.
+    /// Reads committed records from a sequence number on, and adds them to `all` until `add`
+    /// breaks.
     ///
     /// # Errors
-    /// [`ClientError::Stream`] if the stream or the record is gone; retryable if the log cannot be read.
+    /// [`ClientError::Stream`] if the stream or the record is gone; retryable if the log cannot be
+    /// read.
     pub async fn read<T: Send + 'static>(
         &self,
         info: &StreamInfo,
@@ -342,8 +349,8 @@ impl NodeStreams {
         Ok((all, part))
     }
 
-    /// Like [`NodeStreams::read`], for a read in several steps: each one continues with what the last one returned, and need not
-    /// find its place again.
+    /// Like [`NodeStreams::read`], for a read in several steps: each one continues with what the
+    /// last one returned, and need not find its place again.
     ///
     /// # Errors
     /// The same.
@@ -439,8 +446,8 @@ impl NodeStreams {
         look_up(log, info, move |streams, name| streams.lsn_before(name, sequence)).await
     }
 
-    /// The number of the first record that was appended at or after this time, in milliseconds since 1970. The end of the
-    /// stream in `info` if that has none.
+    /// The number of the first record that was appended at or after this time, in milliseconds
+    /// since 1970. The end of the stream in `info` if that has none.
     ///
     /// # Errors
     /// As for [`NodeStreams::read`].
@@ -474,7 +481,8 @@ impl NodeStreams {
         self.of(info.log).as_ref().unwrap_or(self).0.watches.watch(info)
     }
 
-    /// The status of the leader as JSON, from that node. `None` if this node leads, or knows no leader.
+    /// The status of the leader as JSON, from that node. `None` if this node leads, or knows no
+    /// leader.
     ///
     /// # Errors
     /// The leader does not answer.
@@ -559,7 +567,8 @@ fn tell_committed(log: &Log, Committed { node, epoch, lsn }: Committed) {
     }
 }
 
-/// Learns of commits from the leader as long as readers wait. Its heartbeats would come up to 40 ms later.
+/// Learns of commits from the leader as long as readers wait. Its heartbeats would come up to 40 ms
+/// later.
 async fn learn_commits(node: Weak<Node>, watches: Arc<StreamWatches>) {
     let mut has_readers = watches.has_readers.subscribe();
     drop(watches);

@@ -1,7 +1,8 @@
 //! Claims for the workers that use this node.
 //!
-//! Invariant K1. Workers that want the same share one question to the leader of each log, and there are [`QUESTIONS_MAX`]: a
-//! connection between nodes has 256 lanes.              test `many_workers_wait_at_a_follower` in tests/node_streams.rs
+//! Invariant K1. Workers that want the same share one question to the leader of each log, and there
+//! are [`QUESTIONS_MAX`]: a connection between nodes has 256 lanes. test
+//! `many_workers_wait_at_a_follower` in tests/node_streams.rs
 
 use std::time::Duration;
 

@@ -1,13 +1,15 @@
 //! Rollback of a stopped log to an earlier record. The later records are kept in a fork.
 //!
-//! The log of a server becomes the first node of a new lineage: other nodes and clients may have the later records, and
-//! must notice that this log continues without them.
+//! The log of a server becomes the first node of a new lineage: other nodes and clients may have
+//! the later records, and must notice that this log continues without them.
 //!
 //! Invariants
-//!  B1. The log is shortened and gets its new lineage in one change. Running the same command again after a crash
-//!      finishes the rest.                                     test `an_interrupted_rollback_is_finished`
+//!  B1. The log is shortened and gets its new lineage in one change. Running the same command again
+//!      after a crash finishes the rest.
+//!      test `an_interrupted_rollback_is_finished`
 //!  B2. The log knows exactly the producers of its remaining records.
-//!                                     test `a_trimmed_log_goes_back_with_its_producers` in tests/producers.rs
+//!                                     test `a_trimmed_log_goes_back_with_its_producers` in
+//!                                     tests/producers.rs
 
 use std::fs::{DirEntry, File};
 use std::io::Read as _;
@@ -32,8 +34,8 @@ use crate::protocol::node_id::NodeId;
 pub struct RolledBack {
     /// The number of the node; `None` if this is not the log of a server.
     pub node: Option<NodeId>,
-    /// The other voting members of the old cluster. They still have the removed records. `None` if an earlier rollback was
-    /// interrupted, and this one finished it: then they are unknown.
+    /// The other voting members of the old cluster. They still have the removed records. `None` if
+    /// an earlier rollback was interrupted, and this one finished it: then they are unknown.
     pub others: Option<Vec<NodeId>>,
     /// The removed records; empty if the log already ended there.
     pub removed: LsnRange,
@@ -41,11 +43,12 @@ pub struct RolledBack {
     pub fork: Option<String>,
 }
 
-/// Removes every record from `lsn` on, committed or not, and keeps it in a fork of any size. The log of a server then
-/// begins a new lineage, as after [`go_on_alone`](super::go_on_alone).
+/// Removes every record from `lsn` on, committed or not, and keeps it in a fork of any size. The
+/// log of a server then begins a new lineage, as after [`go_on_alone`](super::go_on_alone).
 ///
 /// # Errors
-/// [`LineageError`]. After a crash or an error of the system, call it again: it finishes what was begun.
+/// [`LineageError`]. After a crash or an error of the system, call it again: it finishes what was
+/// begun.
 pub fn roll_back(directory: &Path, lsn: Lsn) -> Result<RolledBack, LineageError> {
     let config = config_for(directory);
     let log = match Log::open(directory, config.clone()) {
@@ -66,8 +69,9 @@ fn config_for(directory: &Path) -> Config {
     config
 }
 
-/// Appends what a rollback has removed again: in its place, with its streams, producers and times. Nothing may have been
-/// appended since. Other nodes that have joined a server's log meanwhile are given up.
+/// Appends what a rollback has removed again: in its place, with its streams, producers and times.
+/// Nothing may have been appended since. Other nodes that have joined a server's log meanwhile are
+/// given up.
 ///
 /// # Errors
 /// [`LineageError`]. After a crash, roll back to the same LSN, and call it again for the same fork.
@@ -164,18 +168,20 @@ fn truncate(
         done => return done,
     };
     if ReplicaStreams::are_on(replica) {
-        // Only a checkpoint has the streams of the trimmed records, and their table cannot be cut back.
+        // Only a checkpoint has the streams of the trimmed records, and their table cannot be cut
+        // back.
         return Err(refused);
     }
-    // All checkpoints have later records, and older records were trimmed: only a checkpoint has their producers.
+    // All checkpoints have later records, and older records were trimmed: only a checkpoint has
+    // their producers.
     let table = table_at(replica, lsn).map_err(ChangeError::Unreadable)?.ok_or(refused)?;
     let bytes = encode(&table);
     replica.checkpoint_earlier(lsn, |out| out.write_all(&bytes))?;
     replica.roll_back(lsn, new, cell)
 }
 
-/// If an earlier rollback to `lsn`, the end of the log, was interrupted after the change of the superblock: its fork.
-/// That has the lineage before the change.
+/// If an earlier rollback to `lsn`, the end of the log, was interrupted after the change of the
+/// superblock: its fork. That has the lineage before the change.
 fn interrupted(replica: &Replica, directory: &Path, lsn: Lsn) -> Option<ForkHeader> {
     let own = replica.identity().lineage_id;
     if lineage_file::load(directory).known.contains_key(&own) {

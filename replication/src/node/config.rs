@@ -31,57 +31,66 @@ pub struct ServerConfig {
     pub directory: PathBuf,
     /// The number of this node. Default: 1.
     pub node: NodeId,
-    /// The UDP address on which the server listens for other nodes and for clients. Default: 127.0.0.1:7400.
+    /// The UDP address on which the server listens for other nodes and for clients. Default:
+    /// 127.0.0.1:7400.
     pub listen: SocketAddr,
-    /// The nodes of the cluster, this one included, each with its addresses (`host:port`), which others try in turn. Default:
-    /// empty, a single node. A node that joins later needs the whole list; the others need not know it.
+    /// The nodes of the cluster, this one included, each with its addresses (`host:port`), which
+    /// others try in turn. Default: empty, a single node. A node that joins later needs the whole
+    /// list; the others need not know it.
     pub peers: BTreeMap<NodeId, Vec<String>>,
-    /// Folder with `ca.pem`, `cert.pem` and `key.pem`. The server loads renewed files while it runs. Without a
-    /// folder it accepts connections from this machine only.
+    /// Folder with `ca.pem`, `cert.pem` and `key.pem`. The server loads renewed files while it
+    /// runs. Without a folder it accepts connections from this machine only.
     pub tls_folder: Option<PathBuf>,
-    /// Connections are closed after this time, or up to a quarter earlier, so that peers and clients show valid certificates
-    /// again. Default: one day.
+    /// Connections are closed after this time, or up to a quarter earlier, so that peers and
+    /// clients show valid certificates again. Default: one day.
     pub connection_lifetime: Duration,
-    /// The one of three peers that stores no log and only votes on the leader, so that either of the other two can go on
-    /// alone. Must be the same on all nodes. Default: `None`.
+    /// The one of three peers that stores no log and only votes on the leader, so that either of
+    /// the other two can go on alone. Must be the same on all nodes. Default: `None`.
     pub witness: Option<NodeId>,
-    /// Whether this node follows a cluster that an operator continued without it (see [`lineage`](crate::lineage)): it then
-    /// moves its own directory aside and copies everything from the others. Default: false.
+    /// Whether this node follows a cluster that an operator continued without it (see
+    /// [`lineage`](crate::lineage)): it then moves its own directory aside and copies everything
+    /// from the others. Default: false.
     pub adopts: bool,
     /// Limits of the log. Default: [`Config::default`].
     pub engine: Config,
-    /// The time between two heartbeats of the leader. With automatic coordination a follower campaigns after 5.6 missed
-    /// intervals. Default: 40 ms.
+    /// The time between two heartbeats of the leader. With automatic coordination a follower
+    /// campaigns after 5.6 missed intervals. Default: 40 ms.
     pub heartbeat_interval: Duration,
-    /// If no append was committed for this long, the leader acknowledges at [`Ack::Local`](crate::Ack::Local) and says so in
-    /// each answer, until a quorum has caught up. Default: `None`, to wait for the quorum.
+    /// If no append was committed for this long, the leader acknowledges at
+    /// [`Ack::Local`](crate::Ack::Local) and says so in each answer, until a quorum has caught up.
+    /// Default: `None`, to wait for the quorum.
     pub degrade_after: Option<Duration>,
-    /// Retention keeps at most this many bytes of segments for followers that still need them. Default: 1 GiB.
+    /// Retention keeps at most this many bytes of segments for followers that still need them.
+    /// Default: 1 GiB.
     pub retain_for_followers_bytes: u64,
     /// The most bytes in flight to one follower. At least 64 KiB. Default: 16 MiB.
     pub window_bytes: u64,
-    /// The most memory for requests and answers of all clients together; at least 10 times the longest record. Beyond it
-    /// clients wait, and the server refuses more than `client_memory_bytes` / 298 KiB of them. Default: 320 MiB.
+    /// The most memory for requests and answers of all clients together; at least 10 times the
+    /// longest record. Beyond it clients wait, and the server refuses more than
+    /// `client_memory_bytes` / 298 KiB of them. Default: 320 MiB.
     pub client_memory_bytes: u64,
     /// The bandwidth of the network, which sizes the windows of connections. Default: 125 MB/s.
     pub bandwidth_bytes_per_second: u64,
-    /// The longest round trip to another node, from which the time limits of elections follow. Default: 20 ms.
+    /// The longest round trip to another node, from which the time limits of elections follow.
+    /// Default: 20 ms.
     pub round_trip: Duration,
     /// Whether the kernel gets many packets at once (generic segmentation offload). Default: true.
     pub gso: bool,
-    /// Where the leader copies the log all the time. Must be the same on all nodes. Retention waits for the copy, as for a
-    /// follower. Default: `None`.
+    /// Where the leader copies the log all the time. Must be the same on all nodes. Retention waits
+    /// for the copy, as for a follower. Default: `None`.
     pub backup: Option<BackupUrl>,
     /// Pause between two copies of the end of the log. Default: 2 s.
     pub backup_interval: Duration,
     /// Who decides which node leads. Default: [`Coordination::Manual`].
     pub coordination: Coordination,
-    /// Receives the events of this server, made by [`events::queue::queue`](crate::events::queue::queue). Default: `None`,
-    /// events are only counted.
+    /// Receives the events of this server, made by
+    /// [`events::queue::queue`](crate::events::queue::queue). Default: `None`, events are only
+    /// counted.
     pub events: Option<EventSender>,
     /// The commit that the program was built from, for the status. Default: `None`.
     pub build_commit: Option<String>,
-    /// With several logs, a node that should lead one gets it when it has had all records for this long.
+    /// With several logs, a node that should lead one gets it when it has had all records for this
+    /// long.
     pub(crate) spreads_after: Duration,
 }
 
@@ -163,7 +172,8 @@ impl ServerConfig {
         self.witness == Some(self.node)
     }
 
-    /// Checks the settings against each other, and the certificates, but not the memory for clients.
+    /// Checks the settings against each other, and the certificates, but not the memory for
+    /// clients.
     pub(crate) fn check_node(&self) -> Result<(), ServerError> {
         let refused = |text: String| Err(ServerError::Config(text));
         if self.window_bytes < WINDOW_BYTES_MIN {
@@ -230,7 +240,8 @@ pub enum Coordination {
     /// An operator, with [`Client::promote`](crate::Client::promote).
     #[default]
     Manual,
-    /// A majority of the nodes. Needs three or more: with two, no majority is left when one is gone.
+    /// A majority of the nodes. Needs three or more: with two, no majority is left when one is
+    /// gone.
     Quorum,
     /// The nodes, with a register outside of the cluster, such as etcd.
     Register(Arc<dyn ConfigStore>),

@@ -96,7 +96,8 @@ impl Node {
         Ok(bytes.filter(|bytes| *bytes > 0 || !status["log_id"].is_null()))
     }
 
-    /// The committed list of logs as the leader has it, and whether that is the newest one. `None` if no leader answers.
+    /// The committed list of logs as the leader has it, and whether that is the newest one. `None`
+    /// if no leader answers.
     pub(crate) async fn newest_logs(self: &Arc<Self>) -> Option<(LogList, bool)> {
         self.check_open().ok()?;
         if let Some(log) = self.log().filter(|log| log.led().is_some()) {

@@ -1,7 +1,8 @@
-//! One replicated log, as this node has it: its storage and event loop, the connections to the other nodes, and the tables of
-//! producers and streams.
+//! One replicated log, as this node has it: its storage and event loop, the connections to the
+//! other nodes, and the tables of producers and streams.
 //!
-//! [`Log`] has four doors. They are the only way to a replicated log, for clients, HTTP and programs in this process alike:
+//! [`Log`] has four doors. They are the only way to a replicated log, for clients, HTTP and
+//! programs in this process alike:
 //!
 //! | door | does |
 //! | --- | --- |
@@ -15,8 +16,8 @@
 //! `server` has what exists once for each process: the endpoint, the clients, and their memory.
 //!
 //! Crash: as for the log of the engine. After a restart the node leads only in a new epoch.
-//! Threads: those of the log and of `driver`. Everything else runs as tasks of the caller's runtime. A runtime
-//! with one thread is fastest, because most tasks only pass data on.
+//! Threads: those of the log and of `driver`. Everything else runs as tasks of the caller's
+//! runtime. A runtime with one thread is fastest, because most tasks only pass data on.
 
 pub(crate) mod append;
 pub(crate) mod config;
@@ -109,7 +110,8 @@ pub(crate) struct Site {
     pub(crate) config: ServerConfig,
     pub(crate) endpoint: Endpoint,
     pub(crate) peers: Arc<Peers>,
-    /// This node's part of the register, with [`Coordination::Quorum`](config::Coordination::Quorum).
+    /// This node's part of the register, with
+    /// [`Coordination::Quorum`](config::Coordination::Quorum).
     pub(crate) control: OnceLock<Arc<QuorumStore>>,
     /// Receives events.
     pub(crate) event_sink: Arc<EventSink>,
@@ -131,8 +133,8 @@ pub(crate) struct Log {
     room: Semaphore,
     /// Answers the appends of clients.
     pub(crate) answers: Answers,
-    /// Locked while an append checks the end of the log and adds its records. A panic under the lock leaves it consistent:
-    /// the records are in the log and in the table, or in neither.
+    /// Locked while an append checks the end of the log and adds its records. A panic under the
+    /// lock leaves it consistent: the records are in the log and in the table, or in neither.
     end: Mutex<LogEnd>,
     /// Notified when an append is settled, or the led epoch changes.
     changed: Notify,

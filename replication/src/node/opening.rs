@@ -1,11 +1,11 @@
-//! How a server gets its log: it opens an existing one, creates one as a single node, or creates one together
-//! with the other nodes.
+//! How a server gets its log: it opens an existing one, creates one as a single node, or creates
+//! one together with the other nodes.
 //!
-//! Owns the way from an empty directory to a replica. `protocol::bootstrap` decides which node chooses the id
-//! of the log.
+//! Owns the way from an empty directory to a replica. `protocol::bootstrap` decides which node
+//! chooses the id of the log.
 //!
-//! Crash: an empty directory, or a log without batches of a cluster that is not formed yet. The next start
-//! continues from there.
+//! Crash: an empty directory, or a log without batches of a cluster that is not formed yet. The
+//! next start continues from there.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -91,7 +91,8 @@ pub(crate) fn free_bytes(directory: &Path) -> u64 {
     disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Opens the log. If there is none, creates it for a single node that `may_begin` it. Returns `None` for others.
+/// Opens the log. If there is none, creates it for a single node that `may_begin` it. Returns
+/// `None` for others.
 pub(crate) async fn open_if_there(
     config: &ServerConfig,
     event_sink: &EventSink,
@@ -128,7 +129,8 @@ async fn open(
 ) -> Result<Storage, ServerError> {
     let (directory, has_peers) = (config.directory.clone(), config.replicas().count() > 1);
     let opened = tokio::task::spawn_blocking(move || {
-        // Damaged records are fetched from the other members, if there are any. New nodes do not have them.
+        // Damaged records are fetched from the other members, if there are any. New nodes do not
+        // have them.
         engine.gives_up_damage = has_peers && others_of(&directory) > 0;
         engine.is_only_copy = !engine.gives_up_damage;
         let (replica, report) = Replica::open(directory, engine)?;
@@ -221,7 +223,8 @@ impl Opening {
         self.create(log_id, lineage_id).await
     }
 
-    /// Waits until the disk has room for a copy of the log. If a disk is not mounted, the directory is on that of log 1.
+    /// Waits until the disk has room for a copy of the log. If a disk is not mounted, the directory
+    /// is on that of log 1.
     async fn wait_for_room(&self) {
         let (site, mut ending) = (&self.node.site, self.node.site.ending.subscribe());
         let others = || site.config.replicas().filter(|node| *node != site.config.node);
@@ -262,8 +265,8 @@ impl Opening {
         *self.node.waits_for.lock() = format!("waiting for {text}");
     }
 
-    /// Asks all other nodes whether one has continued this log in a later lineage. If so, replaces this
-    /// directory by an empty one of that lineage.
+    /// Asks all other nodes whether one has continued this log in a later lineage. If so, replaces
+    /// this directory by an empty one of that lineage.
     async fn adopt(&self, storage: Storage) -> Result<Storage, ServerError> {
         let site = &self.node.site;
         let mine = storage.summary();

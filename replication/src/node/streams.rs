@@ -1,8 +1,9 @@
 //! What appends and reads of streams need besides the log.
 //!
 //! Invariants
-//!  W1. The log gets its first stream only when every other node has said that it knows streams.   `switch_on_streams`
-//!  W2. A log begins a stream, or calls it missing, only if no older log has it.                      `Log::elsewhere`
+//!  W1. The log gets its first stream only when every other node has said that it knows streams.
+//!      `switch_on_streams`
+//!  W2. A log begins a stream, or calls it missing, only if no older log has it. `Log::elsewhere`
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -102,7 +103,8 @@ impl Log {
         self.streams.get().is_some_and(|streams| streams.has(name))
     }
 
-    /// What to answer about a stream that this log lacks: the log that has it, or would begin it. `None` if that is this one.
+    /// What to answer about a stream that this log lacks: the log that has it, or would begin it.
+    /// `None` if that is this one.
     async fn elsewhere(self: &Arc<Self>, name: &str) -> Result<Option<StreamError>, Failure> {
         if !self.has_streams() {
             // A new log gets the list soon. Until then, an older one may have the stream.
@@ -129,7 +131,8 @@ impl Log {
         Ok(has_it.map(|log| StreamError::InLog { name: name.to_owned(), log }))
     }
 
-    /// Prepares the log for an append that may begin streams. Returns why it must not: an older log has one of them.
+    /// Prepares the log for an append that may begin streams. Returns why it must not: an older log
+    /// has one of them.
     pub(super) async fn begin_streams(
         self: &Arc<Self>,
         content: Content<'_>,
@@ -179,7 +182,8 @@ impl Log {
         Err(failure(Outcome::Retryable, Reason::Busy, text))
     }
 
-    /// What a request gets that a stream refuses. A stream that this log lacks may be in another one.
+    /// What a request gets that a stream refuses. A stream that this log lacks may be in another
+    /// one.
     pub(super) async fn refusal_of(
         self: &Arc<Self>,
         error: StreamError,
@@ -211,7 +215,8 @@ impl Log {
         worked.await?.map_err(|error| self.stopped(error))
     }
 
-    /// Checks that all other nodes but one have said that they have this version, which knows `what`.
+    /// Checks that all other nodes but one have said that they have this version, which knows
+    /// `what`.
     pub(crate) fn require_version(
         &self,
         version: u8,

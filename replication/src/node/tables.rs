@@ -1,30 +1,33 @@
 //! The tables of a node: that of producers, and that of streams.
 //!
-//! Owns the task that updates the tables from the log on every node, and saves them in checkpoints. When this node
-//! starts to lead, the task brings a copy of the first one to the end of the log. `numbered` uses that copy for appends.
+//! Owns the task that updates the tables from the log on every node, and saves them in checkpoints.
+//! When this node starts to lead, the task brings a copy of the first one to the end of the log.
+//! `numbered` uses that copy for appends.
 //!
-//! The table contains only committed records, so a truncation does not affect it. The leader's copy reaches the
-//! end of its log, and is dropped when it stops leading.
+//! The table contains only committed records, so a truncation does not affect it. The leader's copy
+//! reaches the end of its log, and is dropped when it stops leading.
 //!
 //! Invariants
 //!  B1. A checkpoint contains only committed records (`Tables::follow_committed`).
-//!  B2. No numbered append is missing in a leader's copy. From `LogEnd::begin` on, no append of an earlier epoch
-//!      is accepted, and earlier ones are durable or refused before the copy is read to the end (test
-//!      `a_new_table_contains_pending_appends`).
+//!  B2. No numbered append is missing in a leader's copy. From `LogEnd::begin` on, no append of an
+//!      earlier epoch is accepted, and earlier ones are durable or refused before the copy is read
+//!      to the end (test `a_new_table_contains_pending_appends`).
 //!
-//! A log with streams has their table in the same checkpoints, in front of that of producers. The engine keeps that table
-//! (`ReplicaStreams`); this task calls it. Upkeep that may read much of the log has a thread of its own (`keep_streams`).
+//! A log with streams has their table in the same checkpoints, in front of that of producers. The
+//! engine keeps that table (`ReplicaStreams`); this task calls it. Upkeep that may read much of the
+//! log has a thread of its own (`keep_streams`).
 //!
-//! A node that installs a snapshot gets the leader's table as a checkpoint. It continues from there when its
-//! log has reached the LSN of the checkpoint.
+//! A node that installs a snapshot gets the leader's table as a checkpoint. It continues from there
+//! when its log has reached the LSN of the checkpoint.
 //!
 //! Crash: the table is read again from an older checkpoint on.
-//! Bounds: a checkpoint has at most about 20 MiB (`producers::table::Limits`). The task takes one for each
-//! [`CHECKPOINT_BYTES`] of the log, which a start then reads again, and spends at most 1/[`CHECKPOINT_SHARE`]
-//! of its time on them. Trimming stops at the older one of two checkpoints. So that a log without new records can drop
-//! all segments but the newest one, one checkpoint is at or after the start of that segment, and another one follows it.
-//! If segments that are due still wait for one of these two, the engine asks for it. The one at the
-//! start of the segment is then rebuilt from the log (`take_earlier_checkpoint`).
+//! Bounds: a checkpoint has at most about 20 MiB (`producers::table::Limits`). The task takes one
+//! for each [`CHECKPOINT_BYTES`] of the log, which a start then reads again, and spends at most
+//! 1/[`CHECKPOINT_SHARE`] of its time on them. Trimming stops at the older one of two checkpoints.
+//! So that a log without new records can drop all segments but the newest one, one checkpoint is at
+//! or after the start of that segment, and another one follows it. If segments that are due still
+//! wait for one of these two, the engine asks for it. The one at the start of the segment is then
+//! rebuilt from the log (`take_earlier_checkpoint`).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -183,8 +186,9 @@ impl Tables {
             replica.log().sync().map(drop).or_else(refused_or_failed)?;
             let mut table = self.producers.clone().expect("`follow_committed` has set it");
             follow(&mut table, replica, replica.log().durable_lsn())?;
-            // The table contains committed records only, and a leader has all of them. If it is ahead of the
-            // log, it came from a node that reported wrong data, and numbered appends stay refused.
+            // The table contains committed records only, and a leader has all of them. If it is
+            // ahead of the log, it came from a node that reported wrong data, and numbered appends
+            // stay refused.
             if table.end_lsn() <= replica.log().end_lsn() {
                 log.end.lock().admit_from_now(Numbering::new(table), replica.log().in_order());
                 log.changed.notify_waiters();
@@ -194,7 +198,8 @@ impl Tables {
         Ok(())
     }
 
-    /// Brings the table of streams up to date, if there are any. Their errors do not stop other appends.
+    /// Brings the table of streams up to date, if there are any. Their errors do not stop other
+    /// appends.
     fn follow_streams(&self, log: &Log) -> Result<(), StreamError> {
         if !log.has_streams() {
             return Ok(());
@@ -217,7 +222,8 @@ impl Tables {
         log.site.peers.require(if has_logs { LOGS_VERSION } else { STREAMS_VERSION });
         streams.follow()?;
         let (list, known) = (streams.logs(), log.site.logs.borrow().clone());
-        // The newest list stays that as long as the log is open. To ask again may wait for the disk.
+        // The newest list stays that as long as the log is open. To ask again may wait for the
+        // disk.
         if list.version == 0 || known != (Arc::clone(&list), true) {
             let now = (list, streams.has_newest_logs());
             if now != known {
@@ -258,11 +264,13 @@ impl Tables {
         self.due_in = self.next_checkpoint(bytes).unwrap_or(Duration::MAX);
     }
 
-    /// Takes a checkpoint of both tables. Does nothing if this node stops leading meanwhile, or no record is committed for
+    /// Takes a checkpoint of both tables. Does nothing if this node stops leading meanwhile, or no
+    /// record is committed for
     /// [`COMMIT_WAIT`]: returns `None`. Otherwise as [`save`].
     fn save_all(&mut self, log: &Log) -> Option<bool> {
         let Some(streams) = log.streams.get() else {
-            // If there are streams, they cannot be read at the moment. A checkpoint without them would lose them.
+            // If there are streams, they cannot be read at the moment. A checkpoint without them
+            // would lose them.
             return (!log.has_streams()).then(|| save(log, None, self.producers.as_ref()));
         };
         let (saved, deadline) = (streams.begin_saving(), Instant::now() + COMMIT_WAIT);
@@ -348,8 +356,8 @@ fn take_earlier_checkpoint(log: &Log, lsn: Lsn) -> Result<bool, StreamError> {
     Ok(true)
 }
 
-/// Removes what the settings of streams say, and keeps their index. After a restore, that reads the whole log: the tables do not
-/// wait for it.
+/// Removes what the settings of streams say, and keeps their index. After a restore, that reads the
+/// whole log: the tables do not wait for it.
 fn keep_streams(log: &Log) -> Result<(), StreamError> {
     let Some(streams) = log.streams.get() else { return Ok(()) };
     let epoch = streams.led();
@@ -370,8 +378,8 @@ fn keep_streams(log: &Log) -> Result<(), StreamError> {
     Ok(())
 }
 
-/// Takes a checkpoint. Returns false if the disk has refused it, for example because it is full. Other errors are ignored: the
-/// next checkpoint replaces this one.
+/// Takes a checkpoint. Returns false if the disk has refused it, for example because it is full.
+/// Other errors are ignored: the next checkpoint replaces this one.
 fn save(log: &Log, streams: Option<&SavedStreams<'_>>, producers: Option<&ProducerTable>) -> bool {
     let Some(table) = producers else { return true };
     let lsn = streams.map_or(Lsn::MAX, SavedStreams::lsn).min(table.end_lsn());

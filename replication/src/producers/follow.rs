@@ -1,4 +1,5 @@
-//! The table of producers of a replica: as its newest checkpoint holds it, and brought up to date from the log.
+//! The table of producers of a replica: as its newest checkpoint holds it, and brought up to date
+//! from the log.
 
 use std::io::{BufReader, Read};
 use std::sync::Arc;
@@ -20,8 +21,8 @@ pub(crate) fn follow(
 ) -> Result<(), ReadError> {
     let first_lsn = replica.log().first_lsn();
     if table.end_lsn() < first_lsn.min(end_lsn) {
-        // A snapshot was installed, or records were trimmed before the table contained them. Then the
-        // checkpoint has them, or the table starts again with the oldest record.
+        // A snapshot was installed, or records were trimmed before the table contained them. Then
+        // the checkpoint has them, or the table starts again with the oldest record.
         let restored = stored_table(replica)?.filter(|table| table.end_lsn() >= first_lsn);
         *table = restored.unwrap_or_else(|| ProducerTable::new(Limits::default(), first_lsn));
     }
@@ -54,9 +55,9 @@ fn apply_records(
     })
 }
 
-/// The table of the records below an LSN that is before the newest checkpoint. Producers whose older records that
-/// checkpoint no longer remembers are forgotten, unless the log has records of them below the LSN. `None` without a
-/// checkpoint that has a table.
+/// The table of the records below an LSN that is before the newest checkpoint. Producers whose
+/// older records that checkpoint no longer remembers are forgotten, unless the log has records of
+/// them below the LSN. `None` without a checkpoint that has a table.
 ///
 /// # Errors
 /// As for [`stored_table`], and if a segment cannot be read.
@@ -67,10 +68,12 @@ pub(crate) fn table_at(replica: &Replica, lsn: Lsn) -> Result<Option<ProducerTab
     Ok(Some(table))
 }
 
-/// The table in the replica's newest checkpoint; `None` without a checkpoint that holds a table of this log.
+/// The table in the replica's newest checkpoint; `None` without a checkpoint that holds a table of
+/// this log.
 ///
 /// # Errors
-/// The checkpoint exists, but cannot be read. Without its table, a repeated append could be stored twice.
+/// The checkpoint exists, but cannot be read. Without its table, a repeated append could be stored
+/// twice.
 pub(crate) fn stored_table(replica: &Replica) -> Result<Option<ProducerTable>, ReadError> {
     let Some(checkpoint) = replica.log().newest_checkpoint()? else { return Ok(None) };
     table_in(replica, checkpoint)

@@ -91,8 +91,8 @@ pub struct Run {
 /// The result of checking an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The records follow the producer's last one. Or they are the first of a producer that the table does not
-    /// contain, which may have been forgotten.
+    /// The records follow the producer's last one. Or they are the first of a producer that the
+    /// table does not contain, which may have been forgotten.
     New,
     /// The log contains the records at these LSNs.
     Duplicate(LsnRange),
@@ -104,7 +104,8 @@ pub enum Verdict {
     Gap(u64),
     /// The log contained the records, but their LSNs were forgotten.
     Forgotten,
-    /// The table does not contain the producer, but may have forgotten it. These are not its first records.
+    /// The table does not contain the producer, but may have forgotten it. These are not its first
+    /// records.
     Unknown,
 }
 
@@ -477,8 +478,8 @@ fn take_remembered(from: &mut Decoder<'_>) -> Result<Remembered, Malformed> {
     let (Some(first), Some(last)) = (stretches.first(), stretches.last()) else {
         return Err(Malformed::Field);
     };
-    // The next stretch continues the sequences, with records of other producers in between. Without those, both would be
-    // one stretch.
+    // The next stretch continues the sequences, with records of other producers in between. Without
+    // those, both would be one stretch.
     let continues = |pair: &[Stretch]| {
         distance(pair[0], pair[1]).is_some_and(|(records, lsns)| 0 < records && records < lsns)
     };

@@ -79,7 +79,8 @@ pub struct SnapshotChunk {
     pub number: u64,
     /// The LSN of the checkpoint.
     pub state_lsn: Lsn,
-    /// Offset of the chunk in the checkpoint. Offset 0 starts a new checkpoint and discards an unfinished one.
+    /// Offset of the chunk in the checkpoint. Offset 0 starts a new checkpoint and discards an
+    /// unfinished one.
     pub offset: u64,
     /// The content.
     pub bytes: Vec<u8>,
@@ -108,7 +109,8 @@ pub enum Lookup {
     Checkpoint {
         /// The replica that needs them.
         peer: NodeId,
-        /// Number of the lookup, repeated in its result. [`Lookup::Chunk`] names the checkpoint by it.
+        /// Number of the lookup, repeated in its result. [`Lookup::Chunk`] names the checkpoint by
+        /// it.
         number: u64,
     },
     /// Reads a chunk of the checkpoint that was found. Result:
@@ -124,8 +126,8 @@ pub enum Lookup {
     /// Stores the members and their history. Result:
     /// [`Node::handle_noted`](super::node::Node::handle_noted).
     SaveState(ClusterState),
-    /// Stores what is known of the log's lineages. It has no result: if the disk refuses it, peers repeat it after a
-    /// restart.
+    /// Stores what is known of the log's lineages. It has no result: if the disk refuses it, peers
+    /// repeat it after a restart.
     SaveLineages(Lineages),
 }
 
@@ -176,8 +178,8 @@ pub enum Reason {
     TooFewPromises,
     /// A voter has promised this epoch to another node, or a later epoch.
     Fenced(Promise),
-    /// The candidate had enough votes, but could not fetch the records that it lacked, or did not start the epoch in
-    /// time.
+    /// The candidate had enough votes, but could not fetch the records that it lacked, or did not
+    /// start the epoch in time.
     NotFetched,
     /// This voter has newer records, and the candidate cannot find where both logs diverge.
     TooFarBehind(NodeId),

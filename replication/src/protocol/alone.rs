@@ -20,18 +20,20 @@
 //! # The first of several
 //!
 //! A server ran alone, and was started again with other nodes in its configuration.
-//! Its set has one member, so one disk would be a quorum. When every configured node has the whole log, all of them
-//! become members in one change. Until then the leader reports the nodes that it waits for, and claims no quorum.
-//! Exception: an operator who continued a cluster with one survivor (`promote --force`) wants exactly that.
+//! Its set has one member, so one disk would be a quorum. When every configured node has the whole
+//! log, all of them become members in one change. Until then the leader reports the nodes that it
+//! waits for, and claims no quorum. Exception: an operator who continued a cluster with one
+//! survivor (`promote --force`) wants exactly that.
 //!
-//! A cluster keeps at least three members when an operator removes one. So a removed node never returns this way, and
-//! neither does a standby of a cluster.
+//! A cluster keeps at least three members when an operator removes one. So a removed node never
+//! returns this way, and neither does a standby of a cluster.
 //!
 //! Invariants
 //!
-//! - J1. Only the sole member adds nodes by itself, and only those that its operator configured. Test:
-//!   `only_a_sole_member_adds_the_configured_nodes`.
-//! - J2. All of them are added at once, when each has the whole log. Test: `configured_nodes_become_members_together`.
+//! - J1. Only the sole member adds nodes by itself, and only those that its operator configured.
+//!   Test: `only_a_sole_member_adds_the_configured_nodes`.
+//! - J2. All of them are added at once, when each has the whole log. Test:
+//!   `configured_nodes_become_members_together`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,8 +91,8 @@ impl Node {
         self.configured.clone_from(nodes);
     }
 
-    /// The configured nodes that do not count, while this leader is the only member. Of two replicas with a register,
-    /// one may continue alone: see `alone`.
+    /// The configured nodes that do not count, while this leader is the only member. Of two
+    /// replicas with a register, one may continue alone: see `alone`.
     pub(crate) fn awaited_members(&self) -> BTreeSet<NodeId> {
         if !self.leads() || self.set().len() != 1 || self.settings.partner.is_some() {
             return BTreeSet::new();

@@ -1,5 +1,5 @@
-//! Keeps sealed segments identical on all replicas: compares their digests with those of the peers, and fetches damaged
-//! parts. The messages of the node never wait for this work.
+//! Keeps sealed segments identical on all replicas: compares their digests with those of the peers,
+//! and fetches damaged parts. The messages of the node never wait for this work.
 //!
 //! The caller gets its tasks from [`AntiEntropy::poll_task`], and reports the results through
 //! `handle_*`. The log verifies all fetched bytes.
@@ -13,8 +13,8 @@
 //! - H2. Only peers with the same log are asked or believed. Test: `only_peers_with_the_same_log`.
 //! - H3. At most one range is read for each peer at a time. Of its further requests, only the last
 //!   one is kept. Test: `one_range_at_a_time`.
-//! - K1. A mismatch names a node only if more than half of the members have the same digest and that node has another
-//!   one. Test: `a_majority_identifies_the_differing_node`.
+//! - K1. A mismatch names a node only if more than half of the members have the same digest and
+//!   that node has another one. Test: `a_majority_identifies_the_differing_node`.
 //!
 //! Times are milliseconds of a monotonic clock.
 //!
@@ -72,7 +72,8 @@ pub(crate) enum RepairTask {
     Mismatched(Mismatch),
 }
 
-/// What needs the disk for longer. The result is [`AntiEntropy::handle_step`], unless stated otherwise.
+/// What needs the disk for longer. The result is [`AntiEntropy::handle_step`], unless stated
+/// otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Job {
     /// Starts the repair of a segment.
@@ -133,7 +134,8 @@ fn content(digest: &SealedDigest) -> Content {
 struct Dispute {
     own: Content,
     others: BTreeMap<NodeId, Content>,
-    /// The node that was reported last, `Some(None)` if none could be named. `None` before the first report.
+    /// The node that was reported last, `Some(None)` if none could be named. `None` before the
+    /// first report.
     reported: Option<Option<NodeId>>,
 }
 
@@ -152,7 +154,8 @@ pub(crate) struct AntiEntropy {
     own: NodeId,
     /// Connected peers with the same log.
     pub(super) peers: BTreeMap<NodeId, Compared>,
-    /// Number of voting members, and those that are connected and count for a quorum, this replica included.
+    /// Number of voting members, and those that are connected and count for a quorum, this replica
+    /// included.
     pub(crate) counting: (usize, BTreeSet<NodeId>),
     disputes: BTreeMap<u64, Dispute>,
     pub(super) repair: PeerRepair,

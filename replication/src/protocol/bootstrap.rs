@@ -6,8 +6,8 @@
 //! creates its directory. A node stores the directories as members when it has seen all of them.
 //! Directories that appear later are not members.
 //!
-//! One of the nodes may have a log with records already, which no server has opened before. That node is then the only
-//! member, and adds the others when they have these records (see `alone`).
+//! One of the nodes may have a log with records already, which no server has opened before. That
+//! node is then the only member, and adds the others when they have these records (see `alone`).
 //!
 //! Invariants
 //!
@@ -85,8 +85,9 @@ impl Bootstrap {
     }
 }
 
-/// The members of the cluster, as soon as they are known. Either a peer knows them, or every configured node has an
-/// empty log with the same id. If only this node has records, it is the only member at first.
+/// The members of the cluster, as soon as they are known. Either a peer knows them, or every
+/// configured node has an empty log with the same id. If only this node has records, it is the only
+/// member at first.
 pub(crate) fn members(
     own: NodeId,
     mine: &Summary,

@@ -53,8 +53,8 @@ layout! {
         pub epochs: Vec<EpochBoundary> as Newest<EPOCHS_MAX>,
         /// The newest set that the replica knows. The node fills this in when it sends the summary.
         pub members: Members,
-        /// What the replica knows of the members' directories. The node fills this in when it sends the
-        /// summary.
+        /// What the replica knows of the members' directories. The node fills this in when it sends
+        /// the summary.
         pub shown: BTreeMap<NodeId, MemberHistory> as UpTo<MEMBERS_MAX>,
     }
 }

@@ -102,16 +102,17 @@ impl Candidate {
 }
 
 impl Node {
-    /// Campaigns for a new epoch. Does nothing if the node leads, is a candidate, lacks data, or does not count.
+    /// Campaigns for a new epoch. Does nothing if the node leads, is a candidate, lacks data, or
+    /// does not count.
     pub fn campaign(&mut self, now_ms: u64) {
         if !self.leads() {
             self.campaign_for(now_ms, self.next_epoch(), Sets::of(self.settings.members.clone()));
         }
     }
 
-    /// Campaigns for this epoch with these sets, also as the leader of an earlier epoch. Does nothing if the node is
-    /// a candidate, lacks data, or does not count in the new set. The epoch must be later than all that the node
-    /// knows.
+    /// Campaigns for this epoch with these sets, also as the leader of an earlier epoch. Does
+    /// nothing if the node is a candidate, lacks data, or does not count in the new set. The epoch
+    /// must be later than all that the node knows.
     pub(crate) fn campaign_for(&mut self, now_ms: u64, epoch: Epoch, mut sets: Sets) {
         let is_free = !matches!(self.role, Role::Candidate(_))
             && self.data_loss.is_none()
@@ -189,8 +190,8 @@ impl Node {
         }
     }
 
-    /// Forgets the vote of a disconnected peer. If the candidate was fetching from that peer, it continues with the
-    /// remaining votes.
+    /// Forgets the vote of a disconnected peer. If the candidate was fetching from that peer, it
+    /// continues with the remaining votes.
     ///
     /// The candidate may have truncated records since its own vote. They were not committed: the
     /// most complete log of a vote quorum lacked them.
@@ -236,8 +237,8 @@ impl Node {
             ..heard
         };
         candidate.note_lease(from, heard.map(until));
-        // The old leader may vote last. Its last records may be acknowledged at `local`, so they stay in the log if there
-        // are few.
+        // The old leader may vote last. Its last records may be acknowledged at `local`, so they
+        // stay in the log if there are few.
         let is_late = candidate.step == Step::Waiting && !is_behind_of(&mine.end, &summary.end);
         if candidate.step == Step::Collecting || is_late {
             candidate.votes.insert(from, summary);
@@ -324,8 +325,8 @@ impl Node {
         }
     }
 
-    /// Ends the campaign, if there is one, without success. In any case, this node is then a follower without a
-    /// leader.
+    /// Ends the campaign, if there is one, without success. In any case, this node is then a
+    /// follower without a leader.
     pub(super) fn abort_campaign(&mut self, reason: Reason) {
         if let Role::Candidate(candidate) = &self.role {
             let epoch = candidate.promise.epoch;

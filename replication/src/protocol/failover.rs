@@ -9,10 +9,11 @@
 //!
 //! Invariants
 //!
-//! - L1. A follower campaigns on its own only if a vote quorum, itself included, misses the leader or
-//!   will miss it within one heartbeat. So a replica that lost only its own connection does not
+//! - L1. A follower campaigns on its own only if a vote quorum, itself included, misses the leader
+//!   or will miss it within one heartbeat. So a replica that lost only its own connection does not
 //!   disturb the others. Enough members for a commit quorum must be connected: neither half of four
-//!   replicas campaigns. Tests: `an_isolated_node_does_not_campaign`, `half_of_four_do_not_campaign`.
+//!   replicas campaigns. Tests: `an_isolated_node_does_not_campaign`,
+//!   `half_of_four_do_not_campaign`.
 //! - L2. It campaigns only for an epoch that the register granted to it. Test:
 //!   `only_a_granted_epoch_is_used`.
 //! - L3. A replica that pauses after a failed attempt still agrees to the attempts of others. Test:
@@ -120,13 +121,14 @@ enum Step {
 /// See the module's documentation.
 #[derive(Debug, Default)]
 pub(crate) struct Failover {
-    /// Set if an operator chooses the leader. Then no register is asked: the promises alone make an epoch exclusive.
+    /// Set if an operator chooses the leader. Then no register is asked: the promises alone make an
+    /// epoch exclusive.
     pub(crate) manual: Option<ManualElection>,
     interval_ms: u64,
     timeouts: Timeouts,
     step: Step,
-    /// Whether another node should lead if possible, and this one waits one heartbeat longer. The node that keeps the
-    /// register should not also lead the log, because both would fail together.
+    /// Whether another node should lead if possible, and this one waits one heartbeat longer. The
+    /// node that keeps the register should not also lead the log, because both would fail together.
     pub(crate) yields: bool,
     /// The leader is not missed before this time.
     quiet_ms: u64,
@@ -154,8 +156,8 @@ pub(crate) struct Failover {
 }
 
 impl Failover {
-    /// Starts without an attempt. If the node has promised an epoch before, the first call of `check_node` gives the
-    /// promised leader time to lead.
+    /// Starts without an attempt. If the node has promised an epoch before, the first call of
+    /// `check_node` gives the promised leader time to lead.
     pub(crate) fn new(heartbeat_interval_ms: u64, lease_ms: u64, now_ms: u64) -> Failover {
         Failover {
             interval_ms: heartbeat_interval_ms,
@@ -382,8 +384,8 @@ impl Failover {
         self.count_prevotes(now_ms, node);
     }
 
-    /// Requests an epoch if enough replicas miss the leader. If one of them has many more records, this node waits
-    /// first.
+    /// Requests an epoch if enough replicas miss the leader. If one of them has many more records,
+    /// this node waits first.
     fn count_prevotes(&mut self, now_ms: u64, node: &Node) {
         let Step::PreVoting { consents, is_behind, .. } = &self.step else { return };
         if !node.is_working_quorum(consents.len()) {
@@ -428,8 +430,9 @@ impl Failover {
         self.activated = Epoch::NONE;
     }
 
-    /// Requests an epoch and campaigns for it, even if another node leads. An operator or the present leader asks for
-    /// this. Does nothing if this node leads, is a candidate, does not count, or already waits for an epoch.
+    /// Requests an epoch and campaigns for it, even if another node leads. An operator or the
+    /// present leader asks for this. Does nothing if this node leads, is a candidate, does not
+    /// count, or already waits for an epoch.
     pub(crate) fn campaign(&mut self, now_ms: u64, node: &Node) {
         if !self.is_taking() && node.role() == RoleKind::Follower {
             self.acquire_epoch(now_ms, node, true, None);
@@ -478,7 +481,8 @@ impl Failover {
         }
     }
 
-    /// Result of [`ElectionTask::Take`]. If another node got an epoch, it gets the time to become leader.
+    /// Result of [`ElectionTask::Take`]. If another node got an epoch, it gets the time to become
+    /// leader.
     pub(crate) fn handle_taken(
         &mut self,
         (now_ms, random): (u64, u64),
@@ -511,8 +515,8 @@ impl Failover {
         }
     }
 
-    /// Result of [`ElectionTask::Activate`]. If a later epoch was granted, its owner gets the time to
-    /// become leader. If that does not happen, this leader requests a new epoch, because the
+    /// Result of [`ElectionTask::Activate`]. If a later epoch was granted, its owner gets the time
+    /// to become leader. If that does not happen, this leader requests a new epoch, because the
     /// members can change only in an active one.
     pub(crate) fn handle_activated(
         &mut self,

@@ -7,7 +7,8 @@
 //!
 //! Invariants
 //!
-//! - I1. A piece is accepted only if it continues the previous one. Test: `only_continuous_pieces_are_accepted`.
+//! - I1. A piece is accepted only if it continues the previous one. Test:
+//!   `only_continuous_pieces_are_accepted`.
 //! - I2. An acknowledgement names the end of a received piece, and everything before it is durable.
 //!   Same test.
 //!
@@ -66,8 +67,9 @@ impl Node {
         self.act(Action::Run(Operation::Cut { number, at }));
     }
 
-    /// Whether the node accepts a stream from this peer. If an earlier promise forbids it, the node tells the peer.
-    /// If the peer leads a later epoch, the node promises that epoch first, and returns false.
+    /// Whether the node accepts a stream from this peer. If an earlier promise forbids it, the node
+    /// tells the peer. If the peer leads a later epoch, the node promises that epoch first, and
+    /// returns false.
     pub(super) fn accepts_stream(&mut self, from: NodeId, promised: Promise) -> bool {
         let newest = self.promised();
         if promised.epoch < newest.epoch || (promised.epoch == newest.epoch && promised != newest) {
@@ -88,8 +90,8 @@ impl Node {
         }
     }
 
-    /// Result of [`Operation::Cut`] or [`Operation::InstallSnapshot`]: whether the log now ends where the
-    /// stream starts.
+    /// Result of [`Operation::Cut`] or [`Operation::InstallSnapshot`]: whether the log now ends
+    /// where the stream starts.
     ///
     /// `number` is this node's own. Stream numbers of two senders may be equal, so a late result
     /// could match the wrong stream.
@@ -183,7 +185,8 @@ impl Node {
         }
     }
 
-    /// The leader of an epoch has committed everything below this LSN. Its next heartbeat would say the same.
+    /// The leader of an epoch has committed everything below this LSN. Its next heartbeat would say
+    /// the same.
     pub(crate) fn handle_committed(&mut self, leader: NodeId, epoch: Epoch, commit_lsn: Lsn) {
         if self.promised().epoch == epoch {
             self.adopt_commit_lsn(leader, commit_lsn);
@@ -330,8 +333,8 @@ impl Inbound {
         false
     }
 
-    /// The log is durable up to this position. Returns the end of the last piece that became durable, which is to be
-    /// acknowledged; `None` if there is none.
+    /// The log is durable up to this position. Returns the end of the last piece that became
+    /// durable, which is to be acknowledged; `None` if there is none.
     pub(super) fn handle_durable(&mut self, durable: LogPosition) -> Option<LogPosition> {
         let reached =
             |end: &LogPosition| (end.segment, end.offset) <= (durable.segment, durable.offset);
@@ -339,8 +342,8 @@ impl Inbound {
         self.ends.drain(..count).next_back()
     }
 
-    /// Notes the leader's `commit_lsn`. Returns up to where the received records are committed; `None` before the
-    /// stream has started.
+    /// Notes the leader's `commit_lsn`. Returns up to where the received records are committed;
+    /// `None` before the stream has started.
     pub(super) fn commit(&mut self, commit_lsn: Lsn) -> Option<Lsn> {
         if !self.is_receiving() {
             return None;

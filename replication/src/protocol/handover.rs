@@ -1,20 +1,23 @@
-//! Decides when a leader hands over: its disk is full or slow, or it is about to stop. Part of `failover`.
+//! Decides when a leader hands over: its disk is full or slow, or it is about to stop. Part of
+//! `failover`.
 //!
-//! Heartbeats need no disk, so followers do not miss a leader with such a disk. It asks another replica to
-//! lead, and leads until that one does.
+//! Heartbeats need no disk, so followers do not miss a leader with such a disk. It asks another
+//! replica to lead, and leads until that one does.
 //!
 //! Invariants
 //!
 //! - O1. The leader asks only replicas that have all records which are committed, or durable on its
 //!   own disk. If it is about to stop, the successor may lack a few that are not committed: it gets
 //!   them from this leader. Test: `a_full_leader_asks_a_complete_replica`.
-//! - O2. Leadership does not circulate when all disks are full or slow. A node declines for 30 s after
-//!   its own disk was full, or after it asked another one to lead. Test: `a_full_replica_declines`.
+//! - O2. Leadership does not circulate when all disks are full or slow. A node declines for 30 s
+//!   after its own disk was full, or after it asked another one to lead. Test:
+//!   `a_full_replica_declines`.
 //! - O3. A disk that is slow only now and then may lead. Test:
 //!   `a_slow_disk_of_a_leader_is_detected`.
 //! - O4. A slow disk still counts as slow while it creates a segment, although no other replica
 //!   gets records then. Test: `a_slow_disk_stays_slow_while_it_creates_a_segment`.
-//! - O5. A node that is about to stop waits only for a successor that can commit records without it.
+//! - O5. A node that is about to stop waits only for a successor that can commit records without
+//!   it.
 //!   Test: `a_stopping_leader_waits_only_for_a_successor`.
 //!
 //! Times are milliseconds of the node's clock.
@@ -35,10 +38,11 @@ const FORGETS_MS: u64 = 1000;
 pub(super) const REFUSAL_MS_MAX: u64 = 1000;
 /// A refusal older than this does not show that the disk is still full.
 pub(super) const REFUSED_MS: u64 = 3000;
-/// Time between two handover requests. They go to the suitable replicas in turn. By then, the previous one has an
-/// epoch or will not get one.
+/// Time between two handover requests. They go to the suitable replicas in turn. By then, the
+/// previous one has an epoch or will not get one.
 pub(super) const ASK_AGAIN_MS: u64 = 3000;
-/// A node declines handovers for this time after its disk was full, or after it asked another node to lead.
+/// A node declines handovers for this time after its disk was full, or after it asked another node
+/// to lead.
 pub(super) const DECLINES_MS: u64 = 30_000;
 /// A leader that is about to stop asks this many times for a successor.
 const STOP_REQUESTS: u64 = 4;
@@ -158,8 +162,8 @@ impl Handover {
         self.stop.is_none() && now_ms >= self.declines_until_ms
     }
 
-    /// This node is about to stop. It accepts no handover from now on and, if it leads, asks other replicas. Each one
-    /// gets `lead_time_ms` to become leader.
+    /// This node is about to stop. It accepts no handover from now on and, if it leads, asks other
+    /// replicas. Each one gets `lead_time_ms` to become leader.
     pub(super) fn prepare_stop(&mut self, now_ms: u64, lead_time_ms: u64, node: &Node) {
         let wait_ms = if node.leads() { STOP_REQUESTS * lead_time_ms } else { 0 };
         self.stop = Some(Stop { until_ms: now_ms + wait_ms, ask_again_ms: lead_time_ms });

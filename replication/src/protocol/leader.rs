@@ -85,8 +85,8 @@ impl Leader {
 }
 
 impl Node {
-    /// Prepares a stream to a peer: looks up the position where both logs diverge. If the peer has records that are
-    /// not durable here yet, the stream waits for them.
+    /// Prepares a stream to a peer: looks up the position where both logs diverge. If the peer has
+    /// records that are not durable here yet, the stream waits for them.
     pub(super) fn start_stream(&mut self, peer: NodeId, mine: &Summary) {
         let Role::Leader(Leader { promise, .. }) = self.role else { return };
         let Some(known) = self.peers.get_mut(&peer) else { return };
@@ -132,7 +132,8 @@ impl Node {
         known.outbound = Some(outbound);
     }
 
-    /// A peer refused a stream. Both exchange summaries. If this node leads, a new stream starts then.
+    /// A peer refused a stream. Both exchange summaries. If this node leads, a new stream starts
+    /// then.
     pub(super) fn handle_unready(&mut self, from: NodeId, stream: u64, mine: &Summary) {
         let is_current = self.outbound(from).is_some_and(|outbound| outbound.stream == stream);
         if is_current {
@@ -142,8 +143,8 @@ impl Node {
         }
     }
 
-    /// The driver could not read the log for this stream or lookup. If this node leads, both nodes exchange
-    /// summaries, then a new stream starts. Failures of older streams are ignored.
+    /// The driver could not read the log for this stream or lookup. If this node leads, both nodes
+    /// exchange summaries, then a new stream starts. Failures of older streams are ignored.
     pub fn handle_unread(&mut self, peer: NodeId, number: u64, mine: &Summary) {
         let is_current = self.peers.get(&peer).is_some_and(|known| {
             let stream = known.outbound.as_ref().map(|outbound| outbound.stream);
@@ -170,8 +171,8 @@ impl Node {
         acked.collect()
     }
 
-    /// How much of this leader's log a member has. `None` if the member does not count, or its stream has not
-    /// started.
+    /// How much of this leader's log a member has. `None` if the member does not count, or its
+    /// stream has not started.
     pub(super) fn acked_by(&self, node: NodeId) -> Option<LogPosition> {
         if node == self.settings.node {
             return Some(self.durable);
@@ -180,9 +181,9 @@ impl Node {
         peer.outbound.as_ref()?.acked()
     }
 
-    /// Segment and offset from which a replica still needs this leader's log. They follow from its acknowledgements
-    /// in this epoch, also on an earlier connection. `None` if it has acknowledged nothing, or this node does not
-    /// lead.
+    /// Segment and offset from which a replica still needs this leader's log. They follow from its
+    /// acknowledgements in this epoch, also on an earlier connection. `None` if it has acknowledged
+    /// nothing, or this node does not lead.
     pub(crate) fn needed_by(&self, node: NodeId) -> Option<(u64, u64)> {
         let Role::Leader(leader) = &self.role else { return None };
         let outbound = self.peers.get(&node).and_then(|peer| peer.outbound.as_ref());
@@ -193,8 +194,9 @@ impl Node {
         acked.map(|place| position(&place)).or_else(|| before.map(|shown| shown.acked))
     }
 
-    /// The first segment that a member or another connected replica still needs. 0 if one of them has acknowledged
-    /// nothing in this epoch. [`u64::MAX`] if this node does not lead, or there is no other replica.
+    /// The first segment that a member or another connected replica still needs. 0 if one of them
+    /// has acknowledged nothing in this epoch. [`u64::MAX`] if this node does not lead, or there is
+    /// no other replica.
     pub(crate) fn needed_segment(&self) -> u64 {
         if !self.leads() {
             return u64::MAX;
@@ -219,16 +221,16 @@ impl Node {
         }
     }
 
-    /// Requests a change of the members. The leader makes it as soon as it can, and forgets it if its epoch ends
-    /// first. Does nothing if this node does not lead.
+    /// Requests a change of the members. The leader makes it as soon as it can, and forgets it if
+    /// its epoch ends first. Does nothing if this node does not lead.
     pub fn wish(&mut self, wish: MembershipChange) {
         if let Role::Leader(leader) = &mut self.role {
             leader.wish = Some(wish);
         }
     }
 
-    /// The directories of the next set, if the members should change. Each call proposes one change, for one of these
-    /// reasons:
+    /// The directories of the next set, if the members should change. Each call proposes one
+    /// change, for one of these reasons:
     ///
     /// - A member returned with a new directory, or with an older copy of its own.
     /// - This leader continued alone, and the other one of two replicas is back.
@@ -256,7 +258,8 @@ impl Node {
         }
         let goes = goes.filter(|node| leader.members.can_spare(*node))?;
         wanted.remove(&goes);
-        // This leader and the remaining members that have caught up must be a commit quorum of the new set.
+        // This leader and the remaining members that have caught up must be a commit quorum of the
+        // new set.
         let has_all = |node: &&NodeId| {
             let caught_up = self.caught_up_directory(**node);
             caught_up.is_some_and(|directory| leader.members.counts(**node, directory))
@@ -266,14 +269,17 @@ impl Node {
         (is_left && 1 + others >= commit_quorum(wanted.len())).then_some(wanted)
     }
 
-    /// A member that returned with another directory, or with an older copy of its own, if that can count in a new
-    /// epoch. Conditions:
+    /// A member that returned with another directory, or with an older copy of its own, if that can
+    /// count in a new epoch. Conditions:
     ///
-    /// - The directory has the start of this epoch, and all records that were committed before it connected.
-    /// - Enough members for an election are connected. If it needs other votes, a quorum answered a recent heartbeat.
+    /// - The directory has the start of this epoch, and all records that were committed before it
+    ///   connected.
+    /// - Enough members for an election are connected. If it needs other votes, a quorum answered a
+    ///   recent heartbeat.
     /// - No newer set than that of this epoch is known.
     ///
-    /// Records committed since the directory connected are on a commit quorum without the old directory.
+    /// Records committed since the directory connected are on a commit quorum without the old
+    /// directory.
     pub(super) fn replaced_directory(&self, now_ms: u64) -> Option<(NodeId, u128)> {
         let Role::Leader(leader) = &self.role else { return None };
         let (set, interval_ms) = (&leader.members, self.settings.heartbeat_interval_ms);
@@ -309,7 +315,8 @@ impl Node {
         has_all.then_some(summary.incarnation)
     }
 
-    /// Result of [`Operation::Begin`](super::action::Operation::Begin): the first batch of the epoch is being written.
+    /// Result of [`Operation::Begin`](super::action::Operation::Begin): the first batch of the
+    /// epoch is being written.
     pub fn handle_began(&mut self, now_ms: u64, promise: Promise, mine: &Summary) {
         let members = match &self.role {
             Role::Candidate(candidate)
@@ -422,9 +429,9 @@ impl Outbound {
         self.is_ready = true;
     }
 
-    /// The next read: position, and maximum number of bytes. `None` if the stream has not started, the window is
-    /// full, or there is nothing more to send. Also `None` until [`Outbound::handle_sent`] reports the result of the
-    /// previous read.
+    /// The next read: position, and maximum number of bytes. `None` if the stream has not started,
+    /// the window is full, or there is nothing more to send. Also `None` until
+    /// [`Outbound::handle_sent`] reports the result of the previous read.
     pub(super) fn poll_read(&mut self) -> Option<(LogPosition, u64)> {
         let divisor = if self.has_refused { REFUSED_DIVISOR } else { 1 };
         let room = (self.window_bytes / divisor).saturating_sub(self.bytes);
@@ -458,8 +465,8 @@ impl Outbound {
         self.again = true;
     }
 
-    /// Handles an acknowledgement. Returns false if it names neither the last acknowledged position nor the end of a
-    /// piece in flight.
+    /// Handles an acknowledgement. Returns false if it names neither the last acknowledged position
+    /// nor the end of a piece in flight.
     pub(super) fn handle_ack(&mut self, durable: LogPosition) -> bool {
         if durable == self.acked {
             return true;

@@ -20,8 +20,8 @@ use cairnlog_engine::Epoch;
 
 use super::{Node, NodeId, Role, Summary, commit_quorum};
 
-/// A leader steps down when no quorum has answered its heartbeats for this many leases. A leader that may continue
-/// without the other one of two replicas waits twice as long.
+/// A leader steps down when no quorum has answered its heartbeats for this many leases. A leader
+/// that may continue without the other one of two replicas waits twice as long.
 const LEASES_UNHEARD: u64 = 4;
 /// Other nodes wait longer than a lease by one part in `DRIFT`, because clock speeds differ.
 pub const DRIFT: u64 = 8;
@@ -50,7 +50,8 @@ pub(super) struct Rounds {
 
 impl Rounds {
     pub(super) fn send(&mut self, sequence: u64, now_ms: u64) {
-        // With long round trips the queue is full before the first response. That one must still be in it.
+        // With long round trips the queue is full before the first response. That one must still be
+        // in it.
         if self.sent.len() < ROUNDS_MAX {
             self.sent.push_back((sequence, now_ms));
         }
@@ -75,9 +76,9 @@ impl Rounds {
 }
 
 impl Node {
-    /// When the last heartbeat was sent that a commit quorum answered. No other node led at that time. A leader that
-    /// needs no other replica returns `now_ms`. `None` if this node does not lead, no batch of its epoch is
-    /// committed, or no quorum has answered yet.
+    /// When the last heartbeat was sent that a commit quorum answered. No other node led at that
+    /// time. A leader that needs no other replica returns `now_ms`. `None` if this node does not
+    /// lead, no batch of its epoch is committed, or no quorum has answered yet.
     pub(crate) fn confirmed_ms(&self, now_ms: u64) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
         match commit_quorum(leader.members.len()) {
@@ -119,16 +120,16 @@ impl Node {
         self.settings.lease_ms + self.settings.lease_ms.div_ceil(DRIFT)
     }
 
-    /// Notes a heartbeat from the leader. The lease started when the heartbeat was sent, so it ends no later than the
-    /// noted time.
+    /// Notes a heartbeat from the leader. The lease started when the heartbeat was sent, so it ends
+    /// no later than the noted time.
     pub(super) fn note_leader(&mut self, leader: NodeId, now_ms: u64) {
         let lease_ms = now_ms + self.guard_ms();
         self.heard = Some(LeaderLease { leader: Some(leader), lease_ms });
     }
 
-    /// Assumes that a leader was heard just before the start. Exceptions: this replica has promised nothing, or the
-    /// cluster has only one member. If the promised epoch has started in this log, its leader is the only one
-    /// possible: all earlier leases had ended by then.
+    /// Assumes that a leader was heard just before the start. Exceptions: this replica has promised
+    /// nothing, or the cluster has only one member. If the promised epoch has started in this log,
+    /// its leader is the only one possible: all earlier leases had ended by then.
     pub(super) fn restart(&mut self, mine: &Summary, now_ms: u64) {
         if mine.promised.epoch == Epoch::NONE || self.settings.members.len() == 1 {
             return;

@@ -1,21 +1,23 @@
 //! The lineages of one log, and which of them operators have given up.
 //!
-//! After the loss of most nodes, or for a rollback, an operator continues a log in a new lineage (`crate::lineage`), and
-//! gives up all others that its directory knows. The nodes of a given-up lineage may return together and have a
-//! quorum. They stop as soon as one of them learns of the new lineage, from any node or client that knows it.
+//! After the loss of most nodes, or for a rollback, an operator continues a log in a new lineage
+//! (`crate::lineage`), and gives up all others that its directory knows. The nodes of a given-up
+//! lineage may return together and have a quorum. They stop as soon as one of them learns of the
+//! new lineage, from any node or client that knows it.
 //!
-//! If two directories were continued without knowing of each other, no lineage is the right one. All nodes of
-//! both stop, until an operator has one of them join the other.
+//! If two directories were continued without knowing of each other, no lineage is the right one.
+//! All nodes of both stop, until an operator has one of them join the other.
 //!
 //! Invariants
 //!
 //! - G1. A node in a given-up or disputed lineage neither leads, votes nor acknowledges. Test:
 //!   `a_leader_stops_when_its_lineage_was_given_up`.
-//! - G2. Only a claim with a common history stops a node: it names the node's own lineage, or both sides
-//!   gave up the same one. Test: `a_claim_without_a_common_history_is_ignored`.
-//! - G3. A directory whose superblock was rebuilt by a repair has a lineage of its own, and stops no node. Test:
-//!   `a_new_superblock_gives_up_no_lineage`.
-//! - G4. Knowledge only grows, and its order does not matter. Test: `knowledge_merges_in_any_order`.
+//! - G2. Only a claim with a common history stops a node: it names the node's own lineage, or both
+//!   sides gave up the same one. Test: `a_claim_without_a_common_history_is_ignored`.
+//! - G3. A directory whose superblock was rebuilt by a repair has a lineage of its own, and stops
+//!   no node. Test: `a_new_superblock_gives_up_no_lineage`.
+//! - G4. Knowledge only grows, and its order does not matter. Test:
+//!   `knowledge_merges_in_any_order`.
 //!
 //! Bounds: [`LINEAGES_MAX`] lineages.
 
@@ -46,8 +48,9 @@ pub(crate) fn lineage_digest(lineage_id: u128) -> u32 {
     1 + u32::try_from(lineage_id % 99_999_999).expect("eight digits")
 }
 
-/// Where a log with these epochs left an earlier lineage: below this LSN, both have the same records. If the log does not know
-/// the lineage, it keeps at most what is older than all its epochs.
+/// Where a log with these epochs left an earlier lineage: below this LSN, both have the same
+/// records. If the log does not know the lineage, it keeps at most what is older than all its
+/// epochs.
 pub(crate) fn end_of_common(epochs: &[EpochEntry], mark: u32) -> Lsn {
     let is_of_it = |started: &EpochEntry| lineage_digest(started.start.lineage_id) == mark;
     let next = epochs.iter().rposition(is_of_it).map_or(0, |last| last + 1);
@@ -91,8 +94,9 @@ impl Lineages {
         Lineages::of_log(summary.log_id, summary.lineage_id, &summary.epochs)
     }
 
-    /// What a log shows that belongs to the lineage `own` and has these epochs. If no leader of that lineage wrote to
-    /// the log, it shows nothing of others: a repair may have given the directory a new lineage.
+    /// What a log shows that belongs to the lineage `own` and has these epochs. If no leader of
+    /// that lineage wrote to the log, it shows nothing of others: a repair may have given the
+    /// directory a new lineage.
     pub(crate) fn of_log(log_id: u128, own: u128, epochs: &[EpochBoundary]) -> Lineages {
         let mut lineages = Lineages { log_id, known: [(own, false)].into() };
         if epochs.iter().any(|begun| begun.start.lineage_id == own) {
@@ -117,8 +121,8 @@ impl Lineages {
         }
     }
 
-    /// An operator continues the log in the lineage `new`, and gives up all others. `stored` is what the directory
-    /// knows of them.
+    /// An operator continues the log in the lineage `new`, and gives up all others. `stored` is
+    /// what the directory knows of them.
     pub(crate) fn continue_in(&mut self, new: u128, stored: &Lineages) {
         if stored.log_id == self.log_id {
             stored.known.keys().for_each(|known| self.note(*known, true));
@@ -170,7 +174,8 @@ impl Node {
         self.lineages.conflict(self.lineage_id)
     }
 
-    /// Takes what a peer, a client or this node's own file knows of the lineages. Passes news on to all peers.
+    /// Takes what a peer, a client or this node's own file knows of the lineages. Passes news on to
+    /// all peers.
     pub(crate) fn handle_lineages(&mut self, theirs: &Lineages) {
         let before = self.lineage_conflict();
         if self.lineages.merge(self.lineage_id, theirs) {
@@ -192,8 +197,8 @@ impl Node {
         }
     }
 
-    /// Takes the lineage of a peer, and what it knows of others. A peer whose lineage must not continue sends no
-    /// summary.
+    /// Takes the lineage of a peer, and what it knows of others. A peer whose lineage must not
+    /// continue sends no summary.
     pub(super) fn handle_lineages_of(&mut self, from: NodeId, lineage_id: u128, theirs: &Lineages) {
         if let Some(peer) = self.peers.get_mut(&from)
             && lineage_id != self.lineage_id

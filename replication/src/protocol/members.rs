@@ -8,8 +8,8 @@
 //! - M2. A directory that has lost promises or records does not count before a later set readmits
 //!   it. Tests: `a_lost_directory_does_not_count`, `a_readmitted_directory_counts`.
 //!
-//! A set names a directory by its incarnation. The highest 8 bits also count how often the directory
-//! was readmitted. So nodes can tell whether a loss was before or after that.
+//! A set names a directory by its incarnation. The highest 8 bits also count how often the
+//! directory was readmitted. So nodes can tell whether a loss was before or after that.
 //!
 //! # Quorums
 //!
@@ -31,7 +31,8 @@ pub use self::MembershipChange as Wish;
 
 /// Most nodes of a cluster, which is what a node can store beside its log.
 pub const MEMBERS_MAX: usize = 12;
-/// Members that must remain after a removal. Two would be too few: they have no majority without each other.
+/// Members that must remain after a removal. Two would be too few: they have no majority without
+/// each other.
 pub(crate) const MEMBERS_MIN: usize = 3;
 
 /// Added to the name of a directory each time it is readmitted.

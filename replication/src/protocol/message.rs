@@ -1,4 +1,5 @@
-//! Messages between nodes, with their numbers and fields on the network. `wire::frame` puts them into frames.
+//! Messages between nodes, with their numbers and fields on the network. `wire::frame` puts them
+//! into frames.
 //!
 //! A message may be sent only when the data named after "Durable before" is on disk.
 
@@ -32,23 +33,25 @@ layout! {
             /// What the sender has.
             summary: Summary,
         },
-        /// The sender's log id and its address for clients. It is the first message in each direction
-        /// of a connection. The owner of the connections handles it, not the node.
+        /// The sender's log id and its address for clients. It is the first message in each
+        /// direction of a connection. The owner of the connections handles it, not the node.
         28 => Here {
             /// 0 if the sender has no log yet.
             log_id: u128,
             /// `host:port`; empty if the node was not given its own address.
             address: String as Text<ADDRESS_BYTES_MAX>,
         },
-        /// Facts about the sender: names and values. It comes before [`Message::Here`], and only between nodes that know
-        /// it. Unknown names are ignored. The owner of the connections handles it, not the node.
+        /// Facts about the sender: names and values. It comes before [`Message::Here`], and only
+        /// between nodes that know it. Unknown names are ignored. The owner of the connections
+        /// handles it, not the node.
         31 => About(Vec<(String, String)> as UpTo<FACTS_MAX, Fact>),
         /// The sender's wall clock. The owner of the connections handles it, not the node.
         32 => Clock {
             /// Milliseconds since 1970.
             time_ms: u64,
         },
-        /// Bootstrap: the sender has no log yet. A node that has one answers with [`Message::Hello`].
+        /// Bootstrap: the sender has no log yet. A node that has one answers with
+        /// [`Message::Hello`].
         13 => Empty {
             /// The nodes of the new cluster, as the operator configured them.
             configured: BTreeSet<NodeId> as UpTo<MEMBERS_MAX>,
@@ -71,14 +74,14 @@ layout! {
         3 => Vote {
             /// The greatest promise of the sender: the requested one, or the one that prevents it.
             promised: Promise,
-            /// The last leader that the sender heard, and for how many more milliseconds it may hold a
-            /// lease.
+            /// The last leader that the sender heard, and for how many more milliseconds it may
+            /// hold a lease.
             heard: Option<LeaderLease> as Lease,
             /// The sender's log. It accepts no more batches of earlier epochs.
             summary: Summary,
         },
-        /// A candidate requests the records that it lacks, up to the end of the log that the receiver
-        /// voted with.
+        /// A candidate requests the records that it lacks, up to the end of the log that the
+        /// receiver voted with.
         4 => Fetch {
             /// The promise that the receiver gave to this candidate.
             promised: Promise,
@@ -97,8 +100,8 @@ layout! {
             /// Where the stream starts.
             at: LogPosition,
         },
-        /// InstallSnapshot: the log has trimmed the records that you need next. Start your log where
-        /// mine starts, with my checkpoint. Batches follow from there.
+        /// InstallSnapshot: the log has trimmed the records that you need next. Start your log
+        /// where mine starts, with my checkpoint. Batches follow from there.
         ///
         /// Durable before: everything before that position. All of it is committed, and so is the
         /// content of the checkpoint.
@@ -136,8 +139,8 @@ layout! {
             /// Number of the stream.
             stream: u64,
         },
-        /// The stream cannot start or continue. The sender's log does not contain its position, must not be truncated
-        /// there, or did not accept the data.
+        /// The stream cannot start or continue. The sender's log does not contain its position,
+        /// must not be truncated there, or did not accept the data.
         7 => Unready {
             /// Number of the stream.
             stream: u64,
@@ -185,8 +188,8 @@ layout! {
             /// Number of the heartbeat.
             sequence: u64,
         },
-        /// The receiver's summary shows less than it had before: send it again. The first one may have
-        /// been overtaken by reports of other nodes.
+        /// The receiver's summary shows less than it had before: send it again. The first one may
+        /// have been overtaken by reports of other nodes.
         15 => Question {
             /// Number of the question.
             number: u64,
@@ -210,8 +213,8 @@ layout! {
         21 => Digests {
             /// The first segment that was requested.
             from: u64,
-            /// The known digests in the order of their segments. If there are too many, only the first
-            /// ones.
+            /// The known digests in the order of their segments. If there are too many, only the
+            /// first ones.
             digests: Vec<SealedDigest> as UpTo<DIGESTS_MAX>,
         },
         /// Anti-entropy: requests a part of a sealed segment that is damaged on the sender.
@@ -231,14 +234,14 @@ layout! {
         23 => Range {
             /// Number of the request.
             number: u64,
-            /// Length of the whole response. 0 if the sender's log does not contain the position, or
-            /// cannot be read there.
+            /// Length of the whole response. 0 if the sender's log does not contain the position,
+            /// or cannot be read there.
             total: u64,
             /// The bytes behind those that the receiver already has.
             bytes: Vec<u8> as Rest<PART_BYTES_MAX>,
         },
-        /// PreVote: do you miss the leader too? [`Failover`](super::failover::Failover) handles this
-        /// message and its response.
+        /// PreVote: do you miss the leader too? [`Failover`](super::failover::Failover) handles
+        /// this message and its response.
         24 => PreVote {
             /// Number of the request.
             number: u64,
@@ -247,14 +250,14 @@ layout! {
         25 => PreVoteAnswer {
             /// Number of the request.
             number: u64,
-            /// Whether the sender misses the leader, or will miss it within one heartbeat. False unless it is a follower
-            /// whose vote counts.
+            /// Whether the sender misses the leader, or will miss it within one heartbeat. False
+            /// unless it is a follower whose vote counts.
             misses: bool,
             /// The durable end of the sender's log. A node with more records campaigns first.
             end: LogPosition,
         },
-        /// What the sender knows of the log's lineages, if there are several. Also sent between nodes of different
-        /// lineages.
+        /// What the sender knows of the log's lineages, if there are several. Also sent between
+        /// nodes of different lineages.
         30 => Lineages {
             /// The lineage of the sender.
             lineage_id: u128,
@@ -264,8 +267,8 @@ layout! {
         /// TimeoutNow: lead in my place, because my disk is full or too slow.
         /// [`Failover`](super::failover::Failover) handles it.
         29 => HandOver,
-        /// A request between the voters that keep the register. `coordination::quorum` handles it and
-        /// its response.
+        /// A request between the voters that keep the register. `coordination::quorum` handles it
+        /// and its response.
         26 => ControlRequest {
             /// Number of the request.
             number: u64,

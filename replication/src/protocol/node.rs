@@ -1,15 +1,17 @@
-//! The node: role, promises, and the dispatch of messages and results. What each role does is in `election`, `leader`
-//! and `follower`. Inputs arrive through `handle_*`, actions leave through [`Node::poll_action`].
+//! The node: role, promises, and the dispatch of messages and results. What each role does is in
+//! `election`, `leader` and `follower`. Inputs arrive through `handle_*`, actions leave through
+//! [`Node::poll_action`].
 //!
-//! Invariants. Simulated clusters check them (`no_promise_is_broken` in `tests/cluster.rs`), and so do the named
-//! tests.
+//! Invariants. Simulated clusters check them (`no_promise_is_broken` in `tests/cluster.rs`), and so
+//! do the named tests.
 //!
 //! - N1. The node sends a promise only after it is durable. From the moment when the promise is
 //!   requested, it accepts nothing of an earlier epoch. Tests:
 //!   `a_vote_follows_a_durable_promise`, `nothing_of_an_earlier_epoch_is_accepted`.
 //! - N2. The node follows only the leader that its newest promise names.
 //! - N3. `commit_lsn` never decreases. `commit` asserts it.
-//! - N4. Nodes with another log or lineage have no influence. Test: `nodes_of_other_logs_are_ignored`.
+//! - N4. Nodes with another log or lineage have no influence. Test:
+//!   `nodes_of_other_logs_are_ignored`.
 //!
 //! Times are milliseconds of a monotonic clock. Each peer has at most one stream in each direction.
 
@@ -30,7 +32,8 @@ pub struct Settings {
     pub node: NodeId,
     /// Identity of this start of the process. Promises name it.
     pub leader: LeaderId,
-    /// The replicas that count. All others are learners, also a member that returns with another directory.
+    /// The replicas that count. All others are learners, also a member that returns with another
+    /// directory.
     pub members: Members,
     /// What is known of the members' directories, as last stored.
     pub shown: BTreeMap<NodeId, MemberHistory>,
@@ -71,7 +74,8 @@ pub(super) struct Peer {
     pub(super) outbound: Option<Outbound>,
     /// Whether it refused the previous stream.
     pub(super) has_refused: bool,
-    /// Whether the peer has records of this leader's epoch that are not durable here yet, which delays its stream.
+    /// Whether the peer has records of this leader's epoch that are not durable here yet, which
+    /// delays its stream.
     pub(super) is_delayed: bool,
     /// The stream whose start is being looked up, and the number of the lookup.
     pub(super) lookup: Option<(u64, StreamLookup)>,
@@ -125,8 +129,9 @@ pub struct Node {
 }
 
 impl Node {
-    /// Creates a follower with the log and the promise of `mine`. It knows no leader yet, but assumes that it heard
-    /// one just now. Exceptions: it has promised nothing, or the cluster has only one member.
+    /// Creates a follower with the log and the promise of `mine`. It knows no leader yet, but
+    /// assumes that it heard one just now. Exceptions: it has promised nothing, or the cluster has
+    /// only one member.
     #[must_use]
     pub fn new(mut settings: Settings, mine: &Summary, now_ms: u64) -> Node {
         let mut node = Node {
@@ -353,7 +358,8 @@ impl Node {
         } else if self.promising.is_none() {
             self.send_vote(from, mine, None);
         }
-        // Otherwise a promise of this epoch or a later one is still being written. The candidate will ask again.
+        // Otherwise a promise of this epoch or a later one is still being written. The candidate
+        // will ask again.
     }
 
     fn send_vote(&mut self, to: NodeId, mine: &Summary, heard: Option<LeaderLease>) {
@@ -378,8 +384,8 @@ impl Node {
         self.promised = promise;
         self.durable = mine.end;
         let Some((_, why)) = self.promising.take_if(|(promising, _)| *promising == promise) else {
-            // A greater promise is being written, so this one gets no answer. A candidate that waits for it will ask
-            // again.
+            // A greater promise is being written, so this one gets no answer. A candidate that
+            // waits for it will ask again.
             return;
         };
         match why {
@@ -447,8 +453,8 @@ impl Node {
         self.act(Action::LookUp(Lookup::Position { peer, number, at }));
     }
 
-    /// Looks up where this log starts. The peer's log diverges at `lookup.at`, or at an unknown position if that is
-    /// (0, 0).
+    /// Looks up where this log starts. The peer's log diverges at `lookup.at`, or at an unknown
+    /// position if that is (0, 0).
     pub(super) fn find_log_start(&mut self, peer: NodeId, lookup: StreamLookup) {
         let number = self.start_lookup(peer, lookup);
         self.act(Action::LookUp(Lookup::Checkpoint { peer, number }));
@@ -461,7 +467,8 @@ impl Node {
         number
     }
 
-    /// Ends the lookup with this number. `None` for an older one: the log may have been truncated since.
+    /// Ends the lookup with this number. `None` for an older one: the log may have been truncated
+    /// since.
     pub(super) fn take_lookup(&mut self, peer: NodeId, number: u64) -> Option<StreamLookup> {
         let (_, lookup) = self.peers.get_mut(&peer)?.lookup.take_if(|(own, _)| *own == number)?;
         Some(lookup)
@@ -525,9 +532,9 @@ impl Node {
             self.stop_leading();
             self.abort_campaign(Reason::Fenced(promised));
         } else if promised.epoch == own.epoch && promised != own {
-            // The peer cannot follow in this epoch, but in a later one. If the number of members is even, two nodes
-            // can lead the same epoch, but neither can commit. They wait for different times, so that one of them
-            // asks first.
+            // The peer cannot follow in this epoch, but in a later one. If the number of members is
+            // even, two nodes can lead the same epoch, but neither can commit. They wait for
+            // different times, so that one of them asks first.
             let nodes = &self.settings.members.directories;
             let earlier = nodes.range(..self.settings.node).count() as u64;
             let waits_ms = self.settings.heartbeat_interval_ms * (earlier + 1);

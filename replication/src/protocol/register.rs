@@ -34,9 +34,10 @@ pub struct Register {
 }
 
 impl Register {
-    /// The new content when a process requests an epoch. The request is denied if the process is not a member, or if
-    /// the register has granted a later epoch than it knows. In the second case, a process that insists still gets an
-    /// epoch. Exception: it wants to change the members, and another process got the later epoch.
+    /// The new content when a process requests an epoch. The request is denied if the process is
+    /// not a member, or if the register has granted a later epoch than it knows. In the second
+    /// case, a process that insists still gets an epoch. Exception: it wants to change the members,
+    /// and another process got the later epoch.
     ///
     /// # Errors
     /// The answer for the requester if the register does not change.

@@ -23,11 +23,13 @@
 //!   promise. The same holds for records that it acknowledged in its last promised epoch. Tests:
 //!   `k6_*`.
 //! - K2. A directory that lost nothing keeps counting, even if leaders truncated its log. Tests:
-//!   `truncation_by_a_later_leader_is_no_rollback`, and `no_promise_is_broken` in `tests/cluster.rs`.
+//!   `truncation_by_a_later_leader_is_no_rollback`, and `no_promise_is_broken` in
+//!   `tests/cluster.rs`.
 //! - K3. Older copies vote only if all directories do, and if no member is known to have
 //!   acknowledged more than one of them has. Test: `k3_restored_members_continue_together`.
 //!
-//! A crash forgets what the node learned in the last [`NOTE_INTERVAL_MS`], except starts of members.
+//! A crash forgets what the node learned in the last [`NOTE_INTERVAL_MS`], except starts of
+//! members.
 
 use std::collections::BTreeMap;
 
@@ -177,8 +179,9 @@ impl Node {
         self.handle_learned(node, before);
     }
 
-    /// Schedules storing the history of a member if it has changed. A start is stored at once. Otherwise a copy of this
-    /// directory might take an older copy of the member's directory for the newest.
+    /// Schedules storing the history of a member if it has changed. A start is stored at once.
+    /// Otherwise a copy of this directory might take an older copy of the member's directory for
+    /// the newest.
     fn handle_learned(&mut self, node: NodeId, before: MemberHistory) {
         let shown = self.shown.get(&node).copied().unwrap_or_default();
         self.store_schedule.changed |= before != shown;
@@ -288,8 +291,8 @@ impl Node {
         }
     }
 
-    /// If too few members count, and the older copies may vote (K3): the directories of the next set, in which all of
-    /// them count again.
+    /// If too few members count, and the older copies may vote (K3): the directories of the next
+    /// set, in which all of them count again.
     pub(super) fn restored_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let members = &self.settings.members;
         let is_enough = members.counting().count() >= commit_quorum(members.len());

@@ -32,7 +32,8 @@ use crate::layout::layout;
 
 /// Maximum size of a chunk: 256 KiB.
 pub const PORTION_BYTES_MAX: usize = 256 << 10;
-/// Maximum size of a checkpoint that is sent to another replica: 4 GiB. A million streams with names of 37 B take 100 MB.
+/// Maximum size of a checkpoint that is sent to another replica: 4 GiB. A million streams with
+/// names of 37 B take 100 MB.
 pub const STATE_BYTES_MAX: u64 = 4 << 30;
 
 layout! {
@@ -41,7 +42,8 @@ layout! {
     pub struct Offer {
         /// Where the sender's log starts.
         pub beginning: LogStart,
-        /// LSN of the sender's newest checkpoint. It is committed, and not before the start of the log.
+        /// LSN of the sender's newest checkpoint. It is committed, and not before the start of the
+        /// log.
         pub state_lsn: Lsn,
         /// Size of the checkpoint.
         pub state_bytes: u64,

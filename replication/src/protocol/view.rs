@@ -15,7 +15,8 @@ pub enum RoleKind {
     /// It follows a leader, or waits for one.
     #[default]
     Follower,
-    /// It copies the log of the leader, but does not count towards a quorum: it is not a member, or has lost records.
+    /// It copies the log of the leader, but does not count towards a quorum: it is not a member, or
+    /// has lost records.
     Learner,
     /// It campaigns to lead.
     Candidate,
@@ -75,8 +76,8 @@ impl Node {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// The first LSN of the leader's log, as it has told last: a follower keeps what its leader keeps. 0 if that is unknown,
-    /// and the greatest LSN on a leader.
+    /// The first LSN of the leader's log, as it has told last: a follower keeps what its leader
+    /// keeps. 0 if that is unknown, and the greatest LSN on a leader.
     pub(crate) fn first_lsn_of_leader(&self) -> Lsn {
         if self.leads() {
             return Lsn::MAX;
@@ -95,8 +96,8 @@ impl Node {
         }
     }
 
-    /// The present leader and its epoch. `None` if no leader is known, or this node has promised a later epoch to
-    /// another node.
+    /// The present leader and its epoch. `None` if no leader is known, or this node has promised a
+    /// later epoch to another node.
     pub(crate) fn led(&self) -> Option<(Epoch, NodeId)> {
         let promised = self.promised();
         let leader = self.leader().filter(|leader| leader.get() == promised.leader.node);

@@ -1,15 +1,15 @@
 //! Appends of one lane of a client. They are accepted and answered in order.
 //!
-//! Owns the queue between accepting and answering. `append` gives the records their place in the log, `answers` waits for the
-//! ack level, and `group` decides which appends are written together.
+//! Owns the queue between accepting and answering. `append` gives the records their place in the
+//! log, `answers` waits for the ack level, and `group` decides which appends are written together.
 //!
 //! Invariants
 //!  A1. After a refused append, the lane accepts no more appends (`append_all`, test
 //!      `grouped_appends_are_answered_one_by_one` in tests/producers.rs).
 //!  A2. No task here blocks the thread of the event loop on the disk (test
 //!      `d19_a_server_on_a_hung_disk_goes_on` of the command line).
-//!  A3. Abandoned appends hold no memory that others need (test `abandoned_appends_hold_no_memory` in
-//!      tests/reading.rs).
+//!  A3. Abandoned appends hold no memory that others need (test `abandoned_appends_hold_no_memory`
+//!      in tests/reading.rs).
 //!
 //! Bounds: [`ANSWERS_MAX`] for pending answers, `memory` for the frames and answers of all clients.
 
@@ -38,7 +38,8 @@ const ANSWERS_MAX: usize = 4096;
 /// Answers that are sent together.
 const ANSWERS_AT_ONCE: usize = 64;
 
-/// A refused group, or an accepted one that waits for its answer, with the number of records of each append.
+/// A refused group, or an accepted one that waits for its answer, with the number of records of
+/// each append.
 type PendingAnswer = Result<(Vec<usize>, oneshot::Receiver<Response>), Failure>;
 
 /// Serves a lane for appends, starting with its first request.
@@ -114,8 +115,8 @@ fn decode(frame: &[u8], limits: &Config) -> Result<Option<Group>, TransportError
 /// A request that is not part of the group, perhaps an append, with the memory of its frame.
 type NextRequest = (Option<Group>, RequestBudget);
 
-/// Adds the following appends to the group if they have arrived, fit, and find memory. Returns the first
-/// request that does not belong to it.
+/// Adds the following appends to the group if they have arrived, fit, and find memory. Returns the
+/// first request that does not belong to it.
 fn gather(
     client: &Client,
     (group, held): (&mut Group, &mut RequestBudget),
@@ -134,15 +135,16 @@ fn gather(
     Ok(None)
 }
 
-/// Refuses an append, and remembers the failure for the following ones, so that they are not stored in its
-/// place.
+/// Refuses an append, and remembers the failure for the following ones, so that they are not stored
+/// in its place.
 fn refuse(refused: &mut Option<Failure>, failure: Failure) -> Vec<PendingAnswer> {
     let behind = Failure { outcome: Outcome::Retryable, ..failure.clone() };
     refused.get_or_insert(behind);
     vec![Err(failure)]
 }
 
-/// Appends a group, or after a refusal each of its appends. Nothing is appended after a refused one.
+/// Appends a group, or after a refusal each of its appends. Nothing is appended after a refused
+/// one.
 async fn append_all(
     log: &Arc<Log>,
     in_order: &OrderedAppender,

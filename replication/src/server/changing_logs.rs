@@ -1,7 +1,8 @@
 //! Changes the logs at the request of an operator: `log add`, `log set`, and `member`.
 //!
-//! A log begins in two steps. First log 1 names it, and all members of log 1 create it. Then it gets its folder. An operator can
-//! repeat the request after each failure: it finishes what it has begun, and makes no other log.
+//! A log begins in two steps. First log 1 names it, and all members of log 1 create it. Then it
+//! gets its folder. An operator can repeat the request after each failure: it finishes what it has
+//! begun, and makes no other log.
 //!
 //! Bounds: [`OPEN_MAX`] for the first step.
 
@@ -231,8 +232,8 @@ impl Process {
         Ok(())
     }
 
-    /// Changes the members of the other logs, and then those of log 1, so that its members have all logs. An operator can repeat
-    /// it.
+    /// Changes the members of the other logs, and then those of log 1, so that its members have all
+    /// logs. An operator can repeat it.
     pub(super) async fn change_member(&self, log: &Log, wish: MembershipChange) -> Response {
         let _changing;
         // Right after a start, the list may not be known yet.

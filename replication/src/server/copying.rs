@@ -13,7 +13,8 @@ use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::request::{CopyPart, Outcome, Reason, Response};
 
-/// Memory for an answer. Most are 1 MiB long, and one with a long record is read for one client at a time.
+/// Memory for an answer. Most are 1 MiB long, and one with a long record is read for one client at
+/// a time.
 const ANSWER_BYTES: usize = 2 << 20;
 
 /// Sends a part of the log.

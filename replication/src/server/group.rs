@@ -1,12 +1,12 @@
 //! Groups of appends that are written together.
 //!
-//! Owns [`Group`]: appends of one lane that had arrived when the server read the first of them. A group needs
-//! one permit, one lock and one ticket, which are most of the cost of a short append. Each append still has an
-//! answer of its own.
+//! Owns [`Group`]: appends of one lane that had arrived when the server read the first of them. A
+//! group needs one permit, one lock and one ticket, which are most of the cost of a short append.
+//! Each append still has an answer of its own.
 //!
 //! Invariants
-//!  U1. A group has the same effect as its appends one by one: records and producer numbers follow each other
-//!      (test `only_consecutive_appends_are_grouped`).
+//!  U1. A group has the same effect as its appends one by one: records and producer numbers follow
+//!      each other (test `only_consecutive_appends_are_grouped`).
 //!  U2. A refusal concerns one append. After a refused group, each append is tried alone (test
 //!      `grouped_appends_are_answered_one_by_one` in tests/producers.rs).
 //!
@@ -17,8 +17,8 @@ use cairnlog_engine::{Config, Lsn};
 use crate::wire::request::{Ack, Request, Sequence};
 use crate::wire::streams::StreamPart;
 
-/// Maximum bytes of the records of a group. They fit in the smallest segment. Longer appends gain nothing from
-/// a group.
+/// Maximum bytes of the records of a group. They fit in the smallest segment. Longer appends gain
+/// nothing from a group.
 const GROUP_BYTES_MAX: usize = 32 << 10;
 /// Maximum overhead of a record, in the log and here.
 const RECORD_OVERHEAD: usize = 8;

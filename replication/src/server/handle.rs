@@ -46,8 +46,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts a node. Needs a Tokio runtime with I/O and time. A node of a new cluster returns at once and waits for the others
-    /// in the background; [`Status::is_forming`] is true meanwhile.
+    /// Starts a node. Needs a Tokio runtime with I/O and time. A node of a new cluster returns at
+    /// once and waits for the others in the background; [`Status::is_forming`] is true meanwhile.
     ///
     /// # Errors
     /// See [`ServerError`].
@@ -131,8 +131,8 @@ impl Server {
 
     /// Hands leadership over if this node leads and the other nodes can go on without it, and
     /// passes the claims of workers to the next leader. Then answers the requests in
-    /// flight, which takes 3 s at most, syncs the log and closes it. Drop all clones before: the directory can be opened
-    /// again when the last one is gone.
+    /// flight, which takes 3 s at most, syncs the log and closes it. Drop all clones before: the
+    /// directory can be opened again when the last one is gone.
     ///
     /// # Errors
     /// [`ServerError::Storage`] if the last records could not be made durable.
@@ -162,7 +162,8 @@ impl Server {
         drop(tokio::time::timeout(LAST_ANSWERS, site.lanes.acquire_many(LANES_MAX)).await);
         let stop = |(node, task): &(Arc<Node>, NodeTask)| {
             let storage = node.log().map(|log| {
-                // Before the connections close: otherwise one of two replicas would try to continue alone.
+                // Before the connections close: otherwise one of two replicas would try to continue
+                // alone.
                 log.handle.tell(handle::Event::Stop);
                 Arc::clone(&log.storage)
             });
@@ -204,7 +205,8 @@ impl ServerConfig {
     /// Checks the settings against each other, and the certificates.
     ///
     /// # Errors
-    /// [`ServerError::Config`] or [`ServerError::Transport`] names what is wrong. A server does not start with it.
+    /// [`ServerError::Config`] or [`ServerError::Transport`] names what is wrong. A server does not
+    /// start with it.
     pub fn check(&self) -> Result<(), ServerError> {
         let record_bytes_max = self.engine.record_bytes_max;
         let memory_min = ClientMemory::bytes_min(record_bytes_max);

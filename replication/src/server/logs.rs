@@ -1,12 +1,17 @@
-//! The logs of a process besides log 1. It opens them as the list in log 1 says, and keeps their limits.
+//! The logs of a process besides log 1. It opens them as the list in log 1 says, and keeps their
+//! limits.
 //!
-//! Each log has a node of its own, with its directory `logs/N`, storage, loop, tables and register. `changing_logs` changes the list.
+//! Each log has a node of its own, with its directory `logs/N`, storage, loop, tables and register.
+//! `changing_logs` changes the list.
 //!
 //! Invariants
-//!  G1. A log begins only while log 1 names it without a folder. Later it is only opened, or filled from other nodes.
-//!                                            test `a_log_that_is_missing_stays_closed` in tests/logs.rs
-//!  G2. A log that fails leaves the others running.                                            same test
-//!  G3. Records are removed by the limits only while this node is ready in log 1, which has them.   see `Process::keep`
+//!  G1. A log begins only while log 1 names it without a folder. Later it is only opened, or filled
+//!      from other nodes.
+//!                                            test `a_log_that_is_missing_stays_closed` in
+//!                                            tests/logs.rs
+//!  G2. A log that fails leaves the others running. same test
+//!  G3. Records are removed by the limits only while this node is ready in log 1, which has them.
+//!      see `Process::keep`
 //!  G4. The age limit of a restored log removes nothing until an operator resumes expiry.
 //!                test `a_restored_log_keeps_its_old_records` in cli/tests/backup/several_logs.rs
 //!
@@ -63,7 +68,8 @@ impl Logs {
         Logs { known: first.site.logs.subscribe(), nodes, late, changing }
     }
 
-    /// The committed list, as far as this node knows it. Without one, log 1 answers for all streams.
+    /// The committed list, as far as this node knows it. Without one, log 1 answers for all
+    /// streams.
     pub(crate) fn list(&self) -> Arc<LogList> {
         Arc::clone(&self.known.borrow().0)
     }
@@ -237,7 +243,8 @@ async fn serve(
     }
 }
 
-/// Opens the log of a node, or has it created if it `may_begin`. Returns the receiver of its failure.
+/// Opens the log of a node, or has it created if it `may_begin`. Returns the receiver of its
+/// failure.
 async fn open(
     node: &Arc<Node>,
     task: &NodeTask,
@@ -306,13 +313,15 @@ impl Process {
         begun
     }
 
-    /// Whether a log may begin if it has no folder. Right after a start, the list may be older than the folder.
+    /// Whether a log may begin if it has no folder. Right after a start, the list may be older than
+    /// the folder.
     async fn is_sure_of(&self, entry: &LogEntry) -> bool {
         entry.folder.is_some()
             || self.node.newest_logs().await.is_some_and(|(list, _)| list.logs.contains(entry))
     }
 
-    /// After log 1 was restored, cut back or promoted, it gets the newest list from the logs that have a directory here.
+    /// After log 1 was restored, cut back or promoted, it gets the newest list from the logs that
+    /// have a directory here.
     async fn renew_list(&self, opened: &mut BTreeSet<u32>, process: &Weak<Process>) {
         let Some(log) = self.node.log().filter(|log| log.led().is_some()) else { return };
         let numbers = self.node.site.directories();
@@ -338,7 +347,8 @@ impl Process {
             }
         }
         let Some(list) = lists.into_iter().max_by_key(|list| list.version) else { return };
-        // A log that does not answer may have a newer list, unless this one has its folder, or a log that replaced it.
+        // A log that does not answer may have a newer list, unless this one has its folder, or a
+        // log that replaced it.
         let newest = list.logs.last().map_or(1, |log| log.number);
         let is_settled = |number: u32| match list.logs.iter().find(|log| log.number == number) {
             Some(log) => log.folder.is_some(),

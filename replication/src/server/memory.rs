@@ -1,8 +1,9 @@
 //! Limits the memory of all clients together.
 //!
-//! Owns the limit and its division. Each connection has a part of its own, so that it can always make progress.
-//! The rest is given out in order of requests. The server does not read from a client that waits for memory, or
-//! does not answer it, so its stream fills up. Other nodes do not use this memory.
+//! Owns the limit and its division. Each connection has a part of its own, so that it can always
+//! make progress.
+//! The rest is given out in order of requests. The server does not read from a client that waits
+//! for memory, or does not answer it, so its stream fills up. Other nodes do not use this memory.
 //!
 //! Clients hold these shares of the limit for as long as they like. In parts of 32:
 //!
@@ -16,16 +17,16 @@
 //! The other 7 parts are for reading from the disk, which waits for no client.
 //!
 //! Invariants
-//!  M1. There is no deadlock: a task that waits for a share holds nothing of that share. A request takes memory for
-//!      its frame, then for its records, then the room of the log. The share of its log comes before the common one.
-//!      Reading and answers are independent of these.
-//!      (By the callers; test `a_storm_stays_below_the_bound` of the command line.)
-//!  M2. Appends that wait for a quorum do not block reads, and reads do not block appends: they have separate
-//!      shares.
-//!  M3. A client is disconnected if it holds memory that others need, and sends or reads less than 128 KiB in
-//!      [`IDLE_CHECKS_MAX`] s (same test).
-//!  M4. If there are several logs, the requests to one of them hold at most half of their share, or one longer frame
-//!      (test `one_log_leaves_memory_for_the_others`).
+//!  M1. There is no deadlock: a task that waits for a share holds nothing of that share. A request
+//!      takes memory for its frame, then for its records, then the room of the log. The share of
+//!      its log comes before the common one. Reading and answers are independent of these. (By the
+//!      callers; test `a_storm_stays_below_the_bound` of the command line.)
+//!  M2. Appends that wait for a quorum do not block reads, and reads do not block appends: they
+//!      have separate shares.
+//!  M3. A client is disconnected if it holds memory that others need, and sends or reads less than
+//!      128 KiB in [`IDLE_CHECKS_MAX`] s (same test).
+//!  M4. If there are several logs, the requests to one of them hold at most half of their share, or
+//!      one longer frame (test `one_log_leaves_memory_for_the_others`).
 //!
 //! Bounds: this is one. A frame longer than its share uses all of it.
 //! Units: bytes.
@@ -52,15 +53,16 @@ const OWN_BYTES: usize = 16 << 10;
 /// Memory of an idle lane: its tasks, and the bytes of an incomplete frame.
 const LANE_BYTES: usize = 16 << 10;
 const LANES_OWN: usize = 2;
-/// Memory of a connection, in windows: one for sent bytes, and two for received ones, whose packets may be twice as
-/// large.
+/// Memory of a connection, in windows: one for sent bytes, and two for received ones, whose packets
+/// may be twice as large.
 const WINDOW_SHARES: usize = 3;
 #[expect(clippy::cast_possible_truncation, reason = "16 KiB")]
 const WINDOW_BYTES_MIN: usize = CLIENT_WINDOW_BYTES_MIN as usize;
 /// Memory that each connection always has.
 const CONNECTION_BYTES: usize =
     WINDOW_SHARES * WINDOW_BYTES_MIN + 2 * OWN_BYTES + LANES_OWN * LANE_BYTES;
-/// The window of a new connection is at most the free window memory divided by this, but never below the minimum.
+/// The window of a new connection is at most the free window memory divided by this, but never
+/// below the minimum.
 const WINDOWS_DIVISOR: usize = 6;
 /// Memory of an append until it is answered.
 const PENDING_APPEND_BYTES: usize = 256;
@@ -69,12 +71,12 @@ const RECORD_BYTES_MIN: usize = 8;
 const RECORD_BYTES: usize = 48;
 /// A batch of short records, and the overhead of one long record.
 const USUAL_BATCH_BYTES: usize = 1 << 20;
-/// Interval between two checks of a client that holds memory which others need, and the number of checks before
-/// it is disconnected.
+/// Interval between two checks of a client that holds memory which others need, and the number of
+/// checks before it is disconnected.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CHECKS_MAX: u32 = 5;
-/// A client that transfers less than this between two checks counts as idle. Frames and answers are transferred
-/// in parts of this size.
+/// A client that transfers less than this between two checks counts as idle. Frames and answers are
+/// transferred in parts of this size.
 pub(super) const PART_BYTES: usize = 128 << 10;
 /// The same, in packets.
 const PART_PIECES: u64 = 100;
@@ -124,7 +126,8 @@ fn read_bytes(record_bytes_max: usize) -> usize {
 /// The share for requests.
 struct Requests {
     frames: Share,
-    /// Records outside of their frames. A frame gets this memory when it has arrived, so slow clients hold none.
+    /// Records outside of their frames. A frame gets this memory when it has arrived, so slow
+    /// clients hold none.
     records: Share,
 }
 
@@ -198,7 +201,8 @@ impl ClientMemory {
         ]
     }
 
-    /// The common shares for requests to a log, in the order in which they are taken. `is_alone`: there is no other log.
+    /// The common shares for requests to a log, in the order in which they are taken. `is_alone`:
+    /// there is no other log.
     fn for_requests(&self, log: u32, is_alone: bool) -> impl Iterator<Item = &Requests> {
         let of_log = self.requests_of.get(&log).filter(|_| !is_alone);
         of_log.into_iter().chain([&self.requests])
@@ -269,8 +273,8 @@ impl RequestBudget {
         keep(&mut self.records, count * RECORD_BYTES);
     }
 
-    /// Releases the frames of appends whose records are in the log. Little memory remains until they are
-    /// answered.
+    /// Releases the frames of appends whose records are in the log. Little memory remains until
+    /// they are answered.
     pub(super) fn keep_for_answers(&mut self) {
         self.records.clear();
         keep(&mut self.frames, PENDING_APPEND_BYTES);
@@ -281,8 +285,8 @@ impl RequestBudget {
 #[derive(Debug)]
 pub(super) struct ResponseBudget {
     _held: Permit,
-    /// Records are added until the answer has this size. It has at most twice as many bytes: a longer record needs
-    /// [`Client::long_response_budget`].
+    /// Records are added until the answer has this size. It has at most twice as many bytes: a
+    /// longer record needs [`Client::long_response_budget`].
     pub(super) answer_bytes: usize,
     pub(super) holds: Holds,
 }
@@ -368,7 +372,8 @@ impl Client {
         ResponseBudget { _held: held, answer_bytes, holds: Holds::Answer }
     }
 
-    /// Waits for a client that sends or reads, and disconnects it if it is idle while others wait for what it holds.
+    /// Waits for a client that sends or reads, and disconnects it if it is idle while others wait
+    /// for what it holds.
     pub(super) async fn unless_idle<T>(
         &self,
         holds: Holds,

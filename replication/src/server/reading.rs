@@ -1,11 +1,15 @@
 //! Sends records of the log and of streams to clients.
 //!
-//! `node::read` says which records a client may see here, and reads them in threads that may wait for the disk.
+//! `node::read` says which records a client may see here, and reads them in threads that may wait
+//! for the disk.
 //!
-//! Invariant L1. The records of an answer are those of one stream, or of the log, in order and without a gap.
-//!                                                    test `a_reader_survives_failover` in tests/streams.rs
+//! Invariant L1. The records of an answer are those of one stream, or of the log, in order and
+//! without a gap.
+//!                                                    test `a_reader_survives_failover` in
+//!                                                    tests/streams.rs
 //!
-//! Bounds: `memory` limits the size of answers. At most one answer is read ahead, which keeps its segment open.
+//! Bounds: `memory` limits the size of answers. At most one answer is read ahead, which keeps its
+//! segment open.
 
 use std::sync::Arc;
 
@@ -235,8 +239,8 @@ async fn wait(log: &Log, lsn: Lsn, visibility: Visibility, sender: &LaneSender) 
     Ok(())
 }
 
-/// Sends records, `left` at most. While one answer is sent, the next one is read, if there is memory for both; otherwise this
-/// returns after one answer.
+/// Sends records, `left` at most. While one answer is sent, the next one is read, if there is
+/// memory for both; otherwise this returns after one answer.
 async fn send_all(
     (log, client): (&Arc<Log>, &Client),
     cursor: Cursor,

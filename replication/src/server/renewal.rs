@@ -1,9 +1,10 @@
 //! Loads renewed certificates while the server runs, and warns before certificates end.
 //!
-//! Owns the task that checks the folder, and its events. Connections end after a time, so that callers
-//! must show a valid certificate again.
+//! Owns the task that checks the folder, and its events. Connections end after a time, so that
+//! callers must show a valid certificate again.
 //!
-//! Bounds: new files are loaded within [`LOOK`]. While the files do not match, the server uses the old ones.
+//! Bounds: new files are loaded within [`LOOK`]. While the files do not match, the server uses the
+//! old ones.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

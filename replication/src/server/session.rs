@@ -1,10 +1,10 @@
 //! Serves the lanes of one client.
 //!
-//! Owns the dispatch of requests. Any bytes from a client lead to an answer or to the end of the connection,
-//! never to a panic.
+//! Owns the dispatch of requests. Any bytes from a client lead to an answer or to the end of the
+//! connection, never to a panic.
 //!
-//! Bounds: the transport limits the lanes of a connection, the log pending appends, and `memory` the memory of
-//! all clients.
+//! Bounds: the transport limits the lanes of a connection, the log pending appends, and `memory`
+//! the memory of all clients.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -107,8 +107,8 @@ async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &
 
 /// Waits for the next frame and for its memory. `None` if the client has finished.
 ///
-/// The lane must end if there is no memory: its bytes fill the window of the connection, which another lane may need to complete a
-/// frame for which it holds memory.
+/// The lane must end if there is no memory: its bytes fill the window of the connection, which
+/// another lane may need to complete a frame for which it holds memory.
 pub(super) async fn receive(
     client: &Client,
     receiver: &mut LaneReceiver,
@@ -256,7 +256,8 @@ fn changed(done: Result<LogChange, Failure>) -> Response {
     done.map_or_else(Response::Failed, |change| Response::Json(json(&change)))
 }
 
-/// Tells a follower how far this leader has committed, at once after each commit. The follower has readers that wait.
+/// Tells a follower how far this leader has committed, at once after each commit. The follower has
+/// readers that wait.
 async fn tell_commits(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
     let (mut ending, mut last) = (log.site.ending.subscribe(), None);
     let mut progress = log.handle.ack_progress();
@@ -276,7 +277,8 @@ async fn tell_commits(log: &Log, sender: &mut LaneSender) -> Result<(), Transpor
     }
 }
 
-/// Sends the leader to a client, now and after each change, until the client disconnects or this node shuts down.
+/// Sends the leader to a client, now and after each change, until the client disconnects or this
+/// node shuts down.
 async fn watch_leader(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
     let (mut ending, mut leaders) = (log.site.ending.subscribe(), log.handle.leaders());
     loop {

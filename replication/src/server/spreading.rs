@@ -1,8 +1,9 @@
 //! Spreads the leaders of several logs over the nodes.
 //!
-//! Log *k* prefers the nodes in the order of their numbers, in a circle that begins with the *k*-th one. Its leader hands over to
-//! the first of them that has had all records for 60 s. If the log comes back although that node runs, its disk was full or
-//! slow: then the next wait is twice as long, up to [`WAIT_MAX`]. An operator's choice holds for that long, too.
+//! Log *k* prefers the nodes in the order of their numbers, in a circle that begins with the *k*-th
+//! one. Its leader hands over to the first of them that has had all records for 60 s. If the log
+//! comes back although that node runs, its disk was full or slow: then the next wait is twice as
+//! long, up to [`WAIT_MAX`]. An operator's choice holds for that long, too.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -92,7 +93,8 @@ mod tests {
         make_development_certificates,
     };
 
-    /// Log 2 goes back to node 2 as soon as that has been complete for a minute, and later if it gave the log away.
+    /// Log 2 goes back to node 2 as soon as that has been complete for a minute, and later if it
+    /// gave the log away.
     #[test]
     fn the_preferred_node_leads_again() {
         let node = |number| NodeId::new(number).expect("not 0");

@@ -224,8 +224,9 @@ impl Checker {
         self.refused.insert(number);
     }
 
-    /// At the end of a run, all nodes work and have the whole log. `replica` must have every acknowledged and
-    /// committed record that it has not trimmed. It must have no refused record, and none twice.
+    /// At the end of a run, all nodes work and have the whole log. `replica` must have every
+    /// acknowledged and committed record that it has not trimmed. It must have no refused record,
+    /// and none twice.
     pub(super) fn check_all(&self, node: NodeId, replica: &Replica) -> Result<(), Broken> {
         let what = [("acknowledged", &self.acknowledged), ("committed", &self.committed)];
         let failed = |error| Broken(format!("in the end node {node}: {error}"));
@@ -274,8 +275,8 @@ pub struct Report {
     pub milliseconds: u64,
     /// Number of events.
     pub events: u64,
-    /// All faults, for example power cuts, kills, cut links, pauses, slow, full and damaged disks, failed lookups,
-    /// and lost requests to the register.
+    /// All faults, for example power cuts, kills, cut links, pauses, slow, full and damaged disks,
+    /// failed lookups, and lost requests to the register.
     pub faults: u64,
     /// Replicas that installed a checkpoint, because the leader had trimmed what they needed.
     pub begun_anew: u64,
@@ -285,7 +286,8 @@ pub struct Report {
     pub epochs: u64,
     /// Epochs that a register granted.
     pub given: u64,
-    /// Epochs that nodes requested to change the members, or to accept the new directory of a member.
+    /// Epochs that nodes requested to change the members, or to accept the new directory of a
+    /// member.
     pub changed: u64,
     /// Handovers by leaders with a full or slow disk.
     pub handed_over: u64,

@@ -1,8 +1,9 @@
 //! The simulated network.
 //!
-//! A connection delivers its messages in order and loses none while it lives, like a QUIC stream. Heartbeats are
-//! datagrams, which may be lost, duplicated and reordered. If a message meets a cut link, neither it nor a later one
-//! arrives over that connection. Each side then closes the connection at its own time.
+//! A connection delivers its messages in order and loses none while it lives, like a QUIC stream.
+//! Heartbeats are datagrams, which may be lost, duplicated and reordered. If a message meets a cut
+//! link, neither it nor a later one arrives over that connection. Each side then closes the
+//! connection at its own time.
 //!
 //! Times are milliseconds of simulated time.
 
@@ -58,8 +59,9 @@ impl Network {
         }
     }
 
-    /// Connects two nodes, and returns the number of the connection. `None` if they are connected already, or a link
-    /// between them is cut. If only one side has noticed the end of their last connection, this one replaces it.
+    /// Connects two nodes, and returns the number of the connection. `None` if they are connected
+    /// already, or a link between them is cut. If only one side has noticed the end of their last
+    /// connection, this one replaces it.
     pub(super) fn connect(&mut self, now_ms: u64, one: NodeId, other: NodeId) -> Option<u64> {
         let sides = [(one, other), (other, one)];
         let is_connected = sides.iter().all(|side| self.halves.contains_key(side));
@@ -109,8 +111,8 @@ impl Network {
         self.mute.clear();
     }
 
-    /// Sends a message. Returns the time of arrival and the number of the connection, once for each copy that
-    /// arrives. That is none if the message is lost, and two for some datagrams.
+    /// Sends a message. Returns the time of arrival and the number of the connection, once for each
+    /// copy that arrives. That is none if the message is lost, and two for some datagrams.
     pub(super) fn send(
         &mut self,
         now_ms: u64,

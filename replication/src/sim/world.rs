@@ -337,7 +337,8 @@ impl World {
         self.events.insert((time_ms, self.next_event), event);
     }
 
-    /// The other node, if there are two nodes and a register. Then each continues alone if the other fails.
+    /// The other node, if there are two nodes and a register. Then each continues alone if the
+    /// other fails.
     fn other_replica(&self, id: NodeId) -> Option<OtherReplica> {
         let is_one_of_two = self.register.is_some() && self.machines.len() == 2;
         let node = self.machines.keys().copied().find(|node| is_one_of_two && *node != id)?;

@@ -15,18 +15,20 @@ use crate::transport::CertificateStatus;
 /// The version of this program.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// A sealed segment that differs between replicas, although each copy is intact. An operator has to find out why.
+/// A sealed segment that differs between replicas, although each copy is intact. An operator has to
+/// find out why.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct MismatchStatus {
     /// The number of the segment.
     pub segment: u64,
-    /// The node whose copy differs from the majority. `None` if that is not known, as with two replicas.
+    /// The node whose copy differs from the majority. `None` if that is not known, as with two
+    /// replicas.
     pub node_id: Option<u64>,
 }
 
-/// What would be lost if the leader failed now. Only records that were acknowledged at [`Ack::Local`](crate::Ack::Local) or
-/// [`Ack::Buffered`](crate::Ack::Buffered) can be.
+/// What would be lost if the leader failed now. Only records that were acknowledged at
+/// [`Ack::Local`](crate::Ack::Local) or [`Ack::Buffered`](crate::Ack::Buffered) can be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AtRisk {
@@ -48,7 +50,8 @@ pub struct BackupStatus {
     pub end_lsn: u64,
     /// When its newest record was appended, in milliseconds since 1970. `None` without records.
     pub last_record_ms: Option<u64>,
-    /// Milliseconds since it had every committed record. If it never had, since the server began to write it.
+    /// Milliseconds since it had every committed record. If it never had, since the server began to
+    /// write it.
     pub age_ms: u64,
     /// Why it cannot be written or read.
     pub error: Option<String>,
@@ -84,8 +87,8 @@ pub struct Status {
     pub epoch: u64,
     /// The voting members, as far as this node knows.
     pub members: Vec<u64>,
-    /// On a leader with automatic failover: how long appends would wait if it failed now, in milliseconds. `None` also if too
-    /// few nodes would be left.
+    /// On a leader with automatic failover: how long appends would wait if it failed now, in
+    /// milliseconds. `None` also if too few nodes would be left.
     pub failover_ms: Option<u64>,
     /// The id of the log. It changes if the log is emptied and begun again.
     pub log_id: Option<u128>,
@@ -101,40 +104,45 @@ pub struct Status {
     pub degraded: bool,
     /// Why.
     pub degraded_because: Option<String>,
-    /// Why the log last refused records, for example because the disk is full. `None` if it has taken records since.
+    /// Why the log last refused records, for example because the disk is full. `None` if it has
+    /// taken records since.
     pub refuses_because: Option<String>,
     /// Whether the cluster is still being created.
     pub is_forming: bool,
     /// Whether this process works, whatever the other nodes do.
     pub is_live: bool,
-    /// Whether the node does what its role promises: a leader commits, a follower hears from its leader.
+    /// Whether the node does what its role promises: a leader commits, a follower hears from its
+    /// leader.
     pub is_ready: bool,
     /// Why not.
     pub not_ready_because: Option<String>,
-    /// How far the clock of this node is ahead of that of most nodes, in milliseconds; negative if it is behind. Records
-    /// are dated by the clock of most nodes.
+    /// How far the clock of this node is ahead of that of most nodes, in milliseconds; negative if
+    /// it is behind. Records are dated by the clock of most nodes.
     pub clock_ahead_ms: i64,
-    /// How far the newest record is dated ahead of now, in milliseconds. New records get the same date until then.
+    /// How far the newest record is dated ahead of now, in milliseconds. New records get the same
+    /// date until then.
     pub dates_ahead_ms: u64,
     /// Bytes of the log's segments.
     pub log_bytes: u64,
     /// The longest record that the log takes, in bytes. `None` on a witness.
     pub record_bytes_max: Option<usize>,
-    /// Milliseconds from the arrival of an append to its answer, as this leader saw it in the last 10 s: the median. `None`
-    /// without appends.
+    /// Milliseconds from the arrival of an append to its answer, as this leader saw it in the last
+    /// 10 s: the median. `None` without appends.
     pub append_p50_ms: Option<f64>,
     /// The same, for 99 of 100 appends.
     pub append_p99_ms: Option<f64>,
-    /// Sealed segments with damage that this node cannot repair itself. It fetches them from a peer.
+    /// Sealed segments with damage that this node cannot repair itself. It fetches them from a
+    /// peer.
     pub damaged_segments: Vec<u64>,
     /// Sealed segments that differ between replicas.
     pub mismatches: Vec<MismatchStatus>,
-    /// This node has lost records below this LSN that it had on disk. It does not count towards a quorum until it has copied
-    /// them from a leader.
+    /// This node has lost records below this LSN that it had on disk. It does not count towards a
+    /// quorum until it has copied them from a leader.
     pub missing_lsn: Option<u64>,
     /// On a leader: its followers.
     pub followers: Vec<FollowerStatus>,
-    /// The certificates of this node, and of the nodes that are connected to it. Empty without certificates.
+    /// The certificates of this node, and of the nodes that are connected to it. Empty without
+    /// certificates.
     pub certificates: Vec<CertificateStatus>,
     /// The old segments on this node. `None` on a witness.
     pub archive: Option<Archive>,

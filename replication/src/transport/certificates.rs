@@ -2,13 +2,14 @@
 //!
 //! Invariants
 //!  C1. A folder `ca` is always complete. Neither it nor certificates made with it are overwritten.
-//!                                                                   test `an_authority_is_not_replaced`
+//!                                                                   test
+//!                                                                   `an_authority_is_not_replaced`
 //!  C2. Only the owner can read a key, at any time.                  test `keys_are_private`
 //!
 //! Bounds: certificates are valid for ten years; at most [`NODES_MAX`] nodes.
 //!
-//! Crash: every file is whole or absent. The authority's folder gets its name last, so an interrupted run can be
-//! repeated.
+//! Crash: every file is whole or absent. The authority's folder gets its name last, so an
+//! interrupted run can be repeated.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -84,7 +85,8 @@ impl Authority {
         self.write_node_for(folder, node, &[])
     }
 
-    /// Like [`Authority::write_node`]. Clients of HTTP reach the node under these names and addresses too.
+    /// Like [`Authority::write_node`]. Clients of HTTP reach the node under these names and
+    /// addresses too.
     fn write_node_for(
         &self,
         folder: &Path,
@@ -138,9 +140,10 @@ impl Authority {
     }
 }
 
-/// Makes an authority, and certificates for nodes 1 to `nodes` and for clients. It writes the folders `node-1` to
-/// `node-N` and `client`, each with `ca.pem`, `cert.pem` and `key.pem`, and `ca` with the authority's `ca.pem` and
-/// `key.pem`. If there is an authority, only missing certificates are made. Returns the nodes that got one.
+/// Makes an authority, and certificates for nodes 1 to `nodes` and for clients. It writes the
+/// folders `node-1` to `node-N` and `client`, each with `ca.pem`, `cert.pem` and `key.pem`, and
+/// `ca` with the authority's `ca.pem` and `key.pem`. If there is an authority, only missing
+/// certificates are made. Returns the nodes that got one.
 ///
 /// # Errors
 /// No certificate is missing, there are too many nodes, or a file cannot be written.
@@ -151,7 +154,8 @@ pub fn make_development_certificates(
     make_development_certificates_for(out, nodes, &[])
 }
 
-/// Like [`make_development_certificates`]. Clients of HTTP reach the nodes under these names and addresses, and as `localhost`.
+/// Like [`make_development_certificates`]. Clients of HTTP reach the nodes under these names and
+/// addresses, and as `localhost`.
 ///
 /// The folder `ca` keeps the hosts of each node. Without `hosts`, a node gets those of its last
 /// certificate.

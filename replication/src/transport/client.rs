@@ -1,5 +1,5 @@
-//! The connection of a client and a node, with lanes: streams in both directions that carry frames of
-//! `wire::request`. The client opens lanes, the node accepts them.
+//! The connection of a client and a node, with lanes: streams in both directions that carry frames
+//! of `wire::request`. The client opens lanes, the node accepts them.
 //!
 //! Bounds: `Limits::lanes_max` lanes, and frames of at most `FRAME_BYTES_MAX`.
 
@@ -22,8 +22,8 @@ const JOINED_BYTES: usize = 8 << 10;
 /// Counts the connection until it and all its lanes are dropped.
 type Permit = Arc<Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>>;
 
-/// The connection of a client and a node, for either side. It ends when it is closed, or when it and all its lanes
-/// are dropped.
+/// The connection of a client and a node, for either side. It ends when it is closed, or when it
+/// and all its lanes are dropped.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
     connection: Connection,
@@ -65,7 +65,8 @@ impl ClientConnection {
         self.connection.rtt()
     }
 
-    /// Opens a lane as a client, and waits if there are too many. The node learns of it with the first frame.
+    /// Opens a lane as a client, and waits if there are too many. The node learns of it with the
+    /// first frame.
     ///
     /// # Errors
     /// [`TransportError::Closed`] if the connection has ended.
@@ -92,8 +93,8 @@ impl ClientConnection {
         Ok(Lane { sender, receiver })
     }
 
-    /// Sets the limits of received and of sent bytes in flight, for all lanes together. A node sets them for a
-    /// client.
+    /// Sets the limits of received and of sent bytes in flight, for all lanes together. A node sets
+    /// them for a client.
     pub fn set_windows(&self, bytes: u64) {
         self.connection.set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
         self.connection.set_send_window(bytes);
@@ -131,8 +132,8 @@ impl Lane {
     }
 }
 
-/// The sending half of a lane. Dropping it finishes the stream. If a frame was sent in part, the stream is reset
-/// instead, so that the other side does not take the part for a malformed frame.
+/// The sending half of a lane. Dropping it finishes the stream. If a frame was sent in part, the
+/// stream is reset instead, so that the other side does not take the part for a malformed frame.
 #[derive(Debug)]
 pub struct LaneSender {
     stream: SendStream,
@@ -142,11 +143,13 @@ pub struct LaneSender {
 }
 
 impl LaneSender {
-    /// Sends a frame, which must begin with its length prefix. Waits while the other side does not read. If the future is
-    /// dropped, a part may have been sent, and nothing more can be sent on this lane.
+    /// Sends a frame, which must begin with its length prefix. Waits while the other side does not
+    /// read. If the future is dropped, a part may have been sent, and nothing more can be sent on
+    /// this lane.
     ///
     /// # Errors
-    /// [`TransportError::Closed`] if the connection has ended or the other side has dropped its receiver.
+    /// [`TransportError::Closed`] if the connection has ended or the other side has dropped its
+    /// receiver.
     pub async fn send(&mut self, frame: Vec<u8>) -> Result<(), TransportError> {
         self.write(&mut [frame.into()]).await
     }
@@ -216,18 +219,18 @@ pub struct LaneReceiver {
 }
 
 impl LaneReceiver {
-    /// The next frame without its length; `None` if the other side has finished. Cancel-safe: dropping the future
-    /// loses nothing.
+    /// The next frame without its length; `None` if the other side has finished. Cancel-safe:
+    /// dropping the future loses nothing.
     ///
     /// # Errors
-    /// [`TransportError::Frame`] for a length over the limit or an incomplete frame; [`TransportError::Closed`] if
-    /// the connection has ended or the other side has reset the lane.
+    /// [`TransportError::Frame`] for a length over the limit or an incomplete frame;
+    /// [`TransportError::Closed`] if the connection has ended or the other side has reset the lane.
     pub async fn receive(&mut self) -> Result<Option<Vec<u8>>, TransportError> {
         Ok(self.frames.next().await?.map(|frame| frame.body))
     }
 
-    /// The length of the next frame in bytes, without receiving more of it; `None` if the other side has finished.
-    /// Cancel-safe.
+    /// The length of the next frame in bytes, without receiving more of it; `None` if the other
+    /// side has finished. Cancel-safe.
     ///
     /// # Errors
     /// As for [`LaneReceiver::receive`].
@@ -243,8 +246,8 @@ impl LaneReceiver {
         Ok(now(self.frames.next_length()).transpose()?.flatten())
     }
 
-    /// Receives up to `bytes` more bytes of the current frame. Returns the frame when it is complete, else `None`.
-    /// Cancel-safe.
+    /// Receives up to `bytes` more bytes of the current frame. Returns the frame when it is
+    /// complete, else `None`. Cancel-safe.
     ///
     /// # Errors
     /// As for [`LaneReceiver::receive`].

@@ -1,15 +1,21 @@
-//! A QUIC socket that connects to nodes and accepts connections. `security` and `greeting` decide who is accepted.
+//! A QUIC socket that connects to nodes and accepts connections. `security` and `greeting` decide
+//! who is accepted.
 //!
 //! Invariants
 //!  E1. A slow or failed handshake delays no other: each runs in its own task.
-//!  E2. At most `Limits::connections_max` clients are connected, and there is room for nodes besides them.
-//!                                                  test `too_many_connections_are_refused` in tests/quic.rs
+//!  E2. At most `Limits::connections_max` clients are connected, and there is room for nodes
+//!      besides them.
+//!                                                  test `too_many_connections_are_refused` in
+//!                                                  tests/quic.rs
 //!  E3. A throw-away certificate works on loopback addresses only.
-//!                                                  test `throw_away_certificates_work_only_on_loopback` in tests/quic.rs
-//!  E4. Certificates can be renewed while the endpoint runs.  test `certificates_are_renewed` in tests/quic.rs
+//!                                                  test
+//!                                                  `throw_away_certificates_work_only_on_loopback`
+//!                                                  in tests/quic.rs
+//!  E4. Certificates can be renewed while the endpoint runs.
+//!      test `certificates_are_renewed` in tests/quic.rs
 //!
-//! Bounds: `Limits::handshake_max` for a handshake with its greeting, on either side; [`ACCEPTED_MAX`] connections wait
-//! to be accepted.
+//! Bounds: `Limits::handshake_max` for a handshake with its greeting, on either side;
+//! [`ACCEPTED_MAX`] connections wait to be accepted.
 
 use parking_lot::Mutex as SyncMutex;
 use std::io;
@@ -40,14 +46,15 @@ use super::udp::{self, QuicSocket};
 use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
-/// Connections besides those of clients: two for each other node while one replaces the other, and callers that are about to
-/// be refused.
+/// Connections besides those of clients: two for each other node while one replaces the other, and
+/// callers that are about to be refused.
 const NODES_ROOM: usize = 64;
 /// Time for the other sides to notice that this endpoint closes.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 const ACCEPTED_MAX: usize = 64;
 const CLOSED: VarInt = VarInt::from_u32(0);
-/// TLS requires a name. The node's number is compared after the handshake, and the name is not sent.
+/// TLS requires a name. The node's number is compared after the handshake, and the name is not
+/// sent.
 const CALLED_NAME: &str = "node.cairnlog";
 
 /// An accepted connection.
@@ -59,8 +66,8 @@ pub enum Accepted {
     Client(ClientConnection),
 }
 
-/// A QUIC socket. Clones share it. After the last one is dropped, no connection is accepted; existing connections
-/// remain until they are dropped.
+/// A QUIC socket. Clones share it. After the last one is dropped, no connection is accepted;
+/// existing connections remain until they are dropped.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     inner: Arc<Inner>,
@@ -110,8 +117,8 @@ impl Endpoint {
     /// Listens on an address. Requires a tokio runtime.
     ///
     /// # Errors
-    /// [`TransportError::Bind`] if the address is not available; [`TransportError::NotLoopback`] for a throw-away
-    /// certificate on an address that other machines can reach.
+    /// [`TransportError::Bind`] if the address is not available; [`TransportError::NotLoopback`]
+    /// for a throw-away certificate on an address that other machines can reach.
     pub fn bind(
         listen: SocketAddr,
         security: &Security,
@@ -149,8 +156,8 @@ impl Endpoint {
         let runtime = Arc::new(TokioRuntime);
         let mut config = EndpointConfig::default();
         if is_called {
-            // Lets the other side of a connection from before a restart learn at once that it is over (RFC 9000,
-            // 10.3).
+            // Lets the other side of a connection from before a restart learn at once that it is
+            // over (RFC 9000, 10.3).
             config.reset_key(Arc::new(security.reset_key()));
             config.cid_generator(|| Box::new(AnyId));
         }
@@ -193,12 +200,12 @@ impl Endpoint {
         self.log
     }
 
-    /// Reads the certificates again from a folder; see [`Security::from_folder`]. New connections use them. Returns
-    /// whether they differ from the current ones.
+    /// Reads the certificates again from a folder; see [`Security::from_folder`]. New connections
+    /// use them. Returns whether they differ from the current ones.
     ///
     /// # Errors
-    /// As for [`Security::from_folder`]; also if the certificate belongs to another node or is not valid today. The
-    /// current certificates then stay in use.
+    /// As for [`Security::from_folder`]; also if the certificate belongs to another node or is not
+    /// valid today. The current certificates then stay in use.
     pub async fn renew(&self, folder: PathBuf) -> Result<bool, TransportError> {
         let certificate = folder.join(CERTIFICATE_FILE);
         let read = tokio::task::spawn_blocking(move || Security::from_folder(&folder)).await;
@@ -234,14 +241,14 @@ impl Endpoint {
         self.inner.calling.lock().security.certificates()
     }
 
-    /// Sets whether new connections are accepted, which is the default. Otherwise every caller is refused at once,
-    /// and can try another node.
+    /// Sets whether new connections are accepted, which is the default. Otherwise every caller is
+    /// refused at once, and can try another node.
     pub fn let_in(&self, lets_in: bool) {
         self.inner.lets_in.store(lets_in, Ordering::Relaxed);
     }
 
-    /// Sets the node number that is sent with a throw-away certificate, so that a caller notices a wrong node.
-    /// Ignored with real certificates, which contain the number, and for a second call.
+    /// Sets the node number that is sent with a throw-away certificate, so that a caller notices a
+    /// wrong node. Ignored with real certificates, which contain the number, and for a second call.
     pub fn answer_as(&self, own: NodeId) {
         let _known = self.inner.own.set(own);
     }
@@ -258,17 +265,18 @@ impl Endpoint {
         self.inner.warnings.clone()
     }
 
-    /// The next accepted connection; `None` if the endpoint was closed or is for outgoing connections only.
+    /// The next accepted connection; `None` if the endpoint was closed or is for outgoing
+    /// connections only.
     pub async fn accept(&self) -> Option<Accepted> {
         self.inner.accepted.lock().await.recv().await
     }
 
-    /// Connects to a node. Tries its addresses (`host:port`) in order, IPv4 first, each for the time of a handshake.
-    /// `own` is the number of this node.
+    /// Connects to a node. Tries its addresses (`host:port`) in order, IPv4 first, each for the
+    /// time of a handshake. `own` is the number of this node.
     ///
     /// # Errors
-    /// [`TransportError::NotThatNode`] if another node answered and this one did not; otherwise the error of the last
-    /// address.
+    /// [`TransportError::NotThatNode`] if another node answered and this one did not; otherwise the
+    /// error of the last address.
     pub async fn connect_peer(
         &self,
         own: NodeId,
@@ -298,8 +306,8 @@ impl Endpoint {
         Err(failure)
     }
 
-    /// Connects to a node as a client, by `host:port`. If the name has several addresses, starts after the one that
-    /// answered last.
+    /// Connects to a node as a client, by `host:port`. If the name has several addresses, starts
+    /// after the one that answered last.
     ///
     /// # Errors
     /// [`TransportError::Connect`] if no node answers, or if it does not accept this client.
@@ -419,7 +427,8 @@ fn semaphore(permits: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)))
 }
 
-/// Random connection ids. quinn's default ids identify the process, and packets with unknown ids would get no answer.
+/// Random connection ids. quinn's default ids identify the process, and packets with unknown ids
+/// would get no answer.
 struct AnyId;
 
 impl ConnectionIdGenerator for AnyId {

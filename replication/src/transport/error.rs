@@ -13,8 +13,9 @@ use crate::wire::frame::Fault;
 const REFUSED: u64 = 2;
 /// QUIC reports a TLS alert as this code and the alert's number.
 const ALERTS: u64 = 0x100;
-/// From `bad_certificate` to `certificate_unknown`, `unknown_ca`, `access_denied`, `decrypt_error` and
-/// `certificate_required`. Other alerts are faults of another kind, for example an unknown protocol.
+/// From `bad_certificate` to `certificate_unknown`, `unknown_ca`, `access_denied`, `decrypt_error`
+/// and `certificate_required`. Other alerts are faults of another kind, for example an unknown
+/// protocol.
 const ALERTS_OF_CERTIFICATES: [u64; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 
 /// Why a connection failed or could not be made.
@@ -32,7 +33,8 @@ pub enum TransportError {
     /// A certificate could not be made or used. Report this.
     #[error("a certificate could not be made or used: {0}")]
     Making(String),
-    /// A throw-away certificate gives no protection, and other machines can reach this address. Use certificates.
+    /// A throw-away certificate gives no protection, and other machines can reach this address. Use
+    /// certificates.
     #[error("{0} is not a loopback address: use certificates")]
     NotLoopback(SocketAddr),
     /// The socket could not be opened. Choose another address, or find the process that uses it.
@@ -54,7 +56,8 @@ pub enum TransportError {
     /// The name in this address does not exist. Correct it.
     #[error("cannot connect to {0}: this name does not exist")]
     UnknownName(String),
-    /// One side does not accept the other's certificate, or got none. Use certificates of one authority.
+    /// One side does not accept the other's certificate, or got none. Use certificates of one
+    /// authority.
     #[error("certificate not accepted: {0}")]
     Untrusted(String),
     /// Another node answered. Correct the addresses.

@@ -1,12 +1,14 @@
-//! Reads frames from a stream piece by piece. Partial frames are kept, so that a dropped future loses nothing.
+//! Reads frames from a stream piece by piece. Partial frames are kept, so that a dropped future
+//! loses nothing.
 //!
 //! Invariants
-//!  F1. The buffer of a frame is allocated once: growing buffers would fragment memory. A reader of client streams reserves the
-//!      length first.                                                       test `a_frame_has_one_buffer`
+//!  F1. The buffer of a frame is allocated once: growing buffers would fragment memory. A reader of
+//!      client streams reserves the length first.
+//!      test `a_frame_has_one_buffer`
 //!  F2. Every future is cancel-safe.
 //!
-//! Bounds: `FRAME_BYTES_MAX` per frame, and [`STEP_BYTES`] taken from quinn at once: many short frames then need the
-//! connection's lock only once, and no more is copied before other tasks run.
+//! Bounds: `FRAME_BYTES_MAX` per frame, and [`STEP_BYTES`] taken from quinn at once: many short
+//! frames then need the connection's lock only once, and no more is copied before other tasks run.
 
 use std::future::pending;
 use std::pin::pin;
@@ -39,7 +41,8 @@ pub(super) enum Step {
     End,
 }
 
-/// The result of a future, if it need not wait. A caller that wants to wait polls again, so no wake-up is needed.
+/// The result of a future, if it need not wait. A caller that wants to wait polls again, so no
+/// wake-up is needed.
 pub(super) fn now<T>(future: impl Future<Output = T>) -> Option<T> {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(done) => Some(done),
@@ -128,7 +131,8 @@ impl FrameReader {
         Ok(true)
     }
 
-    /// The length of the next frame, without reading the frame; `None` if the other side has finished.
+    /// The length of the next frame, without reading the frame; `None` if the other side has
+    /// finished.
     pub(super) async fn next_length(&mut self) -> Result<Option<usize>, TransportError> {
         while !self.take_front() {
             if !self.read_chunk().await? {
@@ -138,7 +142,8 @@ impl FrameReader {
         self.length().map(Some)
     }
 
-    /// Returns true if the whole length prefix has arrived. Otherwise all received bytes are consumed.
+    /// Returns true if the whole length prefix has arrived. Otherwise all received bytes are
+    /// consumed.
     fn take_front(&mut self) -> bool {
         let front = self.rest.split_to(self.rest.len().min(LENGTH_BYTES - self.front_filled));
         self.front[self.front_filled..][..front.len()].copy_from_slice(&front);
@@ -187,7 +192,8 @@ impl FrameReader {
 /// Moves bytes to `bytes`, up to a total of `length`.
 fn fill(bytes: &mut Vec<u8>, length: usize, rest: &mut Bytes) {
     let more = rest.split_to(rest.len().min(length - bytes.len()));
-    // The whole length is reserved at once. The system provides memory only for pages that are written.
+    // The whole length is reserved at once. The system provides memory only for pages that are
+    // written.
     bytes.reserve_exact(length - bytes.len());
     bytes.extend_from_slice(&more);
 }

@@ -1,14 +1,17 @@
 //! The first bytes of a connection, by which both sides identify each other.
 //!
-//! After the TLS handshake, a calling node opens the control stream and sends its number and version; the other node
-//! answers with the same. A client gets the number on a stream of its own. The caller waits for this answer, which
-//! shows that it was accepted.
+//! After the TLS handshake, a calling node opens the control stream and sends its number and
+//! version; the other node answers with the same. A client gets the number on a stream of its own.
+//! The caller waits for this answer, which shows that it was accepted.
 //!
 //! Invariants
-//!  R1. With certificates, the number in the certificate counts. A different number in the greeting is refused.
-//!                                                    test `a_node_cannot_impersonate_another` in tests/quic.rs
+//!  R1. With certificates, the number in the certificate counts. A different number in the greeting
+//!      is refused.
+//!                                                    test `a_node_cannot_impersonate_another` in
+//!                                                    tests/quic.rs
 //!  R2. Only the holder of a node's certificate can connect as a node.
-//!                                          test `a_client_cannot_connect_as_a_node` in tests/quic.rs
+//!                                          test `a_client_cannot_connect_as_a_node` in
+//!                                          tests/quic.rs
 //!
 //! Bounds: [`GREETING_BYTES`] are read. Without certificates, only the greeting identifies a node.
 
@@ -32,8 +35,8 @@ use crate::wire::frame::Fault;
 const REFUSED: VarInt = VarInt::from_u32(1);
 /// Follows the node's number; the version comes next.
 const MAGIC: [u8; 7] = *b"cairnlg";
-/// The protocol version of this build. The newer of two nodes speaks the older version, so that a cluster can be
-/// upgraded node by node. It refuses versions that are too old.
+/// The protocol version of this build. The newer of two nodes speaks the older version, so that a
+/// cluster can be upgraded node by node. It refuses versions that are too old.
 const VERSION: u8 = 9;
 const VERSION_MIN: u8 = 4;
 const GREETING_BYTES: usize = 16;
@@ -201,7 +204,8 @@ mod tests {
         assert_eq!(parse(other), Err(Fault::Field));
     }
 
-    /// K10: a greeting of a newer version is accepted, and one of a version that is too old is refused.
+    /// K10: a greeting of a newer version is accepted, and one of a version that is too old is
+    /// refused.
     #[test]
     fn k10_a_newer_node_is_heard_and_one_too_old_is_not() {
         let of_version = |version| {

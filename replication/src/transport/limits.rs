@@ -1,13 +1,15 @@
 //! Limits for the memory and time of connections, and their translation to quinn's settings.
 //!
 //! Invariants
-//!  M1. Between nodes, a stream that is not read never blocks another stream of the connection: the connection's window is the
-//!      sum of the streams' windows. The same holds for lanes from a node to a client; lanes to a node share a window.
-//!                                                                   test `streams_do_not_share_windows`
+//!  M1. Between nodes, a stream that is not read never blocks another stream of the connection: the
+//!      connection's window is the sum of the streams' windows. The same holds for lanes from a
+//!      node to a client; lanes to a node share a window.
+//!                                                                   test
+//!                                                                   `streams_do_not_share_windows`
 //!
-//! Bounds: a connection between nodes buffers at most ([`DATA_STREAMS_MAX`] + 1) windows of received bytes and one
-//! more of sent bytes. The server sets the limit of a client's connection; the client buffers one window for each
-//! lane. Units: bytes, milliseconds.
+//! Bounds: a connection between nodes buffers at most ([`DATA_STREAMS_MAX`] + 1) windows of
+//! received bytes and one more of sent bytes. The server sets the limit of a client's connection;
+//! the client buffers one window for each lane. Units: bytes, milliseconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +24,17 @@ const WINDOW_BYTES_MIN: u64 = 4 << 20;
 pub(crate) const CLIENT_WINDOW_BYTES_MIN: u64 = 16 << 10;
 /// More than any network needs, and less than a QUIC integer can hold.
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
-/// UDP payload of a packet, for networks with frames of 9000 bytes and for one machine. Probes find out what the path
-/// accepts; a packet costs about the same at any length. quinn passes ten of them to the system at once, which
-/// accepts 65,507 bytes: a larger payload would be lost without an error.
+/// UDP payload of a packet, for networks with frames of 9000 bytes and for one machine. Probes find
+/// out what the path accepts; a packet costs about the same at any length. quinn passes ten of them
+/// to the system at once, which accepts 65,507 bytes: a larger payload would be lost without an
+/// error.
 pub(super) const PACKET_BYTES_MAX: u16 = 6550;
-/// The called side acknowledges so many packets at once, or those of this time. quinn's default is every second packet.
+/// The called side acknowledges so many packets at once, or those of this time. quinn's default is
+/// every second packet.
 const PACKETS_PER_ACK: u32 = 10;
 const ACK_DELAY: Duration = Duration::from_millis(4);
-/// quinn's default for the bytes that a new connection sends without an acknowledgement: less than two long packets.
+/// quinn's default for the bytes that a new connection sends without an acknowledgement: less than
+/// two long packets.
 const FIRST_BYTES_MIN: u64 = 12_000;
 const IDLE_MS_MAX: u64 = 3_600_000;
 const HANDSHAKE_MS_MIN: u64 = 2000;
@@ -42,7 +47,8 @@ const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 pub struct Limits {
     /// Target throughput of a stream.
     pub bandwidth_bytes_per_second: u64,
-    /// Expected round trip. A stream's window is the product of both, and at least 4 MiB. Time limits follow from it too.
+    /// Expected round trip. A stream's window is the product of both, and at least 4 MiB. Time
+    /// limits follow from it too.
     pub round_trip_ms: u64,
     /// A node that has connected to another node sends a keep-alive after this much silence.
     pub keep_alive_ms: u64,
@@ -84,13 +90,15 @@ impl Limits {
         product.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX)
     }
 
-    /// What a new connection sends without an acknowledgement: two fifths of what the network holds.
+    /// What a new connection sends without an acknowledgement: two fifths of what the network
+    /// holds.
     fn first_bytes(&self) -> u64 {
         let product = self.bandwidth_bytes_per_second.saturating_mul(self.round_trip_ms) / 1000;
         (product / 5 * 2).clamp(FIRST_BYTES_MIN, self.window_bytes())
     }
 
-    /// Time limit for a handshake with its greeting, on either side. It takes three round trips if no packet is lost.
+    /// Time limit for a handshake with its greeting, on either side. It takes three round trips if
+    /// no packet is lost.
     pub(super) fn handshake_max(&self) -> Duration {
         let ms = self.round_trip_ms.saturating_mul(6).clamp(HANDSHAKE_MS_MIN, IDLE_MS_MAX);
         Duration::from_millis(ms)
@@ -116,7 +124,8 @@ impl Limits {
     fn for_calling(&self, keep_alive_ms: u64, window_bytes: u64) -> Arc<TransportConfig> {
         // The node opens no bidirectional streams.
         let mut config = self.transport(0, window_bytes);
-        // Not for connections that are accepted: a client with a small window would have to wait for each acknowledgement.
+        // Not for connections that are accepted: a client with a small window would have to wait
+        // for each acknowledgement.
         let mut acknowledging = AckFrequencyConfig::default();
         acknowledging
             .ack_eliciting_threshold(VarInt::from_u32(PACKETS_PER_ACK))
@@ -127,13 +136,14 @@ impl Limits {
         Arc::new(config)
     }
 
-    /// quinn's settings for accepting connections. Little is sent before the caller is known. The caller sends
-    /// keep-alives.
+    /// quinn's settings for accepting connections. Little is sent before the caller is known. The
+    /// caller sends keep-alives.
     pub(super) fn for_being_called(&self) -> Arc<TransportConfig> {
         Arc::new(self.transport(self.lanes_max.max(1), CLIENT_WINDOW_BYTES_MIN))
     }
 
-    /// The other side may open `streams_max` bidirectional streams, and send `receive_window` bytes on all of them.
+    /// The other side may open `streams_max` bidirectional streams, and send `receive_window` bytes
+    /// on all of them.
     fn transport(&self, streams_max: u32, receive_window: u64) -> TransportConfig {
         let number = |value| VarInt::from_u64(value).expect("limits are clamped below 2^62");
         let idle_ms = self.idle_ms.max(self.round_trip_ms.saturating_mul(3));
@@ -153,8 +163,8 @@ impl Limits {
             // One more window: acknowledged bytes count until their whole buffer is acknowledged.
             .send_window(self.connection_window_bytes() + self.window_bytes())
             .max_idle_timeout(Some(IdleTimeout::from(idle)))
-            // Determines when the first lost packet is sent again. quinn's default of a third of a second is for the
-            // internet.
+            // Determines when the first lost packet is sent again. quinn's default of a third of a
+            // second is for the internet.
             .initial_rtt(Duration::from_millis(self.round_trip_ms.clamp(10, 333)))
             .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
             .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)

@@ -1,12 +1,15 @@
 //! Resolves names for callers that connect often and have little time for each attempt.
 //!
-//! Keeps the last answer for each name. If a name server is down, a lookup takes seconds; it continues when the
-//! caller stops waiting, and its answer is used next time.
+//! Keeps the last answer for each name. If a name server is down, a lookup takes seconds; it
+//! continues when the caller stops waiting, and its answer is used next time.
 //!
 //! Invariants
-//!  A1. A caller waits for a lookup only if no answer is known.              test `an_answer_that_came_late_is_had_next_time`
-//!  A2. Every address of a name gets its turn.                               test `each_address_has_its_turn`
-//!  A3. A failure of the resolver is not taken for a name that does not exist. test `only_the_resolver_knows_a_name`
+//!  A1. A caller waits for a lookup only if no answer is known.
+//!      test `an_answer_that_came_late_is_had_next_time`
+//!  A2. Every address of a name gets its turn.
+//!      test `each_address_has_its_turn`
+//!  A3. A failure of the resolver is not taken for a name that does not exist. test
+//!      `only_the_resolver_knows_a_name`
 //!
 //! Bounds: one lookup at a time for each name, and one name for each configured node or server.
 
@@ -62,8 +65,8 @@ struct Found {
 }
 
 impl Found {
-    /// The addresses in the order to try: first those without a recent failure, and of these IPv4 before IPv6.
-    /// Otherwise it starts after the one that answered last.
+    /// The addresses in the order to try: first those without a recent failure, and of these IPv4
+    /// before IPv6. Otherwise it starts after the one that answered last.
     fn in_turn(&self) -> Vec<SocketAddr> {
         let mut addresses = self.addresses.clone();
         if let Some(at) = addresses.iter().position(|address| Some(*address) == self.last) {
@@ -134,7 +137,8 @@ impl Names {
         if !name.is_looked_up.swap(true, Ordering::SeqCst) {
             tokio::spawn(async move {
                 let looked_up = lookup.await;
-                // In this order, so that a caller that finds the lookup in progress gets its answer.
+                // In this order, so that a caller that finds the lookup in progress gets its
+                // answer.
                 name.is_looked_up.store(false, Ordering::SeqCst);
                 name.found.send_modify(|found| match looked_up {
                     Ok(addresses) => (found.addresses, found.failure) = (addresses, None),

@@ -1,17 +1,19 @@
 //! The connection of two nodes.
 //!
-//! Heartbeats and their answers are datagrams. Pieces of the log use a unidirectional stream for each stream number.
-//! All other messages use the control stream.
+//! Heartbeats and their answers are datagrams. Pieces of the log use a unidirectional stream for
+//! each stream number. All other messages use the control stream.
 //!
 //! Invariants
-//!  P1. Heartbeats and control messages never wait behind pieces of the log: they have a higher priority and separate windows, and
-//!      are read first.                          test `heartbeats_overtake_a_large_batch` in tests/quic.rs
+//!  P1. Heartbeats and control messages never wait behind pieces of the log: they have a higher
+//!      priority and separate windows, and are read first.
+//!      test `heartbeats_overtake_a_large_batch` in tests/quic.rs
 //!  P2. Control messages arrive in order, and so do the pieces of one stream number.
 //!                                               test `messages_keep_their_order` in tests/quic.rs
 //!  P3. The connection is closed after a malformed message.
 //!
-//! Bounds: one frame of at most `FRAME_BYTES_MAX` is assembled per stream. The rest stays in quinn's windows until it
-//! is received, which slows the sender. The layer above limits what is queued for sending.
+//! Bounds: one frame of at most `FRAME_BYTES_MAX` is assembled per stream. The rest stays in
+//! quinn's windows until it is received, which slows the sender. The layer above limits what is
+//! queued for sending.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -48,11 +50,12 @@ const CLOSED: VarInt = VarInt::from_u32(0);
 /// Error code for closing a connection after a malformed message.
 const FAULT: VarInt = VarInt::from_u32(2);
 
-/// Error code for refusing a second server with the number of a connected node. The reason is the address of the
-/// connected one.
+/// Error code for refusing a second server with the number of a connected node. The reason is the
+/// address of the connected one.
 const NUMBER_TAKEN: VarInt = VarInt::from_u32(3);
 
-/// The connection of two nodes. Clones share it. Dropping the last one closes it, and data in flight is lost.
+/// The connection of two nodes. Clones share it. Dropping the last one closes it, and data in
+/// flight is lost.
 #[derive(Clone, Debug)]
 pub struct PeerConnection {
     inner: Arc<Inner>,
@@ -127,8 +130,8 @@ impl PeerConnection {
         CertificateStatus::of(format!("node-{}", node_of(&shown)?), &shown)
     }
 
-    /// Queues a message without blocking. After the connection has ended, messages are dropped. Pieces of the log
-    /// with a greater stream number end the previous stream.
+    /// Queues a message without blocking. After the connection has ended, messages are dropped.
+    /// Pieces of the log with a greater stream number end the previous stream.
     pub fn send(&self, message: Message) {
         match message {
             Message::Batches { stream, .. } => self.inner.data.send(stream, batches(message)),
@@ -150,11 +153,12 @@ impl PeerConnection {
         }
     }
 
-    /// The next message. Only one task may call this. Cancel-safe: dropping the future loses nothing.
+    /// The next message. Only one task may call this. Cancel-safe: dropping the future loses
+    /// nothing.
     ///
     /// # Errors
-    /// [`TransportError::Closed`] if the connection has ended; [`TransportError::Frame`] after a malformed message,
-    /// which also closes it.
+    /// [`TransportError::Closed`] if the connection has ended; [`TransportError::Frame`] after a
+    /// malformed message, which also closes it.
     pub async fn receive(&self) -> Result<Message, TransportError> {
         let mut receiving = self.inner.receiving.lock().await;
         let received = receiving.next(&self.inner.connection).await;
@@ -169,7 +173,8 @@ impl PeerConnection {
         self.inner.connection.close(CLOSED, b"closed");
     }
 
-    /// Closes the connection, because another server with the same number is connected from this address.
+    /// Closes the connection, because another server with the same number is connected from this
+    /// address.
     pub(crate) fn refuse_number(&self, connected: SocketAddr) {
         self.inner.connection.close(NUMBER_TAKEN, connected.to_string().as_bytes());
     }

@@ -1,10 +1,12 @@
-//! Certificates and TLS settings: TLS 1.3, both sides verified, no resumed sessions, no early data. Several nodes
-//! with different settings can run in one process, so no global cryptography provider is installed.
+//! Certificates and TLS settings: TLS 1.3, both sides verified, no resumed sessions, no early data.
+//! Several nodes with different settings can run in one process, so no global cryptography provider
+//! is installed.
 //!
 //! Invariants
-//!  S1. With certificates, a server must have one of the same authority for `node-N.cairnlog`, valid for servers, and a caller
-//!      must have one of that authority, valid for clients.
-//!                              tests `certificates_of_another_authority_are_refused`, `connections_without_a_certificate_are_refused` in tests/quic.rs
+//!  S1. With certificates, a server must have one of the same authority for `node-N.cairnlog`,
+//!      valid for servers, and a caller must have one of that authority, valid for clients.
+//!                              tests `certificates_of_another_authority_are_refused`,
+//!                              `connections_without_a_certificate_are_refused` in tests/quic.rs
 //!  S2. Debug output and errors never contain a key.
 //!
 //! Bounds: a file has at most [`FILE_BYTES_MAX`].
@@ -40,7 +42,8 @@ pub(super) const CLIENT_NAME: &str = "client.cairnlog";
 pub(super) const PEER_PROTOCOL: &[u8] = b"cairnlog-peer/1";
 /// Protocol between a client and a node.
 pub(super) const CLIENT_PROTOCOL: &[u8] = b"cairnlog-client/1";
-/// Behind the name of a protocol, in front of the number of the log. The names of log 1 are without.
+/// Behind the name of a protocol, in front of the number of the log. The names of log 1 are
+/// without.
 const LOG_SEPARATOR: &str = "/log-";
 /// The greatest number of a log.
 pub(crate) const LOG_MAX: u32 = 24;
@@ -66,7 +69,8 @@ pub(super) fn node_name(node: NodeId) -> String {
     format!("node-{node}.cairnlog")
 }
 
-/// The node named in a certificate; `None` for a client's certificate, or if it names several nodes.
+/// The node named in a certificate; `None` for a client's certificate, or if it names several
+/// nodes.
 pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
     let mut nodes = parsed.valid_dns_names().filter_map(|name| {
@@ -89,7 +93,8 @@ pub struct Security {
     key: Arc<PrivateKeyDer<'static>>,
     /// `None`: a throw-away certificate or none, the other side is not verified.
     roots: Option<Arc<RootCertStore>>,
-    /// When the authority is valid. Of several, the one that ends last: the others are being replaced.
+    /// When the authority is valid. Of several, the one that ends last: the others are being
+    /// replaced.
     authority: Option<CertificateStatus>,
 }
 
@@ -102,14 +107,15 @@ impl fmt::Debug for Security {
 }
 
 impl Security {
-    /// A key that stays the same across restarts of a node. With it, the node can tell others that a connection from
-    /// before a restart is over.
+    /// A key that stays the same across restarts of a node. With it, the node can tell others that
+    /// a connection from before a restart is over.
     pub(super) fn reset_key(&self) -> hmac::Key {
         let own = hmac::Key::new(hmac::HMAC_SHA256, self.key.secret_der());
         hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&own, b"cairnlog reset").as_ref())
     }
 
-    /// Reads `ca.pem`, `cert.pem` and `key.pem` from a folder. Both sides are verified against the authority.
+    /// Reads `ca.pem`, `cert.pem` and `key.pem` from a folder. Both sides are verified against the
+    /// authority.
     ///
     /// # Errors
     /// A file is missing or damaged, or the key does not belong to the certificate.
@@ -141,21 +147,23 @@ impl Security {
         Ok(security)
     }
 
-    /// No certificate, for clients of servers with a throw-away one. Works on loopback addresses only.
+    /// No certificate, for clients of servers with a throw-away one. Works on loopback addresses
+    /// only.
     #[must_use]
     pub fn without_certificate() -> Security {
         Security {
             provider: provider(),
             chain: Vec::new(),
-            // No caller sends a certificate to a server that it does not verify, so the key is never used.
+            // No caller sends a certificate to a server that it does not verify, so the key is
+            // never used.
             key: Arc::new(PrivateKeyDer::Pkcs8(Vec::new().into())),
             roots: None,
             authority: None,
         }
     }
 
-    /// A self-signed certificate that exists only in this process. The other side is not verified, and clients need
-    /// no certificate. Works on loopback addresses only.
+    /// A self-signed certificate that exists only in this process. The other side is not verified,
+    /// and clients need no certificate. Works on loopback addresses only.
     ///
     /// # Errors
     /// The system has no random numbers.
@@ -255,7 +263,8 @@ impl Security {
         Ok(config)
     }
 
-    /// TLS settings for connecting to another server, which is identified by the name in its certificate.
+    /// TLS settings for connecting to another server, which is identified by the name in its
+    /// certificate.
     #[cfg(feature = "etcd")]
     pub(crate) fn for_calling_by_name(&self) -> Result<ClientConfig, TransportError> {
         let roots = self.roots.clone().ok_or_else(|| {
@@ -282,8 +291,8 @@ pub fn https_settings(folder: &Path) -> Result<Arc<ServerConfig>, TransportError
     Security::from_folder(folder)?.for_https().map(Arc::new)
 }
 
-/// Verifies that the other side is a node. A calling node compares the number after the handshake, before it sends
-/// anything. A client accepts every node.
+/// Verifies that the other side is a node. A calling node compares the number after the handshake,
+/// before it sends anything. A client accepts every node.
 #[derive(Debug)]
 struct NodeCheck {
     provider: Arc<CryptoProvider>,

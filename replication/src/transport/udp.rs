@@ -1,10 +1,12 @@
-//! The UDP socket behind quinn. quinn's own one makes more system calls, which take 6 % of the time of a lone append.
+//! The UDP socket behind quinn. quinn's own one makes more system calls, which take 6 % of the time
+//! of a lone append.
 //!
-//! - This one waits only for packets. quinn's also waits for room to send, so each packet that has left wakes the
-//!   thread.
-//! - A read that returns fewer packets than there are buffers has emptied the socket. quinn's reads once more to find
-//!   out.
-//! - Its buffers are large. If the system grants smaller ones, transfers are slower, and the server warns.
+//! - This one waits only for packets. quinn's also waits for room to send, so each packet that has
+//!   left wakes the thread.
+//! - A read that returns fewer packets than there are buffers has emptied the socket. quinn's reads
+//!   once more to find out.
+//! - Its buffers are large. If the system grants smaller ones, transfers are slower, and the server
+//!   warns.
 
 use std::future::Future;
 use std::io::{self, IoSliceMut};

@@ -20,7 +20,8 @@ const WARNING_MS: u64 = 30 * DAY_MS;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateStatus {
-    /// `own` for `cert.pem`, `authority` for `ca.pem`, or `node-N` for the certificate of a connected node.
+    /// `own` for `cert.pem`, `authority` for `ca.pem`, or `node-N` for the certificate of a
+    /// connected node.
     pub certificate: String,
     /// The certificate is valid from then on, in milliseconds since 1970.
     pub starts_ms: u64,
@@ -55,8 +56,8 @@ impl CertificateStatus {
         CertificateStatus { starts_ms, ends_ms: self.ends_ms.min(other.ends_ms), ..self }
     }
 
-    /// Whether it is the certificate in `cert.pem`. Other nodes refuse connections with it if it is not valid today.
-    /// They do not look at the dates of an authority.
+    /// Whether it is the certificate in `cert.pem`. Other nodes refuse connections with it if it is
+    /// not valid today. They do not look at the dates of an authority.
     #[must_use]
     pub fn is_own(&self) -> bool {
         self.certificate == "own"

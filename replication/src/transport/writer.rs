@@ -1,15 +1,20 @@
 //! The sending half of a connection between nodes.
 //!
-//! If nothing waits and the windows have room, the queueing task writes to the stream directly: the data then passes
-//! only one other task, quinn's. Otherwise a task of the writer writes it when there is room.
+//! If nothing waits and the windows have room, the queueing task writes to the stream directly: the
+//! data then passes only one other task, quinn's. Otherwise a task of the writer writes it when
+//! there is room.
 //!
 //! Invariants
-//!  Q1. Bytes of one stream number leave in order.                             test `messages_keep_their_order` in
-//!      tests/quic.rs
-//!  Q2. Either the state or the writer's task owns the stream. While the task owns it, or data waits, no other task writes.
-//!                                                                                          asserted in `take`
+//!  Q1. Bytes of one stream number leave in order.
+//!      test `messages_keep_their_order` in tests/quic.rs
+//!  Q2. Either the state or the writer's task owns the stream. While the task owns it, or data
+//!      waits, no other task writes.
+//!                                                                                          asserted
+//!                                                                                          in
+//!                                                                                          `take`
 //!  Q3. Queueing a greater number resets the previous stream and drops its waiting data.
-//!                                                test `a_newer_stream_ends_the_older_one` in tests/quic.rs
+//!                                                test `a_newer_stream_ends_the_older_one` in
+//!                                                tests/quic.rs
 //!
 //! Bounds: none of its own. The layer above limits the unacknowledged bytes of a leader.
 //!
@@ -57,7 +62,8 @@ enum Attempt {
 }
 
 impl Writer {
-    /// Writes to an open stream, whose number is 0. Without one, opens a unidirectional stream for each number.
+    /// Writes to an open stream, whose number is 0. Without one, opens a unidirectional stream for
+    /// each number.
     pub(super) fn start(connection: Connection, stream: Option<SendStream>) -> Arc<Writer> {
         let number = stream.is_some().then_some(0);
         let state = WriterState { number, idle: stream, ..WriterState::default() };
@@ -68,8 +74,8 @@ impl Writer {
         writer
     }
 
-    /// Queues consecutive pieces. Drops them if their number is smaller than the last one, if the other side no
-    /// longer reads this stream, or if the connection has ended.
+    /// Queues consecutive pieces. Drops them if their number is smaller than the last one, if the
+    /// other side no longer reads this stream, or if the connection has ended.
     pub(super) fn send(&self, number: u64, mut pieces: Vec<Vec<u8>>) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
@@ -91,7 +97,8 @@ impl Writer {
                 Attempt::Done => return,
                 Attempt::Rest(rest) => pieces = rest,
                 Attempt::Failed => {
-                    // The stream was stopped or the connection has ended. The task finds out when it has data.
+                    // The stream was stopped or the connection has ended. The task finds out when
+                    // it has data.
                     state.idle = None;
                     state.refused = Some(number);
                     return;
@@ -131,7 +138,8 @@ impl Writer {
         state.idle = None;
     }
 
-    /// Takes the next piece, with the stream if it was idle. If there is none, the stream becomes idle.
+    /// Takes the next piece, with the stream if it was idle. If there is none, the stream becomes
+    /// idle.
     fn take(&self, held: &mut Option<(u64, SendStream)>) -> Option<(u64, Vec<u8>)> {
         let mut state = self.state.lock();
         if let Some((number, stream)) = held

@@ -1,11 +1,14 @@
 //! Puts messages between nodes into frames.
 //!
 //! A frame has the length of the rest (4 bytes), the kind of message (4), and its fields, as
-//! [`Message`](crate::protocol::message::Message) declares them. `layout` has the bytes of each type of field.
+//! [`Message`](crate::protocol::message::Message) declares them. `layout` has the bytes of each
+//! type of field.
 //!
 //! Invariants
-//!  W1. Every message decodes to itself.                                  test `every_message_comes_back`
-//!  W2. No input causes a panic, and every decoded message encodes to the same bytes. test `any_bytes`, and fuzzing
+//!  W1. Every message decodes to itself.
+//!      test `every_message_comes_back`
+//!  W2. No input causes a panic, and every decoded message encodes to the same bytes. test
+//!      `any_bytes`, and fuzzing
 //!  W4. Nodes of released versions understand every frame.                  test `frame_bytes_stay`
 //!
 //! Bounds: [`FRAME_BYTES_MAX`].

@@ -1,7 +1,7 @@
 //! Encodes messages as bytes.
 //!
-//! [`frame`] has the messages between nodes, [`request`] those between clients and nodes, with their frames in
-//! [`request_codec`]. No input causes a panic, or an allocation larger than itself.
+//! [`frame`] has the messages between nodes, [`request`] those between clients and nodes, with
+//! their frames in [`request_codec`]. No input causes a panic, or an allocation larger than itself.
 
 pub(crate) mod claims;
 pub mod frame;

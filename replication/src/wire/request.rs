@@ -1,14 +1,15 @@
-//! Requests of clients and the responses of nodes, with their numbers and fields on the network. `request_codec` puts
-//! them into frames.
+//! Requests of clients and the responses of nodes, with their numbers and fields on the network.
+//! `request_codec` puts them into frames.
 //!
-//! A client and a node share *lanes*, streams in both directions that carry frames. The first request on a lane sets
-//! its use. A lane for appending carries any number of [`Request::Append`], which are answered in order. Every other
-//! request has its own lane: a read is answered until [`Response::End`] or [`Response::Failed`], and a watch of the
-//! leader with one [`Response::Leader`] for each change. [`Request::NextSequence`] gets one
-//! [`Response::NextSequence`] or [`Response::Failed`], [`Request::Copy`] one [`Response::Copied`] or
-//! [`Response::Failed`]. [`Request::AppendToStreams`] goes on a lane for appending, and is answered by
-//! [`Response::AppendedToStreams`]; a read of a stream by one [`Response::Json`] before the records. The others get one
-//! [`Response::Json`] or [`Response::Failed`].
+//! A client and a node share *lanes*, streams in both directions that carry frames. The first
+//! request on a lane sets its use. A lane for appending carries any number of [`Request::Append`],
+//! which are answered in order. Every other request has its own lane: a read is answered until
+//! [`Response::End`] or [`Response::Failed`], and a watch of the leader with one
+//! [`Response::Leader`] for each change. [`Request::NextSequence`] gets one
+//! [`Response::NextSequence`] or [`Response::Failed`], [`Request::Copy`] one [`Response::Copied`]
+//! or [`Response::Failed`]. [`Request::AppendToStreams`] goes on a lane for appending, and is
+//! answered by [`Response::AppendedToStreams`]; a read of a stream by one [`Response::Json`] before
+//! the records. The others get one [`Response::Json`] or [`Response::Failed`].
 //!
 //! Bounds: [`RECORDS_MAX`], [`ADDRESS_BYTES_MAX`], [`TEXT_BYTES_MAX`].
 
@@ -29,7 +30,8 @@ pub use crate::protocol::message::ADDRESS_BYTES_MAX;
 
 /// Most records of a request or response.
 pub const RECORDS_MAX: usize = 65_536;
-/// Most numbered appends of one producer without a response. The leader remembers the LSNs of this many.
+/// Most numbered appends of one producer without a response. The leader remembers the LSNs of this
+/// many.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 /// Longest text in a response, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4096;
@@ -37,12 +39,14 @@ pub const TEXT_BYTES_MAX: usize = 4096;
 pub(super) const JSON_BYTES_MAX: usize = FRAME_BYTES_MAX - 8;
 
 layout! {
-    /// How far a record must have got before its append is acknowledged. Each level includes the ones before it.
+    /// How far a record must have got before its append is acknowledged. Each level includes the
+    /// ones before it.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum Ack: u8 {
         /// In the leader's memory. Survives no failure.
         0 => Buffered,
-        /// Durable on the leader. Survives a crash of the leader if it returns before another node takes over.
+        /// Durable on the leader. Survives a crash of the leader if it returns before another node
+        /// takes over.
         1 => Local,
         /// Durable on a majority of the replicas. Survives the loss of the others.
         2 => Quorum,
@@ -50,7 +54,8 @@ layout! {
         3 => All,
     }
 
-    /// The position of a producer. Its records are numbered, so that a retried append stores nothing twice.
+    /// The position of a producer. Its records are numbered, so that a retried append stores
+    /// nothing twice.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Sequence {
         /// The id of the producer.
@@ -64,10 +69,11 @@ layout! {
     pub enum Visibility: u8 {
         /// Committed records, which never leave the log.
         0 => Committed,
-        /// All committed records: every record whose append was acknowledged at `quorum` before this read began. Only the
-        /// leader can answer.
+        /// All committed records: every record whose append was acknowledged at `quorum` before
+        /// this read began. Only the leader can answer.
         2 => Linearizable,
-        /// Records that are durable on the node that answers. They may leave the log if another node takes over.
+        /// Records that are durable on the node that answers. They may leave the log if another
+        /// node takes over.
         1 => Durable,
     }
 
@@ -80,7 +86,8 @@ layout! {
         1 => Pieces(LogPosition),
         /// The newest checkpoint: LSN and time (8 bytes each), then its content.
         2 => Checkpoint,
-        /// The next 1 MiB of that, from byte `from` on. `lsn`: the checkpoint that was begun; 0 for the newest one.
+        /// The next 1 MiB of that, from byte `from` on. `lsn`: the checkpoint that was begun; 0 for
+        /// the newest one.
         3 => CheckpointPart {
             /// See above.
             lsn: Lsn,
@@ -111,7 +118,8 @@ layout! {
             to: Option<Lsn>,
             /// Most records to send.
             count: Option<u64>,
-            /// Wait until this node has all records before this LSN, for reading what was written elsewhere.
+            /// Wait until this node has all records before this LSN, for reading what was written
+            /// elsewhere.
             min_lsn: Option<Lsn>,
             /// Which records to send.
             visibility: Visibility,
@@ -144,7 +152,8 @@ layout! {
         42 => AppendToStreams {
             /// When to respond.
             ack: Ack,
-            /// The producer, if the append may be retried. It takes one number, however many records it has.
+            /// The producer, if the append may be retried. It takes one number, however many
+            /// records it has.
             sequence: Option<Sequence>,
             /// The records for each stream.
             parts: Vec<StreamPart> as UpTo<RECORDS_MAX>,
@@ -162,8 +171,8 @@ layout! {
         pub epoch: Epoch,
         /// When it was appended, in milliseconds since 1970.
         pub time_ms: u64,
-        /// The content. It shares memory with the other records of its response, about 512 KiB: copy it to keep it for
-        /// long.
+        /// The content. It shares memory with the other records of its response, about 512 KiB:
+        /// copy it to keep it for long.
         pub data: Bytes as Checked,
     }
 
@@ -217,7 +226,8 @@ layout! {
             /// For each part, where its records are.
             places: Vec<StreamPlace> as UpTo<{ usize::MAX }, Place>,
         },
-        /// A stream refuses the request. Nothing was done, and a retry does not help. A [`StreamRefusal`] as JSON.
+        /// A stream refuses the request. Nothing was done, and a retry does not help. A
+        /// [`StreamRefusal`] as JSON.
         75 => StreamRefused(String as Text<JSON_BYTES_MAX>),
     }
 
@@ -239,11 +249,12 @@ layout! {
         0 => NotLeading(Option<(NodeId, String)> as Option<(NodeId, Text<ADDRESS_BYTES_MAX>)>),
         /// The next record would get this LSN, not the expected one.
         1 => Unexpected(Lsn),
-        /// The producer is no longer known and did not start at 0, or the LSNs of these old appends are no longer known.
+        /// The producer is no longer known and did not start at 0, or the LSNs of these old appends
+        /// are no longer known.
         2 => UnknownProducer,
-        /// Records of the producer before these are missing: the log expects this number next. They were never sent, or
-        /// they were lost. Records acknowledged at `quorum` are lost only if an operator let a node continue without the
-        /// others.
+        /// Records of the producer before these are missing: the log expects this number next. They
+        /// were never sent, or they were lost. Records acknowledged at `quorum` are lost only if an
+        /// operator let a node continue without the others.
         9 => Gap(u64),
         /// The record was trimmed, or does not exist yet. The node has the records of this range.
         3 => OutOfRange(LsnRange),
@@ -253,7 +264,8 @@ layout! {
         4 => Invalid,
         /// The node's storage has failed or is full.
         5 => Storage,
-        /// The node cannot do it at the moment, for example because it has no log yet or no memory left.
+        /// The node cannot do it at the moment, for example because it has no log yet or no memory
+        /// left.
         6 => Busy,
         /// The request timed out.
         7 => TimedOut,

@@ -1,13 +1,17 @@
 //! Puts requests and responses into frames.
 //!
-//! The frames are those of `frame`, with other kinds, so that a frame on the wrong lane is refused. `request` declares
-//! the kinds and fields.
+//! The frames are those of `frame`, with other kinds, so that a frame on the wrong lane is refused.
+//! `request` declares the kinds and fields.
 //!
 //! Invariants
-//!  W1. Every message decodes to itself, except for texts that were cut.    tests `every_message_comes_back`, `texts_are_cut`
-//!  W2. No input causes a panic, and every decoded message encodes to the same bytes.     test `any_bytes`, and fuzzing
-//!  W3. A record that was changed in transit is detected.                             test `records_are_checked`
-//!  W4. Nodes and clients of released versions understand every frame.                test `request_bytes_stay`
+//!  W1. Every message decodes to itself, except for texts that were cut.
+//!      tests `every_message_comes_back`, `texts_are_cut`
+//!  W2. No input causes a panic, and every decoded message encodes to the same bytes.
+//!      test `any_bytes`, and fuzzing
+//!  W3. A record that was changed in transit is detected.
+//!      test `records_are_checked`
+//!  W4. Nodes and clients of released versions understand every frame.
+//!      test `request_bytes_stay`
 //!
 //! Bounds: [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX) bytes, [`RECORDS_MAX`] records.
 
@@ -27,8 +31,9 @@ const APPEND_FRONT_BYTES: usize = LENGTH_BYTES + 4 + 1 + 9 + 25 + 4;
 
 /// The longest possible frame for appending these records, in bytes with the length prefix.
 ///
-/// Check it against [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX), and the number of records against
-/// [`RECORDS_MAX`], before sending. The other side takes no frame that is over one of these limits.
+/// Check it against [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX), and the number of records
+/// against [`RECORDS_MAX`], before sending. The other side takes no frame that is over one of these
+/// limits.
 pub fn append_frame_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
     let bytes = |record: &R| RECORD_FRONT_BYTES + record.as_ref().len();
     records.iter().map(bytes).fold(APPEND_FRONT_BYTES, usize::saturating_add)
@@ -115,7 +120,8 @@ pub struct RecordsFrame {
 }
 
 impl RecordsFrame {
-    /// An empty builder with room for records of this total frame length. A longer last record makes its own room.
+    /// An empty builder with room for records of this total frame length. A longer last record
+    /// makes its own room.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> RecordsFrame {
         RecordsFrame {

@@ -1,4 +1,5 @@
-//! What clients ask about streams, and how a server refuses it. Both are JSON in their frames, so they can gain fields.
+//! What clients ask about streams, and how a server refuses it. Both are JSON in their frames, so
+//! they can gain fields.
 
 use std::time::Duration;
 
@@ -40,7 +41,8 @@ pub enum StreamRequest {
         /// How it is used.
         kind: StreamUse,
     },
-    /// How far the leader has committed: a [`Committed`] that covers everything acknowledged at `quorum` so far.
+    /// How far the leader has committed: a [`Committed`] that covers everything acknowledged at
+    /// `quorum` so far.
     CommitLsn {
         /// The streams that are being read.
         uses: Vec<(String, StreamUse)>,
@@ -70,8 +72,8 @@ pub enum StreamRequest {
     AddLogs(NewLogs),
     /// Change the limits of a log: a [`LogChange`].
     SetLog(LogLimits),
-    /// Get records for a worker: a [`Claim`], or `null` if there is no work for `wait_ms`. If this is repeated, other records are
-    /// locked.
+    /// Get records for a worker: a [`Claim`], or `null` if there is no work for `wait_ms`. If this
+    /// is repeated, other records are locked.
     Claim {
         /// What the worker wants.
         wanted: ClaimOptions,
@@ -138,7 +140,8 @@ pub struct Claim {
     pub from: u64,
     /// The number behind the last record.
     pub to: u64,
-    /// The number of the first record. If it is above `from`, the records between them were removed before the consumer had them.
+    /// The number of the first record. If it is above `from`, the records between them were removed
+    /// before the consumer had them.
     pub first: u64,
     /// How often the first record was given to a worker, this time included. After a crash of the
     /// leader, the count starts again at 1.
@@ -158,8 +161,8 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Commits the records. Append it together with their result: both are stored, or none. It is refused if the consumer is not
-    /// at `from` any more.
+    /// Commits the records. Append it together with their result: both are stored, or none. It is
+    /// refused if the consumer is not at `from` any more.
     pub fn commit(&self) -> StreamAppend<'_> {
         StreamAppend::to(&self.stream)
             .claimed(&self.id)
@@ -179,7 +182,8 @@ pub struct NewLogs {
     pub retain_seconds: Option<u64>,
     /// How many bytes each of them keeps. 0 or `None`: all.
     pub retain_bytes: Option<u64>,
-    /// The number of the first one. Without it, nothing is changed. With it, the request can be repeated.
+    /// The number of the first one. Without it, nothing is changed. With it, the request can be
+    /// repeated.
     pub confirm: Option<u32>,
     /// A log of this folder that they replace, because no node has a copy of it any more.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,8 +1,8 @@
-//! Runs tests that depend on time again if the machine had too little time for them: such a failure says nothing
-//! about the code.
+//! Runs tests that depend on time again if the machine had too little time for them: such a failure
+//! says nothing about the code.
 //!
-//! A test that fails beside others runs again without them. Then every failure counts, unless the machine itself
-//! hung meanwhile.
+//! A test that fails beside others runs again without them. Then every failure counts, unless the
+//! machine itself hung meanwhile.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,6 +1,7 @@
 //! An etcd for one test: a single member on free loopback ports, with a temporary folder.
 //!
-//! `None` without the program `etcd` (Debian: `etcd-server`). The test is then skipped, and says so.
+//! `None` without the program `etcd` (Debian: `etcd-server`). The test is then skipped, and says
+//! so.
 #![allow(dead_code, reason = "each test binary uses its part")]
 
 use std::io::{Read as _, Write as _};

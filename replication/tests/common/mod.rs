@@ -39,7 +39,8 @@ pub(crate) fn node(number: u64) -> NodeId {
 pub(crate) fn cluster(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
     let tls = folder.join("tls");
     make_development_certificates(&tls, nodes).unwrap();
-    // These addresses are unique to this process and test, so no client gets one while a node is stopped.
+    // These addresses are unique to this process and test, so no client gets one while a node is
+    // stopped.
     let process = std::process::id();
     let (high, low) = ((process >> 8) % 250 + 1, process % 256);
     let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
@@ -169,8 +170,8 @@ pub(crate) async fn read_all(folder: &Path, server: &Server) -> Vec<String> {
     }
 }
 
-/// Appends a record at `quorum` and retries until it is acknowledged. The record is stored once, also if the
-/// leader changes.
+/// Appends a record at `quorum` and retries until it is acknowledged. The record is stored once,
+/// also if the leader changes.
 pub(crate) async fn append_somewhere(folder: &Path, servers: &[Server], text: &str) {
     let deadline = Instant::now() + PATIENCE;
     let producer_id = u128::from(NEXT_PRODUCER.fetch_add(1, Ordering::Relaxed));
@@ -189,7 +190,8 @@ pub(crate) async fn append_somewhere(folder: &Path, servers: &[Server], text: &s
     }
 }
 
-/// Promotes a node and waits until it leads. Retries, because another node may start to lead at that moment.
+/// Promotes a node and waits until it leads. Retries, because another node may start to lead at
+/// that moment.
 pub(crate) async fn promote(folder: &Path, servers: &[Server], index: usize) {
     let deadline = Instant::now() + PATIENCE;
     loop {

@@ -1,7 +1,8 @@
-//! Tests the tests: breaks a copy of the protocol in one way after the other. Each time a simulated cluster or
-//! a unit test must fail.
+//! Tests the tests: breaks a copy of the protocol in one way after the other. Each time a simulated
+//! cluster or a unit test must fail.
 //!
-//! Owns the list of mutations, one module for each subject. The engine's `mutation` module runs them.
+//! Owns the list of mutations, one module for each subject. The engine's `mutation` module runs
+//! them.
 //!
 //! Takes minutes. It is therefore ignored by default, and a part of `.ci/deep`.
 

@@ -1,4 +1,5 @@
-//! An engine without a network, with the load of a leader: one thread with many durable appends in flight.
+//! An engine without a network, with the load of a leader: one thread with many durable appends in
+//! flight.
 
 use std::path::Path;
 use std::time::Duration;

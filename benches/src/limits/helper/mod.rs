@@ -1,8 +1,8 @@
 //! Helper processes: the limits that nodes are compared with, and a client that reads.
 //!
-//! A helper is this program with a hidden subcommand. It prints a line when it is ready, and then answers each input
-//! line with a line, until the input ends. Only the QUIC server answers no lines: it serves its client. Each works in
-//! one thread, as a node and a client do.
+//! A helper is this program with a hidden subcommand. It prints a line when it is ready, and then
+//! answers each input line with a line, until the input ends. Only the QUIC server answers no
+//! lines: it serves its client. Each works in one thread, as a node and a client do.
 
 mod disk;
 mod engine;

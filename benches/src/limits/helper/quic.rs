@@ -1,7 +1,8 @@
 //! Bare QUIC: a client and a server that only transfer bytes.
 //!
-//! All settings that affect speed are the defaults of `cairnlog_replication::transport`: TLS, packets, windows, buffers and offload. The
-//! client has no certificate, which affects only the handshake. Each input line uses a new connection, and connecting does not count.
+//! All settings that affect speed are the defaults of `cairnlog_replication::transport`: TLS,
+//! packets, windows, buffers and offload. The client has no certificate, which affects only the
+//! handshake. Each input line uses a new connection, and connecting does not count.
 
 use std::io;
 use std::net::SocketAddr;
@@ -95,8 +96,8 @@ async fn serve_stream(mut sender: SendStream, mut receiver: RecvStream) -> Resul
     Ok(())
 }
 
-/// Answers `ping SECONDS` with the median round trip of `RECORD_BYTES`, and `bulk BYTES` with the transfer time. Both in
-/// nanoseconds.
+/// Answers `ping SECONDS` with the median round trip of `RECORD_BYTES`, and `bulk BYTES` with the
+/// transfer time. Both in nanoseconds.
 pub(super) fn run_client(tls: &Path, port: u16) -> Result<()> {
     let config = client_config(&tls.join("client"))?;
     let target = SocketAddr::from(([127, 0, 0, 1], port));

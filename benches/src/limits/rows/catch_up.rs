@@ -1,7 +1,9 @@
-//! A follower catches up 1 GiB: its speed without appends, and the rate of appends at `quorum` meanwhile.
+//! A follower catches up 1 GiB: its speed without appends, and the rate of appends at `quorum`
+//! meanwhile.
 //!
-//! The follower is killed, the other nodes receive the records, and the follower is started again. The clock starts when the leader
-//! shows it as connected, so its start and the leader's pause between attempts do not count.
+//! The follower is killed, the other nodes receive the records, and the follower is started again.
+//! The clock starts when the leader shows it as connected, so its start and the leader's pause
+//! between attempts do not count.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,7 @@
 //! Appends at `local`: a leader with a follower, beside a single node.
 //!
-//! Each has its own nodes, so that no follower has to catch up between turns. All nodes are filled beyond `--retain-bytes` first.
+//! Each has its own nodes, so that no follower has to catch up between turns. All nodes are filled
+//! beyond `--retain-bytes` first.
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! Several logs: what idle ones cost, how fast streams begin in a folder with a log of its own, and the size of a log that keeps its
-//! records for 30 s.
+//! Several logs: what idle ones cost, how fast streams begin in a folder with a log of its own, and
+//! the size of a log that keeps its records for 30 s.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

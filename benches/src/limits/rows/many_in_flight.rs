@@ -1,6 +1,7 @@
 //! Appends at `quorum` with 128 in flight, beside three engines without a network.
 //!
-//! The engines run at the same time, in a process each, and write the same records to the same disk. The figure is their mean rate.
+//! The engines run at the same time, in a process each, and write the same records to the same
+//! disk. The figure is their mean rate.
 
 use std::time::Duration;
 

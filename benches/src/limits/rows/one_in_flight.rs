@@ -1,7 +1,8 @@
 //! Appends at `quorum` with one in flight, beside the parts that they need.
 //!
-//! The parts are two network round trips (client to leader, leader to follower), and the slower of two writes. Both writes start at the
-//! same time, so they share the disk as those of leader and follower do.
+//! The parts are two network round trips (client to leader, leader to follower), and the slower of
+//! two writes. Both writes start at the same time, so they share the disk as those of leader and
+//! follower do.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,7 @@
 //! One client reads a whole log, beside a bare QUIC stream of the same size.
 //!
-//! The clock starts when the connection exists. Before, the node has time to write parity, so that this does not slow down the reads.
+//! The clock starts when the connection exists. Before, the node has time to write parity, so that
+//! this does not slow down the reads.
 
 use std::thread;
 use std::time::Duration;

@@ -1,9 +1,11 @@
 //! Restart of a single node after SIGKILL, until its first acknowledged append.
 //!
-//! The clock starts before the new process. The client waits until the server answers HTTP requests, because a failed connection
-//! attempt would add its own timeout. Connecting, retries and the append count.
+//! The clock starts before the new process. The client waits until the server answers HTTP
+//! requests, because a failed connection attempt would add its own timeout. Connecting, retries and
+//! the append count.
 //!
-//! Before each turn the log grows by a part of a segment. So recovery, which reads the last segment, sees different lengths.
+//! Before each turn the log grows by a part of a segment. So recovery, which reads the last
+//! segment, sees different lengths.
 
 use std::thread;
 use std::time::{Duration, Instant};

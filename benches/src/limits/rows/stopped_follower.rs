@@ -1,4 +1,5 @@
-//! A follower is stopped with SIGSTOP under load: memory of the leader, appends at `quorum`, and the time to catch up.
+//! A follower is stopped with SIGSTOP under load: memory of the leader, appends at `quorum`, and
+//! the time to catch up.
 //!
 //! The leader may need more memory only for the window of the follower and one piece of the log.
 

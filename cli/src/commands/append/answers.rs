@@ -1,15 +1,20 @@
-//! What became of the lines: [`Tally`] counts them, and has the result of the command. [`Acks`] prints their LSNs. A [`Producer`]
-//! skips the lines of a named input that the log already holds, and finds their LSNs.
+//! What became of the lines: [`Tally`] counts them, and has the result of the command. [`Acks`]
+//! prints their LSNs. A [`Producer`] skips the lines of a named input that the log already holds,
+//! and finds their LSNs.
 //!
-//! A thread of its own prints LSNs, so a slow reader of standard output delays neither the input nor the log. Waiting LSNs are
-//! kept as ranges: one range with `--dir`, and with `--server` a new one wherever another client's records are between.
+//! A thread of its own prints LSNs, so a slow reader of standard output delays neither the input
+//! nor the log. Waiting LSNs are kept as ranges: one range with `--dir`, and with `--server` a new
+//! one wherever another client's records are between.
 //!
 //! Invariants
-//!  A1. Only published LSNs are printed, each once, in order.                     test `ranges_are_printed_once_in_order`
+//!  A1. Only published LSNs are printed, each once, in order.
+//!      test `ranges_are_printed_once_in_order`
 //!  N1. An input with fewer lines than the log holds under its name is refused.
-//!                                                   test `a_named_input_is_stored_once` in tests/cli.rs
+//!                                                   test `a_named_input_is_stored_once` in
+//!                                                   tests/cli.rs
 //!  N2. An input is refused if the last line that it would skip differs from the stored one.
-//!                                    test `another_input_under_a_used_name_is_refused` in tests/buffer.rs
+//!                                    test `another_input_under_a_used_name_is_refused` in
+//!                                    tests/buffer.rs
 //!
 //! Crash: printed LSNs are on standard output at once, not in a buffer.
 
@@ -119,7 +124,8 @@ const SEARCHED_RECORDS_MIN: u64 = 1024;
 
 #[derive(Debug, Default)]
 struct State {
-    /// Acknowledged LSNs that are not printed yet: half-open ranges, in order, merged where they meet.
+    /// Acknowledged LSNs that are not printed yet: half-open ranges, in order, merged where they
+    /// meet.
     ranges: VecDeque<(u64, u64)>,
     /// The LSN after the last one published; 0 at first.
     end: u64,
@@ -152,8 +158,8 @@ impl Publisher {
     pub(super) fn publish(&self, lsns: &LsnRange) {
         let mut state = self.state.lock();
         let (start, end) = (lsns.start.get(), lsns.end.get());
-        // With `--ack buffered`, a full disk may refuse published records, and their LSNs are assigned
-        // again. The command is about to fail then. Do not print these LSNs twice.
+        // With `--ack buffered`, a full disk may refuse published records, and their LSNs are
+        // assigned again. The command is about to fail then. Do not print these LSNs twice.
         if start < state.end || start == end {
             return;
         }
@@ -239,8 +245,8 @@ pub(super) fn last_record_of(log: &Log, id: u128) -> Option<Vec<u8>> {
 
 pub(super) struct Producer {
     id: u128,
-    /// Stored lines are submitted again, to get their LSNs: one line for each append, because the servers recognize each line
-    /// by its own number.
+    /// Stored lines are submitted again, to get their LSNs: one line for each append, because the
+    /// servers recognize each line by its own number.
     pub(super) sends_again: bool,
     /// The number of the next line, from 0.
     next_line: u64,
@@ -250,8 +256,8 @@ pub(super) struct Producer {
     last_stored: Option<LastStored>,
     /// With `--print-lsn`.
     publisher: Option<Arc<Publisher>>,
-    /// The LSNs of the stored lines for the publisher. Each range comes with the number of its first line. Trimmed lines are
-    /// missing.
+    /// The LSNs of the stored lines for the publisher. Each range comes with the number of its
+    /// first line. Trimmed lines are missing.
     stored_lsns: VecDeque<(u64, LsnRange)>,
 }
 
@@ -284,7 +290,8 @@ impl Producer {
         }
     }
 
-    /// Finds the LSNs of the stored lines, to publish them when the lines are skipped. Reads the whole log.
+    /// Finds the LSNs of the stored lines, to publish them when the lines are skipped. Reads the
+    /// whole log.
     pub(super) fn look_up_lsns(
         &mut self,
         log: &Log,
@@ -363,7 +370,8 @@ impl Producer {
         }
     }
 
-    /// Fails if the input had fewer lines than the log holds under its name (N1). Call it at the end of the input.
+    /// Fails if the input had fewer lines than the log holds under its name (N1). Call it at the
+    /// end of the input.
     pub(super) fn check_end(&self) -> Result<(), Failure> {
         let (lines, stored) = (self.next_line, self.stored_lines);
         if lines >= stored {

@@ -10,9 +10,10 @@
 //!  B2. While the input is open, only an error that stays ends the command.
 //!                         test `a_lasting_error_ends_a_command_with_a_buffer` in tests/terminal.rs
 //!  B3. Lines that are kept go to the log and stream for which they came.
-//!                                     test `kept_lines_stay_with_their_stream` in tests/terminal.rs
+//!                                     test `kept_lines_stay_with_their_stream` in
+//!                                     tests/terminal.rs
 //!  B4. Damage costs only the lines of the damaged batches. The command reports them, and fails at
-//!      its end.                        test `damage_costs_only_the_damaged_lines` in tests/buffer.rs
+//!      its end. test `damage_costs_only_the_damaged_lines` in tests/buffer.rs
 //!
 //! Bounds: [`BYTES_MAX`] on the disk. Then the command stops reading, and the pipe fills.
 
@@ -266,7 +267,8 @@ impl Buffer {
         self.line_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Whether the servers have refused a line, and named a limit that was not known. Older ones tell it only then.
+    /// Whether the servers have refused a line, and named a limit that was not known. Older ones
+    /// tell it only then.
     fn learn_limit(&self, failure: &Failure) -> bool {
         let text = failure.message.as_deref().unwrap_or_default();
         let limit = text
@@ -353,7 +355,8 @@ impl Buffer {
         }
     }
 
-    /// The lines before this one are skipped. A log takes no number behind a gap, so that the next lines need another producer.
+    /// The lines before this one are skipped. A log takes no number behind a gap, so that the next
+    /// lines need another producer.
     pub(super) fn skip(&self, next: u64, is_log: bool) -> Taken {
         if is_log {
             self.skipped.store(next, Ordering::Relaxed);

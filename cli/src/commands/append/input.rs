@@ -1,13 +1,17 @@
-//! The input of `append`: reads lines from a file or standard input as they arrive, and passes on those that can be stored.
-//! [`Rejected`] counts the others, and keeps them in a file if the user names one.
+//! The input of `append`: reads lines from a file or standard input as they arrive, and passes on
+//! those that can be stored. [`Rejected`] counts the others, and keeps them in a file if the user
+//! names one.
 //!
 //! The loop waits for more input only after it has passed on all complete lines.
 //!
 //! Invariants
-//!  F1. A line that cannot be stored is skipped, and no other one. With `--producer`, which counts lines, it is an error.
-//!                                                        test `a_bad_line_costs_no_other_one` in tests/streams.rs
-//!  L1. A line over the limit is reported as soon as the limit is reached, not at its end. `next_batch` returns no part of
-//!      it.                                                        test `a_long_line_is_skipped`
+//!  F1. A line that cannot be stored is skipped, and no other one. With `--producer`, which counts
+//!      lines, it is an error.
+//!                                                        test `a_bad_line_costs_no_other_one` in
+//!                                                        tests/streams.rs
+//!  L1. A line over the limit is reported as soon as the limit is reached, not at its end.
+//!      `next_batch` returns no part of it.
+//!      test `a_long_line_is_skipped`
 //!
 //! Bounds: the buffer holds the longest line and two times [`CHUNK_BYTES`].
 
@@ -96,8 +100,8 @@ impl Source {
 pub(super) struct Input {
     pub(super) source: Source,
     pub(super) reader: Box<dyn Read + Send>,
-    /// With `--producer`. An incomplete last line is then refused: the next run skips stored lines by their number, and would
-    /// skip the complete line.
+    /// With `--producer`. An incomplete last line is then refused: the next run skips stored lines
+    /// by their number, and would skip the complete line.
     pub(super) producer: Option<Producer>,
     /// Number of lines so far.
     pub(super) lines: u64,
@@ -105,7 +109,8 @@ pub(super) struct Input {
 }
 
 impl Input {
-    /// Opens the file, or standard input. With `--print-lsn`, a terminal shows the LSNs and no progress.
+    /// Opens the file, or standard input. With `--print-lsn`, a terminal shows the LSNs and no
+    /// progress.
     pub(super) fn open(args: &AppendArgs) -> Result<Input, Failure> {
         let path = args.input.as_deref().filter(|path| *path != Path::new("-"));
         let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
@@ -138,8 +143,8 @@ impl Input {
         Input { source, reader, producer: None, lines: 0, takes_json: false }
     }
 
-    /// Passes lines to `take` as they arrive, with the number of the next line, until the input ends or no more are taken.
-    /// `take` gets no lines if all up to the next one were skipped.
+    /// Passes lines to `take` as they arrive, with the number of the next line, until the input
+    /// ends or no more are taken. `take` gets no lines if all up to the next one were skipped.
     pub(super) fn feed(
         mut self,
         mut lines: Lines,
@@ -288,8 +293,8 @@ impl Lines {
         Lines { buffer, start: 0, searched: 0, end: 0, line_bytes_max, batch_bytes_max }
     }
 
-    /// Reads once from the input. Returns false at its end. Call it only after `next_batch` has returned an
-    /// empty batch.
+    /// Reads once from the input. Returns false at its end. Call it only after `next_batch` has
+    /// returned an empty batch.
     fn fill(&mut self, input: &mut impl Read) -> io::Result<bool> {
         if self.start > 0 {
             self.buffer.copy_within(self.start..self.end, 0);
@@ -357,12 +362,13 @@ impl Lines {
 
     fn find_newline(&mut self) -> Option<usize> {
         let mut rest = &self.buffer[self.searched..self.end];
-        // `skip_until` uses the fast search of the standard library. Reading from memory cannot fail.
+        // `skip_until` uses the fast search of the standard library. Reading from memory cannot
+        // fail.
         let skipped = rest.skip_until(b'\n').unwrap_or(0);
         let end = self.searched + skipped;
         if skipped > 0 && self.buffer[end - 1] == b'\n' {
-            // Stop before the newline: if the line does not fit into this batch, the next call finds it at
-            // once.
+            // Stop before the newline: if the line does not fit into this batch, the next call
+            // finds it at once.
             self.searched = end - 1;
             return Some(end - 1);
         }

@@ -1,13 +1,21 @@
-//! What `append` tells a person at a terminal: how to end the input, the progress of a file, and a summary. And what it does at
-//! signals, also without a terminal. [`Outage`] decides whether to wait for servers that take no lines for a while, and tells it.
+//! What `append` tells a person at a terminal: how to end the input, the progress of a file, and a
+//! summary. And what it does at signals, also without a terminal. [`Outage`] decides whether to
+//! wait for servers that take no lines for a while, and tells it.
 //!
 //! Invariants
 //!  T1. After Ctrl-C no line is submitted, and the summary counts every line that was.
-//!                                                     test `ctrl_c_says_how_many_records_are_stored` in tests/terminal.rs
-//!  T2. If the input is a pipe, a signal leaves its writer time to end: what it still writes is stored.
-//!                                                     test `what_a_service_says_while_it_stops_is_stored` in tests/terminal.rs
-//!  O1. While the input is open, the command waits for servers. After that, the client's own time limit holds.
-//!                                                            test `a_service_outlives_an_outage` in tests/terminal.rs
+//!                                                     test
+//!                                                     `ctrl_c_says_how_many_records_are_stored` in
+//!                                                     tests/terminal.rs
+//!  T2. If the input is a pipe, a signal leaves its writer time to end: what it still writes is
+//!      stored.
+//!                                                     test
+//!                                                     `what_a_service_says_while_it_stops_is_stored`
+//!                                                     in tests/terminal.rs
+//!  O1. While the input is open, the command waits for servers. After that, the client's own time
+//!      limit holds.
+//!                                                            test `a_service_outlives_an_outage`
+//!                                                            in tests/terminal.rs
 //!
 //! Bounds: after Ctrl-C the command ends within [`ANSWERS_MAX`], or at once at a second one.
 
@@ -40,7 +48,8 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 struct State {
     /// Number of records that are stored.
     records: u64,
-    /// From the first one to the last, if they are not in a stream. Between them may be records of other clients.
+    /// From the first one to the last, if they are not in a stream. Between them may be records of
+    /// other clients.
     lsns: Option<LsnRange>,
     /// The signal that came.
     signal: Option<i32>,
@@ -104,8 +113,9 @@ impl Terminal {
         self.state.lock().add(stored);
     }
 
-    /// Says how to end the input if a person types it. From now on, Ctrl-C calls `stop`, which ends the input. The command then
-    /// ends in its usual way. If the input is a pipe, its writer has `input_max` to end before that, and SIGTERM does the same.
+    /// Says how to end the input if a person types it. From now on, Ctrl-C calls `stop`, which ends
+    /// the input. The command then ends in its usual way. If the input is a pipe, its writer has
+    /// `input_max` to end before that, and SIGTERM does the same.
     pub(super) fn begin(
         &self,
         source: &Source,

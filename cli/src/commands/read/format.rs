@@ -1,5 +1,5 @@
-//! The output formats of a record. `json` preserves every byte; `raw` does so unless a record contains a
-//! newline.
+//! The output formats of a record. `json` preserves every byte; `raw` does so unless a record
+//! contains a newline.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};

@@ -1,7 +1,7 @@
 //! `restore --stream`: copies streams of a restored log to servers, under new names.
 //!
-//! The records get new LSNs and times. Those of a trimmed stream begin with number 0 again. The positions of consumers are not
-//! copied.
+//! The records get new LSNs and times. Those of a trimmed stream begin with number 0 again. The
+//! positions of consumers are not copied.
 
 use std::path::Path;
 

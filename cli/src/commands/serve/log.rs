@@ -1,17 +1,19 @@
 //! Writes the events of the server to standard error, one per line.
 //!
-//! A thread of its own writes them, so a blocked terminal does not stop the server. If events are lost, an
-//! event says how many.
+//! A thread of its own writes them, so a blocked terminal does not stop the server. If events are
+//! lost, an event says how many.
 //!
-//! Text: `TIME LEVEL NAME: WORDS: FIELD=VALUE …`. JSON: one object with `time`, `level`, `event`, `text`,
-//! and the fields. The last field is `node_id`, the node that writes: in many events `node` is another one.
+//! Text: `TIME LEVEL NAME: WORDS: FIELD=VALUE …`. JSON: one object with `time`, `level`, `event`,
+//! `text`, and the fields. The last field is `node_id`, the node that writes: in many events `node`
+//! is another one.
 //!
-//! The time is in UTC: `2026-01-31T23:59:59.999Z`. The journal of systemd adds a time of its own: ours stays, so that
-//! copied lines keep it.
+//! The time is in UTC: `2026-01-31T23:59:59.999Z`. The journal of systemd adds a time of its own:
+//! ours stays, so that copied lines keep it.
 //!
 //! Invariants
 //!  L1. Every line of `serve` begins with its time, and names its node.
-//!                                             test `every_line_has_a_time_and_a_node` in tests/server.rs
+//!                                             test `every_line_has_a_time_and_a_node` in
+//!                                             tests/server.rs
 //!
 //! Bounds: [`EVENTS_MAX`] waiting events.
 
@@ -31,7 +33,8 @@ use serde_json::json;
 
 use crate::args::Format;
 
-/// Enough for any burst of events: a terminal is faster than a server that changes state all the time.
+/// Enough for any burst of events: a terminal is faster than a server that changes state all the
+/// time.
 const EVENTS_MAX: usize = 1024;
 /// Time limit for writing the remaining events at the end.
 const LAST_EVENTS_MAX: Duration = Duration::from_secs(1);
@@ -71,8 +74,8 @@ impl EventLog {
         Ok(EventLog { format, least, sender, ended, node, recent })
     }
 
-    /// Reports something about the command itself. Text has it at every `--log-level`, because scripts read the
-    /// addresses there.
+    /// Reports something about the command itself. Text has it at every `--log-level`, because
+    /// scripts read the addresses there.
     pub(super) fn announce(&self, event: Event) {
         if self.format == Format::Text && event.kind.level() > self.least {
             print_now(with_node(event, self.node));
@@ -121,8 +124,8 @@ pub(crate) fn print_failure(reason: &str) {
     print_now(Event::new(EventKind::Failed).text("reason", reason));
 }
 
-/// The event without time and level. Events about the command itself are sentences, in which scripts find the
-/// addresses.
+/// The event without time and level. Events about the command itself are sentences, in which
+/// scripts find the addresses.
 fn words_of(event: &Event) -> String {
     let field = |name: &str| {
         let found = event.fields.iter().find(|(known, _)| *known == name);

@@ -239,7 +239,8 @@ impl Renewal {
         task.spawn(async move {
             loop {
                 sleep(Duration::from_secs(CLAIM_SECONDS / 3)).await;
-                // After an error the run continues: the claim may still hold, and the commit decides.
+                // After an error the run continues: the claim may still hold, and the commit
+                // decides.
                 if client.keep_claim(&claim, CLAIM_SECONDS).await == Ok(false) {
                     sender.send_replace(true);
                     return;

@@ -103,7 +103,8 @@ impl DeadLetter<'_> {
         let mut settings = StreamSettings::default();
         let mut next = 0;
         if let Ok(info) = client.stream_info(self.failed).await {
-            // Otherwise the origins would keep segments on the disk after the dead letters are gone.
+            // Otherwise the origins would keep segments on the disk after the dead letters are
+            // gone.
             settings.retain_seconds = info.settings.retain_seconds;
             settings.retain_bytes = info.settings.retain_bytes;
             next = info.sequences.end;

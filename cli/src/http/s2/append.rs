@@ -1,7 +1,8 @@
 //! Appends records to a stream, or to several at once: all or nothing.
 //!
-//! Bounds: [`RECORDS_MAX`] records and [`BATCH_BYTES_MAX`] for one stream, as S2 has them. For several, those of every request,
-//! and [`MESSAGES_MAX`] parts. Records are counted while the body is parsed: a short one takes 20 times its text in memory.
+//! Bounds: [`RECORDS_MAX`] records and [`BATCH_BYTES_MAX`] for one stream, as S2 has them. For
+//! several, those of every request, and [`MESSAGES_MAX`] parts. Records are counted while the body
+//! is parsed: a short one takes 20 times its text in memory.
 
 use std::fmt;
 use std::ops::Range;

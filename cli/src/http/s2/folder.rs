@@ -1,7 +1,7 @@
 //! Reads the records of all streams of a folder, in the order of the log, once or as events.
 //!
-//! Invariant R1. Answers and events tell the place behind them, also without records: a reader of a quiet folder would else begin
-//! again.                                                              test `a_folder_is_followed` in tests/work.rs
+//! Invariant R1. Answers and events tell the place behind them, also without records: a reader of a
+//! quiet folder would else begin again. test `a_folder_is_followed` in tests/work.rs
 
 use std::time::Duration;
 

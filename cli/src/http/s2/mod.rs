@@ -1,10 +1,12 @@
 //! The S2 API v1: the streams of the log with numbers, times, conditions and settings, as JSON.
 //!
-//! `read` and `append` are for records, `settings` lists and changes streams, `work` and `folder` are for several streams at once.
-//! A folder of names is a basin. What this version cannot store is refused, never left out.
+//! `read` and `append` are for records, `settings` lists and changes streams, `work` and `folder`
+//! are for several streams at once. A folder of names is a basin. What this version cannot store is
+//! refused, never left out.
 //!
 //! Invariants
-//!  M1. A change obeys each condition of its request, or is refused.   test `changes_refuse_conditions_of_the_other_door`
+//!  M1. A change obeys each condition of its request, or is refused.
+//!      test `changes_refuse_conditions_of_the_other_door`
 //!  M2. A response describes one state of its stream: that at the commit of a change, or at one
 //!      look of a read. Nothing fails after a commit. The tests are in tests/s2/responses.rs.
 
@@ -40,7 +42,8 @@ const ALL: &str = "cairnlog";
 const RECORDS_MAX: usize = 1000;
 const BATCH_BYTES_MAX: usize = 1 << 20;
 
-/// Headers that would give a change another meaning begin so. Only `/v1/stream/NAME` obeys them, or no route.
+/// Headers that would give a change another meaning begin so. Only `/v1/stream/NAME` obeys them, or
+/// no route.
 const UNSUPPORTED: [&str; 8] = [
     "cairnlog-ack",
     "idempotency-key",
@@ -226,7 +229,8 @@ fn json_answer(status: StatusCode, json: impl Into<Body>) -> Answer {
     Ok(super::streams::json_answer(status, json))
 }
 
-/// The body of a request as JSON, whatever its content type says, with the memory that it holds. `None` if it is empty.
+/// The body of a request as JSON, whatever its content type says, with the memory that it holds.
+/// `None` if it is empty.
 async fn body_of<T: DeserializeOwned>(
     call: &Call<'_>,
     request: Request<Body>,

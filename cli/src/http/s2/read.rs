@@ -1,16 +1,21 @@
 //! Reads records with their numbers and times, once or as events.
 //!
 //! Invariants
-//!  E1. Events end in the normal way only if no record can follow: the client would take the end for the end of the stream.
-//!                                                                          test `a_stopping_node_says_so` in tests/s2.rs
-//!  E2. An answer to a read that finds records has one at least.         test `a_long_record_names_the_other_door`
-//!  E3. An `EventSource` that connects again continues behind a record that is too long, and never in another stream of the same
-//!      name.                        tests `events_continue_behind_a_long_record`, `events_belong_to_one_stream` in tests/s2.rs
+//!  E1. Events end in the normal way only if no record can follow: the client would take the end
+//!      for the end of the stream.
+//!                                                                          test
+//!                                                                          `a_stopping_node_says_so`
+//!                                                                          in tests/s2.rs
+//!  E2. An answer to a read that finds records has one at least.
+//!      test `a_long_record_names_the_other_door`
+//!  E3. An `EventSource` that connects again continues behind a record that is too long, and never
+//!      in another stream of the same name.
+//!      tests `events_continue_behind_a_long_record`, `events_belong_to_one_stream` in tests/s2.rs
 //!  E4. The records and the tail of a response are those of one look at the stream.
 //!          test `a_read_describes_one_state` in tests/s2/responses.rs
 //!
-//! Bounds: [`RECORDS_MAX`] records and [`BATCH_BYTES_MAX`] in an answer or event. While memory is scarce, [`SCARCE_BYTES`] or one
-//! longer record.
+//! Bounds: [`RECORDS_MAX`] records and [`BATCH_BYTES_MAX`] in an answer or event. While memory is
+//! scarce, [`SCARCE_BYTES`] or one longer record.
 
 use std::time::Duration;
 
@@ -37,16 +42,19 @@ use crate::http::streams::{
 
 /// The longest record in an answer.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - NUMBERED_BYTES;
-/// About so many bytes of JSON are read at once. The last record may be shorter than [`SHORT_BYTES`], and is added anyway.
+/// About so many bytes of JSON are read at once. The last record may be shorter than
+/// [`SHORT_BYTES`], and is added anyway.
 const ANSWER_BYTES: usize = BATCH_BYTES_MAX - 2 * SHORT_BYTES;
 /// The same while memory is scarce. The kernel takes so much for a client that reads nothing.
 const SCARCE_BYTES: usize = 64 << 10;
 pub(super) const FRONT: &str = "{\"records\":[";
 /// The longest time that an answer waits for records. Many proxies give up after 50 or 60 s.
 pub(super) const WAIT_MAX: u64 = 30;
-/// The longest time, in seconds, for which events go on without a record. Without `wait`, they do not end.
+/// The longest time, in seconds, for which events go on without a record. Without `wait`, they do
+/// not end.
 const EVENTS_WAIT_MAX: u64 = 24 * 3600;
-/// Without records, events have a ping after this time. Some clients give up after 20 s without one.
+/// Without records, events have a ping after this time. Some clients give up after 20 s without
+/// one.
 pub(super) const PING: Duration = Duration::from_secs(10);
 
 /// Where a read begins.

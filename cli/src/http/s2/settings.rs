@@ -230,7 +230,8 @@ fn provisioned(provision: Provision, stream: &Description, folder: &str) -> Answ
     Ok(response)
 }
 
-/// Creates the stream, or gives it these settings. Without a body, a stream that exists stays as it is.
+/// Creates the stream, or gives it these settings. Without a body, a stream that exists stays as it
+/// is.
 pub(super) async fn ensure(call: &Call<'_>, name: &str, request: Request<Body>) -> Answer {
     use StreamError::{Deleted, Exists, Expired, Unknown};
     let folder = super::folder(request.headers())?;

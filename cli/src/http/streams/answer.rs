@@ -22,8 +22,8 @@ pub(super) const PRODUCER_EPOCH: HeaderName = HeaderName::from_static("producer-
 pub(super) const PRODUCER_SEQ: HeaderName = HeaderName::from_static("producer-seq");
 pub(super) const TRUE: HeaderValue = HeaderValue::from_static("true");
 
-/// What repeating does not cure. Clients repeat 429 and everything from 500 on without end, and take 403 and 409 for errors of
-/// their numbers.
+/// What repeating does not cure. Clients repeat 429 and everything from 500 on without end, and
+/// take 403 and 409 for errors of their numbers.
 const LASTING: StatusCode = StatusCode::UNPROCESSABLE_ENTITY;
 
 /// A refusal quotes parts of its request. A longer sentence keeps this many bytes of its start and

@@ -1,8 +1,11 @@
-//! Conditions of writes: `If-Match` and `If-None-Match` name states of a stream by ETags (RFC 9110, section 13).
+//! Conditions of writes: `If-Match` and `If-None-Match` name states of a stream by ETags (RFC 9110,
+//! section 13).
 //!
 //! Invariants
-//!  K1. A condition is evaluated or refused, never ignored.                  test `writes_have_conditions` in tests/http.rs
-//!  K2. With the ETag of a state, nothing comes between that state and the write.                   `StreamAppend::expecting`
+//!  K1. A condition is evaluated or refused, never ignored.
+//!      test `writes_have_conditions` in tests/http.rs
+//!  K2. With the ETag of a state, nothing comes between that state and the write.
+//!      `StreamAppend::expecting`
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use axum::http::{HeaderMap, HeaderName};
@@ -70,7 +73,8 @@ pub(super) async fn limit<'a>(
         Ok(()) if has_state && info.is_closed => Ok(append.identified(info.id)),
         Ok(()) if has_state => Ok(append.identified(info.id).expecting(info.sequences.end)),
         Ok(()) => Ok(append),
-        // The stream may have changed by this very request, which is sent again. It knows that before it looks at the number.
+        // The stream may have changed by this very request, which is sent again. It knows that
+        // before it looks at the number.
         Err(_) if headers.contains_key("producer-id") => Ok(append.expecting(u64::MAX)),
         Err(refusal) => Err(refusal),
     }

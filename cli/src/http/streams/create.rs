@@ -1,4 +1,5 @@
-//! PUT: creates a stream, perhaps as a fork of another one. A stream with the same configuration counts as created.
+//! PUT: creates a stream, perhaps as a fork of another one. A stream with the same configuration
+//! counts as created.
 
 use std::ops::ControlFlow;
 
@@ -21,7 +22,8 @@ use crate::http::access::Right;
 /// Where a fork leaves its source.
 struct Fork {
     source: StreamInfo,
-    /// The first number that it does not inherit. `None` if the request did not say: the end of the source.
+    /// The first number that it does not inherit. `None` if the request did not say: the end of the
+    /// source.
     sequence: Option<u64>,
     /// The start of the next record of the source, which the fork repeats.
     copied: Vec<u8>,
@@ -186,8 +188,8 @@ async fn fork(call: &Call<'_>, head: &Parts) -> Result<Option<Fork>, Refusal> {
     Ok(Some(Fork { source, sequence, copied }))
 }
 
-/// Advances by so many messages of a JSON stream, or bytes of another one. Returns the next record, and its start if the point
-/// is inside of it.
+/// Advances by so many messages of a JSON stream, or bytes of another one. Returns the next record,
+/// and its start if the point is inside of it.
 async fn advance(
     call: &Call<'_>,
     source: &StreamInfo,
@@ -214,7 +216,8 @@ async fn advance(
     if left > 0 || next > source.sequences.end { Err(beyond()) } else { Ok((next, copied)) }
 }
 
-/// A fork has the content type of its source, and its expiry unless the request says something else.
+/// A fork has the content type of its source, and its expiry unless the request says something
+/// else.
 fn inherit(settings: StreamSettings, source: &StreamInfo) -> Result<StreamSettings, Refusal> {
     let own = type_of(&source.settings);
     if settings.content_type.as_ref().is_some_and(|wanted| !source.settings.has_type(wanted)) {

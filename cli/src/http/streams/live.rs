@@ -3,10 +3,15 @@
 //! Invariants
 //!  L1. The records that close a stream reach its live readers before the end.
 //!                                        test `a_reader_gets_the_last_records` in tests/http.rs
-//!  L2. Text of a record never ends an event.                                 test `text_stays_in_its_event`
-//!  L3. Events do not change a text, but for one exception: see [`is_kept`].  test `events_keep_every_text` in tests/http.rs
-//!  L4. An `EventSource` that connects again gets each record once: events have the offset behind them as their id.
-//!                                                                  test `an_event_source_comes_back` in tests/http.rs
+//!  L2. Text of a record never ends an event.
+//!      test `text_stays_in_its_event`
+//!  L3. Events do not change a text, but for one exception: see [`is_kept`].
+//!      test `events_keep_every_text` in tests/http.rs
+//!  L4. An `EventSource` that connects again gets each record once: events have the offset behind
+//!      them as their id.
+//!                                                                  test
+//!                                                                  `an_event_source_comes_back` in
+//!                                                                  tests/http.rs
 //!
 //! Bounds: [`POLL_MAX`] and [`EVENTS_MAX`], after which clients ask again.
 
@@ -39,8 +44,8 @@ pub(in crate::http) struct CanEnd;
 
 /// A long poll without records ends after this time.
 const POLL_MAX: Duration = Duration::from_secs(20);
-/// The first one of a reader ends sooner: it gives the reader a cursor, by which caches tell the next ones apart. Some clients
-/// wait for 1 s.
+/// The first one of a reader ends sooner: it gives the reader a cursor, by which caches tell the
+/// next ones apart. Some clients wait for 1 s.
 const FIRST_POLL_MAX: Duration = Duration::from_millis(800);
 /// Events end after this time, or up to a sixth earlier, so that not all readers come back at once.
 const EVENTS_MAX: Duration = Duration::from_secs(60);
@@ -58,7 +63,8 @@ fn random(below: u64) -> u64 {
     RandomState::new().hash_one(0) % below
 }
 
-/// The cursor after that of the client. It never repeats, so caches do not return the same answer forever.
+/// The cursor after that of the client. It never repeats, so caches do not return the same answer
+/// forever.
 fn cursor(known: Option<u64>) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let current = now.saturating_sub(CURSOR_EPOCH) / CURSOR_SECONDS;
@@ -127,7 +133,8 @@ enum Encoding {
     Base64,
 }
 
-/// `from_beginning`: the address has the offset `-1`. `comes_back`: the reader is an `EventSource` that had events before.
+/// `from_beginning`: the address has the offset `-1`. `comes_back`: the reader is an `EventSource`
+/// that had events before.
 pub(super) async fn events(
     call: &Call<'_>,
     info: StreamInfo,
@@ -207,14 +214,16 @@ impl EventReader {
         self.records.next_text((name, quiet), wanted, write).await
     }
 
-    /// The next event. `None` at the end: the client then knows that the stream is closed, or asks again.
+    /// The next event. `None` at the end: the client then knows that the stream is closed, or asks
+    /// again.
     async fn next_event(&mut self) -> Option<Bytes> {
         let next = match self.first.take() {
             _ if self.has_ended => return None,
             None => self.next_text().await.ok()?,
             first => first,
         };
-        // The next request gets the reason. It begins with these records, and so gets another encoding.
+        // The next request gets the reason. It begins with these records, and so gets another
+        // encoding.
         let is_kept = next.as_ref().is_none_or(|piece| !piece.is_limited);
         if !is_kept || !self.rights.may(Right::Read, &self.records.info.name) {
             return None;
@@ -248,8 +257,9 @@ impl EventReader {
     }
 }
 
-/// Whether an event keeps this text: it has whole characters, and ends lines with `\n`. The protocol's conformance suite wants text
-/// also for `\r\n`, so readers from the beginning get that as `\n`.
+/// Whether an event keeps this text: it has whole characters, and ends lines with `\n`. The
+/// protocol's conformance suite wants text also for `\r\n`, so readers from the beginning get that
+/// as `\n`.
 fn is_kept(text: &[u8], from_beginning: bool) -> bool {
     let is_kept = |line: &str| !line.contains('\r');
     std::str::from_utf8(text).is_ok_and(|text| match from_beginning {

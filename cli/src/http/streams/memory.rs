@@ -1,6 +1,7 @@
 //! Memory for requests or for answers, shared by all connections.
 //!
-//! Bounds: [`ALL_BYTES_MAX`] for each share. What is shorter than [`SHORT_BYTES`] is bounded by the number of connections.
+//! Bounds: [`ALL_BYTES_MAX`] for each share. What is shorter than [`SHORT_BYTES`] is bounded by the
+//! number of connections.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! The Durable Streams protocol: streams over HTTP.
 //!
-//! `append` and `create` write, `read` answers once, and `live` waits for new records. `records` reads them for both, and `waiting` once for many readers. `request`
-//! reads headers and queries, `condition` compares ETags, `answer` writes headers and refusals.
+//! `append` and `create` write, `read` answers once, and `live` waits for new records. `records`
+//! reads them for both, and `waiting` once for many readers. `request` reads headers and queries,
+//! `condition` compares ETags, `answer` writes headers and refusals.
 
 mod answer;
 mod append;
@@ -61,7 +62,8 @@ pub(super) async fn answer(mut call: Call<'_>, request: Request<Body>) -> Respon
         return Refusal::new(StatusCode::NOT_IMPLEMENTED, text).into_response();
     }
     call.name = name;
-    // Appends are the most frequent. The others are boxed, so that their size costs appends nothing.
+    // Appends are the most frequent. The others are boxed, so that their size costs appends
+    // nothing.
     let answered = match *request.method() {
         Method::POST => append::post(&call, request).await,
         Method::GET => Box::pin(read::get(&call, &request.into_parts().0)).await,

@@ -9,7 +9,8 @@ const DIGITS: usize = 16;
 /// The second number has the lineage in front of so many of the LSN's last digits.
 const LSN_UNIT: u64 = 100_000_000;
 
-/// The number of the next record, and a mark of the record before it. As texts, later ones are greater.
+/// The number of the next record, and a mark of the record before it. As texts, later ones are
+/// greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::http) struct Offset {
     pub(in crate::http) sequence: u64,
@@ -46,7 +47,8 @@ impl Offset {
         Offset::new(streams.lineage(info.log), info.sequences.end, info.last_lsn)
     }
 
-    /// The same place, as this server tells it. `None` if the stream no longer has the record before it.
+    /// The same place, as this server tells it. `None` if the stream no longer has the record
+    /// before it.
     pub(super) async fn find(
         self,
         streams: &NodeStreams,
@@ -56,14 +58,16 @@ impl Offset {
             return Ok(None);
         }
         let Some(last_lsn) = streams.lsn_before(info, self.sequence).await? else {
-            // That record is removed. Was it one of this stream, and not of an older one with its name?
+            // That record is removed. Was it one of this stream, and not of an older one with its
+            // name?
             let at = info.last_lsn.get() % LSN_UNIT + LSN_UNIT - self.mark % LSN_UNIT;
             let is_it = at % LSN_UNIT < info.last_lsn.since(info.id).max(1);
             return Ok((is_it || info.branch.is_some()).then_some(self));
         };
         let found = Offset::new(streams.lineage(info.log), self.sequence, last_lsn);
         let lineage = u32::try_from(self.mark / LSN_UNIT).unwrap_or_default();
-        // Some programs add 1 to get behind an offset, for example the server of `y-durable-streams`.
+        // Some programs add 1 to get behind an offset, for example the server of
+        // `y-durable-streams`.
         let is_it =
             matches!((self.mark % LSN_UNIT).checked_sub(found.mark % LSN_UNIT), Some(0 | 1));
         Ok((is_it && streams.has_kept(info.log, lineage, last_lsn)).then_some(found))

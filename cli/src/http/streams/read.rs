@@ -1,7 +1,7 @@
 //! GET and HEAD: reads a stream once, or describes it.
 //!
-//! Bounds: an answer has about [`ANSWER_BYTES`] of records. It is sent in pieces of [`PIECE_BYTES`], of which one or two are in
-//! memory.
+//! Bounds: an answer has about [`ANSWER_BYTES`] of records. It is sent in pieces of
+//! [`PIECE_BYTES`], of which one or two are in memory.
 
 use std::io;
 
@@ -116,8 +116,8 @@ async fn start_of(
     }
 }
 
-/// What caches may do. `may_grow`: the same request may get more records later. An offset names the record before it, which no
-/// other stream has, unless that one is a new branch of the same stream.
+/// What caches may do. `may_grow`: the same request may get more records later. An offset names the
+/// record before it, which no other stream has, unless that one is a new branch of the same stream.
 fn cache_control(info: &StreamInfo, start: Option<Start>, may_grow: bool) -> HeaderValue {
     let own = info.branch.map_or(0, |branch| branch.next_sequence).max(info.sequences.start);
     let seconds = match start {
@@ -135,7 +135,8 @@ fn cache_control(info: &StreamInfo, start: Option<Start>, may_grow: bool) -> Hea
     }
 }
 
-/// Answers with the records that are there, from a position on. `known`: the text of all up to the end.
+/// Answers with the records that are there, from a position on. `known`: the text of all up to the
+/// end.
 pub(super) async fn once(
     call: &Call<'_>,
     info: &StreamInfo,
@@ -181,7 +182,8 @@ pub(super) async fn once(
     Ok(response)
 }
 
-/// The end of an answer that begins with this record: that of the stream, unless it would be too long.
+/// The end of an answer that begins with this record: that of the stream, unless it would be too
+/// long.
 async fn end_of_answer(
     streams: &NodeStreams,
     info: &StreamInfo,
@@ -199,7 +201,8 @@ async fn end_of_answer(
     }
 }
 
-/// The records from one position to another. Their length, if the client needs it to notice the end.
+/// The records from one position to another. Their length, if the client needs it to notice the
+/// end.
 async fn body(
     call: &Call<'_>,
     info: &StreamInfo,
@@ -231,7 +234,8 @@ async fn body(
             return None;
         }
         let more = piece(&mut reader, ",", end).await.map_err(|refusal| {
-            // The client notices that the answer is incomplete, and asks again from its last offset.
+            // The client notices that the answer is incomplete, and asks again from its last
+            // offset.
             reader.next.sequence = end;
             io::Error::other(refusal.text)
         });

@@ -1,7 +1,8 @@
 //! Reads the records of a stream for an answer, piece by piece.
 //!
-//! Bounds: a piece has as many bytes as the caller wants, or one longer record. It holds `memory` until it is sent. While memory is
-//! scarce, it has at most [`PART_BYTES`] of a record that the caller takes in parts.
+//! Bounds: a piece has as many bytes as the caller wants, or one longer record. It holds `memory`
+//! until it is sent. While memory is scarce, it has at most [`PART_BYTES`] of a record that the
+//! caller takes in parts.
 
 use std::borrow::Cow;
 use std::io::Write;
@@ -18,7 +19,8 @@ use super::memory::{Held, Memory, SHORT_BYTES};
 use super::offset::Offset;
 use super::until;
 
-/// Bytes of one part of a long record. Each part costs another read of the record, but a slow client holds only this much.
+/// Bytes of one part of a long record. Each part costs another read of the record, but a slow
+/// client holds only this much.
 const PART_BYTES: usize = 1 << 20;
 /// [`RecordReader::length`] reads this much at once. Other reads come between.
 const COUNTED_BYTES: usize = 4 << 20;

@@ -1,10 +1,13 @@
-//! Waits for the next records of a stream. Readers that wait at one place for the same text share one read, and its text.
+//! Waits for the next records of a stream. Readers that wait at one place for the same text share
+//! one read, and its text.
 //!
 //! Invariants
 //!  W1. A reader that leaves, or takes nothing, delays no other one: the read is a task of its own.
 //!  W2. A text takes memory only until the last of its readers has it.
-//!  W3. Each reader gets each record once: shared records are behind all those that were there when it came.
-//!                                             test `each_reader_gets_the_log` in tests/http/many_readers.rs
+//!  W3. Each reader gets each record once: shared records are behind all those that were there when
+//!      it came.
+//!                                             test `each_reader_gets_the_log` in
+//!                                             tests/http/many_readers.rs
 //!
 //! Bound: [`SHARED_BYTES_MAX`] for a record. Each reader reads a longer one itself.
 
@@ -27,15 +30,18 @@ const SHARED_BYTES_MAX: usize = 1 << 20;
 /// Time between two looks at a stream that does not change.
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The next records of a stream. `None` if each reader has to look itself: at an end, a limit or an error.
+/// The next records of a stream. `None` if each reader has to look itself: at an end, a limit or an
+/// error.
 type Coming = BoxFuture<'static, Option<Arc<Piece>>>;
-/// Readers with the same values share a read: log, id of the stream in it, next number, end, form, limits, and name of the text.
+/// Readers with the same values share a read: log, id of the stream in it, next number, end, form,
+/// limits, and name of the text.
 type Wanted = (u32, Lsn, u64, u64, Form, Limits, &'static str);
 type Waiting = HashMap<Wanted, WeakShared<Coming>>;
 
 impl RecordReader {
-    /// The next records as a text that `write` makes, and that has this name. It begins with `front`. A reader that has been at
-    /// the end of the stream waits for them, and gets `None` at the time `until`.
+    /// The next records as a text that `write` makes, and that has this name. It begins with
+    /// `front`. A reader that has been at the end of the stream waits for them, and gets `None` at
+    /// the time `until`.
     pub(in crate::http) async fn next_text(
         &mut self,
         (name, until): (&'static str, Instant),

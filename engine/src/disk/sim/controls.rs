@@ -2,16 +2,19 @@
 //!
 //! These calls also work without power and through old handles. They are not counted as operations.
 //!
-//! Some faults return an error to the caller. Others report success, as a faulty device does. A fault occurs once, at
-//! the `nth` operation of its kind from now on (the next one is 1), or lasts until the test clears it. A restart
-//! clears all faults except unreadable and broken sectors, the limit of free space, `set_copy_on_write` and
-//! `set_direct_reads`.
+//! Some faults return an error to the caller. Others report success, as a faulty device does. A
+//! fault occurs once, at the `nth` operation of its kind from now on (the next one is 1), or lasts
+//! until the test clears it. A restart clears all faults except unreadable and broken sectors, the
+//! limit of free space, `set_copy_on_write` and `set_direct_reads`.
 //!
 //! Invariants, tested in `fault_tests`
 //!  J1. An operation that fails because the disk is full or read-only changes nothing.
-//!                                                        tests `a_full_disk_keeps_its_names`, `a_read_only_disk`
-//!  J2. The bytes of a lost or misdirected write never become durable at their place, even after a sync.
-//!                                                        tests `a_lost_write`, `a_misdirected_write`
+//!                                                        tests `a_full_disk_keeps_its_names`,
+//!                                                        `a_read_only_disk`
+//!  J2. The bytes of a lost or misdirected write never become durable at their place, even after a
+//!      sync.
+//!                                                        tests `a_lost_write`,
+//!                                                        `a_misdirected_write`
 
 use std::io;
 use std::ops::Range;
@@ -47,23 +50,24 @@ impl PowerCut {
 }
 
 impl SimDisk {
-    /// Operations so far: all except reads. A write through a queue counts twice, for its submission and its
-    /// completion. A restart does not reset the count.
+    /// Operations so far: all except reads. A write through a queue counts twice, for its
+    /// submission and its completion. A restart does not reset the count.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.shared.state().operations
     }
 
-    /// Cuts the power during the operation with this number (the next one is `operations() + 1`), or during the next
-    /// operation if that number has passed. That operation may take effect completely, in part or not at all. It and
-    /// all later ones return [`POWER_CUT`](super::POWER_CUT).
+    /// Cuts the power during the operation with this number (the next one is `operations() + 1`),
+    /// or during the next operation if that number has passed. That operation may take effect
+    /// completely, in part or not at all. It and all later ones return
+    /// [`POWER_CUT`](super::POWER_CUT).
     pub fn cut_at(&self, operation: u64) {
         self.shared.state().cut_at = Some(operation);
     }
 
-    /// Cuts the power if it is on, and restores it. `seed` chooses which changes survive that were not durable.
-    /// Clears the lock, a planned cut or kill, and the injected faults. Unreadable and broken sectors stay, and so do
-    /// the limit of free space and `set_direct_reads`.
+    /// Cuts the power if it is on, and restores it. `seed` chooses which changes survive that were
+    /// not durable. Clears the lock, a planned cut or kill, and the injected faults. Unreadable and
+    /// broken sectors stay, and so do the limit of free space and `set_direct_reads`.
     pub fn restart(&self, seed: u64) {
         self.move_to(self.shared.restart(Outcome::seeded(seed)));
     }
@@ -78,32 +82,32 @@ impl SimDisk {
         self.move_to(self.shared.restart(Outcome::KeepAll));
     }
 
-    /// Kills the process that uses the disk, with the power on. Its handles stop working and its lock is free.
-    /// Everything it wrote stays in the cache or in flight.
+    /// Kills the process that uses the disk, with the power on. Its handles stop working and its
+    /// lock is free. Everything it wrote stays in the cache or in flight.
     pub fn kill_process(&self) {
         let generation = self.shared.state().kill_process();
         self.shared.changed.notify_all();
         self.move_to(generation);
     }
 
-    /// Kills the process before the operation with this number, or before the next one if that number has passed. The
-    /// operation does not happen, and the handles stop working. Call [`SimDisk::kill_process`] before the next
-    /// process starts.
+    /// Kills the process before the operation with this number, or before the next one if that
+    /// number has passed. The operation does not happen, and the handles stop working. Call
+    /// [`SimDisk::kill_process`] before the next process starts.
     pub fn kill_at(&self, operation: u64) {
         self.shared.state().kill_at = Some(operation);
     }
 
-    /// A copy of the disk as a power cut would leave it now. This disk does not change. The copy continues with the
-    /// same random state.
+    /// A copy of the disk as a power cut would leave it now. This disk does not change. The copy
+    /// continues with the same random state.
     #[must_use]
     pub fn after(&self, cut: PowerCut) -> SimDisk {
         SimDisk::of(self.shared.after_cut(&mut cut.outcome()))
     }
 
-    /// A copy for every possible outcome of a power cut now: each consistent subset of the pending changes of names,
-    /// each version of each sector since it was durable, and each length in whole sectors. Some outcomes can come
-    /// more than once. There can be very many, so take only as many as there is time for. The first outcome has lost
-    /// everything that was not durable.
+    /// A copy for every possible outcome of a power cut now: each consistent subset of the pending
+    /// changes of names, each version of each sector since it was durable, and each length in whole
+    /// sectors. Some outcomes can come more than once. There can be very many, so take only as many
+    /// as there is time for. The first outcome has lost everything that was not durable.
     pub fn every_outcome(&self) -> impl Iterator<Item = SimDisk> {
         let shared = Arc::clone(&self.shared);
         let mut walk = Some(Choices::default());
@@ -132,8 +136,8 @@ impl SimDisk {
         digest.value()
     }
 
-    /// A hash of all operations so far except reads, with their names, offsets and bytes. Two equal traces mean the
-    /// same operations.
+    /// A hash of all operations so far except reads, with their names, offsets and bytes. Two equal
+    /// traces mean the same operations.
     #[must_use]
     pub fn trace(&self) -> u64 {
         self.shared.state().trace.value()
@@ -184,7 +188,8 @@ impl SimDisk {
         self.shared.state().names.remove_durably(name);
     }
 
-    /// Moves the directory away from its path, or back. As on a real disk, open handles continue to work.
+    /// Moves the directory away from its path, or back. As on a real disk, open handles continue to
+    /// work.
     pub fn set_moved(&self, is_moved: bool) {
         self.shared.state().is_moved = is_moved;
     }
@@ -223,10 +228,10 @@ impl SimDisk {
 
     /// The `nth` operation of a kind fails once; the next one is 1.
     ///
-    /// After a failed write the cache shows its bytes, and the medium has any part of them. After a write that failed
-    /// with [`StorageFull`](io::ErrorKind::StorageFull), both lack at least its last block. A failed sync is reported
-    /// once, as by a kernel that marks pages clean after an error. The next sync succeeds without writing those
-    /// pages.
+    /// After a failed write the cache shows its bytes, and the medium has any part of them. After a
+    /// write that failed with [`StorageFull`](io::ErrorKind::StorageFull), both lack at least its
+    /// last block. A failed sync is reported once, as by a kernel that marks pages clean after an
+    /// error. The next sync succeeds without writing those pages.
     ///
     /// # Panics
     /// If `nth` is 0.
@@ -234,7 +239,8 @@ impl SimDisk {
         self.shared.state().inject(kind, nth, Step::Failed(error));
     }
 
-    /// The `nth` write reports success but is not stored. The cache shows it until a restart; a direct read does not.
+    /// The `nth` write reports success but is not stored. The cache shows it until a restart; a
+    /// direct read does not.
     ///
     /// # Panics
     /// If `nth` is 0.
@@ -242,8 +248,9 @@ impl SimDisk {
         self.shared.state().inject(OperationKind::Write, nth, Step::Lost);
     }
 
-    /// The `nth` write reports success but is stored at another place: at `offset` (whole sectors) of the file
-    /// `name`, which grows if necessary. The medium keeps its old bytes at the intended place.
+    /// The `nth` write reports success but is stored at another place: at `offset` (whole sectors)
+    /// of the file `name`, which grows if necessary. The medium keeps its old bytes at the intended
+    /// place.
     ///
     /// # Panics
     /// If `nth` is 0, or the file does not exist.
@@ -253,8 +260,8 @@ impl SimDisk {
         self.shared.state().inject(OperationKind::Write, nth, Step::Misdirected(target));
     }
 
-    /// The `nth` write stores only its first `bytes` bytes, rounded down to whole sectors. It returns
-    /// [`WriteZero`](io::ErrorKind::WriteZero), as the real disk does after a short write.
+    /// The `nth` write stores only its first `bytes` bytes, rounded down to whole sectors. It
+    /// returns [`WriteZero`](io::ErrorKind::WriteZero), as the real disk does after a short write.
     ///
     /// # Panics
     /// If `nth` is 0.
@@ -262,9 +269,9 @@ impl SimDisk {
         self.shared.state().inject(OperationKind::Write, nth, Step::Short(bytes));
     }
 
-    /// The `nth` operation of a kind never ends. Its caller waits until another thread cuts the power, restarts the
-    /// disk or kills the process. For a write of a queue only the completion is missing, and any part of the write
-    /// can be stored.
+    /// The `nth` operation of a kind never ends. Its caller waits until another thread cuts the
+    /// power, restarts the disk or kills the process. For a write of a queue only the completion is
+    /// missing, and any part of the write can be stored.
     ///
     /// # Panics
     /// If `nth` is 0.
@@ -272,8 +279,8 @@ impl SimDisk {
         self.shared.state().inject(kind, nth, Step::Hung);
     }
 
-    /// The threads of the operations that have hung so far. For a write of a queue, this is the thread that waited
-    /// for completions.
+    /// The threads of the operations that have hung so far. For a write of a queue, this is the
+    /// thread that waited for completions.
     #[must_use]
     pub fn hung_threads(&self) -> Vec<ThreadId> {
         self.shared.state().hung.clone()
@@ -285,31 +292,33 @@ impl SimDisk {
         state.capacity_bytes = bytes.map(|bytes| bytes.saturating_add(state.names.used_bytes()));
     }
 
-    /// If `copies_on_write`, a write inside a file also needs free space for its bytes, as on ZFS. The space that it
-    /// replaces is free when it ends.
+    /// If `copies_on_write`, a write inside a file also needs free space for its bytes, as on ZFS.
+    /// The space that it replaces is free when it ends.
     pub fn set_copy_on_write(&self, copies_on_write: bool) {
         self.shared.state().copies_on_write = copies_on_write;
     }
 
-    /// The logical block size: direct reads and writes of other ranges than whole blocks fail. 512 by default.
+    /// The logical block size: direct reads and writes of other ranges than whole blocks fail. 512
+    /// by default.
     pub fn set_logical_block_bytes(&self, bytes: usize) {
         self.shared.state().logical_block_bytes = bytes;
     }
 
     /// If `read_only`, every operation that would change the disk fails with
-    /// [`ReadOnlyFilesystem`](io::ErrorKind::ReadOnlyFilesystem), and so does opening a file for writing. So it is
-    /// after an error that makes the kernel remount a file system read-only.
+    /// [`ReadOnlyFilesystem`](io::ErrorKind::ReadOnlyFilesystem), and so does opening a file for
+    /// writing. So it is after an error that makes the kernel remount a file system read-only.
     pub fn set_read_only(&self, read_only: bool) {
         self.shared.state().read_only = read_only;
     }
 
-    /// Whether direct reads bypass the page cache. If not, the disk behaves like a file system without `O_DIRECT`.
+    /// Whether direct reads bypass the page cache. If not, the disk behaves like a file system
+    /// without `O_DIRECT`.
     pub fn set_direct_reads(&self, direct_reads: bool) {
         self.shared.state().direct_reads = direct_reads;
     }
 
-    /// Makes every read that touches a range of a file fail until the sectors are written again. A restart does not
-    /// change that.
+    /// Makes every read that touches a range of a file fail until the sectors are written again. A
+    /// restart does not change that.
     ///
     /// # Panics
     /// If the file does not exist.
@@ -317,8 +326,8 @@ impl SimDisk {
         self.make_unreadable_for(name, range, u64::MAX);
     }
 
-    /// Like [`SimDisk::make_unreadable`], for `ms` milliseconds only, as with network storage that is briefly
-    /// unavailable.
+    /// Like [`SimDisk::make_unreadable`], for `ms` milliseconds only, as with network storage that
+    /// is briefly unavailable.
     ///
     /// # Panics
     /// If the file does not exist.
@@ -327,7 +336,8 @@ impl SimDisk {
         self.inode(name).image().make_unreadable(in_memory(&range), now_ms.saturating_add(ms));
     }
 
-    /// Makes every read and write that touches a range of a file fail for ever, as on a disk without spare sectors.
+    /// Makes every read and write that touches a range of a file fail for ever, as on a disk
+    /// without spare sectors.
     ///
     /// # Panics
     /// If the file does not exist.
@@ -335,8 +345,8 @@ impl SimDisk {
         self.inode(name).image().break_sectors(in_memory(&range));
     }
 
-    /// If `stale`, cached reads show the current content even after later writes, as if the pages in
-    /// the cache were older than the medium.
+    /// If `stale`, cached reads show the current content even after later writes, as if the pages
+    /// in the cache were older than the medium.
     ///
     /// # Panics
     /// If the file does not exist.

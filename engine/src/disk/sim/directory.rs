@@ -1,5 +1,5 @@
-//! The simulated disk as the engine sees it: the operations of the directory, the writer's lock, the clocks and the
-//! ids.
+//! The simulated disk as the engine sees it: the operations of the directory, the writer's lock,
+//! the clocks and the ids.
 
 use std::any::Any;
 use std::fmt;
@@ -18,9 +18,10 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// A handle to a simulated disk with one directory. A clone is another handle to the same disk.
 ///
-/// After a restart or a killed process, all other handles and the files opened before return errors for ever. Only
-/// the handle through which the test did it continues to work. So an engine from before the cut cannot change the
-/// disk of its successor. Keep one handle in the test, and give each engine a clone.
+/// After a restart or a killed process, all other handles and the files opened before return errors
+/// for ever. Only the handle through which the test did it continues to work. So an engine from
+/// before the cut cannot change the disk of its successor. Keep one handle in the test, and give
+/// each engine a clone.
 pub struct SimDisk {
     pub(super) shared: Arc<Shared>,
     /// The number of restarts and killed processes for which this handle is valid.

@@ -1,14 +1,16 @@
-//! An open file of the simulated disk. It checks alignment, access and length as a real file does, and holds the
-//! locks of files.
+//! An open file of the simulated disk. It checks alignment, access and length as a real file does,
+//! and holds the locks of files.
 //!
-//! A file has at most `FILE_BYTES_MAX` bytes. A write that fails can be stored in part. A write that is refused is
-//! not stored at all.
+//! A file has at most `FILE_BYTES_MAX` bytes. A write that fails can be stored in part. A write
+//! that is refused is not stored at all.
 //!
-//! The write queue completes writes in an order that depends on the disk's seed. From its submission on, any part of a write
-//! can be on the medium. It is durable when it completes without an error. The queue holds `depth` writes and refuses more,
-//! like a full ring. A power cut ends `wait` with an error; `completions` then has the writes that completed before.
+//! The write queue completes writes in an order that depends on the disk's seed. From its
+//! submission on, any part of a write can be on the medium. It is durable when it completes without
+//! an error. The queue holds `depth` writes and refuses more, like a full ring. A power cut ends
+//! `wait` with an error; `completions` then has the writes that completed before.
 //!
-//! Invariant Q1: each accepted write completes once if the caller waits for it and the power stays on.
+//! Invariant Q1: each accepted write completes once if the caller waits for it and the power stays
+//! on.
 //!                                                        test `a_queue_completes_in_any_order`
 
 use std::any::Any;
@@ -66,7 +68,8 @@ impl Inode {
         self.image.lock()
     }
 
-    /// Takes a lock if it is free. As with flock(2), the handle loses its old lock even if that fails.
+    /// Takes a lock if it is free. As with flock(2), the handle loses its old lock even if that
+    /// fails.
     fn lock(&self, lock: FileLock) -> bool {
         let mut locks = self.locks.lock();
         locks.retain(|held| held.handle != lock.handle);
@@ -136,8 +139,8 @@ impl SimFile {
     }
 }
 
-/// Applies the outcome of a write (its number, place and bytes) to its file. Of one that ended early, only the first `stored`
-/// bytes are there, rounded down to whole sectors.
+/// Applies the outcome of a write (its number, place and bytes) to its file. Of one that ended
+/// early, only the first `stored` bytes are there, rounded down to whole sectors.
 fn end_write(
     inode: &Inode,
     (write, range, bytes): (u64, Range<usize>, &[u8]),
@@ -315,7 +318,8 @@ impl SimQueue {
         SimQueue { shared: Arc::clone(shared), generation, depth, in_flight: Vec::new(), waker }
     }
 
-    /// Completes one of the writes that do not hang. If a fault is due, the write hangs from now on instead.
+    /// Completes one of the writes that do not hang. If a fault is due, the write hangs from now on
+    /// instead.
     fn complete_one(
         &mut self,
         state: &mut State,
@@ -423,8 +427,8 @@ impl WriteQueue for SimQueue {
 }
 
 impl Drop for SimQueue {
-    /// The kernel finishes the writes of a dropped queue, but no one reads their results. So they are in the cache,
-    /// and a sync makes them durable.
+    /// The kernel finishes the writes of a dropped queue, but no one reads their results. So they
+    /// are in the cache, and a sync makes them durable.
     fn drop(&mut self) {
         for InFlight { inode, write, range, .. } in &self.in_flight {
             inode.image().set_durability(*write, range.clone(), Durability::Dirty);

@@ -5,9 +5,12 @@
 //! Invariants
 //!  I1. `durable` changes only by a completed durable write, by a sync, or by a test's own call.
 //!                                                        test `a_durable_write_covers_only_itself`
-//!  I2. A sync does not cover writes in flight.           test `a_sync_does_not_cover_writes_in_flight`
-//!  I3. A later sync makes the bytes of a failed one durable only if a direct read found them on the medium.
-//!                                                        test `a_failed_sync_is_not_repaired_by_the_next`
+//!  I2. A sync does not cover writes in flight.
+//!      test `a_sync_does_not_cover_writes_in_flight`
+//!  I3. A later sync makes the bytes of a failed one durable only if a direct read found them on
+//!      the medium.
+//!                                                        test
+//!                                                        `a_failed_sync_is_not_repaired_by_the_next`
 //!  I4. `durable` is never longer than `len`.             asserted in `after_cut`
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,8 +32,8 @@ pub(super) enum Durability {
     Dirty,
     /// Its write or sync failed. It is in the cache and perhaps on the medium.
     Unknown,
-    /// In the cache and not on the medium: a direct read did not find it there, or its write was lost without an
-    /// error.
+    /// In the cache and not on the medium: a direct read did not find it there, or its write was
+    /// lost without an error.
     CacheOnly,
 }
 
@@ -62,13 +65,13 @@ impl Version {
 /// See the module.
 pub(super) struct Image {
     durable: Vec<u8>,
-    /// The length that a reader sees. Bytes between the end of `durable` and `len` are zero unless they have a
-    /// version.
+    /// The length that a reader sees. Bytes between the end of `durable` and `len` are zero unless
+    /// they have a version.
     len: usize,
     /// By sector, oldest version first.
     unsynced: BTreeMap<usize, Vec<Version>>,
-    /// Unreadable sectors, with the time (by the monotonic clock) at which they become readable. A write also makes
-    /// them readable.
+    /// Unreadable sectors, with the time (by the monotonic clock) at which they become readable. A
+    /// write also makes them readable.
     bad: BTreeMap<usize, u64>,
     /// The unreadable sectors that cannot be written either.
     broken: BTreeSet<usize>,
@@ -126,7 +129,8 @@ impl Image {
         bytes
     }
 
-    /// Decides which versions of unknown state in a range are on the medium, before a direct read returns them.
+    /// Decides which versions of unknown state in a range are on the medium, before a direct read
+    /// returns them.
     pub(super) fn resolve_unknown(&mut self, range: Range<usize>, outcome: &mut Outcome) {
         for (_, versions) in self.unsynced.range_mut(sectors(range)) {
             for version in versions.iter_mut().filter(|v| v.durability == Durability::Unknown) {
@@ -154,7 +158,8 @@ impl Image {
         }
     }
 
-    /// Completes a durable write that ends at `end`. Makes its bytes durable, and the length of the file up to `end`.
+    /// Completes a durable write that ends at `end`. Makes its bytes durable, and the length of the
+    /// file up to `end`.
     pub(super) fn land(&mut self, write: u64, end: usize) {
         self.grow_durable(end);
         self.make_newest_durable(|v| v.write == write);
@@ -258,7 +263,8 @@ impl Image {
         self.bad.range(sectors(range)).all(|(_, until_ms)| *until_ms <= elapsed_ms)
     }
 
-    /// If `stale`, the cache keeps its current content, even after writes. If not, it follows the writes again.
+    /// If `stale`, the cache keeps its current content, even after writes. If not, it follows the
+    /// writes again.
     pub(super) fn set_stale(&mut self, stale: bool) {
         self.stale = stale.then(|| self.content());
     }
@@ -275,7 +281,8 @@ impl Image {
         }
     }
 
-    /// Sets the length and makes everything durable. Afterwards every sector can be read and written.
+    /// Sets the length and makes everything durable. Afterwards every sector can be read and
+    /// written.
     pub(super) fn truncate(&mut self, len: usize) {
         let mut bytes = self.content();
         bytes.resize(len, 0);
@@ -284,7 +291,8 @@ impl Image {
 
     fn grow_durable(&mut self, len: usize) {
         if self.durable.is_empty() {
-            // `vec!` gets zeroed memory from the allocator. Most files are created this way, and tests create many.
+            // `vec!` gets zeroed memory from the allocator. Most files are created this way, and
+            // tests create many.
             self.durable = vec![0; len];
         } else {
             self.durable.resize(len.max(self.durable.len()), 0);

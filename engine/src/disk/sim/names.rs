@@ -1,11 +1,12 @@
 //! The names of the directory: the current ones, the durable ones, and the changes between the two.
 //!
 //! Invariants
-//!  N1. A change is applied completely or not at all, and only to the file it was made for. No file appears under a
-//!      name that it never had.
+//!  N1. A change is applied completely or not at all, and only to the file it was made for. No file
+//!      appears under a name that it never had.
 //!                                                        test `no_file_takes_the_name_of_another`
 //!  N2. After a failed directory sync, no change becomes durable until the power was cut.
-//!                                                        test `a_failed_directory_sync_is_not_repaired_by_the_next`
+//!                                                        test
+//!                                                        `a_failed_directory_sync_is_not_repaired_by_the_next`
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -154,7 +155,8 @@ impl Names {
         self.sync_failed = true;
     }
 
-    /// The names after a power cut. Their files are new inodes, which handles from before the cut do not reach.
+    /// The names after a power cut. Their files are new inodes, which handles from before the cut
+    /// do not reach.
     pub(super) fn after_cut(&self, outcome: &mut Outcome) -> Names {
         let mut names = self.durable.clone();
         for change in &self.pending {
@@ -192,7 +194,8 @@ impl Names {
         self.current.insert(name.to_owned(), node);
     }
 
-    /// Removes the file or directory of a name durably, together with its other names and pending changes.
+    /// Removes the file or directory of a name durably, together with its other names and pending
+    /// changes.
     pub(super) fn remove_durably(&mut self, name: &str) {
         for node in [self.current.get(name), self.durable.get(name)].map(Option::<&Node>::cloned) {
             let Some(node) = node else { continue };

@@ -1,11 +1,11 @@
 //! Decides what survives a power cut of the changes that were not durable.
 //!
-//! `image` and `names` ask for one decision at a time. With a seed, every possible outcome can occur. Each write
-//! often survives or is lost as a whole, which independent sectors would rarely produce. [`Choices`] enumerates all
-//! outcomes instead.
+//! `image` and `names` ask for one decision at a time. With a seed, every possible outcome can
+//! occur. Each write often survives or is lost as a whole, which independent sectors would rarely
+//! produce. [`Choices`] enumerates all outcomes instead.
 //!
-//! Invariant O1: the enumeration visits each sequence of answers once, provided that the same answers lead to the
-//! same questions.
+//! Invariant O1: the enumeration visits each sequence of answers once, provided that the same
+//! answers lead to the same questions.
 //!                                                        asserted in `Choices::choose`
 
 use std::collections::BTreeMap;
@@ -109,8 +109,8 @@ impl Outcome {
         }
     }
 
-    /// The version of a sector that is on the medium after the cut. `None` stands for `before`, the durable one. The
-    /// enumeration visits equal versions once.
+    /// The version of a sector that is on the medium after the cut. `None` stands for `before`, the
+    /// durable one. The enumeration visits equal versions once.
     pub(super) fn landed(&mut self, before: &[u8], versions: &[Candidate<'_>]) -> Option<usize> {
         if let Outcome::Listed(choices) = self {
             let mut different: Vec<usize> = Vec::new();
@@ -128,8 +128,9 @@ impl Outcome {
         self.last_of(&landed)
     }
 
-    /// Of the versions of one sector that reached the medium, the one that stays there. With a seed it can be any of
-    /// them, because writes reach the medium in any order. Otherwise it is the newest.
+    /// Of the versions of one sector that reached the medium, the one that stays there. With a seed
+    /// it can be any of them, because writes reach the medium in any order. Otherwise it is the
+    /// newest.
     fn last_of(&mut self, versions: &[usize]) -> Option<usize> {
         match self {
             Outcome::Seeded(chances) if versions.len() > 1 => {

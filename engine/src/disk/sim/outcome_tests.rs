@@ -54,7 +54,8 @@ fn every_random_outcome_is_listed() {
     assert!(drawn.is_subset(&walked));
     assert!(walked.contains(&disk.after(PowerCut::LosingAll).fingerprint()));
     assert!(walked.contains(&disk.after(PowerCut::KeepingAll).fingerprint()));
-    // `a` or `b` with one of three lengths and the versions of its sectors; `c` missing or with one of three lengths.
+    // `a` or `b` with one of three lengths and the versions of its sectors; `c` missing or with one
+    // of three lengths.
     assert_eq!(walked.len(), 2 * (2 + 4 + 8) * (1 + 3));
 }
 

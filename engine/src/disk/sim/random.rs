@@ -1,4 +1,5 @@
-//! A random generator with a seed, and a 64-bit hash of the operations on a disk and of its content.
+//! A random generator with a seed, and a 64-bit hash of the operations on a disk and of its
+//! content.
 //!
 //! Neither is for secrets. Two different inputs have the same hash with a probability of 2^-64.
 //!

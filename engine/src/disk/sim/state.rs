@@ -1,12 +1,15 @@
-//! The state that all handles of one disk share: power, names, faults, space, clocks and randomness.
+//! The state that all handles of one disk share: power, names, faults, space, clocks and
+//! randomness.
 //!
-//! Every operation starts with [`State::begin`], which counts it, adds it to the trace, cuts the power and injects
-//! faults. `directory` and `file` then carry it out.
+//! Every operation starts with [`State::begin`], which counts it, adds it to the trace, cuts the
+//! power and injects faults. `directory` and `file` then carry it out.
 //!
 //! Invariants
-//!  S1. A handle from before a restart changes nothing.               test `handles_from_before_a_restart_fail`
+//!  S1. A handle from before a restart changes nothing.
+//!      test `handles_from_before_a_restart_fail`
 //!  S2. Each operation except a read is counted once, and the power can be cut during it.
-//!                                                                     test `every_operation_can_be_cut`
+//!                                                                     test
+//!                                                                     `every_operation_can_be_cut`
 //!
 //! All methods work from any thread. The state is locked before a file.
 
@@ -21,8 +24,8 @@ use super::random::{Digest, Random};
 use crate::disk::ALIGNMENT;
 use crate::sync::{Arc, Condvar, Mutex, MutexGuard};
 
-/// The error kind of operations while the power is off, and of handles from before a restart or the end of their
-/// process. The disk itself returns no other error of this kind.
+/// The error kind of operations while the power is off, and of handles from before a restart or the
+/// end of their process. The disk itself returns no other error of this kind.
 pub const POWER_CUT: io::ErrorKind = io::ErrorKind::NotConnected;
 
 /// Start time of the simulated wall clock.
@@ -196,7 +199,8 @@ impl State {
         Some(self.faults.remove(due).step)
     }
 
-    /// Fails if the power is off, or if the disk was restarted or its process killed since the handle was opened.
+    /// Fails if the power is off, or if the disk was restarted or its process killed since the
+    /// handle was opened.
     pub(super) fn check(&self, generation: u64) -> io::Result<()> {
         if generation != self.generation {
             let reason = "the handle was opened before a power cut: clone the restarted disk";
@@ -243,8 +247,8 @@ impl State {
         self.limit(step, u64::try_from(needed).expect("a length fits in 64 bits"))
     }
 
-    /// How many bytes of a write are stored if it ends early; `None` if it does not. A write that finds no space stores
-    /// whole blocks of 4096 bytes, and never the last one.
+    /// How many bytes of a write are stored if it ends early; `None` if it does not. A write that
+    /// finds no space stores whole blocks of 4096 bytes, and never the last one.
     pub(super) fn stored_part(&mut self, step: &Step, bytes: usize) -> Option<usize> {
         match step {
             Step::Short(there) => Some(*there),
@@ -299,7 +303,8 @@ fn power_is_out() -> io::Error {
 /// The state and its lock.
 pub(super) struct Shared {
     state: Mutex<State>,
-    /// Notified when a waker is used, when the power goes off or on, and when the process is killed.
+    /// Notified when a waker is used, when the power goes off or on, and when the process is
+    /// killed.
     pub(super) changed: Condvar,
 }
 

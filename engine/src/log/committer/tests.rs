@@ -10,8 +10,8 @@ use crate::sync::Arc;
 use crate::wal::tail_cache::CachedBatch;
 use crate::{Config, Lsn};
 
-/// If the writing thread panics while it publishes the new durable LSN, all threads that wait for this batch or the
-/// next get an error.
+/// If the writing thread panics while it publishes the new durable LSN, all threads that wait for
+/// this batch or the next get an error.
 #[test]
 fn a_panic_poisons_the_log_for_all_waiters() {
     for round in 0..3 {
@@ -51,7 +51,8 @@ fn a_panic_poisons_the_log_for_all_waiters() {
     }
 }
 
-/// Until the header of the next segment is durable, it can be lost, and the log then continues in this one.
+/// Until the header of the next segment is durable, it can be lost, and the log then continues in
+/// this one.
 #[test]
 fn a_segment_is_sealed_after_the_next_header_is_durable() {
     let disk: Arc<dyn crate::disk::Disk> = Arc::new(SimDisk::new(1));
@@ -70,7 +71,8 @@ fn a_segment_is_sealed_after_the_next_header_is_durable() {
     assert_eq!(unsealed(), [2]);
 }
 
-/// A leader can use longer segments. The segment that is prepared for one of them is kept until its header arrives.
+/// A leader can use longer segments. The segment that is prepared for one of them is kept until its
+/// header arrives.
 #[test]
 fn a_prepared_segment_of_another_length_is_kept() {
     let disk: Arc<dyn crate::disk::Disk> = Arc::new(SimDisk::new(1));

@@ -1,15 +1,15 @@
 //! A scheduler that tries every interleaving with a bounded number of deviations.
 //!
-//! By default a thread runs until it waits, ends or yields, and then the next one runs, round robin. A run may
-//! deviate from that a limited number of times. With [`Cost::Preemption`], only interrupting a thread that could
-//! continue counts. With [`Cost::Departure`], choosing another thread after one that waits counts too, for scenarios
-//! with too many waits.
+//! By default a thread runs until it waits, ends or yields, and then the next one runs, round
+//! robin. A run may deviate from that a limited number of times. With [`Cost::Preemption`], only
+//! interrupting a thread that could continue counts. With [`Cost::Departure`], choosing another
+//! thread after one that waits counts too, for scenarios with too many waits.
 //!
-//! The depth-first search of the checker has no such bound. Three threads of ten steps have too many interleavings
-//! for it, and almost all errors need only two or three deviations.
+//! The depth-first search of the checker has no such bound. Three threads of ten steps have too
+//! many interleavings for it, and almost all errors need only two or three deviations.
 //!
-//! Invariant: each schedule within the bound is tried exactly once. Without a bound, there are as many as in the
-//! checker's own search.                                             test `without_a_bound_it_tries_all_schedules`
+//! Invariant: each schedule within the bound is tried exactly once. Without a bound, there are as
+//! many as in the checker's own search. test `without_a_bound_it_tries_all_schedules`
 
 use shuttle::scheduler::{Schedule, Scheduler, Task, TaskId};
 

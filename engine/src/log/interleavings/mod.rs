@@ -1,17 +1,18 @@
 //! Model checking of group commit: which thread writes, which ones wait, and which are woken.
 //!
-//! The code under test is the engine's own, on the primitives of `sync::model`. A test fails at a panic, a deadlock
-//! (a lost wake-up shows up as one), or a run that does not end. There are two kinds of search:
+//! The code under test is the engine's own, on the primitives of `sync::model`. A test fails at a
+//! panic, a deadlock (a lost wake-up shows up as one), or a run that does not end. There are two
+//! kinds of search:
 //!  - `primitives`: every interleaving of the small parts, depth first;
-//!  - `scenarios`: whole logs on a simulated disk. Schedules are random, or by random priorities (PCT), from a fixed
-//!    seed that is printed.
+//!  - `scenarios`: whole logs on a simulated disk. Schedules are random, or by random priorities
+//!    (PCT), from a fixed seed that is printed.
 //!
-//! The tests cover M1 to M3 of `committer`, C1 to C3 of `commit`, and that no thread waits for ever.
-//! `CAIRNLOG_SCHEDULES` sets the number of schedules. Orders that only weak memory allows are not covered, see
-//! `sync::model`.
+//! The tests cover M1 to M3 of `committer`, C1 to C3 of `commit`, and that no thread waits for
+//! ever. `CAIRNLOG_SCHEDULES` sets the number of schedules. Orders that only weak memory allows are
+//! not covered, see `sync::model`.
 //!
-//! Run them with `RUSTFLAGS="--cfg shuttle" cargo test -p cairnlog-engine --lib interleavings`. A failure prints its
-//! schedule, for `shuttle::replay`.
+//! Run them with `RUSTFLAGS="--cfg shuttle" cargo test -p cairnlog-engine --lib
+//! interleavings`. A failure prints its schedule, for `shuttle::replay`.
 
 mod bounded;
 mod primitives;
@@ -30,7 +31,8 @@ const SLOWER: usize = 20;
 const SEED: u64 = 0x6361_6972_6e6c_6f67;
 /// How often the priorities change in one run.
 const PRIORITY_CHANGES: usize = 4;
-/// Limit of a depth-first search. Reduce a scenario that exceeds it, because an unfinished search proves little.
+/// Limit of a depth-first search. Reduce a scenario that exceeds it, because an unfinished search
+/// proves little.
 const EVERY_MAX: usize = 200_000;
 /// The engine needs more stack than the checker's default.
 const STACK_BYTES: usize = 256 << 10;
@@ -53,8 +55,8 @@ fn check_all(name: &str, cost: Cost, spent_max: u32, test: fn()) {
     assert!(runs > 1 && runs < EVERY_MAX, "{name}: the search did not end");
 }
 
-/// Checks random interleavings from a seed: first uniformly chosen ones, then ones by priorities that seldom change.
-/// With those, a thread can pause for a long time.
+/// Checks random interleavings from a seed: first uniformly chosen ones, then ones by priorities
+/// that seldom change. With those, a thread can pause for a long time.
 fn sample(name: &str, test: fn()) {
     run_random(name, schedules(), test);
 }

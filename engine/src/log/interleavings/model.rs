@@ -1,13 +1,14 @@
-//! Locks, atomics, threads and the futex for the model checker (`shuttle`). At each call it can switch to another
-//! thread.
+//! Locks, atomics, threads and the futex for the model checker (`shuttle`). At each call it can
+//! switch to another thread.
 //!
-//! This module adds what the checker lacks: a futex, waits that time out, and a clock that depends only on the
-//! schedule. All atomics are sequentially consistent here, so errors that need a weaker order are not found.
+//! This module adds what the checker lacks: a futex, waits that time out, and a clock that depends
+//! only on the schedule. All atomics are sequentially consistent here, so errors that need a weaker
+//! order are not found.
 //!
-//! As with a kernel futex, `wake_one` wakes a thread that already waits, and a woken thread has not timed out. A wait
-//! with a timeout, except `wait_while_for`, can end at any moment, but only [`TIMEOUTS_MAX`] waits of a futex or
-//! condition variable do. An error that only a timeout would hide therefore shows up as a deadlock, and the search
-//! ends.
+//! As with a kernel futex, `wake_one` wakes a thread that already waits, and a woken thread has not
+//! timed out. A wait with a timeout, except `wait_while_for`, can end at any moment, but only
+//! [`TIMEOUTS_MAX`] waits of a futex or condition variable do. An error that only a timeout would
+//! hide therefore shows up as a deadlock, and the search ends.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -111,8 +112,8 @@ impl<T> RwLock<T> {
     }
 }
 
-/// The checker's condition variable with the interface of `parking_lot`. `wait_for` can end without a notification,
-/// but `wait_while_for` never times out.
+/// The checker's condition variable with the interface of `parking_lot`. `wait_for` can end without
+/// a notification, but `wait_while_for` never times out.
 #[derive(Debug, Default)]
 pub(crate) struct Condvar {
     inner: Arc<shuttle::sync::Condvar>,
@@ -155,8 +156,8 @@ impl Condvar {
         guard.0 = Some(waited.expect(NO_PANICS).0);
     }
 
-    /// Simulates a timeout by a spurious wake. That is enough, because no caller asks whether the timeout was
-    /// reached.
+    /// Simulates a timeout by a spurious wake. That is enough, because no caller asks whether the
+    /// timeout was reached.
     fn begin_timeout(&self, timeout: Duration) {
         if self.timeouts.take(Some(timeout)) {
             let sleepers = Arc::clone(&self.inner);

@@ -1,5 +1,5 @@
-//! Every interleaving of the parts of group commit: `Commit`, `Progress`, `Signal`, and the blocking queue with its
-//! waker. Each test uses the fewest threads that can fail.
+//! Every interleaving of the parts of group commit: `Commit`, `Progress`, `Signal`, and the
+//! blocking queue with its waker. Each test uses the fewest threads that can fail.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -22,8 +22,8 @@ fn shared<T: Default>() -> (Arc<T>, Arc<T>, Arc<T>) {
     (Arc::clone(&one), Arc::clone(&one), one)
 }
 
-/// Waits like an appender. If it is asked to write, it ends the batch without a write. The lock stands for the
-/// committer's check that no other thread writes.
+/// Waits like an appender. If it is asked to write, it ends the batch without a write. The lock
+/// stands for the committer's check that no other thread writes.
 fn wait_and_write(commit: &Commit, ends: &Mutex<u32>) {
     loop {
         match commit.wait() {

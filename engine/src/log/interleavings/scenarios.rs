@@ -1,14 +1,17 @@
-//! Whole logs under the model checker: appenders, tickets, the commit thread and the background thread, on a
-//! simulated disk.
+//! Whole logs under the model checker: appenders, tickets, the commit thread and the background
+//! thread, on a simulated disk.
 //!
-//! Each scenario closes the log at its end, which joins its threads. A thread that still waits is found as a
-//! deadlock.
+//! Each scenario closes the log at its end, which joins its threads. A thread that still waits is
+//! found as a deadlock.
 //!
 //! Invariants in every scenario
-//!  - A successful append or ticket is below the published `durable_lsn` (M3), and no LSN is assigned twice.
-//!                                                                    asserted in `TestLog::acknowledged`
+//!  - A successful append or ticket is below the published `durable_lsn` (M3), and no LSN is
+//!    assigned twice.
+//!                                                                    asserted in
+//!                                                                    `TestLog::acknowledged`
 //!  - A submitted record becomes durable even if no thread waits for it (M2).
-//!                                                                    asserted in `wait_until_durable`
+//!                                                                    asserted in
+//!                                                                    `wait_until_durable`
 //!  - After a failure every caller gets an error.
 
 use std::collections::BTreeSet;
@@ -215,7 +218,8 @@ fn poisoned(result: Result<Lsn, AppendError>, test: &TestLog) {
 
 fn a_write_fails() {
     let test = TestLog::new(config());
-    // The third write can be the segment header, the epoch start, a batch or a watermark, depending on the schedule.
+    // The third write can be the segment header, the epoch start, a batch or a watermark, depending
+    // on the schedule.
     test.disk.fail_nth(OperationKind::Write, 3, io::ErrorKind::Other);
     test.spawn(|test| (0..2).for_each(|_| poisoned(test.log.append(b"one"), test)));
     test.spawn(|test| poisoned(test.log.append(b"another"), test));
@@ -225,8 +229,8 @@ fn a_write_fails() {
         }
     });
     test.join_all();
-    // The failed write can be the last one, for example a watermark of the background thread. So the close can
-    // succeed or fail.
+    // The failed write can be the last one, for example a watermark of the background thread. So
+    // the close can succeed or fail.
     let _ = test.close();
 }
 
@@ -246,7 +250,8 @@ fn poison_from_outside() {
         }
         let _ = test.log.sync();
     });
-    // As the disk watchdog, the background thread or a panic does, while a write is in flight that then succeeds.
+    // As the disk watchdog, the background thread or a panic does, while a write is in flight that
+    // then succeeds.
     test.spawn(|test| {
         let error = io::Error::other("from outside");
         test.log.shared.fail(IoFailure::new("write to", "the disk", error));

@@ -1,8 +1,8 @@
 //! Writes the new files of a repaired log and replaces the damaged ones.
 //!
-//! Owns the order of a repair. A new file is written, synced and read back. The old file is copied. Files that were
-//! derived from the old one are removed, and then the new one gets its name. A new superblock comes last, because
-//! the log can be opened from then on.
+//! Owns the order of a repair. A new file is written, synced and read back. The old file is copied.
+//! Files that were derived from the old one are removed, and then the new one gets its name. A new
+//! superblock comes last, because the log can be opened from then on.
 //!
 //! Crash: the old or the new file under each name, with copies and temporary files beside them.
 
@@ -94,8 +94,8 @@ fn rebuild(
     let source = segment.source.as_ref().filter(|_| segment.is_mended);
     let mut parity = None;
     if let Some(source) = source.filter(|_| !has_lost && segment.source_has_ends) {
-        // If parity rebuilds the whole file, every byte is as it was, and the parity stays valid. A packed segment is written
-        // as a plain one.
+        // If parity rebuilds the whole file, every byte is as it was, and the parity stays valid. A
+        // packed segment is written as a plain one.
         let found = if_whole(Parity::open(disk, log_id, number, segment_bytes))?;
         let found = found.filter(|parity| !parity.is_inside() && parity.matches(&**source, &|| ()));
         parity = found.map(|parity| (parity, source));
@@ -142,7 +142,8 @@ fn write_pieces(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io
                 let chain = &rewriter.chain;
                 // Greater than the epoch of any cut, so that none voids it.
                 let epoch = plan.superblock.promised_epoch.max(chain.epoch).next();
-                // Between the times of the batches around it. The segment was started after all earlier batches.
+                // Between the times of the batches around it. The segment was started after all
+                // earlier batches.
                 let time_ms = chain.time_ms.max(header.time_ms);
                 let chain = Chain { epoch, time_ms, ..chain.clone() };
                 let (batch, block) = lost_range(&chain, *lost);
@@ -184,7 +185,8 @@ pub(super) fn superblock(disk: &dyn Disk) -> Result<Superblock, RepairError> {
     epoch = epoch.max(epoch_beside_segments(disk, first.log_id)?);
     let (log_id, block_bytes) = (Some(first.log_id), first.block_bytes);
     let config = Config { log_id, block_bytes, ..Config::default() };
-    // The earlier leaders are unknown. With a new lineage, other replicas do not take this for the same log.
+    // The earlier leaders are unknown. With a new lineage, other replicas do not take this for the
+    // same log.
     let fresh = first_superblock(disk, &config)?;
     let promised_epoch = epoch.next();
     Ok(Superblock { start_counter: 1, promised_epoch, first_lsn, first_segment, ..fresh })
@@ -206,7 +208,8 @@ pub(super) fn epoch_beside_segments(disk: &dyn Disk, log_id: u128) -> Result<Epo
     Ok(epoch)
 }
 
-/// The first segment of the log and its LSN. Segments before the first readable header are known by their trailers.
+/// The first segment of the log and its LSN. Segments before the first readable header are known by
+/// their trailers.
 fn first_place(
     disk: &dyn Disk,
     entries: &[Entry],

@@ -1,7 +1,7 @@
 //! Reads the records that are left in a damaged log, without changing it.
 //!
-//! `repair::survey` decides what is damaged, so a repair gives up exactly the records that are reported as lost
-//! here.
+//! `repair::survey` decides what is damaged, so a repair gives up exactly the records that are
+//! reported as lost here.
 //!
 //! Bounds: one window, one batch, and the survey.
 
@@ -25,7 +25,8 @@ pub enum Salvaged {
     Lost(LsnRange),
 }
 
-/// All valid records of a log in LSN order, including those after damage that ends the log for other readers.
+/// All valid records of a log in LSN order, including those after damage that ends the log for
+/// other readers.
 #[derive(Debug)]
 pub struct Salvage {
     parts: std::vec::IntoIter<Part>,
@@ -76,7 +77,8 @@ impl Salvage {
     /// The next item; `None` at the end.
     ///
     /// # Errors
-    /// If data has become unreadable since the survey, or a batch is malformed. The next call continues after it.
+    /// If data has become unreadable since the survey, or a batch is malformed. The next call
+    /// continues after it.
     pub fn next_found(&mut self) -> Result<Option<Salvaged>, ReadError> {
         loop {
             if let Some(record) = self.next_in_batch()? {

@@ -1,11 +1,12 @@
 //! Finds everything valid in a damaged log.
 //!
-//! Owns the walk over segments that continues after damage. Valid batches keep their place, and each damaged part
-//! becomes a lost range. Only reads, bypassing the page cache, with the help of parity. `repair::rebuild` writes
-//! the result.
+//! Owns the walk over segments that continues after damage. Valid batches keep their place, and
+//! each damaged part becomes a lost range. Only reads, bypassing the page cache, with the help of
+//! parity. `repair::rebuild` writes the result.
 //!
 //! Invariants
-//!  U1. The pieces of a segment are in order, do not overlap, and cover it from its first LSN to its end.
+//!  U1. The pieces of a segment are in order, do not overlap, and cover it from its first LSN to
+//!      its end.
 //!                                                        asserted in `Walk::push_lost`
 //!
 //! Bounds: one window, and one entry for each damaged place.
@@ -42,14 +43,16 @@ pub(crate) enum Piece {
 #[derive(Debug)]
 pub(crate) struct Surveyed {
     pub(crate) header: SegmentHeader,
-    /// The file, read with the help of parity; `None` if it is missing or belongs to another segment.
+    /// The file, read with the help of parity; `None` if it is missing or belongs to another
+    /// segment.
     pub(crate) source: Option<Arc<dyn DiskFile>>,
-    /// Whether the file is damaged according to its parity. The source returns rebuilt blocks where that is possible.
+    /// Whether the file is damaged according to its parity. The source returns rebuilt blocks where
+    /// that is possible.
     pub(crate) is_mended: bool,
     /// Whether header or footer in the file are damaged, or the log cannot continue in the file.
     pub(crate) has_damaged_ends: bool,
-    /// Whether the source has a valid header and, if the segment is sealed, a valid footer, possibly rebuilt from
-    /// parity.
+    /// Whether the source has a valid header and, if the segment is sealed, a valid footer,
+    /// possibly rebuilt from parity.
     pub(crate) source_has_ends: bool,
     pub(crate) is_sealed: bool,
     pub(crate) pieces: Vec<Piece>,
@@ -85,15 +88,17 @@ pub(crate) struct Survey<'a> {
     pub(crate) files: &'a BTreeMap<u64, u64>,
     /// Records below it were durable.
     pub(crate) evidence_lsn: Lsn,
-    /// Whether to search after the first fault of the last segment. A torn tail is not searched, because the next
-    /// open removes it.
+    /// Whether to search after the first fault of the last segment. A torn tail is not searched,
+    /// because the next open removes it.
     pub(crate) searches_the_tail: bool,
-    /// Whether recovery calls the tail damaged. Then all records up to the last header after its end count as lost.
+    /// Whether recovery calls the tail damaged. Then all records up to the last header after its
+    /// end count as lost.
     pub(crate) is_damaged: bool,
 }
 
 impl Survey<'_> {
-    /// Every segment of the log, oldest first. The error is a [`RepairError`] if the log cannot be repaired.
+    /// Every segment of the log, oldest first. The error is a [`RepairError`] if the log cannot be
+    /// repaired.
     pub(crate) fn run(&self) -> io::Result<Vec<Surveyed>> {
         let first = self.superblock.first_segment;
         // The segment files with data of this log.
@@ -122,7 +127,8 @@ impl Survey<'_> {
         Ok(surveyed)
     }
 
-    /// Where this segment ends according to the next one: its header or, without an offset, its first batch.
+    /// Where this segment ends according to the next one: its header or, without an offset, its
+    /// first batch.
     fn follows(&self, number: u64, opened: &BTreeMap<u64, Opened>) -> io::Result<Option<End>> {
         let Some(next) = opened.get(&(number + 1)) else { return Ok(None) };
         if let Some(header) = &next.header {
@@ -138,8 +144,8 @@ impl Survey<'_> {
         Ok(batch.map(end))
     }
 
-    /// A missing segment: all records up to the start of the next one are lost. If the next one is missing too,
-    /// that one accounts for them.
+    /// A missing segment: all records up to the start of the next one are lost. If the next one is
+    /// missing too, that one accounts for them.
     fn gap(
         &self,
         number: u64,
@@ -163,7 +169,8 @@ impl Survey<'_> {
         Ok(walk.without_file(header, true))
     }
 
-    /// Files after segment `last` in which the log cannot continue: the damaged one, and those of other logs.
+    /// Files after segment `last` in which the log cannot continue: the damaged one, and those of
+    /// other logs.
     pub(crate) fn unusable_files(&self, last: u64, damaged: u64) -> io::Result<Vec<String>> {
         let Superblock { log_id, block_bytes, .. } = *self.superblock;
         let mut strange = Vec::new();
@@ -240,8 +247,8 @@ impl Survey<'_> {
         Ok(Some(Opened { source, header, trailer, is_mended, has_damaged_ends, index_is_whole }))
     }
 
-    /// Whether sealing was not started: the place of the trailer is blank, or has one of a segment that used the
-    /// file before.
+    /// Whether sealing was not started: the place of the trailer is blank, or has one of a segment
+    /// that used the file before.
     fn has_no_footer(&self, number: u64) -> io::Result<bool> {
         let block_bytes = self.superblock.block_bytes;
         let file = open_segment(self.disk, number, Access::Read)?;
@@ -286,8 +293,8 @@ impl Survey<'_> {
         let mut walk = Walk::at(&header, self.superblock.cut);
         let mut window = Window::new(Arc::clone(&opened.source), true);
         walk.run(&mut window, !is_last || self.searches_the_tail)?;
-        // The header of the next segment says where this one ends. Without it, the trailer says more than the next
-        // batch.
+        // The header of the next segment says where this one ends. Without it, the trailer says
+        // more than the next batch.
         let own_end = |trailer: &Trailer| End {
             lsn: trailer.end_lsn,
             offset: Some(trailer.end_offset),
@@ -311,7 +318,8 @@ impl Survey<'_> {
             walk.push_empty();
         }
         let is_sealed = !is_last || opened.trailer.is_some();
-        // The next open handles a footer that is missing after a crash, and a missing header at the end.
+        // The next open handles a footer that is missing after a crash, and a missing header at the
+        // end.
         let has_damaged_ends = match &opened.trailer {
             Some(_) => opened.has_damaged_ends,
             None if is_last => opened.has_damaged_ends && self.searches_the_tail,
@@ -330,8 +338,8 @@ impl Survey<'_> {
         })
     }
 
-    /// How far records were durable, according to headers after the last valid batch. If the tail is damaged, also
-    /// the LSN at which the last of these batches starts.
+    /// How far records were durable, according to headers after the last valid batch. If the tail
+    /// is damaged, also the LSN at which the last of these batches starts.
     fn started_after(&self, end: &Chain, window: &mut Window) -> io::Result<Lsn> {
         let (mut lsn, mut offset) = (Lsn::NONE, end.offset);
         while self.searches_the_tail
@@ -355,7 +363,8 @@ impl Survey<'_> {
         Ok(chain.recognize(window.get(block_bytes, HEADER_BYTES)?, block_bytes))
     }
 
-    /// Checks that a file does not hold another segment of this log than its name says. Then perhaps nothing is lost.
+    /// Checks that a file does not hold another segment of this log than its name says. Then
+    /// perhaps nothing is lost.
     fn check_name(&self, number: u64) -> io::Result<()> {
         if self.files.contains_key(&number)
             && let Some(header) = self.header_in(number, self.superblock.block_bytes)?
@@ -429,7 +438,8 @@ impl Walk {
         }
     }
 
-    /// What the next batch must be like. It is not older than the segment, even if no batch is left.
+    /// What the next batch must be like. It is not older than the segment, even if no batch is
+    /// left.
     fn end(&self, header: &SegmentHeader) -> Chain {
         let mut end = self.chain.clone();
         (end.epoch, end.time_ms) = (end.epoch.max(header.epoch), end.time_ms.max(header.time_ms));
@@ -466,8 +476,8 @@ impl Walk {
         self.chain.checksum = Some(lost.link);
     }
 
-    /// Marks an empty range. The next segment accounts for the lost records, but readers expect a batch in each
-    /// segment.
+    /// Marks an empty range. The next segment accounts for the lost records, but readers expect a
+    /// batch in each segment.
     fn push_empty(&mut self) {
         let (lsn, offset) = (self.chain.lsn, self.chain.offset);
         let end_offset = offset + u64::from(self.chain.block_bytes);

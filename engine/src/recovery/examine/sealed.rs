@@ -20,13 +20,14 @@ use crate::segment::parity::open_segment;
 use crate::segment::{Extent, Segment};
 
 impl Examiner<'_> {
-    /// Takes the listed segments without opening their files, up to the first whose file is missing or has
-    /// another length. The remaining ones are examined one by one. A replica also takes a missing segment, if
-    /// it can fetch it from others.
+    /// Takes the listed segments without opening their files, up to the first whose file is missing
+    /// or has another length. The remaining ones are examined one by one. A replica also takes a
+    /// missing segment, if it can fetch it from others.
     pub(super) fn take_table(&mut self, table: Table) {
         let first = self.superblock.first_segment;
         let has_packed = SuperblockStore::read_needs(self.disk).packing;
-        // Opening each of many packed files would take long. A plain one that was cut short has its parity beside it.
+        // Opening each of many packed files would take long. A plain one that was cut short has its
+        // parity beside it.
         let is_packed = |number| {
             let beside = self.disk.open(&parity::file_name(number), Access::Read);
             beside.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -60,9 +61,9 @@ impl Examiner<'_> {
         self.found.epochs.trim(self.superblock.first_lsn, first);
     }
 
-    /// A table lists no epochs before an epoch start that was unreadable when the table was written. It may be
-    /// readable again, and replicas need a common epoch to compare their logs. If many epochs are known, a common one
-    /// is among them.
+    /// A table lists no epochs before an epoch start that was unreadable when the table was
+    /// written. It may be readable again, and replicas need a common epoch to compare their logs.
+    /// If many epochs are known, a common one is among them.
     fn find_older_epochs(&mut self) {
         let Superblock { cut, first_epoch, first_lsn, .. } = *self.superblock;
         if !self.found.epochs.may_have_older(first_lsn) {
@@ -75,16 +76,17 @@ impl Examiner<'_> {
         }
     }
 
-    /// Whether a listed segment may be missing: other replicas have it, and the log continues after the segment.
-    /// Reading from the segment fails until it is fetched.
+    /// Whether a listed segment may be missing: other replicas have it, and the log continues after
+    /// the segment. Reading from the segment fails until it is fetched.
     fn others_have(&self, header: &SegmentHeader) -> bool {
         let goes_on = self.files.range(header.segment + 1..).next().is_some();
         self.superblock.promised_to.node != 0 && !self.is_only_copy && goes_on
     }
 
-    /// The header that a segment must have had, and whether all of it is certain. Epoch and time are those of the
-    /// first batch if it has records, because both are written together. If the segment starts with an epoch start,
-    /// another leader may have created it. For the oldest segment, only the first batch knows the previous checksum.
+    /// The header that a segment must have had, and whether all of it is certain. Epoch and time
+    /// are those of the first batch if it has records, because both are written together. If the
+    /// segment starts with an epoch start, another leader may have created it. For the oldest
+    /// segment, only the first batch knows the previous checksum.
     pub(super) fn header_from(
         &self,
         trailer: &Trailer,

@@ -42,8 +42,8 @@ fn sealed_segments_behind_damage_are_not_searched() {
     assert!(searched.len() < 10 && searched.contains(&40), "{searched:?}");
 }
 
-/// Batches in a segment that lost its header are found, and then zeroed. Otherwise they look like damage once
-/// the segment is started.
+/// Batches in a segment that lost its header are found, and then zeroed. Otherwise they look like
+/// damage once the segment is started.
 #[test]
 fn what_stands_in_a_segment_without_a_header_is_found() {
     let disk = SimDisk::new(1);

@@ -1,14 +1,16 @@
 //! Decides about unreadable blocks at and after the end of the log.
 //!
-//! Owns the rules of RECOVERY.md, "Unreadable blocks". A torn write leaves readable bytes, and an unreadable
-//! block may hide evidence. So a block is ignored only if readable blocks show that nothing was written
-//! there, or after an unfinished cut. Otherwise it is an error, or damage if a replica can fetch the records.
+//! Owns the rules of RECOVERY.md, "Unreadable blocks". A torn write leaves readable bytes, and an
+//! unreadable block may hide evidence. So a block is ignored only if readable blocks show that
+//! nothing was written there, or after an unfinished cut. Otherwise it is an error, or damage if a
+//! replica can fetch the records.
 //! Only reads; `recovery::cut` zeroes the blocks, or rewrites the segment.
 //!
 //! Invariants
-//!  W1. An unreadable block at the end of the log is never called torn, even if it is readable a moment
-//!      later.
-//!                                        test `a_short_read_failure_loses_nothing` in tests/replica/damaged.rs
+//!  W1. An unreadable block at the end of the log is never called torn, even if it is readable a
+//!      moment later.
+//!                                        test `a_short_read_failure_loses_nothing` in
+//!                                        tests/replica/damaged.rs
 
 use std::io;
 
@@ -65,8 +67,8 @@ impl Examiner<'_> {
         Ok(ScanEnd::Fault(Fault::Unreadable))
     }
 
-    /// Records an unreadable block after the end. Returns whether later blocks matter, because a disk may
-    /// need seconds for each error.
+    /// Records an unreadable block after the end. Returns whether later blocks matter, because a
+    /// disk may need seconds for each error.
     pub(super) fn note_unreadable(&mut self, segment: u64, offset: u64, error: io::Error) -> bool {
         self.found.unreadable.push((segment, offset));
         if self.superblock.is_discarded(segment, offset) {
@@ -117,8 +119,8 @@ impl Examiner<'_> {
         Ok(())
     }
 
-    /// Whether the block after the last batch was never written, and no later segment was started. Batches
-    /// after such a block were not acknowledged.
+    /// Whether the block after the last batch was never written, and no later segment was started.
+    /// Batches after such a block were not acknowledged.
     fn end_is_blank(&self) -> bool {
         let end = &self.found.end;
         let is_full = end.offset + u64::from(end.block_bytes) > end.data_end;

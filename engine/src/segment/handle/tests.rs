@@ -34,7 +34,8 @@ fn retiring_waits_for_readers() {
     assert!(segment.retire());
 }
 
-/// The thread that sends heartbeats reads the digests of all segments while the scrub opens their files.
+/// The thread that sends heartbeats reads the digests of all segments while the scrub opens their
+/// files.
 #[test]
 fn a_slow_open_hides_nothing() {
     let header = header();

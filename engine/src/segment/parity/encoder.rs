@@ -1,10 +1,12 @@
 //! Computes the parity units of a slab while its data units arrive one after the other.
 //!
-//! Owns the order of the transforms. The encoder of `reed-solomon-simd` keeps all units of a slab, which is 4 MiB.
-//! Here, a chunk has as many units as there are parity units, and is added to a running sum.
+//! Owns the order of the transforms. The encoder of `reed-solomon-simd` keeps all units of a slab,
+//! which is 4 MiB. Here, a chunk has as many units as there are parity units, and is added to a
+//! running sum.
 //!
 //! Invariants
-//!  N1. The parity equals that of the crate's own encoder.          test `parity_is_that_of_the_crate`
+//!  N1. The parity equals that of the crate's own encoder.
+//!      test `parity_is_that_of_the_crate`
 //!
 //! Bounds: two chunks of memory, 256 KiB for a full slab.
 
@@ -18,7 +20,8 @@ type Cell = [u8; 64];
 const UNIT_CELLS: usize = UNIT_BYTES / size_of::<Cell>();
 
 pub(super) struct SlabEncoder {
-    /// The faster engines need tables of 8 MiB. This one encodes 480 MB/s, and the scrub reads 64 MiB/s.
+    /// The faster engines need tables of 8 MiB. This one encodes 480 MB/s, and the scrub reads 64
+    /// MiB/s.
     engine: Naive,
     data_units: usize,
     parity_units: usize,
@@ -96,7 +99,8 @@ mod tests {
             bytes
         };
         let units: Vec<Vec<u8>> = (0..SLAB_UNITS).map(random).collect();
-        // Every number of parity units, with a last chunk that is full, just started, or one unit short.
+        // Every number of parity units, with a last chunk that is full, just started, or one unit
+        // short.
         let near = |count: &usize| matches!(count % 32, 0 | 1 | 2 | 31) || *count < 100;
         for count in (1..=SLAB_UNITS).filter(near) {
             let parity_units = Layout::of(to_u64(count * UNIT_BYTES)).parity_units(0);

@@ -1,4 +1,5 @@
-//! The conditions of an append, and what it changes: records with their runs, and the steps that change the table.
+//! The conditions of an append, and what it changes: records with their runs, and the steps that
+//! change the table.
 
 use std::borrow::Cow;
 use std::collections::HashSet;
@@ -205,7 +206,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Adds the operation for a change, if it needs one. `count`: number of records in the same part.
+    /// Adds the operation for a change, if it needs one. `count`: number of records in the same
+    /// part.
     fn add_change(
         &mut self,
         table: &StreamTable,
@@ -287,7 +289,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Commits the other consumers again that the table forgets with the first commit of a part. Returns the time of the commits.
+    /// Commits the other consumers again that the table forgets with the first commit of a part.
+    /// Returns the time of the commits.
     fn keep_idle(&mut self, table: &StreamTable, stream: Option<&str>, consumer: &str) -> u64 {
         let (committed, now_ms) = self.committed;
         let positions = table.positions(stream).filter(|_| committed == 0);
@@ -424,8 +427,8 @@ pub(in crate::streams) fn check_json<R: AsRef<[u8]>>(
     Ok(())
 }
 
-/// If the log has an append of producers already: where its records are. This comes before any other condition, because the
-/// append itself may have changed that.
+/// If the log has an append of producers already: where its records are. This comes before any
+/// other condition, because the append itself may have changed that.
 fn repeated(
     table: &StreamTable,
     appends: &[StreamAppend<'_>],

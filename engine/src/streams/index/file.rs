@@ -1,5 +1,5 @@
-//! A file of index entries, sorted by stream and sequence number. Files that follow each other can be merged. Layout:
-//! FORMAT.md, "Streams".
+//! A file of index entries, sorted by stream and sequence number. Files that follow each other can
+//! be merged. Layout: FORMAT.md, "Streams".
 //!
 //! Bounds: one block of memory for each search, and for each file that is merged.
 
@@ -114,7 +114,8 @@ impl IndexFile {
         Ok((0..count).map_while(|_| from.take().ok()).collect())
     }
 
-    /// The last entry of a stream at or before a record, if there is one, and those after it, at most `max`.
+    /// The last entry of a stream at or before a record, if there is one, and those after it, at
+    /// most `max`.
     pub(super) fn find(&self, stream_id: u64, key: Key, max: usize) -> io::Result<Vec<Entry>> {
         let blocks = self.entries.div_ceil(to_u64(BLOCK_ENTRIES));
         let is_after = |entry: &Entry| {

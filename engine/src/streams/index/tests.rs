@@ -46,7 +46,8 @@ fn write(index: &mut Index, disk: &SimDisk, due: usize) {
 fn every_record_is_found() {
     let (disk, mut index) = (SimDisk::new(1), Index::default());
     index.restart(Lsn::FIRST);
-    // For each stream, the sequence number after its last record, and the batches with the first numbers of their records.
+    // For each stream, the sequence number after its last record, and the batches with the first
+    // numbers of their records.
     let mut streams: BTreeMap<u64, (u64, Vec<(u64, u64)>)> = BTreeMap::new();
     let (mut lsn, mut random) = (1, 12_345_u64);
     for _ in 0..3000 {

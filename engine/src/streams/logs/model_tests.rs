@@ -1,9 +1,11 @@
 //! What several logs promise together, tried at random with real tables.
 //!
-//! The model does what servers do by name: it copies the list of logs from log 1, begins streams, and looks them up. Logs lose
-//! what is not committed, replicas are behind, and logs are cut back or lost. After each step:
+//! The model does what servers do by name: it copies the list of logs from log 1, begins streams,
+//! and looks them up. Logs lose what is not committed, replicas are behind, and logs are cut back
+//! or lost. After each step:
 //!
-//! - No name is in two logs. A log that was cut back may have an old stream again; then the newer log counts.
+//! - No name is in two logs. A log that was cut back may have an old stream again; then the newer
+//!   log counts.
 //! - A look-up never misses a stream that is there.
 //! - Streams of one append, and a branch and its source, are never in one log by chance.
 //!
@@ -141,8 +143,8 @@ impl OneLog {
         table.rest.logs.as_ref().map_or(self.leader.line.is_none(), |logs| logs.line == self.line)
     }
 
-    /// Whether this log never has a stream again, as far as a table knows. A newer log must have the name: without a list, a
-    /// replica that is behind would say that log 1 has it.
+    /// Whether this log never has a stream again, as far as a table knows. A newer log must have
+    /// the name: without a list, a replica that is behind would say that log 1 has it.
     fn has_given_up(&self, table: &StreamTable, name: &str) -> bool {
         list_of(table).log_of(name) > self.number && !has(table, name)
     }

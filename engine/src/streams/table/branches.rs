@@ -1,7 +1,8 @@
 //! Streams that branch off another one.
 //!
-//! A branch has the records of its source up to a point without a copy, and its own records after that. It does not depend on
-//! what happens to the source later. A source that is deleted keeps its name until its last branch is deleted.
+//! A branch has the records of its source up to a point without a copy, and its own records after
+//! that. It does not depend on what happens to the source later. A source that is deleted keeps its
+//! name until its last branch is deleted.
 //!
 //! Bounds: [`PARTS_MAX`] streams whose records one branch has.
 
@@ -50,7 +51,8 @@ impl Stream {
         self.parts().find(|(_, end)| sequence < *end).unwrap_or((self.id, u64::MAX))
     }
 
-    /// Gives a new stream the records of its source. Without the source, which a lost record may have created, it has none.
+    /// Gives a new stream the records of its source. Without the source, which a lost record may
+    /// have created, it has none.
     fn inherit(&mut self, source: Option<&Stream>, branch: Branch) {
         let end = branch.next_sequence;
         (self.first_sequence, self.next_sequence, self.last_lsn) = (end, end, branch.last_lsn);
@@ -109,7 +111,8 @@ impl StreamTable {
         }
     }
 
-    /// Deletes a stream, or leaves it to its branches. With the last branch, the deleted streams go that only it needed.
+    /// Deletes a stream, or leaves it to its branches. With the last branch, the deleted streams go
+    /// that only it needed.
     pub(super) fn delete(&mut self, lsn: Lsn, name: &str, is_expired: bool) {
         let Some(slot) = self.by_name.get(name).copied() else { return };
         if self.branches.contains_key(&self.at(slot).id) {

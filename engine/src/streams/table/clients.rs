@@ -1,11 +1,13 @@
-//! The clients of a stream: how far its consumers have come, and which requests of its producers it has. The whole log has
-//! consumers, too.
+//! The clients of a stream: how far its consumers have come, and which requests of its producers it
+//! has. The whole log has consumers, too.
 //!
-//! A producer numbers its requests 0, 1, 2 ... in each of its epochs. A request that is sent again changes nothing.
+//! A producer numbers its requests 0, 1, 2 ... in each of its epochs. A request that is sent again
+//! changes nothing.
 //!
-//! Bounds: [`CONSUMERS_MAX`] and [`PRODUCERS_MAX`] for each stream. A commit forgets the others that have not committed for
-//! [`CONSUMER_IDLE_MS`], so the append that has it commits them again while there is room: see [`idle_beside`]. One more
-//! producer replaces one that was idle for [`PRODUCER_IDLE_MS`], or is refused.
+//! Bounds: [`CONSUMERS_MAX`] and [`PRODUCERS_MAX`] for each stream. A commit forgets the others
+//! that have not committed for [`CONSUMER_IDLE_MS`], so the append that has it commits them again
+//! while there is room: see [`idle_beside`]. One more producer replaces one that was idle for
+//! [`PRODUCER_IDLE_MS`], or is refused.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -130,9 +132,10 @@ pub(super) fn forget_idle(positions: &mut Positions, time_ms: u64) {
     positions.0 = all.filter(|(_, position)| !is_idle(position, time_ms)).collect();
 }
 
-/// The other consumers that a commit at this time forgets, with their positions, unless the table is full. At most
-/// [`KEPT_MAX`], so that they fit into the shortest segment: those that were idle for the longest time. Returns also the time for
-/// the commits, at which the table forgets no others.
+/// The other consumers that a commit at this time forgets, with their positions, unless the table
+/// is full. At most [`KEPT_MAX`], so that they fit into the shortest segment: those that were idle
+/// for the longest time. Returns also the time for the commits, at which the table forgets no
+/// others.
 pub(in crate::streams) fn idle_beside(
     positions: &Positions,
     name: &str,

@@ -1,8 +1,10 @@
 //! The encoding of the table in a checkpoint. Layout: FORMAT.md, "Streams".
 //!
-//! The table is written in steps, between which it can change: a stream that changes before its turn is kept as it was.
+//! The table is written in steps, between which it can change: a stream that changes before its
+//! turn is kept as it was.
 //!
-//! Invariant E1: decoding never panics, and allocates at most a small multiple of the input.    test `any_bytes`
+//! Invariant E1: decoding never panics, and allocates at most a small multiple of the input. test
+//! `any_bytes`
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, BufRead, Read};
@@ -22,8 +24,8 @@ use crate::streams::logs::KnownLogs;
 
 /// The last byte is the version.
 const MAGIC: [u8; 8] = *b"CLstrm\0\x01";
-/// What a stream has before its name: its id and sequence numbers, its LSNs, its length and date, whether it is closed, and the
-/// lengths of its name and of what most streams do not have.
+/// What a stream has before its name: its id and sequence numbers, its LSNs, its length and date,
+/// whether it is closed, and the lengths of its name and of what most streams do not have.
 type Fixed = ((Lsn, u64, u64), (Lsn, Lsn), (u64, u64), bool, (u16, u32));
 /// That, the name, and what most streams do not have.
 type Stored = (Fixed, Vec<u8>, Vec<u8>);
@@ -88,7 +90,8 @@ pub(crate) struct Rest {
     /// Streams expire while the log is in this line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expiring: Option<String>,
-    /// Operations in these records were lost, and no operator has accepted that: the first one, and the one after the last.
+    /// Operations in these records were lost, and no operator has accepted that: the first one, and
+    /// the one after the last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lost: Option<(Lsn, Lsn)>,
     /// `None` if there is only log 1.
@@ -129,8 +132,8 @@ impl StreamTable {
         saved
     }
 
-    /// The next part, of up to `streams_max` streams, and whether it is the last one. `None` if the records of the table have
-    /// left the log.
+    /// The next part, of up to `streams_max` streams, and whether it is the last one. `None` if the
+    /// records of the table have left the log.
     pub(crate) fn save_some(&mut self, streams_max: u32) -> Option<(Vec<u8>, bool)> {
         let saving = self.saving.as_mut()?;
         let mut out = Vec::new();

@@ -42,7 +42,8 @@ pub(crate) struct Stream {
 pub(crate) struct More {
     #[serde(default, skip_serializing_if = "StreamSettings::is_default")]
     pub(super) settings: StreamSettings,
-    /// Those of the stream, in a checkpoint. Elsewhere empty: many streams have consumers, and nothing else of this.
+    /// Those of the stream, in a checkpoint. Elsewhere empty: many streams have consumers, and
+    /// nothing else of this.
     #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
     pub(super) consumers: Positions,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -122,7 +123,8 @@ impl Stream {
         self.first_sequence..self.next_sequence
     }
 
-    /// The stream needs no record before this LSN, and none at all without one. Its branches answer for themselves.
+    /// The stream needs no record before this LSN, and none at all without one. Its branches answer
+    /// for themselves.
     pub(super) fn needed_lsn(&self) -> Option<Lsn> {
         let is_left = self.is_deleted || self.is_left_to_branches();
         (!is_left && !self.sequences().is_empty()).then_some(self.first_lsn)
@@ -152,7 +154,8 @@ impl Stream {
         self.last_lsn.max(self.id).max(self.renewed_lsn())
     }
 
-    /// The LSN behind the newest record. It is not known if a repair gave up the record before a branch.
+    /// The LSN behind the newest record. It is not known if a repair gave up the record before a
+    /// branch.
     pub(crate) fn records_end(&self) -> Lsn {
         if self.last_lsn > Lsn::NONE { self.last_lsn.next() } else { Lsn::MAX }
     }
@@ -191,7 +194,8 @@ impl Stream {
 /// The limit is divided into this many parts.
 const MARKS: u64 = 16;
 
-/// Marks in a stream whose length is limited, about [`MARKS`]: how many bytes were in front of a record.
+/// Marks in a stream whose length is limited, about [`MARKS`]: how many bytes were in front of a
+/// record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Marks {
@@ -278,15 +282,16 @@ pub struct BranchInfo {
 }
 
 impl StreamInfo {
-    /// Where a consumer continues: with the first record that it has not processed. With the oldest one, if the consumer is
-    /// new or that record is gone; see [`StreamInfo::missing_of`].
+    /// Where a consumer continues: with the first record that it has not processed. With the oldest
+    /// one, if the consumer is new or that record is gone; see [`StreamInfo::missing_of`].
     #[must_use]
     pub fn next_of(&self, consumer: &str) -> u64 {
         let known = self.consumers.iter().find(|known| known.name == consumer);
         known.map_or(0, |known| known.next).max(self.sequences.start)
     }
 
-    /// Records that were removed before this consumer had processed them. `None` if it has missed none, or is new.
+    /// Records that were removed before this consumer had processed them. `None` if it has missed
+    /// none, or is new.
     #[must_use]
     pub fn missing_of(&self, consumer: &str) -> Option<Range<u64>> {
         let known = self.consumers.iter().find(|known| known.name == consumer)?;

@@ -1,4 +1,5 @@
-//! Takes back changes whose records left the log again, because the disk was full or another replica leads.
+//! Takes back changes whose records left the log again, because the disk was full or another
+//! replica leads.
 
 use std::sync::Arc;
 
@@ -25,7 +26,8 @@ pub(super) enum Undo {
     Changed(u32, Box<Stream>),
     /// The stream in this slot was deleted, and an older deleted one was forgotten.
     Deleted(u32, Option<DeletedName>),
-    /// A consumer of the stream in this slot has committed, or one of the log. It had this position.
+    /// A consumer of the stream in this slot has committed, or one of the log. It had this
+    /// position.
     Consumer(Option<u32>, Name, Option<Position>),
     /// Something besides the streams was changed.
     Rest(Box<Rest>),
@@ -114,7 +116,8 @@ impl StreamTable {
         }
     }
 
-    /// Stores or removes the position of a consumer of the stream in a slot, or of the log. Returns the one before.
+    /// Stores or removes the position of a consumer of the stream in a slot, or of the log. Returns
+    /// the one before.
     pub(super) fn set_position(
         &mut self,
         slot: Option<u32>,
@@ -128,7 +131,8 @@ impl StreamTable {
         positions.set(consumer, position)
     }
 
-    /// Removes deleted streams from memory, once there are more of them than others. Those that may come back stay.
+    /// Removes deleted streams from memory, once there are more of them than others. Those that may
+    /// come back stay.
     fn compact(&mut self) {
         if self.saving.is_some() || self.streams.len() <= 2 * self.names.len() + 1024 {
             return;

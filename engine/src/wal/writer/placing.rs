@@ -1,9 +1,11 @@
-//! Assigns places in the current segment or the next one, and queues the writes. A replica that does not lead accepts
-//! pieces that another one wrote, at the same places and by the rules of recovery.
+//! Assigns places in the current segment or the next one, and queues the writes. A replica that
+//! does not lead accepts pieces that another one wrote, at the same places and by the rules of
+//! recovery.
 //!
 //! Invariants
 //!  R1. An accepted piece continues the log: address, LSN, checksum chain, epoch.
-//!                                                    test `batches_that_do_not_continue_the_log_are_refused`
+//!                                                    test
+//!                                                    `batches_that_do_not_continue_the_log_are_refused`
 //!  R2. A segment begins where the leader began it, and has the same length.
 
 use std::sync::Arc;
@@ -39,9 +41,9 @@ impl Writer {
         active.chain(next).map(|(number, file)| (number, Arc::clone(file))).collect()
     }
 
-    /// Assigns the place for a batch of `length` bytes, in the current segment or in the next one if it is full. The
-    /// writer's clock advances only with batches that got a place: if this one does not, an earlier batch of another
-    /// leader may follow.
+    /// Assigns the place for a batch of `length` bytes, in the current segment or in the next one
+    /// if it is full. The writer's clock advances only with batches that got a place: if this one
+    /// does not, an earlier batch of another leader may follow.
     pub(super) fn place(&mut self, length: usize, now_ms: u64) -> Result<ActiveSegment, NoSegment> {
         let fits = |segment: &ActiveSegment| segment.offset + to_u64(length) <= segment.data_end;
         let next = if self.segment.as_ref().is_some_and(fits) {
@@ -164,8 +166,8 @@ impl Writer {
 
     fn push_batches(&mut self, headers: &[BatchHeader], bytes: &Shared) -> Result<(), Fault> {
         let Some(active) = self.segment.clone() else { return Err(Fault::Misplaced) };
-        // If this replica led and the disk had no room for a segment header, the segment counts as full. As a follower, it
-        // continues at the end of the log, like its leader.
+        // If this replica led and the disk had no room for a segment header, the segment counts as
+        // full. As a follower, it continues at the end of the log, like its leader.
         let active = ActiveSegment { offset: self.end.offset, ..active };
         let mut chain = Chain { data_end: active.data_end, ..self.chain() };
         let mut batches = Vec::with_capacity(headers.len());

@@ -1,23 +1,28 @@
 //! Handles writes that find the disk full, although their segment was prepared.
 //!
-//! File systems that always copy on write (ZFS, bcachefs) need new space for each write. The records of such a write
-//! leave the log again, and their appenders get an error. If other replicas may have read them from the replication
-//! buffer, a leader repeats the write until there is room instead.
+//! File systems that always copy on write (ZFS, bcachefs) need new space for each write. The
+//! records of such a write leave the log again, and their appenders get an error. If other replicas
+//! may have read them from the replication buffer, a leader repeats the write until there is room
+//! instead.
 //!
 //! Invariants
-//!  N1. After records left the log, the next batch takes the place of the first one. Its time differs, so no batch that
-//!      was written behind the first one continues it.
+//!  N1. After records left the log, the next batch takes the place of the first one. Its time
+//!      differs, so no batch that was written behind the first one continues it.
 //!                                    test `refused_records_do_not_come_back`
-//!  N2. The header of a segment is written alone. If a batch before it found no room, the log would continue in the
-//!      segment before, although a started segment follows. If the header found no room, refused records behind it
-//!      would come back with the next header.
+//!  N2. The header of a segment is written alone. If a batch before it found no room, the log would
+//!      continue in the segment before, although a started segment follows. If the header found no
+//!      room, refused records behind it would come back with the next header.
 //!                                    test `a_header_is_written_alone`
-//!  N3. If the disk has no space for the next segment, the end of this one is left to operations that free space.
-//!                                    test `a_full_disk_takes_deletions` in tests/streams/dead_front.rs
-//!      The part before it is left to positions of consumers, which never take the room of a trim.
-//!                                    test `a_backlog_is_worked_off_on_a_full_disk` in the same file
+//!  N3. If the disk has no space for the next segment, the end of this one is left to operations
+//!      that free space.
+//!                                    test `a_full_disk_takes_deletions` in
+//!                                    tests/streams/dead_front.rs The part before it is left to
+//!                                    positions of consumers, which never take the room of a trim.
+//!                                    test `a_backlog_is_worked_off_on_a_full_disk` in the same
+//!                                    file
 //!
-//! Crash: the disk has at most a part of a write that found no room, so recovery finds a torn batch there.
+//! Crash: the disk has at most a part of a write that found no room, so recovery finds a torn batch
+//! there.
 
 use std::sync::Arc;
 
@@ -28,7 +33,8 @@ use crate::wal::commit::Commit;
 use crate::wal::steps::{ActiveSegment, Content, Poll, PreparedSegment, Refused, Start};
 use crate::{AppendError, IoFailure};
 
-/// Length of the part of a segment that is left to operations that free space. Shorter in segments below 16 MiB.
+/// Length of the part of a segment that is left to operations that free space. Shorter in segments
+/// below 16 MiB.
 const KEPT_BYTES: u64 = 256 << 10;
 const KEPT_PARTS: u64 = 64;
 /// Records leave one part in so many of the segment to positions and those operations. No space
@@ -73,8 +79,8 @@ impl Room {
 }
 
 impl Writer {
-    /// Whether a write has found the disk full and was not repeated with success since. No records are accepted
-    /// meanwhile.
+    /// Whether a write has found the disk full and was not repeated with success since. No records
+    /// are accepted meanwhile.
     pub(crate) fn lacks_room(&self) -> bool {
         self.room.lacking.is_some()
     }
@@ -101,8 +107,8 @@ impl Writer {
         self.room.is_closing = true;
     }
 
-    /// Sets the clock to the time of the last durable batch. After a refusal it is ahead of that (N1), and the next
-    /// leader's batches may be earlier.
+    /// Sets the clock to the time of the last durable batch. After a refusal it is ahead of that
+    /// (N1), and the next leader's batches may be earlier.
     pub(super) fn return_clock(&mut self) {
         self.time_ms = self.room.time_ms;
     }
@@ -126,8 +132,9 @@ impl Writer {
         })
     }
 
-    /// If a write has found the disk full, removes the records that are not durable from the log, once no write is in
-    /// flight. If other replicas may have them, a leader removes only those that have no place yet.
+    /// If a write has found the disk full, removes the records that are not durable from the log,
+    /// once no write is in flight. If other replicas may have them, a leader removes only those
+    /// that have no place yet.
     pub(crate) fn take_refused(&mut self) -> Option<Refused> {
         let failure = self.room.lacking.clone()?;
         let has_ended = |placed: &Placed| placed.completed || placed.found_no_room;
@@ -164,8 +171,8 @@ impl Writer {
                         && was_written
                         && self.leads
                     {
-                        // A part of the header may be on the disk, so the next batch must follow it. A follower
-                        // continues where its leader does.
+                        // A part of the header may be on the disk, so the next batch must follow
+                        // it. A follower continues where its leader does.
                         segment.offset = segment.data_end;
                     }
                 }

@@ -57,7 +57,8 @@ impl Copy {
         fs::write(&path, text).expect("a file is written");
     }
 
-    /// Builds the binary of a test with the edits applied and saves it. Returns its path, or the output of the compiler.
+    /// Builds the binary of a test with the edits applied and saves it. Returns its path, or the
+    /// output of the compiler.
     pub(super) fn build(
         &self,
         number: usize,
@@ -89,7 +90,8 @@ impl Copy {
         Ok(aside)
     }
 
-    /// Keeps one module of the tests in the copy. All of them take longer to build than the package.
+    /// Keeps one module of the tests in the copy. All of them take longer to build than the
+    /// package.
     fn keep_module(&self, module: Option<&str>) {
         let name = format!("{}/tests/{ALL}.rs", self.subject.folder);
         let is_kept = |line: &&str| match line.strip_prefix("mod ") {

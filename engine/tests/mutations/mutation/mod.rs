@@ -1,13 +1,13 @@
-//! Runs mutation tests: each mutation replaces a few texts in a copy of a package, and the test that it names must
-//! fail.
+//! Runs mutation tests: each mutation replaces a few texts in a copy of a package, and the test
+//! that it names must fail.
 //!
-//! Each text must occur exactly once in the source. If the source has changed, the run ends before anything is built,
-//! and the mutation must be rewritten. A mutation that does not compile ends the run too. The unchanged copy runs
-//! first and must pass. While one mutation is tested, the next one is built, in cargo's directory for temporary
-//! files.
+//! Each text must occur exactly once in the source. If the source has changed, the run ends before
+//! anything is built, and the mutation must be rewritten. A mutation that does not compile ends the
+//! run too. The unchanged copy runs first and must pass. While one mutation is tested, the next one
+//! is built, in cargo's directory for temporary files.
 //!
-//! `CAIRNLOG_MUTATION` selects mutations by a part of their name. `CAIRNLOG_MUTATIONS=1/4` selects every fourth one,
-//! starting with the second (`0/4` starts with the first).
+//! `CAIRNLOG_MUTATION` selects mutations by a part of their name. `CAIRNLOG_MUTATIONS=1/4` selects
+//! every fourth one, starting with the second (`0/4` starts with the first).
 //!
 //! This file is included by the tests of each package that has mutations.
 
@@ -28,7 +28,8 @@ pub(super) type Edit = (&'static str, &'static str, &'static str);
 pub(super) struct Mutation {
     pub(super) what: &'static str,
     pub(super) edits: &'static [Edit],
-    /// The test that must fail: a test binary, or `binary::test` for its tests with that text in their names.
+    /// The test that must fail: a test binary, or `binary::test` for its tests with that text in
+    /// their names.
     /// For the binary `all`, the text begins with a module.
     pub(super) test: &'static str,
 }
@@ -40,7 +41,8 @@ pub(super) struct Subject {
     pub(super) folder: &'static str,
     /// The folders of the packages in this workspace that it depends on.
     pub(super) made_of: &'static [&'static str],
-    /// Lines to leave out of the copy so that it builds faster: a file, and the beginnings of these lines.
+    /// Lines to leave out of the copy so that it builds faster: a file, and the beginnings of these
+    /// lines.
     pub(super) without: &'static [(&'static str, &'static [&'static str])],
     /// Environment variables for the tests.
     pub(super) env: &'static [(&'static str, &'static str)],
@@ -127,8 +129,8 @@ impl Subject {
         println!("{} of {} mutations, each noticed", mutations.len(), self.all().count());
     }
 
-    /// Runs a test binary, or some of its tests, until the first failure. Returns the failed tests, or `None` if all
-    /// passed.
+    /// Runs a test binary, or some of its tests, until the first failure. Returns the failed tests,
+    /// or `None` if all passed.
     fn noticed(&self, binary: &Path, test: Option<&str>) -> Option<String> {
         let log = binary.with_extension("log");
         let out = fs::File::create(&log).expect("a file is made");

@@ -1,4 +1,5 @@
-//! The smallest state machine for the test suite of openraft 0.9: it stores only the last applied log id.
+//! The smallest state machine for the test suite of openraft 0.9: it stores only the last applied
+//! log id.
 
 use std::io::Cursor;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,5 @@
-//! Builds a log from the objects of a backup, like that of a follower: every batch is checked, and put at its old place.
+//! Builds a log from the objects of a backup, like that of a follower: every batch is checked, and
+//! put at its old place.
 //!
 //! Bounds: two objects in memory, and the buffers of a log.
 
@@ -72,7 +73,8 @@ impl Builder<'_> {
         read(self.store, &object.name(), (object.bytes, &object.digest))
     }
 
-    /// Whether to go on without this damaged object. A copier may have replaced it meanwhile; then the restore starts again.
+    /// Whether to go on without this damaged object. A copier may have replaced it meanwhile; then
+    /// the restore starts again.
     fn is_lost(&self, object: &Object) -> bool {
         let is_named = |now: Manifest| now.all().any(|(name, ..)| name == object.name());
         self.salvages && read_manifest(self.store).map_or(true, is_named)
@@ -119,7 +121,8 @@ impl Builder<'_> {
         let (block_bytes, segment_bytes) = self.lengths()?;
         let mut config = Config::default();
         (config.segment_bytes, config.block_bytes) = (segment_bytes, block_bytes);
-        // These must fit into a segment. They limit only appends of records, of which there are none here.
+        // These must fit into a segment. They limit only appends of records, of which there are
+        // none here.
         (config.record_bytes_max, config.batch_bytes_max) = (1, 8);
         config.log_id = Some(self.manifest.log_id);
         // The next program that opens the log writes parity, and reserves what it wants.
@@ -196,8 +199,8 @@ impl Builder<'_> {
         tickets.into_iter().try_for_each(|ticket| ticket.wait().map(drop).map_err(log_failed))
     }
 
-    /// The whole batches of an object behind the position `from` and before the end of the log, and the start of the one that
-    /// the end splits.
+    /// The whole batches of an object behind the position `from` and before the end of the log, and
+    /// the start of the one that the end splits.
     fn pieces<'b>(
         &self,
         content: &'b [u8],

@@ -1,7 +1,7 @@
 //! A backup in a directory.
 //!
-//! An object appears under its name when it is durable. A replacement holds a lock, so it works for several processes,
-//! and on network file systems that have locks.
+//! An object appears under its name when it is durable. A replacement holds a lock, so it works for
+//! several processes, and on network file systems that have locks.
 //!
 //! Crash: a temporary file (`.tmp`) may be left. Nothing reads it.
 

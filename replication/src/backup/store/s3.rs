@@ -1,10 +1,11 @@
 //! A backup in a bucket of an S3-compatible store.
 //!
-//! Settings come from the variables that other programs for S3 use (`AWS_ACCESS_KEY_ID`, `AWS_REGION`, `AWS_ENDPOINT_URL`
-//! and others), and from the file of shared credentials. Without any keys, those of the machine's role are used, unless
-//! `AWS_EC2_METADATA_DISABLED` is `true`.
+//! Settings come from the variables that other programs for S3 use (`AWS_ACCESS_KEY_ID`,
+//! `AWS_REGION`, `AWS_ENDPOINT_URL` and others), and from the file of shared credentials. Without
+//! any keys, those of the machine's role are used, unless `AWS_EC2_METADATA_DISABLED` is `true`.
 //!
-//! Conditional requests decide who replaces an object. A store that ignores the conditions is refused.
+//! Conditional requests decide who replaces an object. A store that ignores the conditions is
+//! refused.
 //! Each object is sent with a checksum, which buckets with Object Lock demand.
 
 use std::path::PathBuf;
@@ -249,8 +250,8 @@ impl Store for S3Store {
     }
 }
 
-/// The keys in the file that `aws configure` writes, read for each request: other programs replace them there. While the file
-/// has none, the last ones count.
+/// The keys in the file that `aws configure` writes, read for each request: other programs replace
+/// them there. While the file has none, the last ones count.
 #[derive(Debug)]
 struct KeysInFile(Mutex<Arc<AwsCredential>>);
 

@@ -19,7 +19,8 @@ impl Cluster {
     /// Sends one request on its own lane and returns the answer.
     ///
     /// # Errors
-    /// The error of the node. Otherwise retryable if nothing was sent, and unknown if something was.
+    /// The error of the node. Otherwise retryable if nothing was sent, and unknown if something
+    /// was.
     pub(in crate::client) async fn ask(
         &self,
         address: &str,
@@ -30,8 +31,8 @@ impl Cluster {
         self.ask_on(lane, address, encode_request(request), deadline).await
     }
 
-    /// As [`Cluster::ask`], within the deadline of a new call. Asks again if the process was suspended meanwhile, so
-    /// only for requests that can be repeated.
+    /// As [`Cluster::ask`], within the deadline of a new call. Asks again if the process was
+    /// suspended meanwhile, so only for requests that can be repeated.
     pub(in crate::client) async fn ask_once(
         &self,
         address: &str,
@@ -82,8 +83,9 @@ impl Cluster {
         self.ask_until(&mut route, Some(followed), request, convert).await
     }
 
-    /// Asks the servers of a route something until one answers. `may_repeat`: also after a lost answer, because the request changes
-    /// nothing. `followed`: only a leader can answer, and the changes up to this epoch are known.
+    /// Asks the servers of a route something until one answers. `may_repeat`: also after a lost
+    /// answer, because the request changes nothing. `followed`: only a leader can answer, and the
+    /// changes up to this epoch are known.
     pub(in crate::client) async fn ask_until<T>(
         &self,
         route: &mut Route,
@@ -130,8 +132,8 @@ impl Cluster {
         if is_old(address) != Some(true) {
             return Ok(());
         }
-        // A server that could not be reached does not help either. An address with several nodes has had its turn if two
-        // of them are old.
+        // A server that could not be reached does not help either. An address with several nodes
+        // has had its turn if two of them are old.
         let cannot_help = |server: &String| match is_old(server) {
             Some(is_old) => {
                 is_old && (known.left.contains_key(server) || !self.dial.has_others(server))
@@ -146,19 +148,20 @@ impl Cluster {
         Err(if is_final { error } else { error.with_outcome(Outcome::Retryable) })
     }
 
-    /// Must succeed before the first append of a producer is repeated. The servers remember a limited number of
-    /// producers, and would store the records of a forgotten one again.
+    /// Must succeed before the first append of a producer is repeated. The servers remember a
+    /// limited number of producers, and would store the records of a forgotten one again.
     ///
     /// # Errors
-    /// [`Reason::UnknownProducer`](crate::wire::request::Reason) if the records are stored, but were forgotten. Other
-    /// errors are retryable.
+    /// [`Reason::UnknownProducer`](crate::wire::request::Reason) if the records are stored, but
+    /// were forgotten. Other errors are retryable.
     pub(in crate::client) async fn check_first(
         &self,
         address: &str,
         producer_id: u128,
         deadline: Instant,
     ) -> Result<(), ClientError> {
-        // The records need not have reached a level: a leader without a quorum remembers the producer, too.
+        // The records need not have reached a level: a leader without a quorum remembers the
+        // producer, too.
         let request = Request::NextSequence { producer_id, ack: Ack::Local.into() };
         let answer = self.ask(address, &request, deadline).await;
         answer.map(drop).map_err(ClientError::into_undone)

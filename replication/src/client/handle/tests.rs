@@ -74,7 +74,8 @@ async fn a_new_leader_is_followed_at_once() {
     assert_eq!(fake.texts().len(), 6, "nothing is there twice");
 }
 
-/// A question does not wait for a lost leader either, and the process of a node tells its client of the next one.
+/// A question does not wait for a lost leader either, and the process of a node tells its client of
+/// the next one.
 #[tokio::test(start_paused = true)]
 async fn a_question_goes_to_the_new_leader() {
     for is_told in [false, true] {
@@ -256,7 +257,8 @@ async fn appends_at_the_same_time_go_on_with_their_producers() {
     assert_eq!(fake.with(|world| world.producers_next()), [2; 500]);
 }
 
-/// An old leader that is cut off from the other nodes, but not from clients, accepts appends and never answers.
+/// An old leader that is cut off from the other nodes, but not from clients, accepts appends and
+/// never answers.
 #[tokio::test(start_paused = true)]
 async fn whoever_is_cut_off_is_left() {
     let fake = Fake::new();
@@ -285,7 +287,8 @@ async fn whoever_is_cut_off_is_left() {
     assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
 }
 
-/// The old leader would put the next append in doubt, and the producer could not be changed anymore.
+/// The old leader would put the next append in doubt, and the producer could not be changed
+/// anymore.
 #[tokio::test(start_paused = true)]
 async fn an_appender_that_is_quiet_follows_the_leader() {
     let fake = Fake::new();
@@ -341,7 +344,8 @@ async fn an_appender_that_was_forgotten_in_doubt_says_so() {
     assert_eq!(fake.texts(), ["1", "2"], "it is not there twice");
 }
 
-/// A producer chosen by the caller is never replaced, and records acknowledged at a low level may be lost.
+/// A producer chosen by the caller is never replaced, and records acknowledged at a low level may
+/// be lost.
 #[tokio::test(start_paused = true)]
 async fn an_appender_that_may_not_change_its_name_says_so() {
     let local = AppendOptions { ack: Ack::Local, ..AppendOptions::default() };
@@ -600,7 +604,8 @@ async fn a_follower_goes_on_elsewhere() {
     }
 }
 
-/// Most nodes were lost, and the remaining one continues without some of the records that were read.
+/// Most nodes were lost, and the remaining one continues without some of the records that were
+/// read.
 #[tokio::test(start_paused = true)]
 async fn a_reader_does_not_go_on_in_another_log() {
     let fake = Fake::new();
@@ -659,7 +664,8 @@ async fn a_reader_knows_its_log() {
     assert!(reader.next().await.is_ok());
 }
 
-/// L2 of `lineages`: node `b` leads a lineage that an operator gave up, and cannot reach the nodes of the new one.
+/// L2 of `lineages`: node `b` leads a lineage that an operator gave up, and cannot reach the nodes
+/// of the new one.
 #[tokio::test(start_paused = true)]
 async fn a_server_is_told_of_a_later_lineage() {
     let fake = Fake::new();
@@ -780,7 +786,8 @@ async fn nodes_are_asked_by_name() {
     assert!(!other.starts_with("{\"at\":\"a\""), "{other}");
 }
 
-/// The machine sleeps when appends have waited for nearly 30 s, and their lanes break after it resumes.
+/// The machine sleeps when appends have waited for nearly 30 s, and their lanes break after it
+/// resumes.
 #[tokio::test(start_paused = true)]
 async fn a_suspension_counts_for_no_deadline() {
     let fake = Fake::new();
@@ -833,7 +840,8 @@ async fn a_program_can_wait_longer_than_the_limit() {
     appended.expect("it is sent again");
     next.expect("in flight").expect("it is sent again");
     assert_eq!(fake.texts().len(), 3, "nothing is there twice");
-    // The program waits no longer, and the nodes return within the limit. All appends in flight are older.
+    // The program waits no longer, and the nodes return within the limit. All appends in flight are
+    // older.
     let up = fake.with(|world| {
         world.takes = Duration::from_millis(300);
         std::mem::take(&mut world.up)

@@ -6,8 +6,9 @@
 //!
 //! openraft builds a snapshot while it installs another one.
 //!
-//! - M1. Snapshots are written one after the other, and an older one never replaces a newer one. openraft removes the
-//!   log up to the newest. Test: `an_older_snapshot_never_replaces_a_newer_one`.
+//! - M1. Snapshots are written one after the other, and an older one never replaces a newer one.
+//!   openraft removes the log up to the newest. Test:
+//!   `an_older_snapshot_never_replaces_a_newer_one`.
 
 use std::fs::File;
 use std::io::{self, Cursor, Write};
@@ -92,7 +93,8 @@ impl Machine {
         self.state.lock().held.clone()
     }
 
-    /// Writes a snapshot durably, in a thread that may block. Returns the newest one, which may be another (M1).
+    /// Writes a snapshot durably, in a thread that may block. Returns the newest one, which may be
+    /// another (M1).
     async fn save(&self, saved: Saved) -> io::Result<Saved> {
         let _writing = self.writing.lock().await;
         let newest = self.state.lock().saved.clone();

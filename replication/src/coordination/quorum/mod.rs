@@ -7,8 +7,8 @@
 //! stop both.
 //!
 //! - `store`: the voter of this node, and access to the register.
-//! - `voter_config`: the participating nodes, and time limits that depend on their distance. Also the identity of this
-//!   node's voter and its files, with their damage.
+//! - `voter_config`: the participating nodes, and time limits that depend on their distance. Also
+//!   the identity of this node's voter and its files, with their damage.
 //! - `machine`: the state machine with the register and its snapshots.
 //! - `exchange`: requests and responses between nodes, also those of openraft.
 //! - `types`: the types for openraft, and the messages.

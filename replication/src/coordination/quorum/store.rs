@@ -16,11 +16,11 @@
 //!   a leader and can accept a new one. Test: `an_unreadable_voter_is_retried`.
 //! - Q5. No node creates a register if another member may have one. Test:
 //!   `a_manual_cluster_changes_to_quorum` in `tests/quorum.rs`.
-//! - Q6. A voter whose folder was removed while it ran may have forgotten votes. It is retired too, as soon as the others
-//!   have a leader. Test: `a_voter_without_its_folder_is_replaced`.
-//! - Q7. A leader that never had what this voter has committed was elected by voters that were restored from older
-//!   copies. They continue without that history, so this voter is retired too. Test:
-//!   `a_voter_with_an_abandoned_history_is_replaced`.
+//! - Q6. A voter whose folder was removed while it ran may have forgotten votes. It is retired too,
+//!   as soon as the others have a leader. Test: `a_voter_without_its_folder_is_replaced`.
+//! - Q7. A leader that never had what this voter has committed was elected by voters that were
+//!   restored from older copies. They continue without that history, so this voter is retired too.
+//!   Test: `a_voter_with_an_abandoned_history_is_replaced`.
 //!
 //! `voter_config` limits the time of requests to other nodes, and `timing` lets these limits back
 //! off. The caller limits the time of requests to the register.
@@ -60,8 +60,8 @@ const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
 const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// Pause before the voter is reopened after an error.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
-/// Pause before a voter whose folder is gone is retired. If the whole directory of the log is gone, the server ends
-/// meanwhile.
+/// Pause before a voter whose folder is gone is retired. If the whole directory of the log is gone,
+/// the server ends meanwhile.
 const LOST_PAUSE: Duration = Duration::from_secs(3);
 /// Number of read errors in a row after which the voter is retired.
 const READ_FAILURES_MAX: u32 = 10;
@@ -142,8 +142,8 @@ impl QuorumStore {
             && electors.eq(nodes)
     }
 
-    /// The content of the register, as far as this node knows. It may be outdated. `None` if the register is empty,
-    /// or this node's voter is not open.
+    /// The content of the register, as far as this node knows. It may be outdated. `None` if the
+    /// register is empty, or this node's voter is not open.
     #[must_use]
     pub fn heard(&self) -> Option<Register> {
         let held = self.shared.voter.borrow().as_ref()?.machine.held();
@@ -235,8 +235,8 @@ impl Shared {
         self.measured_config().request_max()
     }
 
-    /// Sends a request to the leader of the voters, until it is answered or the caller drops the future. Fails if
-    /// this node is shutting down, or still knows no voters after `VOTELESS_MAX`.
+    /// Sends a request to the leader of the voters, until it is answered or the caller drops the
+    /// future. Fails if this node is shutting down, or still knows no voters after `VOTELESS_MAX`.
     async fn ask(&self, question: &Question) -> Result<Answer, StoreError> {
         let mut opened = self.voter.subscribe();
         let (mut has_waited, asked) = (false, Instant::now());
@@ -373,8 +373,8 @@ impl Shared {
         }
     }
 
-    /// Whether the folder of the voter is gone. If so, waits until the others can accept a new voter. A single node has no
-    /// others, and no votes to forget.
+    /// Whether the folder of the voter is gone. If so, waits until the others can accept a new
+    /// voter. A single node has no others, and no votes to forget.
     async fn is_lost(&self, voter: &Voter) -> bool {
         if voter.machine.has_folder().await || self.voter_config.nodes.len() == 1 {
             return false;
@@ -488,8 +488,8 @@ impl Shared {
         let voters = Voters(Arc::clone(&self.exchange));
         let raft =
             Raft::new(voter_id, Arc::new(config), voters, log.clone(), machine.clone()).await;
-        // This fails, for example, if power failed during the installation of a snapshot, after the log entries
-        // before it were purged.
+        // This fails, for example, if power failed during the installation of a snapshot, after the
+        // log entries before it were purged.
         let raft = raft.map_err(|_| OpenFailure::Unreadable)?;
         Ok((Voter { raft, machine, voter_id, is_abandoned: Arc::default() }, log))
     }

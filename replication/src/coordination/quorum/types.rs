@@ -13,8 +13,8 @@ use openraft::raft::{
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// Types of the replicated register. Each voter has an id (see `voter_config`), and belongs to a
-    /// node.
+    /// Types of the replicated register. Each voter has an id (see `voter_config`), and belongs to
+    /// a node.
     pub(super) Types:
         D = Held,
         R = bool,
@@ -23,8 +23,8 @@ openraft::declare_raft_types!(
         SnapshotData = Cursor<Vec<u8>>
 );
 
-/// The content of the register with its version. The text is empty before the first change. As a change, it replaces the
-/// register if that still has this version. The response is whether it had.
+/// The content of the register with its version. The text is empty before the first change. As a
+/// change, it replaces the register if that still has this version. The response is whether it had.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Held {
     pub(super) version: u64,
@@ -64,8 +64,8 @@ pub(super) enum Answer {
     Changed(bool),
     /// This voter has votes of another lineage, so it cannot vote here.
     Strange,
-    /// The node does not have this voter, does not lead the voters, or is not sure that it does. It also refuses a
-    /// voter of a node that may not vote. Try again.
+    /// The node does not have this voter, does not lead the voters, or is not sure that it does. It
+    /// also refuses a voter of a node that may not vote. Try again.
     NotNow,
     /// Like [`Answer::NotNow`], in response to a read: the node follows another leader. Older
     /// versions send [`Answer::NotNow`].

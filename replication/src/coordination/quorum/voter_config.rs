@@ -1,8 +1,8 @@
 //! The nodes that store the register, and the time limits between them.
 //!
-//! Each heartbeat must be answered before the next one. So the limits leave time for slow disks, and grow with the round
-//! trip. Tests: `distant_nodes_elect_a_leader` in `tests/weather.rs`, `d18_nodes_on_slow_disks_elect_a_leader` in the
-//! tests of the command line.
+//! Each heartbeat must be answered before the next one. So the limits leave time for slow disks,
+//! and grow with the round trip. Tests: `distant_nodes_elect_a_leader` in `tests/weather.rs`,
+//! `d18_nodes_on_slow_disks_elect_a_leader` in the tests of the command line.
 //!
 //! # Identity
 //!
@@ -40,8 +40,9 @@ use crate::protocol::{Members, NodeId};
 
 /// Minimum time limit of a request. It is four round trips if those take longer.
 const REQUEST_MIN: Duration = Duration::from_millis(500);
-/// Minimum interval of the heartbeats. It is two round trips if those take longer. A vote, which must be durable, may take
-/// twice this time. Longer intervals delay the next leader if the failed node led both the log and the voters.
+/// Minimum interval of the heartbeats. It is two round trips if those take longer. A vote, which
+/// must be durable, may take twice this time. Longer intervals delay the next leader if the failed
+/// node led both the log and the voters.
 pub(super) const HEARTBEAT_MIN: Duration = Duration::from_millis(150);
 /// Minimum time limit for a handover to another voter. It is 25 round trips if those take longer.
 const HANDOVER_MIN: Duration = Duration::from_secs(2);

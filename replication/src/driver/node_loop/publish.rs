@@ -41,7 +41,8 @@ impl NodeLoop {
         self.status_due_ms = 0;
     }
 
-    /// Publishes how far the log is durable and committed, for which appends wait. The status follows if it is due.
+    /// Publishes how far the log is durable and committed, for which appends wait. The status
+    /// follows if it is due.
     pub(super) fn publish(&mut self, now_ms: u64) {
         let is_due = now_ms >= self.status_due_ms;
         self.is_status_late = !is_due;
@@ -73,7 +74,8 @@ impl NodeLoop {
         self.storage.replica().retain_dead_from(self.node.first_lsn_of_leader());
     }
 
-    /// Notes which records the followers and the backup still need, and which configured nodes do not count.
+    /// Notes which records the followers and the backup still need, and which configured nodes do
+    /// not count.
     fn note_followers(&mut self) {
         self.retain(self.retain_for_followers_bytes);
         let replica = self.storage.replica();

@@ -2,16 +2,16 @@
 //!
 //! # Pauses
 //!
-//! Delays refusals of a leader's stream while this node's log cannot take the records, for example because its disk
-//! is full.
+//! Delays refusals of a leader's stream while this node's log cannot take the records, for example
+//! because its disk is full.
 //!
-//! The leader sends the same data again as soon as it learns of the refusal. Until then it sends nothing more than
-//! its window.
+//! The leader sends the same data again as soon as it learns of the refusal. Until then it sends
+//! nothing more than its window.
 //!
-//! - R1. The first refusal is never delayed: the leader then learns which records this node has stored. Test:
-//!   `a_refusal_waits_for_room`.
-//! - R2. Later ones wait until there is room. If the log refuses records although there seems to be room, they also
-//!   wait for a time that doubles up to [`PAUSE_MS_MAX`]. Test: `the_pause_grows`.
+//! - R1. The first refusal is never delayed: the leader then learns which records this node has
+//!   stored. Test: `a_refusal_waits_for_room`.
+//! - R2. Later ones wait until there is room. If the log refuses records although there seems to be
+//!   room, they also wait for a time that doubles up to [`PAUSE_MS_MAX`]. Test: `the_pause_grows`.
 //!
 //! Times are milliseconds of the loop's clock.
 
@@ -100,7 +100,8 @@ pub(super) struct RefusalPause {
 }
 
 impl RefusalPause {
-    /// Takes a refusal, to return it from [`RefusalPause::poll`] when it is due. A waiting one is outdated.
+    /// Takes a refusal, to return it from [`RefusalPause::poll`] when it is due. A waiting one is
+    /// outdated.
     pub(super) fn handle_refusal(&mut self, now_ms: u64, durable: LogPosition, refusal: Refusal) {
         let has_progress = self.durable.replace(durable) != Some(durable);
         self.refusals = if has_progress { 0 } else { self.refusals.saturating_add(1) };

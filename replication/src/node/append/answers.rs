@@ -1,13 +1,15 @@
 //! Answers appends when they have reached their ack level.
 //!
-//! One task waits for all appends of the callers in its runtime. The thread of the node wakes only this task: to wake one for
-//! each append would cost more than the append.
+//! One task waits for all appends of the callers in its runtime. The thread of the node wakes only
+//! this task: to wake one for each append would cost more than the append.
 //!
 //! Invariants
-//!  L1. An answer is based only on the progress of the epoch in which the records were appended. If that epoch has ended, the
-//!      outcome is unknown.                                test `no_promise_is_broken` in tests/cluster.rs
+//!  L1. An answer is based only on the progress of the epoch in which the records were appended. If
+//!      that epoch has ended, the outcome is unknown.
+//!      test `no_promise_is_broken` in tests/cluster.rs
 //!
-//! Bounds: `Log::room` for bytes that are not durable. Abandoned appends are forgotten before a queue grows.
+//! Bounds: `Log::room` for bytes that are not durable. Abandoned appends are forgotten before a
+//! queue grows.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -35,8 +37,8 @@ const LEVELS: usize = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct Answers {
     queue: UnboundedSender<Placed>,
-    /// The task runs beside the loop of the node, which then learns of new records at once. From another thread, the task
-    /// tells it of all new ones together.
+    /// The task runs beside the loop of the node, which then learns of new records at once. From
+    /// another thread, the task tells it of all new ones together.
     is_near: bool,
 }
 
@@ -57,10 +59,11 @@ pub(crate) struct Placed {
     /// What the write holds of `Log::room`.
     pub(in crate::node) permits: u32,
     pub(in crate::node) written: Written,
-    /// For an append to streams: the places of its parts, or why it was refused. Then the LSNs are those of the records on
-    /// which the refusal rests.
+    /// For an append to streams: the places of its parts, or why it was refused. Then the LSNs are
+    /// those of the records on which the refusal rests.
     pub(in crate::node) streams: Option<Result<Vec<StreamPlace>, StreamError>>,
-    /// If nothing is written: fails when the log has refused records since, because then the answer may rest on those.
+    /// If nothing is written: fails when the log has refused records since, because then the answer
+    /// may rest on those.
     pub(in crate::node) unless_refused: Option<OrderedAppender>,
     /// `None` when the caller has its answer.
     pub(crate) answer: Option<oneshot::Sender<Response>>,
@@ -150,7 +153,8 @@ pub(in crate::node) async fn answer(
             changed = progress.changed(), if is_waiting => changed.is_ok(),
         };
         if !is_alive {
-            // The loop of the node has ended: its log takes nothing more, but still knows what became of these.
+            // The loop of the node has ended: its log takes nothing more, but still knows what
+            // became of these.
             for Placed { write, answer, .. } in writing {
                 let Some(((ticket, _), answer)) = write.zip(answer) else { continue };
                 if let (Err(error), Some(now)) = (ticket.await, log.upgrade()) {
@@ -237,8 +241,8 @@ fn answer_if_there(log: &Log, one: &mut Placed, progress: &AckProgress) -> bool 
 }
 
 impl Log {
-    /// Waits until the records have reached their ack level, or are durable here while the leader runs degraded. Fails if
-    /// the epoch ends first.
+    /// Waits until the records have reached their ack level, or are durable here while the leader
+    /// runs degraded. Fails if the epoch ends first.
     pub(in crate::node) async fn wait_for_level(&self, taken: &Written) -> Response {
         let mut progress = self.handle.ack_progress();
         loop {

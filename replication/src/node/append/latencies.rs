@@ -36,7 +36,8 @@ impl Latencies {
         *count = count.saturating_add(1);
     }
 
-    /// The time in milliseconds that half of the appends did not exceed, and 99 of 100. `None` without appends.
+    /// The time in milliseconds that half of the appends did not exceed, and 99 of 100. `None`
+    /// without appends.
     pub(in crate::node) fn quantiles(&self) -> Option<(f64, f64)> {
         let mut counts = self.0.lock();
         rotate(&mut counts, Instant::now());

@@ -1,20 +1,22 @@
 //! Appends: records of the log and of streams get their place here, whichever way they came.
 //!
-//! `producers` tells new records from duplicates (`numbering`), and has the first answers (`table`). `numbered` keeps both.
-//! `answers` waits for the ack level.
+//! `producers` tells new records from duplicates (`numbering`), and has the first answers
+//! (`table`). `numbered` keeps both. `answers` waits for the ack level.
 //!
 //! Invariants
-//!  N1. One lock covers the check of an append, its LSNs, and its entry in the table, so two callers cannot both append it (test
-//!      `a_retry_gets_the_original_lsn` in tests/producers.rs).
-//!  N2. After the log has refused records, no numbered append gets LSNs before the result of all pending ones is known. All of them
-//!      use clones of one ordered handle of the log, which is replaced when all are settled (test
-//!      `a_full_disk_stores_no_refused_records` of the server).
-//!  N3. An accepted append stays in the table also if the epoch has ended meanwhile. A retry finds it until the next epoch has its
-//!      own table.
-//!  N4. One number of a producer stands for a whole append to streams. It is looked up before any condition, so a retry gets the
-//!      first answer (test `a_retry_gets_the_first_answer` in tests/streams.rs).
-//!  N5. A refusal, or the answer to a repeated append to streams, is given when what it rests on is committed. If the log has refused
-//!      records meanwhile, the client has to ask again (test `a_retry_is_not_answered_for_refused_records`).
+//!  N1. One lock covers the check of an append, its LSNs, and its entry in the table, so two
+//!      callers cannot both append it (test `a_retry_gets_the_original_lsn` in tests/producers.rs).
+//!  N2. After the log has refused records, no numbered append gets LSNs before the result of all
+//!      pending ones is known. All of them use clones of one ordered handle of the log, which is
+//!      replaced when all are settled (test `a_full_disk_stores_no_refused_records` of the server).
+//!  N3. An accepted append stays in the table also if the epoch has ended meanwhile. A retry finds
+//!      it until the next epoch has its own table.
+//!  N4. One number of a producer stands for a whole append to streams. It is looked up before any
+//!      condition, so a retry gets the first answer (test `a_retry_gets_the_first_answer` in
+//!      tests/streams.rs).
+//!  N5. A refusal, or the answer to a repeated append to streams, is given when what it rests on is
+//!      committed. If the log has refused records meanwhile, the client has to ask again (test
+//!      `a_retry_is_not_answered_for_refused_records`).
 //!
 //! Bounds: `Log::room` for bytes that are not durable.
 
@@ -55,8 +57,9 @@ pub(crate) struct Append<'a> {
     pub(crate) bytes: usize,
 }
 
-/// The LSNs of an append, and for streams the places of its parts, or why one refuses. Without a ticket, the log has it, or a stream
-/// refuses it, which is final when these records are committed. `None` if the log has no room at the moment.
+/// The LSNs of an append, and for streams the places of its parts, or why one refuses. Without a
+/// ticket, the log has it, or a stream refuses it, which is final when these records are committed.
+/// `None` if the log has no room at the moment.
 type Submitted = Option<(LsnRange, Option<Ticket>, Option<Result<Vec<StreamPlace>, StreamError>>)>;
 
 impl Log {
@@ -73,8 +76,8 @@ impl Log {
         }
     }
 
-    /// Gives an append its place in the log. `lane` refuses it if an earlier append of the same lane was refused. Returns its
-    /// answer, and whether a stream refuses it.
+    /// Gives an append its place in the log. `lane` refuses it if an earlier append of the same
+    /// lane was refused. Returns its answer, and whether a stream refuses it.
     pub(crate) async fn submit(
         self: &Arc<Self>,
         answers: &Answers,
@@ -116,7 +119,8 @@ impl Log {
         Ok((answer, is_refused))
     }
 
-    /// Appends records unless they are duplicates. Waits for room, and until the table of a new leader is complete.
+    /// Appends records unless they are duplicates. Waits for room, and until the table of a new
+    /// leader is complete.
     pub(crate) async fn place(
         self: &Arc<Self>,
         lane: &OrderedAppender,
@@ -280,8 +284,8 @@ impl Log {
         }))
     }
 
-    /// Checks a refusal that depends on the content of the log: another node may lead with a different log. Without
-    /// a quorum, or below `quorum`, the content of this log decides.
+    /// Checks a refusal that depends on the content of the log: another node may lead with a
+    /// different log. Without a quorum, or below `quorum`, the content of this log decides.
     async fn confirm_refusal(&self, epoch: Epoch, ack: Ack, failure: Failure) -> Failure {
         let is_of_the_log = matches!(
             failure.reason,
@@ -291,7 +295,8 @@ impl Log {
             return failure;
         }
         if self.handle.ack_progress().borrow().degraded {
-            // Other nodes may have the missing records, so this one cannot say which number comes next.
+            // Other nodes may have the missing records, so this one cannot say which number comes
+            // next.
             let is_gap = matches!(failure.reason, Reason::Gap(_));
             let reason = if is_gap { Reason::UnknownProducer } else { failure.reason };
             return Failure { reason, ..failure };

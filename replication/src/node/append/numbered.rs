@@ -1,7 +1,7 @@
 //! The numbers of producers: what a leader remembers to store numbered appends once.
 //!
-//! Owns [`LogEnd`], the state that a leader checks and changes while it appends at the end of the log, and the
-//! answer to `NextSequence`. `tables` supplies the table, and `append` uses it.
+//! Owns [`LogEnd`], the state that a leader checks and changes while it appends at the end of the
+//! log, and the answer to `NextSequence`. `tables` supplies the table, and `append` uses it.
 //!
 //! Bounds: an append waits [`WAIT_MAX`] at most, then the client must retry.
 
@@ -133,14 +133,15 @@ impl Log {
             None => Ok(0),
         }?;
         if ack >= Ack::Quorum {
-            // Another node may lead and have later records of this producer. New records would be taken for
-            // duplicates of those.
+            // Another node may lead and have later records of this producer. New records would be
+            // taken for duplicates of those.
             self.confirm().await?;
         }
         if self.led() == Some(epoch) { Ok(next) } else { Err(self.not_leading()) }
     }
 
-    /// The table may have forgotten this producer, which must not start again at 0. So the whole log is searched.
+    /// The table may have forgotten this producer, which must not start again at 0. So the whole
+    /// log is searched.
     async fn search(self: &Arc<Self>, producer_id: u128) -> Result<u64, Failure> {
         // One search at a time. It continues if the client disconnects.
         let turn = Arc::clone(&self.look_backs).acquire_owned().await;

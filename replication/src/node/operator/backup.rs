@@ -1,16 +1,21 @@
 //! Copies the log to a backup all the time.
 //!
-//! The leader copies, and the others read the manifest, so that each node knows how old the backup is, and what it still needs from
-//! the log. A node that takes over the lead continues where the last one stopped.
+//! The leader copies, and the others read the manifest, so that each node knows how old the backup
+//! is, and what it still needs from the log. A node that takes over the lead continues where the
+//! last one stopped.
 //!
 //! Invariants
-//!  K1. Retention waits for the backup, also after a restart, as long as that costs at most `retain_for_followers_bytes`.
-//!                                                            test `retention_waits_for_the_backup` in tests/backup_server.rs
+//!  K1. Retention waits for the backup, also after a restart, as long as that costs at most
+//!      `retain_for_followers_bytes`.
+//!                                                            test `retention_waits_for_the_backup`
+//!                                                            in tests/backup_server.rs
 //!  K2. No append waits for the store.                        same test
-//!  K3. A backup that is gone is reported, and not begun again, whichever node leads: each keeps the addresses that had one, and
-//!      tells the others.              test `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs
+//!  K3. A backup that is gone is reported, and not begun again, whichever node leads: each keeps
+//!      the addresses that had one, and tells the others.
+//!      test `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs
 //!
-//! Threads: one of its own with a low priority, which may wait for the disk and the store. It ends with the server.
+//! Threads: one of its own with a low priority, which may wait for the disk and the store. It ends
+//! with the server.
 
 use std::sync::{Arc, Weak};
 use std::thread::sleep;
@@ -31,7 +36,8 @@ use crate::node::Log;
 const LOOK_PAUSES: u32 = 5;
 /// Longest interval between two looks at the state of the server.
 const STEP_MAX: Duration = Duration::from_millis(100);
-/// A request to the store is repeated for this long. Then the error is reported, and the next copy tries again.
+/// A request to the store is repeated for this long. Then the error is reported, and the next copy
+/// tries again.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The nice value of the thread: other work comes first.
 const NICE: i32 = 10;

@@ -1,9 +1,10 @@
 //! Adds or removes a voting member at an operator's request.
 //!
-//! Owns the request to the node, repeated until the change is done, and its immediate refusal. `protocol`
-//! decides when and how the members may change.
+//! Owns the request to the node, repeated until the change is done, and its immediate refusal.
+//! `protocol` decides when and how the members may change.
 //!
-//! Bounds: a request ends after [`ANSWER_MAX`]. The operator may repeat it: a new node needs all records first.
+//! Bounds: a request ends after [`ANSWER_MAX`]. The operator may repeat it: a new node needs all
+//! records first.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};

@@ -1,7 +1,7 @@
 //! The request `promote`.
 //!
-//! Owns the request to the node, and the warning about records that may be lost. The protocol decides whether the node leads: it needs a vote quorum, so that no committed
-//! record is lost.
+//! Owns the request to the node, and the warning about records that may be lost. The protocol
+//! decides whether the node leads: it needs a vote quorum, so that no committed record is lost.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! The status of a server.
 //!
-//! Owns the content of the status, and the decision whether the server is ready, that is, does what its role
-//! promises. `status` defines the names.
+//! Owns the content of the status, and the decision whether the server is ready, that is, does what
+//! its role promises. `status` defines the names.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -282,7 +282,8 @@ impl Log {
         }
     }
 
-    /// Whether requests to streams have to wait, after a start. If the list cannot be read, the log itself still works.
+    /// Whether requests to streams have to wait, after a start. If the list cannot be read, the log
+    /// itself still works.
     fn reads_streams(&self) -> bool {
         self.has_streams() && self.streams.get().is_none() && self.end.lock().stuck.is_none()
     }
@@ -350,8 +351,9 @@ impl Log {
             && seen.connected.is_empty()
     }
 
-    /// How long appends would wait if this leader failed now: the time until followers miss it, and one change of the
-    /// register. `None` if this node does not lead, if failover is not automatic, or if too few nodes would be left.
+    /// How long appends would wait if this leader failed now: the time until followers miss it, and
+    /// one change of the register. `None` if this node does not lead, if failover is not automatic,
+    /// or if too few nodes would be left.
     fn failover_ms(&self, seen: &NodeStatus) -> Option<u64> {
         let register_ms = seen.register_ms.filter(|_| seen.role == RoleKind::Leader)?;
         // A new member gets its vote in the register some seconds after it counts in the log.
@@ -396,7 +398,8 @@ fn not_connected_yet(nodes: &[NodeId]) -> String {
     format!("there is no connection to {nodes} yet. If this lasts, check the servers and `peer`")
 }
 
-/// Why no client or node accepts a new connection, if the certificate of this node is not valid today.
+/// Why no client or node accepts a new connection, if the certificate of this node is not valid
+/// today.
 fn refused_certificate(certificates: &[CertificateStatus]) -> Option<String> {
     let own = certificates.iter().find(|one| one.is_own() && !one.is_valid());
     own.and_then(CertificateStatus::warning)

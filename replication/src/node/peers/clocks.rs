@@ -1,17 +1,23 @@
 //! The clocks of the nodes, and the date of records.
 //!
-//! Each node tells its wall clock to the others when they connect, and every [`TELL_INTERVAL`]. Records are dated by the
-//! system's clock, unless it differs from most clocks by more than [`DIFFERENCE_MAX_MS`]. Then the others' time counts. If
-//! one half of the clocks differs from the other half, the half counts that is nearer to the time on which all nodes last
-//! agreed, or to the newest record.
+//! Each node tells its wall clock to the others when they connect, and every [`TELL_INTERVAL`].
+//! Records are dated by the system's clock, unless it differs from most clocks by more than
+//! [`DIFFERENCE_MAX_MS`]. Then the others' time counts. If one half of the clocks differs from the
+//! other half, the half counts that is nearer to the time on which all nodes last agreed, or to the
+//! newest record.
 //!
 //! Invariants
-//!  K1. A clock that differs from most clocks dates no records.             test `most_clocks_date_records`
-//!  K2. If all clocks agree, they count, whatever they did before.          test `clocks_that_jump_together_count`
-//!  K3. The clock of a single node counts [`JUMP_MS`] after a jump, so that a short jump dates no records.
-//!                                                                          test `a_short_jump_dates_no_records`
+//!  K1. A clock that differs from most clocks dates no records.
+//!      test `most_clocks_date_records`
+//!  K2. If all clocks agree, they count, whatever they did before.
+//!      test `clocks_that_jump_together_count`
+//!  K3. The clock of a single node counts [`JUMP_MS`] after a jump, so that a short jump dates no
+//!      records.
+//!                                                                          test
+//!                                                                          `a_short_jump_dates_no_records`
 //!
-//! Units: milliseconds. A clock is stored as its distance from the running clock of this node, which never jumps.
+//! Units: milliseconds. A clock is stored as its distance from the running clock of this node,
+//! which never jumps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,12 +2,12 @@
 //!
 //! Each pair of nodes has one connection, which the node with the lower number opens and reopens.
 //!
-//! A node that was not called for [`UNCALLED_MAX`] calls itself. The other node may not know it, or not know
-//! its new address. So a new or moved node needs the addresses of the others, but they do not need its own
-//! (test `members_are_added_and_removed` in tests/quorum.rs).
+//! A node that was not called for [`UNCALLED_MAX`] calls itself. The other node may not know it, or
+//! not know its new address. So a new or moved node needs the addresses of the others, but they do
+//! not need its own (test `members_are_added_and_removed` in tests/quorum.rs).
 //!
-//! The caller replaces a connection before its maximum age. Otherwise the gap could look like the loss of a
-//! leader (test `s3_a_connection_is_replaced_before_it_ends` in tests/callers.rs).
+//! The caller replaces a connection before its maximum age. Otherwise the gap could look like the
+//! loss of a leader (test `s3_a_connection_is_replaced_before_it_ends` in tests/callers.rs).
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -21,13 +21,14 @@ use crate::transport::{PeerConnection, TransportError};
 /// Pause between two calls to a peer: the first, and the longest.
 pub(in crate::node) const RETRY_MIN: Duration = Duration::from_millis(50);
 const RETRY_MAX: Duration = Duration::from_secs(1);
-/// A node that was not called for this time, or six round trips, calls itself. It is longer than the other node's
-/// pause between two calls.
+/// A node that was not called for this time, or six round trips, calls itself. It is longer than
+/// the other node's pause between two calls.
 const UNCALLED_MAX: Duration = Duration::from_secs(2);
 /// Failed calls in a row before an event reports the peer.
 const FAILED_CALLS_REPORTED: u32 = 3;
 
-/// The maximum age of one connection: up to a quarter less than `longest`, so that not all end at once.
+/// The maximum age of one connection: up to a quarter less than `longest`, so that not all end at
+/// once.
 pub(crate) fn lifetime(longest: Duration) -> Duration {
     let part = u32::try_from(RandomState::new().hash_one(0) % 256).expect("below 256");
     longest - longest / 1024 * part
@@ -104,8 +105,8 @@ async fn call(site: &Site, peer: NodeId) -> Option<Result<PeerConnection, Transp
     }
 }
 
-/// Serves a connection and its replacements until one ends early. Returns whether this node had accepted the last
-/// one.
+/// Serves a connection and its replacements until one ends early. Returns whether this node had
+/// accepted the last one.
 async fn serve_and_replace(site: &Arc<Site>, connection: PeerConnection) -> bool {
     let peer = connection.peer();
     let serve = |connection| {

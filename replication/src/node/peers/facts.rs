@@ -1,7 +1,7 @@
 //! What nodes tell each other about themselves when they connect.
 //!
-//! Owns the names and values in [`Message::About`](crate::protocol::message::Message::About), and the search for
-//! settings that differ although they must be the same on all nodes.
+//! Owns the names and values in [`Message::About`](crate::protocol::message::Message::About), and
+//! the search for settings that differ although they must be the same on all nodes.
 
 use crate::node::config::{Coordination, ServerConfig};
 use crate::node::opening::in_ms;
@@ -9,7 +9,8 @@ use crate::node::opening::in_ms;
 /// Names and values.
 pub(in crate::node) type Facts = Vec<(String, String)>;
 
-/// The directory of the log, 0 before there is one, and the start of the process: hexadecimal numbers.
+/// The directory of the log, 0 before there is one, and the start of the process: hexadecimal
+/// numbers.
 const DIRECTORY: &str = "directory";
 const PROCESS: &str = "process";
 /// An address at which the log has had a backup, as a digest. Any number of them.
@@ -32,8 +33,8 @@ pub(in crate::node) struct Difference {
     pub(in crate::node) theirs: String,
 }
 
-/// The settings that must be the same on all nodes. With other limits, a leader refuses records that another one
-/// accepts.
+/// The settings that must be the same on all nodes. With other limits, a leader refuses records
+/// that another one accepts.
 pub(in crate::node) fn settings_of(config: &ServerConfig) -> Facts {
     let engine = &config.engine;
     let coordination = match config.coordination {

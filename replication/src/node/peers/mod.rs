@@ -1,12 +1,14 @@
 //! The connected nodes. `calling` opens and accepts the connections.
 //!
-//! Owns the numbers of connections, and the address that each node reports. Messages go to the current receiver: the
-//! event loop, or before there is a log, the bootstrap. A node with another log cannot replace a connection (test
-//! `s3_a_node_of_another_cluster_is_refused` in tests/callers.rs).
+//! Owns the numbers of connections, and the address that each node reports. Messages go to the
+//! current receiver: the event loop, or before there is a log, the bootstrap. A node with another
+//! log cannot replace a connection (test `s3_a_node_of_another_cluster_is_refused` in
+//! tests/callers.rs).
 //!
-//! Two servers may have the same number, because a configuration or a whole machine was copied. While one of them is
-//! connected, the other one is refused, unless only that one has the directory that counts (tests
-//! `a_second_server_with_a_number_is_refused` and `a_copied_server_is_refused` in tests/callers.rs).
+//! Two servers may have the same number, because a configuration or a whole machine was copied.
+//! While one of them is connected, the other one is refused, unless only that one has the directory
+//! that counts (tests `a_second_server_with_a_number_is_refused` and `a_copied_server_is_refused`
+//! in tests/callers.rs).
 //!
 //! Bounds: one connection for each peer, which a newer one replaces; [`MEMBERS_MAX`] nodes.
 
@@ -145,7 +147,8 @@ impl Peers {
         })
     }
 
-    /// Changes the receiver, and the ids of the log and its directory. All connections close and open again.
+    /// Changes the receiver, and the ids of the log and its directory. All connections close and
+    /// open again.
     pub(super) fn set_handler(&self, handler: PeerHandler, ids: Option<(u128, u128)>) {
         let mut state = self.state.lock();
         state.handler = handler;
@@ -177,7 +180,8 @@ impl Peers {
         self.state.lock().addresses.get(&node).cloned()
     }
 
-    /// When the certificates of the connected nodes are valid, as they were at the time of the connection.
+    /// When the certificates of the connected nodes are valid, as they were at the time of the
+    /// connection.
     pub(super) fn certificates(&self) -> Vec<CertificateStatus> {
         let state = self.state.lock();
         let open = state.connections.values().map(|connected| &connected.connection);
@@ -214,7 +218,8 @@ impl Peers {
         nodes.filter(|node| state.versions.get(node).is_none_or(|own| *own < version)).collect()
     }
 
-    /// A connected node with an older version than this. The version of a witness does not matter: it has no log.
+    /// A connected node with an older version than this. The version of a witness does not matter:
+    /// it has no log.
     pub(super) fn older_than(&self, version: u8) -> Option<NodeId> {
         let state = self.state.lock();
         let is_older = |(node, one): &(&NodeId, &Connected)| {
@@ -223,7 +228,8 @@ impl Peers {
         state.connections.iter().find(is_older).map(|(node, _)| *node)
     }
 
-    /// The log needs this version: closes the connections to older nodes, and refuses them from now on.
+    /// The log needs this version: closes the connections to older nodes, and refuses them from now
+    /// on.
     pub(super) fn require(&self, version: u8) {
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.version_min, version) < version {
@@ -237,8 +243,8 @@ impl Peers {
         self.state.lock().taken_by.clone()
     }
 
-    /// The receiver for messages of this peer. A witness takes part in the register only. Nodes that are not
-    /// configured here are refused before the cluster is formed.
+    /// The receiver for messages of this peer. A witness takes part in the register only. Nodes
+    /// that are not configured here are refused before the cluster is formed.
     fn handler_for(&self, peer: NodeId, state: &PeersState) -> PeerHandler {
         match &state.handler {
             PeerHandler::Node(_, Some(control)) if self.witness == Some(peer) => {
@@ -256,8 +262,8 @@ impl Peers {
         }
     }
 
-    /// Exchanges `Here` with the peer. Returns the receiver of its messages and the number of the connection;
-    /// `None` if the peer is refused.
+    /// Exchanges `Here` with the peer. Returns the receiver of its messages and the number of the
+    /// connection; `None` if the peer is refused.
     async fn admit(&self, connection: &PeerConnection) -> Option<(PeerHandler, u64)> {
         let peer = connection.peer();
         self.introduce(connection);
@@ -302,8 +308,8 @@ impl Peers {
         if !address.is_empty() {
             state.addresses.insert(peer, address);
         }
-        // Both nodes may have called at once. The receiver must see the connections in the order of their
-        // numbers.
+        // Both nodes may have called at once. The receiver must see the connections in the order of
+        // their numbers.
         state.number += 1;
         handler.connected(connection, state.number);
         let connected = Connected { connection: connection.clone(), identity };
@@ -335,8 +341,8 @@ impl Peers {
         connection.send(Clocks::message());
     }
 
-    /// Waits while another server holds the peer's number, but no longer than the connection of a dead process lasts.
-    /// Returns whether that server still sends.
+    /// Waits while another server holds the peer's number, but no longer than the connection of a
+    /// dead process lasts. Returns whether that server still sends.
     async fn wait_for_dead(&self, peer: NodeId, identity: Option<Identity>) -> bool {
         let Some(identity) = identity else { return false };
         let holder = |is_rival| {
@@ -444,8 +450,8 @@ impl PeersState {
         self.backups.extend(marks.take(BACKUPS_MAX.saturating_sub(self.backups.len())));
     }
 
-    /// The connection that another server with this number keeps. Only one of both may have the directory that counts.
-    /// Otherwise the connected one keeps it if it still sends (`is_rival`).
+    /// The connection that another server with this number keeps. Only one of both may have the
+    /// directory that counts. Otherwise the connected one keeps it if it still sends (`is_rival`).
     fn holder_of(
         &self,
         peer: NodeId,

@@ -1,8 +1,9 @@
 //! Answers questions about streams.
 //!
-//! A follower may lack a stream or a record that the leader has, so only the leader refuses: others direct the client there.
+//! A follower may lack a stream or a record that the leader has, so only the leader refuses: others
+//! direct the client there.
 //!
-//! Invariant L1. Answers rest on committed records only.                                                     see `settled`
+//! Invariant L1. Answers rest on committed records only. see `settled`
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,7 +147,8 @@ impl Log {
         Ok(has_appended)
     }
 
-    /// How far this leader has committed, with all records that any node has acknowledged at `quorum` so far.
+    /// How far this leader has committed, with all records that any node has acknowledged at
+    /// `quorum` so far.
     async fn committed(
         self: &Arc<Self>,
         uses: &[(String, StreamUse)],
@@ -168,7 +170,8 @@ impl Log {
         Ok(Committed { node: self.site.config.node.get(), epoch: epoch.get(), lsn })
     }
 
-    /// The streams of this leader. A new one knows all of them only when its table goes to the end of the log.
+    /// The streams of this leader. A new one knows all of them only when its table goes to the end
+    /// of the log.
     pub(in crate::node) async fn led_streams(&self) -> Result<(Epoch, &ReplicaStreams), Failure> {
         let epoch = self.led().ok_or_else(|| self.not_leading())?;
         let ready = || match self.led() == Some(epoch) {
@@ -178,7 +181,8 @@ impl Log {
         Ok((epoch, self.wait_until(ready).await?))
     }
 
-    /// What the leader knows about its streams, when all of that is committed. `None` if the log has none.
+    /// What the leader knows about its streams, when all of that is committed. `None` if the log
+    /// has none.
     pub(crate) async fn settled<T: Send + 'static>(
         self: &Arc<Self>,
         look: impl FnOnce(&ReplicaStreams) -> (T, Lsn) + Send + 'static,

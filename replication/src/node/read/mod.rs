@@ -1,12 +1,15 @@
 //! Reads records of the log and of streams, and says which of them a reader may see on this node.
 //!
 //! Invariants
-//!  R1. A read to the end contains all records that this node's leader calls committed, or is directed to the
-//!      leader (test `a_node_that_catches_up_does_not_end_a_read_early` in tests/reading.rs).
-//!  R2. Records before a damaged one can be read (test `records_before_the_damage_can_be_read` there).
-//!  R3. A reader waits only on a node that can get new records (test `a_tail_leaves_a_partitioned_node` there).
-//!  R4. A reader of records that the log has lost gets an error, and so does one that starts behind the end (test
-//!      `a_reader_of_lost_records_gets_an_error` there).
+//!  R1. A read to the end contains all records that this node's leader calls committed, or is
+//!      directed to the leader (test `a_node_that_catches_up_does_not_end_a_read_early` in
+//!      tests/reading.rs).
+//!  R2. Records before a damaged one can be read (test `records_before_the_damage_can_be_read`
+//!      there).
+//!  R3. A reader waits only on a node that can get new records (test
+//!      `a_tail_leaves_a_partitioned_node` there).
+//!  R4. A reader of records that the log has lost gets an error, and so does one that starts behind
+//!      the end (test `a_reader_of_lost_records_gets_an_error` there).
 
 pub(crate) mod look;
 pub(crate) mod prefix;
@@ -24,7 +27,8 @@ use crate::driver::node_status::AckProgress;
 use crate::wire::request::{Failure, Outcome, Reason, Visibility};
 use look::Stopped;
 
-/// A leader without a confirmed lease after this time, or three round trips, may have been replaced.
+/// A leader without a confirmed lease after this time, or three round trips, may have been
+/// replaced.
 const CONFIRM_MAX: Duration = Duration::from_secs(1);
 /// A restarted node learns of the leader within this time.
 const HEARD_MAX: Duration = Duration::from_secs(4);
@@ -32,8 +36,8 @@ const HEARD_MAX: Duration = Duration::from_secs(4);
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 /// Waiting reads check the state of the node at least this often.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// After this time without a leader, a waiting read is ended. It is longer than a client's pause between two
-/// retries.
+/// After this time without a leader, a waiting read is ended. It is longer than a client's pause
+/// between two retries.
 const UNLED_MAX: Duration = Duration::from_secs(3);
 
 /// What a reader does with a record.
@@ -228,8 +232,8 @@ impl Log {
         self.visible(Visibility::Committed)
     }
 
-    /// Waits until this leader knows that no other node led when this was called. Its committed records are then
-    /// complete.
+    /// Waits until this leader knows that no other node led when this was called. Its committed
+    /// records are then complete.
     pub(crate) async fn confirm(&self) -> Result<(), Failure> {
         let asked_ms = self.handle.now_ms();
         let mut progress = self.handle.ack_progress();
@@ -246,9 +250,9 @@ impl Log {
         }
     }
 
-    /// Waits until a follower has all records before `to` that its leader called committed, or until a new leader knows what
-    /// earlier ones had committed. Only then may a read end at the last record. Without a leader, the node sends
-    /// what it has.
+    /// Waits until a follower has all records before `to` that its leader called committed, or
+    /// until a new leader knows what earlier ones had committed. Only then may a read end at the
+    /// last record. Without a leader, the node sends what it has.
     pub(crate) async fn catch_up(&self, to: Option<Lsn>) -> Result<(), Failure> {
         let mut progress = self.handle.ack_progress();
         let heard =
@@ -260,7 +264,8 @@ impl Log {
         let lsn = told_lsn.map(|told_lsn| told_lsn.min(to.unwrap_or(Lsn::MAX)));
         let is_level = |progress: &AckProgress| match progress.led {
             Some(_) => progress.has_committed,
-            // A former leader has not received `commit_lsn` from another one. A new leader follows in a moment.
+            // A former leader has not received `commit_lsn` from another one. A new leader follows
+            // in a moment.
             None => lsn.is_some_and(|lsn| self.committed_lsn() >= lsn),
         };
         match timeout(CATCH_UP_MAX, progress.wait_for(is_level)).await {
@@ -271,7 +276,8 @@ impl Log {
         }
     }
 
-    /// Waits until everything below an LSN is visible, at most [`LOOK_INTERVAL`]. Returns whether it is.
+    /// Waits until everything below an LSN is visible, at most [`LOOK_INTERVAL`]. Returns whether
+    /// it is.
     pub(crate) async fn wait_for(&self, lsn: Lsn, visibility: Visibility) -> bool {
         let is_there = || self.visible(visibility) >= lsn;
         let mut progress = self.handle.ack_progress();
@@ -287,8 +293,9 @@ impl Log {
         is_there()
     }
 
-    /// Checks a reader that continues behind a record that was read before. The log may have lost that record with most
-    /// nodes, or may have been emptied and begun again. The reader would then miss the records that replaced it.
+    /// Checks a reader that continues behind a record that was read before. The log may have lost
+    /// that record with most nodes, or may have been emptied and begun again. The reader would then
+    /// miss the records that replaced it.
     pub(crate) async fn check_not_lost(
         &self,
         from: Option<Lsn>,
@@ -339,7 +346,8 @@ impl Supply {
         self.led_at = Instant::now();
     }
 
-    /// Records below the returned LSN are visible. `min_lsn`: the reader waits until everything below it is.
+    /// Records below the returned LSN are visible. `min_lsn`: the reader waits until everything
+    /// below it is.
     ///
     /// # Errors
     /// The node has had no supply for [`UNLED_MAX`], or stops.

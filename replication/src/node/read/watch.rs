@@ -1,9 +1,11 @@
 //! Wakes the readers of a stream when it has new records, or has ended.
 //!
-//! One task looks at each committed batch once, however many readers wait. So a reader costs nothing while others append.
+//! One task looks at each committed batch once, however many readers wait. So a reader costs
+//! nothing while others append.
 //!
 //! Invariant W1. No reader misses a record that was committed after it began to watch.
-//!                                          test `a_watch_is_woken_by_its_stream` in tests/node_streams.rs
+//!                                          test `a_watch_is_woken_by_its_stream` in
+//!                                          tests/node_streams.rs
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

@@ -1,4 +1,5 @@
-//! The table of a new leader contains all appends that the log accepted before. Its checkpoints let old segments go.
+//! The table of a new leader contains all appends that the log accepted before. Its checkpoints let
+//! old segments go.
 
 use cairnlog_engine::disk::sim::SimDisk;
 
@@ -28,7 +29,8 @@ async fn a_new_table_contains_pending_appends() {
     server.shutdown().await.expect("a clean shutdown");
 }
 
-/// Retention keeps what the oldest checkpoint needs. After the last append, that is only the newest segment.
+/// Retention keeps what the oldest checkpoint needs. After the last append, that is only the newest
+/// segment.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiet_log_needs_only_its_newest_segment() {
     let server = start_on(&SimDisk::new(1));

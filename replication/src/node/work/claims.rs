@@ -1,13 +1,19 @@
-//! Which workers have which records: a state machine of the leader, without I/O, clock and randomness.
+//! Which workers have which records: a state machine of the leader, without I/O, clock and
+//! randomness.
 //!
-//! Each consumer has queues of streams that may have work, one for each folder that its workers name. A queue only finds work
-//! sooner: the table of streams decides. Commits check positions, so what is forgotten here costs time, and no result.
+//! Each consumer has queues of streams that may have work, one for each folder that its workers
+//! name. A queue only finds work sooner: the table of streams decides. Commits check positions, so
+//! what is forgotten here costs time, and no result.
 //!
 //! Invariants
-//!  C1. While a worker has records of a stream, no other one gets some.                  test `a_stream_has_one_worker`
-//!  C2. No stream waits for ever: what is left of one goes to the end of the queue.      test `every_stream_has_its_turn`
-//!  C3. Records whose time ran out come back one by one: one of them cannot hold up the others for ever.
-//!                                                                                       test `a_bad_record_is_alone`
+//!  C1. While a worker has records of a stream, no other one gets some.
+//!      test `a_stream_has_one_worker`
+//!  C2. No stream waits for ever: what is left of one goes to the end of the queue.
+//!      test `every_stream_has_its_turn`
+//!  C3. Records whose time ran out come back one by one: one of them cannot hold up the others for
+//!      ever.
+//!                                                                                       test
+//!                                                                                       `a_bad_record_is_alone`
 //!  C4. Only the holder of a claim renews or releases it.
 //!                                               test `a_late_worker_cannot_touch_the_next_claim`
 //!  C5. A leader that accepts the claims of another one continues as that one would.
@@ -24,7 +30,8 @@ use crate::wire::streams::{Claim, ClaimOptions};
 /// Streams in all queues. Each takes about 60 bytes. An empty queue counts as [`QUEUE_ENTRIES`].
 const ENTRIES_MAX: usize = if cfg!(test) { 1 << 10 } else { 1 << 20 };
 const QUEUE_ENTRIES: usize = 16;
-/// The table is looked through until a queue has this many streams, but in one claim only so many times if there is work.
+/// The table is looked through until a queue has this many streams, but in one claim only so many
+/// times if there is work.
 const FOUND_MIN: usize = 256;
 const LOOKS_MAX: usize = 8;
 
@@ -81,7 +88,8 @@ impl Consumer {
         self.given.len() + queued.sum::<usize>()
     }
 
-    /// Notes that a stream may have work. One that a worker has comes back when that ends, unless another one has its name now.
+    /// Notes that a stream may have work. One that a worker has comes back when that ends, unless
+    /// another one has its name now.
     fn add(&mut self, stream: &Arc<str>, has_id: impl Fn(&str) -> bool) {
         let is_given = |given: &Given| given.ends_ms.is_some() && has_id(&given.claim.id);
         if self.given.get(stream).is_some_and(is_given) {
@@ -105,8 +113,9 @@ impl Claims {
         self.given_count = 0;
     }
 
-    /// Gives the next records to a worker. `find` returns streams with work behind this name, and the last name that it has looked
-    /// at, unless there are no others. `look` claims up to so many records of a stream, if it has some.
+    /// Gives the next records to a worker. `find` returns streams with work behind this name, and
+    /// the last name that it has looked at, unless there are no others. `look` claims up to so many
+    /// records of a stream, if it has some.
     pub(in crate::node) fn take<E>(
         &mut self,
         wanted: &ClaimOptions,
@@ -239,7 +248,8 @@ impl Claims {
         self.consumers.values_mut().for_each(|consumer| consumer.add(stream, &has_id));
     }
 
-    /// A consumer has processed the records before `next`. If these are a part of a claim, that renews its time.
+    /// A consumer has processed the records before `next`. If these are a part of a claim, that
+    /// renews its time.
     pub(in crate::node) fn note_commit(
         &mut self,
         stream: &str,
@@ -284,7 +294,8 @@ impl Claims {
         }
     }
 
-    /// Streams may have got work that was not noted: the table is looked through again, behind what is in the queues.
+    /// Streams may have got work that was not noted: the table is looked through again, behind what
+    /// is in the queues.
     pub(in crate::node) fn look_again(&mut self) {
         for queue in self.consumers.values_mut().flat_map(|consumer| consumer.queues.values_mut()) {
             queue.again = !std::mem::take(&mut queue.has_all);

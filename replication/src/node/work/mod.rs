@@ -1,9 +1,10 @@
-//! Shares the records of streams among the workers of a consumer. Only the leader does, by its own clock.
+//! Shares the records of streams among the workers of a consumer. Only the leader does, by its own
+//! clock.
 //!
 //! `claims` decides who gets what. This file feeds it with what is committed, and waits.
 //! `passing` brings the claims from one leader to the next.
 //!
-//! Invariant W1. Claims have committed records only.                                                           see `claim_of`
+//! Invariant W1. Claims have committed records only. see `claim_of`
 
 mod claims;
 pub(super) mod passing;
@@ -28,7 +29,8 @@ use claims::Claims;
 
 /// A claim has so many bytes, with 8 for each record, or one longer record.
 const BYTES_MAX: usize = 1 << 20;
-/// If the log has grown by more records since the last look, the table of streams is looked through instead.
+/// If the log has grown by more records since the last look, the table of streams is looked through
+/// instead.
 const LOOKED_MAX: u64 = 1 << 16;
 /// Streams that are looked at together.
 const LOOKED_AT_ONCE: usize = 1024;
@@ -190,7 +192,8 @@ impl Log {
         worked.await?.ok_or_else(|| failure(Outcome::Retryable, Reason::Busy, text).into())
     }
 
-    /// Keeps a claim for so long, or gives it back. Returns whether the records are still those of the worker.
+    /// Keeps a claim for so long, or gives it back. Returns whether the records are still those of
+    /// the worker.
     pub(super) async fn keep_claim(
         self: &Arc<Self>,
         claim: Claim,

@@ -62,8 +62,8 @@ fn version_1_is_read() {
     assert!(decode(&bytes, Limits::default()).expect("it is whole").may_have_forgotten(99));
 }
 
-/// Checks that the bytes are either refused, or a table that encodes to the same bytes. Returns whether they are a
-/// table.
+/// Checks that the bytes are either refused, or a table that encodes to the same bytes. Returns
+/// whether they are a table.
 fn attack(bytes: &[u8]) -> bool {
     let Ok(table) = decode(bytes, Limits::default()) else { return false };
     if bytes.starts_with(&MAGIC) {

@@ -1,4 +1,5 @@
-//! Tests a node whose log was continued in another lineage. Its own one is 2, that of `Summary::empty`.
+//! Tests a node whose log was continued in another lineage. Its own one is 2, that of
+//! `Summary::empty`.
 
 use cairnlog_engine::format::batch::EpochStart;
 use cairnlog_engine::{Epoch, EpochBoundary};

@@ -158,8 +158,8 @@ fn acknowledged_records_stay_within_their_epoch() {
     }
 }
 
-/// A lost directory cannot vote, and is readmitted first. If one of the other three members failed too, the remaining
-/// two could not elect a leader.
+/// A lost directory cannot vote, and is readmitted first. If one of the other three members failed
+/// too, the remaining two could not elect a leader.
 #[test]
 fn a_member_with_a_lost_directory_is_not_removed() {
     let set = [(1, LEADERS), (2, 12), (3, 13), (4, 14), (5, 15)];

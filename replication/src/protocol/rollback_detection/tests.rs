@@ -277,7 +277,8 @@ fn nodes_of_another_log_have_no_history() {
     assert!(third.counts(node(2)) && third.is_member());
 }
 
-/// Fault K6: nodes 1 and 2 are older copies than node 3, because all were restored one after the other.
+/// Fault K6: nodes 1 and 2 are older copies than node 3, because all were restored one after the
+/// other.
 #[test]
 fn k3_restored_members_continue_together() {
     let mine = summary(3, 1, place(2048));

@@ -71,7 +71,8 @@ async fn append_all(server: String, producer: u64, stop: Arc<AtomicBool>) -> Vec
     lsns
 }
 
-/// `/readyz` gives advice by this. Before the event loop runs, it must not say that the node belongs to no cluster.
+/// `/readyz` gives advice by this. Before the event loop runs, it must not say that the node
+/// belongs to no cluster.
 #[tokio::test]
 async fn a_restarted_node_belongs_to_its_cluster_at_once() {
     let disk = SimDisk::new(2);
@@ -179,7 +180,8 @@ pub(crate) async fn begin_submit(
     Ok((admitted.expect("it has a number"), ticket))
 }
 
-/// Submits as `begin_submit` does, and waits for the result. Also returns whether the record is durable.
+/// Submits as `begin_submit` does, and waits for the result. Also returns whether the record is
+/// durable.
 async fn submit(server: &Server, producer: u64) -> Result<(Admitted, bool), Failure> {
     let (admitted, ticket) = begin_submit(server, producer).await?;
     Ok((admitted, ticket.await.is_ok()))

@@ -9,8 +9,8 @@
 //!
 //! The records are checked like all others. Besides that:
 //!
-//! - M1. A table that followed the log through every change of leader equals one that is read again, and all nodes have the
-//!   same streams. Checked in `World::check_streams`.
+//! - M1. A table that followed the log through every change of leader equals one that is read
+//!   again, and all nodes have the same streams. Checked in `World::check_streams`.
 //! - M2. In the end every stream has all of its records, without a gap. Same check.
 
 use cairnlog_engine::streams::{
@@ -180,9 +180,9 @@ impl World {
             Notice::CameWithLess(peer) if !self.lost.contains(&peer) => {
                 return Err(Broken(format!("node {peer} has lost something, says node {id}")));
             }
-            // This is an error only if all these conditions hold. If logs are trimmed, a candidate may report it, or
-            // a leader without a checkpoint. After a repair or a wipe, the start of an epoch may be unknown for a
-            // while.
+            // This is an error only if all these conditions hold. If logs are trimmed, a candidate
+            // may report it, or a leader without a checkpoint. After a repair or a wipe, the start
+            // of an epoch may be unknown for a while.
             Notice::TooFarBehind(peer) | Notice::DidNotLead(_, Reason::TooFarBehind(peer))
                 if self.kept.retain_bytes.is_none()
                     && self.mended_ms.is_none_or(|ms| self.now_ms > ms + SLOW_MS_MAX)
@@ -316,7 +316,8 @@ impl World {
     }
 }
 
-/// What all nodes must agree on: name, id, the number after the last record, and whether it is closed.
+/// What all nodes must agree on: name, id, the number after the last record, and whether it is
+/// closed.
 type Known = (String, Lsn, u64, bool);
 
 fn known(info: StreamInfo) -> Known {
@@ -324,7 +325,8 @@ fn known(info: StreamInfo) -> Known {
 }
 
 impl Live {
-    /// Brings the table of streams up to date. On a damaged disk that may fail; the table is then read again later.
+    /// Brings the table of streams up to date. On a damaged disk that may fail; the table is then
+    /// read again later.
     pub(super) fn follow_streams(&mut self) {
         let replica = self.storage.replica();
         if !ReplicaStreams::are_on(replica) {
@@ -338,7 +340,8 @@ impl Live {
         self.streams = self.streams.take().filter(is_current);
     }
 
-    /// Appends a record to a stream, and sometimes deletes that one before. `None` if the streams do not take it.
+    /// Appends a record to a stream, and sometimes deletes that one before. `None` if the streams
+    /// do not take it.
     pub(super) fn submit_to_stream(
         &mut self,
         epoch: Epoch,

@@ -1,8 +1,8 @@
-//! Runs the event loop of a node, which is the one of a server, in simulated time: delivers its events, and does the
-//! work of its threads.
+//! Runs the event loop of a node, which is the one of a server, in simulated time: delivers its
+//! events, and does the work of its threads.
 //!
-//! Every step takes simulated time, so that messages arrive in between, and the disk may be ahead of what the node
-//! knows.
+//! Every step takes simulated time, so that messages arrive in between, and the disk may be ahead
+//! of what the node knows.
 //!
 //! Times are milliseconds of simulated time.
 //!
@@ -90,8 +90,8 @@ impl Live {
         Some(operation)
     }
 
-    /// Runs an operation, or writes the appended records. If that fails because the disk is full, only the appends are
-    /// refused.
+    /// Runs an operation, or writes the appended records. If that fails because the disk is full,
+    /// only the appends are refused.
     pub(super) fn run(&mut self, operation: Option<Operation>) -> Result<Done, StorageError> {
         let Some(operation) = operation else {
             match self.storage.replica().log().sync() {

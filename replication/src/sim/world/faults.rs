@@ -123,8 +123,8 @@ impl World {
         machine.disk.set_free_bytes(None);
     }
 
-    /// Replaces the directory of a node by an empty one or, if enabled, by an older copy. If there is no older copy
-    /// yet, it only makes one. Does nothing if too many nodes have lost data.
+    /// Replaces the directory of a node by an empty one or, if enabled, by an older copy. If there
+    /// is no older copy yet, it only makes one. Does nothing if too many nodes have lost data.
     fn lose(&mut self, id: NodeId) {
         let lost_max = (self.machines.len() - usize::from(self.removable.is_some()) - 1) / 2;
         let is_too_many = !self.lost.contains(&id) && self.lost.len() >= lost_max;

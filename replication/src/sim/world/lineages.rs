@@ -1,4 +1,5 @@
-//! A run in which most nodes are lost, an operator continues the log with another one, and the lost nodes return.
+//! A run in which most nodes are lost, an operator continues the log with another one, and the lost
+//! nodes return.
 //!
 //! The checks:
 //!
@@ -75,7 +76,8 @@ impl World {
         self.parting.as_ref().map_or(0, |parting| parting.old.len())
     }
 
-    /// Handles events for this time. Promotes nodes that have no leader, and appends on all that lead.
+    /// Handles events for this time. Promotes nodes that have no leader, and appends on all that
+    /// lead.
     fn run_part(&mut self, ids: &[NodeId], length_ms: u64) -> Result<(), Broken> {
         let end_ms = self.now_ms + length_ms;
         while self.now_ms < end_ms {
@@ -140,8 +142,8 @@ impl World {
         Ok(true)
     }
 
-    /// `old` and `new` are the numbers of acknowledgements when all nodes had learned of the new cluster, and before
-    /// the last part.
+    /// `old` and `new` are the numbers of acknowledgements when all nodes had learned of the new
+    /// cluster, and before the last part.
     fn check_parted(&mut self, lost: &[NodeId], old: usize, new: u64) -> Result<(), Broken> {
         let parting = self.parting.take().expect("the log was continued");
         if parting.old.len() > old {

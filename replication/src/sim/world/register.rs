@@ -151,7 +151,8 @@ impl World {
         self.at(later, Event::Due { node: id, life, work });
     }
 
-    /// New and readmitted directories count from an active epoch on. Then their nodes may lose them again.
+    /// New and readmitted directories count from an active epoch on. Then their nodes may lose them
+    /// again.
     fn recount_lost(&mut self, members: &Members) {
         let (machines, restored) = (&self.machines, &self.restored);
         // The others may not have noticed yet that a directory is an older copy.

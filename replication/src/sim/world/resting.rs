@@ -23,8 +23,8 @@ use crate::protocol::NodeId;
 use crate::sim::Broken;
 
 impl World {
-    /// Checks that the cluster has recovered. There must be one leader, and all nodes must have exactly its committed
-    /// records. No node may lack records or have a damaged segment.
+    /// Checks that the cluster has recovered. There must be one leader, and all nodes must have
+    /// exactly its committed records. No node may lack records or have a damaged segment.
     pub(super) fn is_at_rest(&self) -> Result<(), Broken> {
         let leaders = self.lives().filter(|(_, live)| live.node().leads());
         let leaders: Vec<_> = leaders.map(|(id, live)| (id, live.node().commit_lsn())).collect();
@@ -171,7 +171,8 @@ impl Live {
         let segment = replica.durable_place().segment;
         if self.state_segment != segment && self.state.lsn > Lsn::FIRST {
             let bytes = self.state.encode();
-            // The table of a leader has records that are not committed, so the streams are read again.
+            // The table of a leader has records that are not committed, so the streams are read
+            // again.
             let streams = ReplicaStreams::are_on(replica).then(|| ReplicaStreams::open(replica));
             let streams = match streams.transpose() {
                 Ok(streams) => streams,

@@ -163,7 +163,8 @@ fn every_message_comes_back() {
     }
 }
 
-/// P9: a frame that was cut or changed is refused, or is another valid message that encodes to the same bytes.
+/// P9: a frame that was cut or changed is refused, or is another valid message that encodes to the
+/// same bytes.
 #[test]
 fn any_bytes() {
     for message in all_messages() {

@@ -1,5 +1,5 @@
-//! Tests of the bytes of requests and responses: W1 to W3, and that a count is checked before memory is allocated for
-//! it.
+//! Tests of the bytes of requests and responses: W1 to W3, and that a count is checked before
+//! memory is allocated for it.
 
 use super::*;
 use crate::golden_tests::assert_kept;

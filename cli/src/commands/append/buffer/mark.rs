@@ -16,7 +16,8 @@
 //!
 //! Invariants
 //!  M1. A line counts as stored only if the servers got that line.
-//!                                         test `a_copy_of_a_buffer_loses_no_line` in tests/buffer.rs
+//!                                         test `a_copy_of_a_buffer_loses_no_line` in
+//!                                         tests/buffer.rs
 
 use std::hash::{BuildHasher, RandomState};
 

@@ -1,4 +1,5 @@
-//! Tests of the whole disk: power cuts during any operation, handles, seeds, faults, locks and clocks.
+//! Tests of the whole disk: power cuts during any operation, handles, seeds, faults, locks and
+//! clocks.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -90,8 +91,8 @@ fn a_queue_refuses_files_of_another_disk() {
     assert!(queue.submit(write(&file, 1, 0, &sectors_of(1, 2))).is_err());
 }
 
-/// Runs random work, a power cut and a restart, and returns the content, a random id, the time and the number of
-/// operations.
+/// Runs random work, a power cut and a restart, and returns the content, a random id, the time and
+/// the number of operations.
 fn run_and_describe(seed: u64) -> (Vec<(String, Vec<u8>)>, u128, u64, u64) {
     let disk = SimDisk::new(seed);
     let mut random = Random::new(seed ^ 1);

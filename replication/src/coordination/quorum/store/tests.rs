@@ -225,7 +225,8 @@ async fn a_voter_without_its_folder_is_replaced() {
     }
 }
 
-/// Q7: voters 1 and 2 are restored from older copies, and elect a leader that never had what voter 3 has committed.
+/// Q7: voters 1 and 2 are restored from older copies, and elect a leader that never had what voter
+/// 3 has committed.
 #[tokio::test]
 async fn a_voter_with_an_abandoned_history_is_replaced() {
     let scratch = tempfile::tempdir().unwrap();

@@ -57,8 +57,8 @@ impl Voter {
         self.raft.server_metrics().borrow().state == ServerState::Leader
     }
 
-    /// Waits until `node` no longer leads the voters, as far as this one knows. There may be no new leader yet. Waits
-    /// forever if this voter ends, because that says nothing about the others.
+    /// Waits until `node` no longer leads the voters, as far as this one knows. There may be no new
+    /// leader yet. Waits forever if this voter ends, because that says nothing about the others.
     pub(super) async fn wait_for_another_leader_than(&self, node: NodeId) {
         let mut metrics = self.raft.server_metrics();
         if metrics.wait_for(|metrics| leader(metrics) != Some(node)).await.is_err() {
@@ -169,8 +169,8 @@ impl Voter {
         Some(())
     }
 
-    /// Notes whether a leader sends other entries in the place of those that this voter has committed. Raft excludes
-    /// that, and openraft checks it only in debug builds.
+    /// Notes whether a leader sends other entries in the place of those that this voter has
+    /// committed. Raft excludes that, and openraft checks it only in debug builds.
     pub(super) fn is_abandoned_by(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
         let is_outdated = rpc.vote < self.raft.metrics().borrow().vote;
         let Some(applied) = self.machine.applied().filter(|_| !is_outdated) else { return false };
@@ -192,9 +192,9 @@ impl Voter {
     }
 }
 
-/// Hands the leadership of the voters to another one, so that one failure does not stop the leaders of both the log
-/// and the voters. False if no other voter took over in time. If no other voter has the whole log of the voters, it
-/// does nothing and returns true.
+/// Hands the leadership of the voters to another one, so that one failure does not stop the leaders
+/// of both the log and the voters. False if no other voter took over in time. If no other voter has
+/// the whole log of the voters, it does nothing and returns true.
 pub(super) async fn hand_over(voter: &Voter, handover_max: Duration) -> bool {
     let can_lead = {
         let metrics = voter.raft.metrics();
