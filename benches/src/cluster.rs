@@ -97,10 +97,12 @@ impl Cluster {
         supervisor.run(cert.arg(dir.join("tls")))?;
         let mut nodes = Vec::new();
         for _ in 0..config.nodes {
-            let (address, http_port) = (format!("127.0.0.1:{}", free_port()?), free_port()?);
+            let address = format!("127.0.0.1:{}", free_port()?);
+            let http_port = free_port()?;
             nodes.push(Node { address, http_port, process: None });
         }
-        let (supervisor, program) = (Arc::clone(supervisor), program.to_path_buf());
+        let supervisor = Arc::clone(supervisor);
+        let program = program.to_path_buf();
         let mut cluster = Self { supervisor, program, config, dir, nodes };
         for node in 1..=config.nodes {
             cluster.start_node(node)?;
@@ -201,7 +203,8 @@ impl Cluster {
     /// Makes logs 2 to `logs`, with the folders `log-2/` and so on.
     pub fn make_logs(&self, logs: u32) -> Result<()> {
         for log in 2..=logs {
-            let (folder, number) = (format!("log-{log}/"), log.to_string());
+            let folder = format!("log-{log}/");
+            let number = log.to_string();
             let add = ["log", "add", "--folder", &folder, "--confirm", &number];
             wait_until("another log", || Ok(!self.run(&add)?.contains("nothing was changed")))?;
         }

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn merge_weighs_by_appends() {
-        let (mut thinned, mut whole) = (Recorder::new(8), Recorder::new(64));
+        let mut thinned = Recorder::new(8);
+        let mut whole = Recorder::new(64);
         (0..32).for_each(|_| thinned.record(1));
         (0..32).for_each(|_| whole.record(2));
         let merged = Latencies::merge(vec![thinned, whole]).sorted_ns;

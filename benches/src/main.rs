@@ -46,7 +46,8 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let workloads = arguments.options.select(WORKLOADS, |workload| [workload.name, workload.title]);
     if let Some(target) = &arguments.resident_of {
-        let (dir, duration) = (&arguments.options.dir, arguments.seconds);
+        let dir = &arguments.options.dir;
+        let duration = arguments.seconds;
         return match memory::run_child(target, workloads[0], dir, duration) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => finish("compare", Err(error)),

@@ -59,7 +59,8 @@ fn read(directory: &Path) -> String {
 #[test]
 fn a_directory_is_backed_up_while_it_grows() {
     let scratch = Scratch::new();
-    let (log, url) = (&*scratch.log(), &*scratch.path().join("backup"));
+    let log = &*scratch.log();
+    let url = &*scratch.path().join("backup");
     let mut appending = Running::start(cairnlog("append", log).args(SEGMENT).arg("--print-lsn"));
     for (first, end) in [(1, 6), (6, 3000), (3000, 3001)] {
         std::thread::sleep(Duration::from_millis(2));
@@ -94,7 +95,8 @@ fn a_directory_is_backed_up_while_it_grows() {
 #[test]
 fn damage_is_named_and_everything_else_restored() {
     let scratch = Scratch::new();
-    let (log, url) = (&*scratch.log(), &*scratch.path().join("backup"));
+    let log = &*scratch.log();
+    let url = &*scratch.path().join("backup");
     append(log, lines_of(1..30_001));
     back_up(&mut cairnlog("backup", log), url);
     let whole = object(&mut backup("verify", url), 0);
@@ -133,7 +135,8 @@ fn damage_is_named_and_everything_else_restored() {
 #[test]
 fn wrong_usage_says_what_to_do() {
     let scratch = Scratch::new();
-    let (log, url) = (&*scratch.log(), &*scratch.path().join("backup"));
+    let log = &*scratch.log();
+    let url = &*scratch.path().join("backup");
     let said = refusal(&mut backup("list", url), 2);
     assert!(said.contains("there is no backup at /"), "{said}");
     append(log, lines_of(1..6));
@@ -187,7 +190,8 @@ fn client(command: &str, node: &Node) -> Command {
 #[test]
 fn a_server_is_backed_up_and_its_oldest_records_pruned() {
     let scratch = Scratch::new();
-    let (log, url) = (&*scratch.log(), &*scratch.path().join("backup"));
+    let log = &*scratch.log();
+    let url = &*scratch.path().join("backup");
     for (first, end) in [(1, 20_001), (20_001, 40_001)] {
         let node = Node::start(&mut serve(log));
         node.wait_until_ready();
@@ -222,7 +226,8 @@ fn a_server_is_backed_up_and_its_oldest_records_pruned() {
 #[test]
 fn all_logs_of_a_server_have_one_backup() {
     let scratch = Scratch::new();
-    let (log, url) = (&*scratch.log(), &*scratch.path().join("backup"));
+    let log = &*scratch.log();
+    let url = &*scratch.path().join("backup");
     let node = Node::start(&mut serve(log));
     node.wait_until_ready();
     let add = ["add", "--folder", "debug/", "--confirm", "2", "--server", &node.quic];
@@ -245,7 +250,8 @@ fn all_logs_of_a_server_have_one_backup() {
     node.stop();
 
     // The disk of log 2 is not there. The other logs are copied nevertheless.
-    let (mounted, disk) = (log.join("logs/2"), scratch.path().join("disk"));
+    let mounted = log.join("logs/2");
+    let disk = scratch.path().join("disk");
     std::fs::rename(&mounted, &disk).unwrap();
     let partly = object(cairnlog("backup", log).arg("--to").arg(url), 2);
     assert!(partly["end_lsn"].is_u64() && partly["logs"][0]["error"].is_string(), "{partly}");
@@ -434,7 +440,8 @@ fn a_bucket_says_what_it_does_not_do() {
 #[test]
 fn a_backup_that_a_server_wrote_is_not_begun_by_hand() {
     let scratch = Scratch::new();
-    let (log, url) = (&*scratch.log(), &*scratch.path().join("backup"));
+    let log = &*scratch.log();
+    let url = &*scratch.path().join("backup");
     let mut command = serve(log);
     let node = Node::start(command.arg("--backup-to").arg(url));
     node.wait_for_log(&[" warn warning: ", "so a new one begins"]);

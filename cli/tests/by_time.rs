@@ -46,7 +46,8 @@ fn check_periods(read: impl Fn() -> Command) {
             assert_eq!(text(until), all[..from].concat());
         }
     }
-    let (second, last) = (&at(times[1]), &at(times[3]));
+    let second = &at(times[1]);
+    let last = &at(times[3]);
     for (flags, expected) in [
         (&["--since", second, "--until", last][..], "b\nc\n"),
         (&["--since", second, "--until", second], ""),

@@ -58,7 +58,8 @@ fn few_lines_come_back() {
 #[test]
 fn a_named_input_is_stored_once() {
     let scratch = Scratch::new();
-    let (half, all) = (lines_of(1..3_001), lines_of(1..6_001));
+    let half = lines_of(1..3_001);
+    let all = lines_of(1..6_001);
     for input in [&half, &all, &all] {
         let file = scratch.path().join("input");
         std::fs::write(&file, input).unwrap();
@@ -408,7 +409,8 @@ fn shells_complete_every_command() {
 #[test]
 fn a_long_line_is_skipped() {
     let scratch = Scratch::new();
-    let (long, rejected) = ("x".repeat(600 << 10), scratch.path().join("rejected"));
+    let long = "x".repeat(600 << 10);
+    let rejected = scratch.path().join("rejected");
     let input = format!("one\ntwo\n{long}\nthree\n{long}");
     let mut command = cairnlog("append", &scratch.log());
     command.args(SEGMENT).arg("--print-lsn").arg("--rejected").arg(&rejected);

@@ -107,7 +107,8 @@ fn the_manual_is_right() {
     let (start, _) = pages[1].split_once("\n## ").unwrap();
     let (share, _) = pages[2].split_once("\n### ").unwrap();
     for text in [jobs, access, start, share] {
-        let (mut script, mut expected) = (String::new(), Vec::new());
+        let mut script = String::new();
+        let mut expected = Vec::new();
         for block in text.split("```").skip(1).step_by(2) {
             let (language, example) = block.split_once('\n').unwrap();
             script += &match language {
@@ -143,7 +144,8 @@ fn the_workers_of_the_manual_work() {
     let page = page("STREAMS.md");
     let examples = examples(&page, "A worker in Python", "python");
     let (start, _) = examples[0].split_once("while True:\n    work").unwrap();
-    let (scratch, python) = (Scratch::new(), programs.join("venv/bin/python"));
+    let scratch = Scratch::new();
+    let python = programs.join("venv/bin/python");
     let order = r#"for order in 1 2 3; do curl -sf -o /dev/null $url/log/append -d '[{"stream": "orders/'$order'", "create": true, "records": [{"body": "a plum"}, {"body": "a fig"}]}]'; done"#;
     let script = format!(
         "cairnlog serve --dir log &\nurl=http://127.0.0.1:7480/v1\n\
@@ -165,7 +167,8 @@ fn the_workers_of_the_manual_work() {
 /// Every code that the server can answer with is in the table.
 #[test]
 fn every_refusal_is_explained() {
-    let (page, sources) = (page("HTTP.md"), concat!(env!("CARGO_MANIFEST_DIR"), "/src/http"));
+    let page = page("HTTP.md");
+    let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
     let files = [sources.to_owned(), format!("{sources}/s2"), format!("{sources}/streams")]
         .into_iter()
         .flat_map(|folder| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
@@ -190,7 +193,8 @@ fn curl_reaches_a_protected_server() {
         return;
     }
     let scratch = Scratch::new();
-    let (tls, tokens) = (scratch.path().join("tls"), scratch.path().join("tokens.toml"));
+    let tls = scratch.path().join("tls");
+    let tokens = scratch.path().join("tokens.toml");
     answer(bare("cert").args(["dev", "--nodes", "1", "--out"]).arg(&tls));
     let mut token = bare("token");
     token.args(["shop", "--manage", "orders/", "--append", "orders/", "--file"]).arg(&tokens);
@@ -238,7 +242,8 @@ fn the_page_works() {
         eprintln!("skipped: the program chromium is not installed");
         return;
     }
-    let (scratch, packages) = (Scratch::new(), Scratch::new());
+    let scratch = Scratch::new();
+    let packages = Scratch::new();
     let mut serve = cairnlog("serve", &scratch.log());
     let server = Node::start(serve.args(["--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"]));
     server.wait_until_ready();
@@ -255,10 +260,13 @@ const TEXT: &str = "Content-Type: text/plain; charset=utf-8";
 fn every_client_reads_20_mb() {
     let Some(programs) = programs() else { return };
     let _turn = PROCESSORS.lock();
-    let (site, scratch) = (Site::new(), Scratch::new());
+    let site = Site::new();
+    let scratch = Scratch::new();
     site.ask("PUT", "text", &[TEXT], "");
     site.ask("PUT", "json", &[JSON], "");
-    let (mut random, mut text, mut json) = (Random::new(), String::new(), String::new());
+    let mut random = Random::new();
+    let mut text = String::new();
+    let mut json = String::new();
     for part in 0..2 {
         let mut line =
             |n| format!("{n}: Größe {:x} \u{1f600} {}\n", random.next(), "some text ".repeat(100));
@@ -302,11 +310,13 @@ fn a_cut_answer_never_counts_as_whole() {
         return;
     }
     let _turn = PROCESSORS.lock();
-    let (mut site, mut random) = (Site::new(), Random::new());
+    let mut site = Site::new();
+    let mut random = Random::new();
     site.ask("PUT", "text", &[TEXT], "");
     let part: String = (0..900_000).map(|_| format!("{:016x}\n", random.next())).collect();
     (0..4).for_each(|_| drop(site.ask("POST", "text", &[TEXT], &part)));
-    let (whole, authority) = (4 * part.len(), site.authority());
+    let whole = 4 * part.len();
+    let authority = site.authority();
     let read = |(route, flag): (&routes::Route, &'static str)| {
         let mut curl = Command::new("curl");
         curl.args(["-s", "--noproxy", "*", "--cacert", &authority, flag]);
@@ -332,7 +342,8 @@ fn a_cut_answer_never_counts_as_whole() {
 #[test]
 fn every_client_outlives_a_restart() {
     let Some(programs) = programs() else { return };
-    let (mut site, scratch) = (Site::new(), Scratch::new());
+    let mut site = Site::new();
+    let scratch = Scratch::new();
     let authority = site.authority();
     site.ask("PUT", "orders", &[JSON], "");
     site.ask("POST", "orders", &[JSON], r#"[{"item": "first"}, {"item": "second"}]"#);
@@ -365,7 +376,8 @@ fn every_client_outlives_a_restart() {
     let expected = "apple fig first first grape last last lemon lime melon pear pear plum plum quince second second third third";
     assert_eq!(appended.join(" "), expected);
     for follower in followers {
-        let (visit, lines) = (follower.visit, follower.end());
+        let visit = follower.visit;
+        let lines = follower.end();
         assert_eq!(lines, items[usize::from(visit.route.is_guarded)], "{visit}");
     }
     // The results of the worker are the same after another start.
@@ -382,8 +394,10 @@ fn every_client_outlives_a_restart() {
 #[test]
 fn the_page_of_the_manual_continues() {
     let Some(programs) = programs() else { return };
-    let (mut site, scratch) = (Site::new(), Scratch::new());
-    let (authority, text) = (site.authority(), page("HTTP.md"));
+    let mut site = Site::new();
+    let scratch = Scratch::new();
+    let authority = site.authority();
+    let text = page("HTTP.md");
     let example = examples(&text, "Common jobs", "html").concat();
     let script = example.replace("<script>", "").replace("</script>", "");
     site.ask("PUT", "chat/17", &[TEXT], "hello");

@@ -295,7 +295,8 @@ fn k2_a_follower_too_far_behind_replaces_its_log() {
     let first_lsn = number(&cluster.status(3), "first_lsn");
     assert!(first_lsn > before, "{first_lsn}");
     // The follower has the same records as the leader.
-    let (mine, theirs) = (by_lsn(&cluster.read(3)), by_lsn(&cluster.read(1)));
+    let mine = by_lsn(&cluster.read(3));
+    let theirs = by_lsn(&cluster.read(1));
     let from = *mine.keys().next().unwrap().max(theirs.keys().next().unwrap());
     assert!(mine.range(from..).eq(theirs.range(from..)), "from {from} on");
     assert!(mine.range(from..).count() > 20);

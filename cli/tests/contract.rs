@@ -63,11 +63,13 @@ fn fields(value: &Value, front: &str, found: &mut BTreeMap<String, BTreeSet<&'st
 fn with_mismatches() -> Value {
     let mismatch = |node_id| {
         let mut mismatch = MismatchStatus::default();
-        (mismatch.segment, mismatch.node_id) = (3, node_id);
+        mismatch.segment = 3;
+        mismatch.node_id = node_id;
         mismatch
     };
     let mut status = Status::default();
-    (status.role, status.members) = (Role::Learner, vec![1]);
+    status.role = Role::Learner;
+    status.members = vec![1];
     status.degraded_because = Some("few".to_owned());
     status.refuses_because = Some("full".to_owned());
     status.not_ready_because = Some("it waits".to_owned());
@@ -75,7 +77,8 @@ fn with_mismatches() -> Value {
     status.damaged_segments = vec![3];
     status.mismatches = vec![mismatch(None), mismatch(Some(2))];
     status.missing_lsn = Some(9);
-    (status.append_p50_ms, status.append_p99_ms) = (Some(0.2), Some(1.5));
+    status.append_p50_ms = Some(0.2);
+    status.append_p99_ms = Some(1.5);
     let mut archive = Archive::default();
     archive.error = Some("no room".to_owned());
     status.archive = Some(archive);
@@ -202,7 +205,8 @@ fn alerts_ask_for(known: &BTreeSet<&str>) {
 /// Type and help text of each metric, by its name and label.
 fn metrics(text: &str) -> BTreeMap<String, (String, String)> {
     let mut found = BTreeMap::new();
-    let (mut help, mut kind) = ("", "");
+    let mut help = "";
+    let mut kind = "";
     for line in text.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
             help = rest.split_once(' ').unwrap().1;

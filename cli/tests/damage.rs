@@ -30,7 +30,8 @@ fn batches(log: &Path) -> Vec<Value> {
 fn damage(log: &Path, batch: &Value) {
     let path = segment(log, batch["segment"].as_u64().unwrap());
     let file = File::options().read(true).write(true).open(path).unwrap();
-    let (mut byte, offset) = ([0], batch["offset"].as_u64().unwrap() + 200);
+    let mut byte = [0];
+    let offset = batch["offset"].as_u64().unwrap() + 200;
     file.read_exact_at(&mut byte, offset).unwrap();
     file.write_all_at(&[byte[0] ^ 1], offset).unwrap();
 }
@@ -111,7 +112,8 @@ fn everything_whole_is_counted_and_shown() {
     }
     let batches = batches(&log);
     let in_second: Vec<&Value> = batches.iter().filter(|batch| batch["segment"] == 2).collect();
-    let (one, other) = (in_second[1], in_second[3]);
+    let one = in_second[1];
+    let other = in_second[3];
     damage(&log, one);
     damage(&log, other);
     let report = verify_as_json(&log, 1);
@@ -126,7 +128,8 @@ fn everything_whole_is_counted_and_shown() {
     std::fs::remove_file(segment(&log, 2)).unwrap();
     let output = cairnlog("read", &log).arg("--salvage").output().unwrap();
     assert_code(&output, 1);
-    let (first, last) = (in_second[0], in_second[in_second.len() - 1]);
+    let first = in_second[0];
+    let last = in_second[in_second.len() - 1];
     let from = first["base_lsn"].as_u64().unwrap();
     let rest = lines_of(1..from) + &lines_of(last["end_lsn"].as_u64().unwrap()..300_001);
     assert!(output.stdout == rest.as_bytes(), "{}", output.stdout.len());
@@ -322,13 +325,16 @@ fn a_reader_follows_a_log_that_goes_back() {
 #[test]
 fn a_copy_of_a_log_in_use_has_all_earlier_records() {
     let scratch = Scratch::new();
-    let (log, copy) = (scratch.log(), scratch.path().join("copy"));
+    let log = scratch.log();
+    let copy = scratch.path().join("copy");
     let mut command = cairnlog("append", &log);
     command.args(["--print-lsn", "--segment-bytes", "256KiB"]);
     let mut appending =
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it starts");
-    let (mut input, output) = (appending.stdin.take().unwrap(), appending.stdout.take().unwrap());
-    let (acked, is_copied) = (AtomicU64::new(0), AtomicBool::new(false));
+    let mut input = appending.stdin.take().unwrap();
+    let output = appending.stdout.take().unwrap();
+    let acked = AtomicU64::new(0);
+    let is_copied = AtomicBool::new(false);
     let before = std::thread::scope(|scope| {
         scope.spawn(|| {
             for first in (1..).step_by(50) {

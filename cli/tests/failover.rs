@@ -82,7 +82,8 @@ fn kill_leaders_of_logs(cluster: &mut Cluster<Loopback>, logs: &[usize]) {
         Load::with_lines(append, 2)
     };
     let loads: Vec<Load> = logs.iter().map(start).collect();
-    let (mut own, mut others) = (Vec::new(), Vec::new());
+    let mut own = Vec::new();
+    let mut others = Vec::new();
     for round in 0..rounds().unwrap_or(logs.len()) {
         let at = round % logs.len();
         loads.iter().for_each(|load| load.wait_for(500));

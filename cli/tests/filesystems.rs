@@ -98,7 +98,8 @@ fn a_mirrored_btrfs_returns_no_old_copies() {
 fn a_rollback_without_room_removes_nothing() {
     let scratch = Scratch::new();
     let Some(mounted) = Mounted::new(scratch.path(), "ext4") else { return };
-    let (log, filler) = (mounted.folder().join("log"), mounted.folder().join("filler"));
+    let log = mounted.folder().join("log");
+    let filler = mounted.folder().join("filler");
     let lines = format!("{}\n", "x".repeat(1000)).repeat(50_000);
     let append = ["--segment-bytes", "1MiB"];
     assert_code(&feed(cairnlog("append", &log).args(append), lines.as_bytes()), 0);

@@ -80,7 +80,8 @@ fn ask_modern(node: &Node, path: &str, headers: &[(&str, &str)]) -> Answer {
     stream.write_all(request.replacen("\r\n", "\r\nconnection: close\r\n", 1).as_bytes()).unwrap();
     let mut answer = Answer::read(stream);
     if answer.header("transfer-encoding") == Some("chunked") {
-        let (mut whole, mut rest) = (Vec::new(), &answer.2[..]);
+        let mut whole = Vec::new();
+        let mut rest = &answer.2[..];
         loop {
             let end = rest.windows(2).position(|two| two == b"\r\n").expect("a last chunk");
             let length = std::str::from_utf8(&rest[..end]).unwrap();
@@ -214,7 +215,8 @@ fn a_revoked_token_reads_no_more() {
     let writers = fs::read_to_string(&file).unwrap();
     let reader = token(&file, &["reader", "--read", ""]);
     let node = serve(&scratch, &["--token-file", file.to_str().unwrap()]);
-    let (writer, reader) = (("authorization", &*writer), [("authorization", &*reader)]);
+    let writer = ("authorization", &*writer);
+    let reader = [("authorization", &*reader)];
     assert_eq!(ask(&node, "PUT", "/v1/stream/a", &[TEXT, writer], "").0, 201);
     let mut events = follow(&node, "/v1/stream/a?offset=-1&live=sse", &reader);
     let mut poll = connect(&node);
@@ -406,7 +408,8 @@ fn requests_may_be_compressed() {
         stream.write_all(body).unwrap();
         Answer::read(stream)
     };
-    let (pear, plum) = (pack(b"a pear, "), pack(b"a plum, "));
+    let pear = pack(b"a pear, ");
+    let plum = pack(b"a plum, ");
     assert_eq!(send("PUT", "gzip", &pear).0, 201);
     assert_eq!(send("POST", "X-GZip", &[&*plum, &*pear].concat()).0, 204);
     assert_eq!(send("POST", "identity", b"a fig, ").0, 204);
@@ -834,7 +837,8 @@ fn offsets_notice_a_rollback() {
         let appended = ask(node, "POST", "/v1/stream/a", &[TEXT], record);
         appended.header("stream-next-offset").unwrap().to_owned()
     };
-    let (first, second) = (append(&node, "one"), append(&node, "two"));
+    let first = append(&node, "one");
+    let second = append(&node, "two");
     node.stop();
     let lsn_of = |offset: &str| offset[offset.len() - 8..].to_owned();
     answer(cairnlog("rollback", &scratch.log()).args(["--to-lsn", &lsn_of(&second)]));

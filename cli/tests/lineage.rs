@@ -23,7 +23,8 @@ fn a_survivor_continues_and_old_nodes_join_it() {
     for number in 1..=3 {
         cluster.kill(number);
     }
-    let (directory, scratch) = (cluster.directory(2), Scratch::new());
+    let directory = cluster.directory(2);
+    let scratch = Scratch::new();
     answer(std::process::Command::new("cp").arg("-r").arg(&directory).arg(scratch.log()));
     let mut promote = cairnlog("promote", &directory);
     assert_code(&promote.output().unwrap(), 2);
@@ -93,7 +94,8 @@ fn another_cluster_is_given_up(mut cluster: Cluster<Loopback>, copy: &Path) {
     other.wait_until_ready();
     let gone = (1..=3).find(|number| !cluster.nodes.contains_key(number)).unwrap();
     cluster.start(gone);
-    let (addresses, certificates) = (cluster.addresses.join(","), cluster.certificates("client"));
+    let addresses = cluster.addresses.join(",");
+    let certificates = cluster.certificates("client");
     let append_to_both = |other: &Node| {
         let mut appending = bare("append");
         appending.args(["--server", &format!("{addresses},{}", other.quic), "--tls-dir"]);

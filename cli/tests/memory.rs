@@ -124,7 +124,8 @@ fn a_storm_stays_below_the_bound() {
         let cut_off = stormers.1.iter().filter(|stormer| is_closed(stormer)).count();
         if cut_off > 0 { Ok(()) } else { Err("none".to_owned()) }
     });
-    let (after, used) = (peak_bytes(&node), metric(&node, "cairnlog_client_memory_bytes "));
+    let after = peak_bytes(&node);
+    let used = metric(&node, "cairnlog_client_memory_bytes ");
     println!("{} MiB before, {} MiB with the storm, {used} set aside", before >> 20, after >> 20);
     // The limit counts the bytes of requests and answers. The allocator needs a little more.
     assert!(after - before < BOUND_BYTES / 8 * 9, "{before} bytes, and then {after}");

@@ -244,7 +244,8 @@ fn refused_appends_take_little_memory() {
         line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
     };
     let before = peak();
-    let (one, several) = ("streams/a/records", "log/append");
+    let one = "streams/a/records";
+    let several = "log/append";
     for (path, start, item, end, named) in [
         (one, "{\"records\":[", "{}", "]}", "at most 1000 records"),
         (one, "{\"records\":[{\"body\":[", "[]", "]}]}", "JSON in a text"),
@@ -579,7 +580,8 @@ fn live_readers_of_two_logs_are_apart() {
         };
         (0..9).map(create).collect::<std::collections::BTreeMap<String, String>>()
     };
-    let (two, three) = (ids("a/", "2"), ids("b/", "3"));
+    let two = ids("a/", "2");
+    let three = ids("b/", "3");
     let pair = two.iter().find_map(|(id, path)| Some([path, three.get(id)?]));
     let pair = pair.expect("two streams with one id");
     let mut readers = pair.map(|path| follow(&node, &format!("{path}/records?seq_num=1"), ""));
@@ -602,7 +604,8 @@ fn live_readers_of_two_logs_are_apart() {
 fn stalled_readers_leave_memory() {
     let scratch = Scratch::new();
     let node = serve(&scratch, &[]);
-    let (short, long) = ("s".repeat(1040), "l".repeat(1_000_000));
+    let short = "s".repeat(1040);
+    let long = "l".repeat(1_000_000);
     for (name, bodies) in [("many", &[&*short; 1000][..]), ("long", &[&*long]), ("quiet", &["q"])] {
         assert_eq!(ask(&node, "PUT", &format!("streams/{name}"), Value::Null).0, 201);
         let body = json!({"records": records(bodies)});

@@ -168,7 +168,8 @@ fn connections_are_measured() {
     let scratch = Scratch::new();
     let node = serve(&scratch.log());
     for (ack, writers, in_flight) in [("buffered", 1, 1), ("quorum", 3, 8)] {
-        let (writers, in_flight) = (format!("{writers}"), format!("{in_flight}"));
+        let writers = format!("{writers}");
+        let in_flight = format!("{in_flight}");
         let mut command = to(&node, "bench");
         command.args(["--format", "json", "--seconds", "2", "--ack", ack]);
         command.args(["--writers", &writers, "--in-flight", &in_flight]);
@@ -386,7 +387,8 @@ fn write_dated(folder: &Path, name: &str, days: [i64; 2], authority: &CertifiedI
         let seconds = now.as_secs().checked_add_signed(days * 86400 + 600).unwrap();
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(seconds)
     };
-    (params.not_before, params.not_after) = (day(days[0]), day(days[1]));
+    params.not_before = day(days[0]);
+    params.not_after = day(days[1]);
     let key = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, authority).unwrap();
     std::fs::create_dir_all(folder).unwrap();
@@ -417,8 +419,8 @@ fn certificates_warn_before_they_end() {
         assert_code(&output, 2);
         assert!(complaint(&output).contains(because), "{output:?}");
     }
-    let (node, client) =
-        (make("node-1", "node-1.cairnlog", [-9, 20]), make("client", "client.cairnlog", [-9, 10]));
+    let node = make("node-1", "node-1.cairnlog", [-9, 20]);
+    let client = make("client", "client.cairnlog", [-9, 10]);
     let output = check(&node);
     assert_code(&output, 0);
     assert!(complaint(&output).contains("cert.pem ends in 20 days"), "{output:?}");

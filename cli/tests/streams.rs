@@ -178,7 +178,8 @@ fn a_bad_line_costs_no_other_one(place: &[&str]) {
     append.args(["--stream", "app", "--rejected"]).arg(&rejected);
     let good: Vec<String> = (0..700).map(|n| format!("{{\"user\": [{n}, \"é\"]}}\r\n")).collect();
     // Two files, each with a mark.
-    let (first, second) = (good[..9].concat(), good[9..].concat());
+    let first = good[..9].concat();
+    let second = good[9..].concat();
     let input = format!("\u{feff}{first}plain \u{1b}[31mtext\n\u{feff}{second}\n");
     let output = feed(&mut append, input.as_bytes());
     assert_code(&output, 1);
@@ -225,7 +226,8 @@ fn a_server_has_streams_and_gets_some_back() {
         assert_eq!(answer(read.args(["--from", "1"]).args(range)), b"");
     }
     a_bad_line_costs_no_other_one(&["--server", &node.quic]);
-    let (backup, copy) = (scratch.path().join("backup"), scratch.path().join("copy"));
+    let backup = scratch.path().join("backup");
+    let copy = scratch.path().join("copy");
     let backup = backup.to_str().unwrap();
     answer(on("backup", &["--server", &node.quic]).args(["--to", backup]));
     answer(&mut stream("delete", "orders/eu", &["--server", &node.quic]));
@@ -349,7 +351,8 @@ fn a_reader_of_a_directory_ends_with_its_stream() {
     append(b"old\n");
     let mut reader = cairnlog("read", &scratch.log());
     let mut reader = reader.args(["--stream", "a", "--follow"]).spawn().unwrap();
-    let (mut line, mut lines) = (String::new(), BufReader::new(reader.stdout.take().unwrap()));
+    let mut line = String::new();
+    let mut lines = BufReader::new(reader.stdout.take().unwrap());
     lines.read_line(&mut line).unwrap();
     answer(&mut stream("delete", "a", &place));
     append(b"new\nnew\nnew\n");

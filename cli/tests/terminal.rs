@@ -151,7 +151,8 @@ fn ctrl_c_says_how_many_records_are_stored() {
     );
 
     // A file, which has a progress bar after a second.
-    let (input, log) = (scratch.path().join("input"), scratch.path().join("other"));
+    let input = scratch.path().join("input");
+    let log = scratch.path().join("other");
     std::fs::write(&input, lines_of(1..1_000_000)).unwrap();
     let mut command = cairnlog("append", &log);
     command.args(SEGMENT).arg("--input").arg(&input);
@@ -446,7 +447,8 @@ fn kept_lines_stay_with_their_stream() {
         let mut append = to(&address, "append", stream);
         feed(append.arg("--buffer").arg(scratch.path().join("buffer")), line.as_bytes())
     };
-    let (bills, mails) = (["--stream", "bills", "--create"], ["--stream", "mails", "--create"]);
+    let bills = ["--stream", "bills", "--create"];
+    let mails = ["--stream", "mails", "--create"];
     assert_code(&append(&bills, "one\n"), 0);
     answer(bare("stream").args(["close", "bills", "--server", &address]));
     assert_code(&append(&bills, "two\n"), 1);

@@ -163,7 +163,8 @@ fn imports(text: &str) -> Vec<String> {
             found.extend(words(rest).next().map(str::to_owned));
             continue;
         };
-        let (mut depth, mut begins) = (0, true);
+        let mut depth = 0;
+        let mut begins = true;
         for (at, c) in group.char_indices() {
             match c {
                 '{' => depth += 1,
@@ -207,7 +208,8 @@ fn faults_have_their_tests() {
         let named: Vec<&str> = tests.split('`').skip(1).step_by(2).collect();
         assert!(named.len() >= 2 && named.len().is_multiple_of(2), "{row} has no test");
         for pair in named.chunks(2) {
-            let (path, test) = (pair[0], pair[1]);
+            let path = pair[0];
+            let test = pair[1];
             let text = fs::read_to_string(root().join(path)).expect("a file of the tree");
             assert!(text.contains(&format!("fn {test}(")), "{row}: {path} has no {test}");
             let says = |word: &str| word.trim_matches(|c: char| !c.is_alphanumeric()) == row;
@@ -259,7 +261,8 @@ fn the_code_map_is_right() {
     let (_, map) = page.split_once("\n## Code map\n").expect("the map");
     let map = map.split("\n## ").next().unwrap_or_default();
     let names = map.split('`').skip(1).step_by(2);
-    let (mut before, mut count) = (root(), 0);
+    let mut before = root();
+    let mut count = 0;
     for name in names.filter(|name| name.ends_with('/') || name.ends_with(".rs")) {
         let neighbours = before.with_file_name("");
         let places = [root(), root().join("replication/src"), before, neighbours];

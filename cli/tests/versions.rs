@@ -30,8 +30,10 @@ struct Posts {
 
 impl Posts {
     fn start() -> Posts {
-        let (nodes, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
-        let (known, is_stopped) = (Arc::clone(&nodes), Arc::clone(&stop));
+        let nodes = Arc::new(Mutex::new(Vec::new()));
+        let stop = Arc::new(AtomicBool::new(false));
+        let known = Arc::clone(&nodes);
+        let is_stopped = Arc::clone(&stop);
         let posting = std::thread::spawn(move || {
             let mut attempts = 0;
             for number in 0.. {
@@ -133,7 +135,8 @@ fn an_old_server_takes_what_it_can() {
             append.arg("--create");
         }
         let line = |name: &str, bytes: usize| format!("{number} {name} {}\n", "z".repeat(bytes));
-        let (first, last) = (line("first", 9), line("last", 30_000));
+        let first = line("first", 9);
+        let last = line("last", 30_000);
         let output = feed(&mut append, (first.clone() + &line("long", 70_000) + &last).as_bytes());
         assert_code(&output, 2);
         let said = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -269,7 +272,8 @@ fn k10_nodes_of_two_versions_lose_nothing() {
     cluster.start_all();
     cluster.leader();
     eventually("a stream", || send(&cluster.nodes[&1].http, "PUT", "", ""));
-    let (posts, load) = (Posts::start(), Load::start(cluster.client("append", &[1, 2, 3])));
+    let posts = Posts::start();
+    let load = Load::start(cluster.client("append", &[1, 2, 3]));
     posts.use_nodes(&cluster);
     for old in (1..=NODES).chain([0]) {
         // With 0, all nodes are new.
@@ -295,7 +299,8 @@ fn k10_nodes_of_two_versions_lose_nothing() {
         posts.use_nodes(&cluster);
         cluster.nodes[&leader].wait_until_ready();
     }
-    let (acknowledged, posted) = (load.end(), posts.end());
+    let acknowledged = load.end();
+    let posted = posts.end();
     let leader = cluster.leader();
     cluster.wait_until_equal(leader);
     let expected: Vec<String> = (0..posted).map(order).collect();

@@ -283,7 +283,8 @@ fn work_badly(worker: u64, addresses: &Mutex<Vec<String>>, is_over: &AtomicBool)
             thread::sleep(Duration::from_millis(50));
             continue;
         };
-        let (commit, found) = (&work["commit"], bodies(&work));
+        let commit = &work["commit"];
+        let found = bodies(&work);
         match random.below(6) {
             _ if found.is_empty() => continue,
             // It dies.
@@ -352,7 +353,8 @@ for _ in range(int(sys.argv[2])):
 fn each_record_has_one_result() {
     // The variable `TEST_WORK_STREAMS` chooses another number, for example 200.
     let streams = std::env::var("TEST_WORK_STREAMS").map_or(50, |number| number.parse().unwrap());
-    let (all, count) = (3 * streams, streams as u64 / 10);
+    let all = 3 * streams;
+    let count = streams as u64 / 10;
     let scratch = Scratch::new();
     let mut cluster = Cluster::automatic(Loopback, &[]);
     cluster.leader();
@@ -390,7 +392,8 @@ fn each_record_has_one_result() {
             tell(&cluster);
         }
         let node = &cluster.nodes[&cluster.leader()];
-        let (begun, mut mails) = (Instant::now(), Vec::new());
+        let begun = Instant::now();
+        let mut mails = Vec::new();
         while begun.elapsed() < 6 * TIMEOUT {
             let path = format!("streams/mails/records?seq_num={}", mails.len());
             let found = ask(&node.http, &format!("GET /v1/{path}"), "", "");

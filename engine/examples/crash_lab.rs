@@ -118,12 +118,14 @@ impl Transfers {
         let mut ledger = Ledger::open(disk)?;
         for number in 0..8_u8 {
             let [shift, ..] = seed.to_le_bytes();
-            let (from, to) = (number % 3, number.wrapping_add(shift) % 4);
+            let from = number % 3;
+            let to = number.wrapping_add(shift) % 4;
             let transfer = Transfer { from, to, sum: 100 + u16::from(number) };
             let acknowledged = ledger.transfer(&transfer, self.0);
             promised.in_doubt = Some(transfer);
             acknowledged?;
-            (promised.balances, promised.in_doubt) = (ledger.balances.clone(), None);
+            promised.balances = ledger.balances.clone();
+            promised.in_doubt = None;
         }
         ledger.log.close().map_err(|error| error.to_string())
     }

@@ -153,7 +153,8 @@ fn run() -> Result<ExitCode, Box<dyn Error>> {
 fn fill(store: &StateLog<Map>, count: u32) -> Result<(), Box<dyn Error>> {
     for start in (0..count).step_by(1000) {
         let change = |number: u32| {
-            let (key, value) = (format!("key{number}"), format!("value{number}"));
+            let key = format!("key{number}");
+            let value = format!("value{number}");
             Change::Set { key: key.into(), value: value.into() }.encode()
         };
         let changes: Result<Vec<_>, _> = (start..count.min(start + 1000)).map(change).collect();

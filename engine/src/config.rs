@@ -237,7 +237,8 @@ impl Config {
     /// # Errors
     /// The first field that has to change.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let (block, fits) = (self.block_bytes, self.payload_bytes_in_segment());
+        let block = self.block_bytes;
+        let fits = self.payload_bytes_in_segment();
         let check = |is_right, field, reason: &str| match is_right {
             true => Ok(()),
             false => Err(ConfigError { field, reason: reason.to_owned() }),

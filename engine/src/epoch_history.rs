@@ -284,7 +284,8 @@ mod tests {
         note(&mut history, 2, 5);
         let first = history.find(Epoch::new(2)).copied();
         let (mut header, bytes) = batch(2, 6);
-        (header.kind, header.record_count) = (Kind::Records, 1);
+        header.kind = Kind::Records;
+        header.record_count = 1;
         history.note(&header, &bytes);
         assert_eq!(epochs(&history), [1, 2], "it goes on with the epoch");
         header.epoch = Epoch::new(4);

@@ -158,7 +158,8 @@ pub(crate) struct BatchRecords {
 
 impl BatchRecords {
     pub(crate) fn new(header: BatchHeader, bytes: BatchBytes) -> BatchRecords {
-        let (places, next) = (Places::new(&header), header.base_lsn);
+        let places = Places::new(&header);
+        let next = header.base_lsn;
         BatchRecords { header, bytes, places, next, kept: None }
     }
 

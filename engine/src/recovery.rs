@@ -165,7 +165,8 @@ mod tests {
                     };
                     let verdict = decide(&facts);
                     let torn = matches!(verdict, Verdict::TornTail { .. });
-                    let (above, far) = (evidence > 10, farthest_bytes > 100);
+                    let above = evidence > 10;
+                    let far = farthest_bytes > 100;
                     assert_eq!(torn, recognized > 0 && !above && !far, "{facts:?}");
                     let clean = verdict == Verdict::Clean;
                     assert_eq!(clean, recognized == 0 && !above, "{facts:?}");

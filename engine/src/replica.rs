@@ -552,7 +552,8 @@ impl Replica {
 fn change_to(new: NewLineage, cell: &[u8]) -> Result<impl FnOnce(&mut Superblock), ChangeError> {
     check_cell(cell)?;
     Ok(move |superblock: &mut Superblock| {
-        (superblock.lineage_id, superblock.incarnation) = (new.lineage_id, new.incarnation);
+        superblock.lineage_id = new.lineage_id;
+        superblock.incarnation = new.incarnation;
         superblock.missing = Missing::default();
         superblock.cell = cell.to_vec();
     })

@@ -390,7 +390,8 @@ impl LogShared {
         // Otherwise a checkpoint needs the room: without one, nothing frees space.
         let has_room = !self.lacks_space.load(Ordering::Acquire);
         let file = self.open_for_scrub(segment)?;
-        let (number, bytes) = (segment.number(), segment.header.segment_bytes);
+        let number = segment.number();
+        let bytes = segment.header.segment_bytes;
         let is_packed = segment.packed_bytes().is_some();
         let name = parity::file_name(number);
         let beside = match self.config.parity && !is_packed && has_room {
@@ -478,7 +479,8 @@ impl LogShared {
         damaged: &Arc<dyn DiskFile>,
         parity: &Parity,
     ) -> io::Result<()> {
-        let (name, bytes) = (file_name(segment.number()), segment.header.segment_bytes);
+        let name = file_name(segment.number());
+        let bytes = segment.header.segment_bytes;
         let file = NewFile::create_with_suffix(&*self.disk, &name, MEND_SUFFIX, bytes)?;
         parity.restore(&**damaged, &**file, &|| self.note_scrub())?;
         let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;

@@ -56,7 +56,8 @@ fn newest_text(log: &Log) -> Option<(Lsn, String)> {
 fn nothing_is_trimmed_before_there_are_two_checkpoints() {
     let disk = SimDisk::new(1);
     let mut config = config();
-    (config.retain_bytes, config.trim_needs_checkpoint) = (Some(1), true);
+    config.retain_bytes = Some(1);
+    config.trim_needs_checkpoint = true;
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("an empty disk opens");
     fill(&log, 6);
     assert_eq!(log.trim(log.durable_lsn()).expect("the records are durable"), Lsn::FIRST);
@@ -172,7 +173,8 @@ fn the_records_after_an_unfinished_checkpoint_stay() {
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config).expect("an empty disk opens");
     let append_some = || (0..40).try_for_each(|_| log.append(&[7; 9000]).map(drop));
     append_some().expect("nothing fails");
-    let (lsn, first_lsn) = (log.durable_lsn(), log.first_lsn());
+    let lsn = log.durable_lsn();
+    let first_lsn = log.first_lsn();
     let refused = log.checkpoint(first_lsn.min(Lsn::FIRST), save_text("old"));
     assert!(matches!(refused, Err(ChangeError::Trimmed { .. })), "{refused:?} {first_lsn}");
     let saved = log.checkpoint(lsn, |out| {

@@ -91,7 +91,8 @@ pub(crate) fn record(writer: u32, sequence: u64) -> Vec<u8> {
 pub(crate) fn origin(bytes: &[u8]) -> (u32, u64) {
     let (writer, rest) = bytes.split_first_chunk().expect("a record has a writer");
     let sequence = rest.first_chunk().expect("a record has a sequence");
-    let (writer, sequence) = (u32::from_le_bytes(*writer), u64::from_le_bytes(*sequence));
+    let writer = u32::from_le_bytes(*writer);
+    let sequence = u64::from_le_bytes(*sequence);
     assert!(bytes == record(writer, sequence), "writer {writer}, record {sequence}");
     (writer, sequence)
 }

@@ -209,7 +209,8 @@ impl Scenario for AllOperations {
     type Evidence = (Config, Model);
 
     fn run(&self, disk: &SimDisk, seed: u64) -> (Config, Model) {
-        let (mut model, mut random) = (Model::default(), Random(seed));
+        let mut model = Model::default();
+        let mut random = Random(seed);
         let config = AllOperations::config(seed);
         model.retains = config.retain_bytes.is_some();
         // The same for all processes, because it is a property of the file system.
@@ -271,7 +272,8 @@ impl Scenario for TornTails {
     type Evidence = Model;
 
     fn run(&self, disk: &SimDisk, seed: u64) -> Model {
-        let (mut model, mut random) = (Model::default(), Random(seed));
+        let mut model = Model::default();
+        let mut random = Random(seed);
         for _ in 0..5 {
             let _ = TornTails::run_process(&mut model, disk, &mut random);
             disk.kill_process();
@@ -466,7 +468,8 @@ impl Scenario for Packing {
     type Evidence = Model;
 
     fn run(&self, disk: &SimDisk, seed: u64) -> Model {
-        let (mut model, mut random) = (Model::default(), Random(seed));
+        let mut model = Model::default();
+        let mut random = Random(seed);
         for _ in 0..4 {
             if Packing::run_process(&mut model, disk, &mut random).is_err() {
                 disk.kill_process();

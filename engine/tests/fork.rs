@@ -26,7 +26,8 @@ fn in_log(log: &Log, from: Lsn) -> Given {
 fn a_fork_contains_the_discarded_records() {
     let config = config();
     for part in 0..5 {
-        let (disk, mut model) = (SimDisk::new(part), Model::default());
+        let disk = SimDisk::new(part);
+        let mut model = Model::default();
         let mut log = model.open(&disk, &config).expect("nothing fails");
         for _ in 0..2 {
             model.append_some(&log).expect("nothing fails");

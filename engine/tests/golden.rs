@@ -196,7 +196,8 @@ fn the_old_format_can_be_read_on_a_real_disk() {
 fn the_format_of_segments_is_unchanged() {
     let (disk, _) = written_now();
     for name in (1..=SEGMENTS).map(file_name) {
-        let (old, new) = (read_fixture(&name), disk.read_file(&name));
+        let old = read_fixture(&name);
+        let new = disk.read_file(&name);
         assert_eq!(old.len(), new.len(), "{name}");
         let differs = old.iter().zip(&new).position(|(old, new)| old != new);
         assert_eq!(differs, None, "{name} differs at this byte");
@@ -209,7 +210,8 @@ fn the_format_of_segments_is_unchanged() {
 fn the_format_of_superblock_and_watermark_is_unchanged() {
     let (disk, _) = written_now();
     for name in ["superblock", "watermark"] {
-        let (old, new) = (newest(name, &read_fixture(name)), newest(name, &disk.read_file(name)));
+        let old = newest(name, &read_fixture(name));
+        let new = newest(name, &disk.read_file(name));
         let differs = old.iter().zip(&new).position(|(old, new)| old != new);
         assert_eq!(differs, None, "{name} differs at this byte");
     }

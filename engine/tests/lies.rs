@@ -147,7 +147,9 @@ fn a_write_misdirected_to_the_watermark_is_detected() {
 /// D4: an unreadable sector affects only the records in it.
 #[test]
 fn an_unreadable_sector_loses_only_its_records() {
-    let (mut whole, mut in_part, mut refused) = (0, 0, 0);
+    let mut whole = 0;
+    let mut in_part = 0;
+    let mut refused = 0;
     let made = SimDisk::new(1);
     assert_eq!(fill_log(&made), RECORDS);
     for name in made.files() {
@@ -250,7 +252,9 @@ fn a_read_only_disk_poisons() {
 /// ones.
 #[test]
 fn a_stale_cache_returns_no_wrong_records() {
-    let (disk, mut right, mut refused) = (SimDisk::new(1), 0, 0);
+    let disk = SimDisk::new(1);
+    let mut right = 0;
+    let mut refused = 0;
     let log = open(&disk).expect("an empty disk opens");
     append_to(&log, 60, 7);
     log.trim(log.durable_lsn()).expect("nothing fails");
@@ -290,7 +294,8 @@ fn made(seed: u64, history: u8) -> (SimDisk, Vec<u8>) {
 /// place in the other, except for the chain of checksums.
 #[test]
 fn a_batch_of_another_history_is_detected() {
-    let ((disk, ours), (_, theirs)) = (made(1, 7), made(1, 8));
+    let (disk, ours) = made(1, 7);
+    let (_, theirs) = made(1, 8);
     let differs = |(one, other): (&[u8], &[u8])| one != other;
     let mut blocks = ours.chunks(512).zip(theirs.chunks(512));
     let first = blocks.position(differs).expect("LSN 4 differs");
@@ -308,7 +313,8 @@ fn a_batch_of_another_history_is_detected() {
 /// Every bit of a header is protected, although a torn write never damages part of a sector.
 #[test]
 fn a_flipped_bit_in_a_header_is_detected() {
-    let ((disk, ours), (_, theirs)) = (made(1, 7), made(1, 8));
+    let (disk, ours) = made(1, 7);
+    let (_, theirs) = made(1, 8);
     let differs = |(one, other): (&[u8], &[u8])| one != other;
     let block = ours.chunks(512).zip(theirs.chunks(512)).position(differs);
     let start = 8 * 512 * block.expect("LSN 4 differs") as u64;
@@ -323,7 +329,8 @@ fn a_flipped_bit_in_a_header_is_detected() {
 /// Another log of the same age differs only in its identity.
 #[test]
 fn batches_of_another_log_are_refused() {
-    let ((disk, ours), (_, theirs)) = (made(1, 7), made(2, 8));
+    let (disk, ours) = made(1, 7);
+    let (_, theirs) = made(2, 8);
     let mut mixed = ours;
     mixed[512..].copy_from_slice(&theirs[512..]);
     disk.write_file(&file_name(1), &mixed);

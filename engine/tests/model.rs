@@ -181,7 +181,8 @@ impl LogAndVec {
     }
 
     fn place(&self, place: Position) -> Lsn {
-        let (first, durable) = (self.first.get(), self.log().durable_lsn().get());
+        let first = self.first.get();
+        let durable = self.log().durable_lsn().get();
         match place {
             Position::Inside(part) => Lsn::new(first + (durable - first) * u64::from(part) / 256),
             Position::FromEnd(records) => Lsn::new(durable + u64::from(records)),
@@ -310,7 +311,8 @@ impl LogAndVec {
 
     /// Calls over a limit are refused and change nothing.
     fn refused(&mut self, operation: &Operation) {
-        let (max, log) = (self.config.record_bytes_max, self.log());
+        let max = self.config.record_bytes_max;
+        let log = self.log();
         if matches!(operation, Operation::EmptyBatch) {
             let error = log.append_batch::<&[u8]>(&[]).expect_err("it is empty");
             assert!(matches!(error, AppendError::Empty), "{error:?}");
@@ -427,7 +429,8 @@ impl LogAndVec {
     fn check_reader(&self) {
         let reader = LogReader::open_on(Arc::new(self.disk.clone())).expect("there is a log");
         assert!(reader.writer_lives());
-        let (range, own) = (reader.range(), self.range());
+        let range = reader.range();
+        let own = self.range();
         assert!(range.start >= own.start && range.end <= own.end, "{range:?} of {own:?}");
         self.check_all_of(&reader);
     }

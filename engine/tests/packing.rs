@@ -79,7 +79,8 @@ fn a_packed_log_reads_as_before() {
     assert_eq!(names, (1..=4).map(file_name).collect::<Vec<_>>());
     for name in &names {
         // Header and parity alone take 40 KiB, of a segment of 64 KiB.
-        let (short, long) = (disk.read_file(name).len(), plain.read_file(name).len());
+        let short = disk.read_file(name).len();
+        let long = plain.read_file(name).len();
         assert!(short * 5 < long * 4, "{name}: {short} of {long}");
     }
     assert!(disk.files().iter().filter(|name| name.ends_with(".parity")).count() <= 1);
@@ -150,7 +151,9 @@ fn damage_of_the_table_and_of_parity() {
     let name = file_name(3);
     let bytes = whole.read_file(&name);
     let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
-    let (table_at, parity_at, last) = (number(40), number(48), bytes.len() as u64 - 4096);
+    let table_at = number(40);
+    let parity_at = number(48);
+    let last = bytes.len() as u64 - 4096;
     let headers_of_parity = [parity_at, last - 3 * 4096];
     for damaged in [
         // A parity unit, so that one other block can be rebuilt.
@@ -178,7 +181,8 @@ fn damage_of_the_table_and_of_parity() {
 #[test]
 fn a_short_plain_segment_keeps_its_parity() {
     let (_, disk, _) = both();
-    let (name, parity) = (file_name(5), "00000000000000000005.parity".to_owned());
+    let name = file_name(5);
+    let parity = "00000000000000000005.parity".to_owned();
     assert!(disk.files().contains(&parity));
     disk.write_file(&name, &disk.read_file(&name)[..36 << 10]);
     let opened = Log::open_on(Arc::new(disk.clone()), packing());
@@ -189,7 +193,8 @@ fn a_short_plain_segment_keeps_its_parity() {
 /// Packing them would cost more than it saves.
 #[test]
 fn records_that_do_not_get_shorter_stay_plain() {
-    let (disk, mut seed) = (SimDisk::new(1), 1_u64);
+    let disk = SimDisk::new(1);
+    let mut seed = 1_u64;
     let log = open(&disk, packing());
     while log.stats().segments < 6 {
         let noise = std::iter::repeat_with(|| {
@@ -270,7 +275,8 @@ fn a_truncation_removes_the_damage_of_a_packed_segment() {
         all.map(|record| record.expect("it is intact").bytes().to_vec()).collect()
     };
     let log = open(&copy(&damaged), config.clone());
-    let (end_lsn, kept) = (log.end_lsn(), records(&log, damaged_lsn));
+    let end_lsn = log.end_lsn();
+    let kept = records(&log, damaged_lsn);
     let refused = log.truncate(damaged_lsn.next());
     assert!(matches!(refused, Err(ChangeError::Unreadable(_))), "{refused:?}");
     assert_eq!(log.end_lsn(), end_lsn);
@@ -321,7 +327,9 @@ fn packing_frees_a_full_disk() {
 fn packing_goes_on_beside_appends() {
     let disk = SimDisk::new(1);
     let mut config = packing();
-    (config.segment_bytes, config.fork_reserve_bytes, config.pack) = (256 << 10, 64 << 10, false);
+    config.segment_bytes = 256 << 10;
+    config.fork_reserve_bytes = 64 << 10;
+    config.pack = false;
     let open = |config: &Config| {
         Log::open_with_threads_on(Arc::new(disk.clone()), config.clone()).expect("it is whole").0
     };
@@ -358,7 +366,8 @@ fn a_power_cut_at_every_operation_of_packing() {
     let mut found = 0;
     for cut in 1..=whole.operations() {
         for outcome in 0..3 {
-            let (disk, mut model) = (SimDisk::new(1), Model::default());
+            let disk = SimDisk::new(1);
+            let mut model = Model::default();
             disk.cut_at(cut);
             let _ = run(&disk, &mut model);
             disk.restart(cut * 31 + outcome);
@@ -421,8 +430,10 @@ fn an_interrupted_unpack_can_be_repeated() {
 #[test]
 fn retention_keeps_the_same_records() {
     let retained = |pack| {
-        let (disk, mut config) = (SimDisk::new(1), config());
-        (config.pack, config.retain_bytes) = (pack, Some(12 * config.segment_bytes));
+        let disk = SimDisk::new(1);
+        let mut config = config();
+        config.pack = pack;
+        config.retain_bytes = Some(12 * config.segment_bytes);
         let log = open(&disk, config);
         let mut first = Vec::new();
         for _ in 0..1500 {
@@ -431,7 +442,8 @@ fn retention_keeps_the_same_records() {
         }
         (first, packed(&disk).len())
     };
-    let (plain, packing) = (retained(false), retained(true));
+    let plain = retained(false);
+    let packing = retained(true);
     assert!(plain.0 == packing.0 && plain.0.last() > plain.0.first());
     assert!(plain.1 == 0 && packing.1 > 0);
 }
@@ -466,7 +478,8 @@ fn a_copy_that_is_made_while_the_log_packs() {
     let (plain, _, end) = both();
     let names = plain.files();
     for packed_before in 0..names.len() {
-        let (disk, copied) = (copy(&plain), SimDisk::new(3));
+        let disk = copy(&plain);
+        let copied = SimDisk::new(3);
         for (nth, name) in names.iter().enumerate() {
             if nth == packed_before {
                 let log = open(&disk, packing());

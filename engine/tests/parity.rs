@@ -146,7 +146,8 @@ fn d4_an_unreadable_sector_of_a_sealed_segment_loses_nothing() {
     let (whole, end) = sealed_log();
     for segment in 1..=3 {
         for sector in (0..SEGMENT_BYTES / 512).step_by(3).chain([1, SEGMENT_BYTES / 512 - 1]) {
-            let (disk, name) = (copy(&whole), file_name(segment));
+            let disk = copy(&whole);
+            let name = file_name(segment);
             disk.make_unreadable(&name, 512 * sector..512 * sector + 1);
             let (log, _) = open(&disk).expect("parity corrects the damage");
             check_records(log.iter(..).expect("in range"), end);
@@ -164,7 +165,8 @@ fn d4_an_unreadable_sector_of_a_sealed_segment_loses_nothing() {
 fn d6_both_ends_of_a_segment_damaged() {
     let (whole, end) = sealed_log();
     for segment in 1..=3 {
-        let (disk, name) = (copy(&whole), file_name(segment));
+        let disk = copy(&whole);
+        let name = file_name(segment);
         flip(&disk, &name, 70);
         flip(&disk, &name, usize::try_from(SEGMENT_BYTES).expect("small") - 400);
         let reader = LogReader::open_on(Arc::new(disk.clone())).expect("there is a log");
@@ -203,7 +205,8 @@ fn d6_as_many_units_as_there_is_parity_can_be_repaired() {
     log.scrub().expect("the log is not poisoned");
     let [damage] = &log.damage()[..] else { panic!("{:?}", log.damage()) };
     assert_eq!(damage.segment, 2);
-    let (mut next, mut lost) = (Lsn::FIRST, 0);
+    let mut next = Lsn::FIRST;
+    let mut lost = 0;
     while next < end {
         for found in log.iter(next..).expect("in range") {
             match found {
@@ -220,7 +223,8 @@ fn d6_as_many_units_as_there_is_parity_can_be_repaired() {
         }
     }
     assert!((1..=9).contains(&lost), "{lost} records are lost, the others are served");
-    let (segment, offset) = (damage.segment, damage.offset);
+    let segment = damage.segment;
+    let offset = damage.offset;
     assert_eq!((segment, offset / UNIT_BYTES as u64), (2, 3), "{damage:?}");
 }
 
@@ -546,7 +550,8 @@ fn d12_changed_records_are_detected() {
         log.close().expect("nothing fails");
         disk
     };
-    let (ours, theirs) = (made_of(7), made_of(8));
+    let ours = made_of(7);
+    let theirs = made_of(8);
     let disk = copy(&ours);
     for name in theirs.files().iter().filter(|name| !name.ends_with(".parity")) {
         disk.write_file(name, &theirs.read_file(name));

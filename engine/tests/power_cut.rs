@@ -31,7 +31,8 @@ fn cut_everywhere(depth: usize) {
     let config = config();
     let operations = operations_of_workload(&config, depth);
     assert!(operations > 300, "the workload is too short: {operations}");
-    let (mut torn, mut rolled) = (0, 0);
+    let mut torn = 0;
+    let mut rolled = 0;
     for cut in 1..=operations {
         for outcome in 0..outcomes() {
             let disk = SimDisk::new(1);
@@ -135,7 +136,8 @@ fn records_only_in_the_cache_are_rewritten() {
 /// A disk whose process ended with several writes in flight. One batch is only in the cache. With
 /// most seeds, a gap and another batch follow.
 fn left_torn_in_the_cache(seed: u64) -> (SimDisk, Model) {
-    let (disk, mut model) = (SimDisk::new(seed), Model::default());
+    let disk = SimDisk::new(seed);
+    let mut model = Model::default();
     disk.set_direct_reads(false);
     disk.set_queue_depth(4);
     let log = model.open(&disk, &config()).expect("an empty disk");

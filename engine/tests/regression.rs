@@ -298,7 +298,8 @@ fn verify_during_writes_reports_no_damage() {
     let log = Arc::new(log);
     let writers: Vec<_> = (0..2)
         .map(|_| {
-            let (log, stop) = (Arc::clone(&log), Arc::clone(&stop));
+            let log = Arc::clone(&log);
+            let stop = Arc::clone(&stop);
             std::thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
                     log.append(&[1; 100]).unwrap();
@@ -418,7 +419,8 @@ fn the_active_segment_of_a_reader_is_not_recycled() {
 /// A segment of another log must not be overwritten.
 #[test]
 fn a_foreign_segment_is_not_overwritten() {
-    let (one, other) = (SimDisk::new(1), SimDisk::new(2));
+    let one = SimDisk::new(1);
+    let other = SimDisk::new(2);
     for (disk, text) in [(&one, &b"one"[..]), (&other, b"other")] {
         let (log, _) = Log::open_on(sim(disk), small()).unwrap();
         for _ in 0..8 {

@@ -107,7 +107,8 @@ fn check_segment_order(disk: &SimDisk) {
     let mut newest = (Epoch::NONE, 0);
     let mut see = |seen| {
         if let Inspected::Segment { number, header: Ok(header), .. } = seen {
-            let (epoch, time_ms) = (header.epoch, header.time_ms);
+            let epoch = header.epoch;
+            let time_ms = header.time_ms;
             assert!(epoch >= newest.0 && time_ms >= newest.1, "segment {number}: {header:?}");
             newest = (epoch, time_ms);
         }

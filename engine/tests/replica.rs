@@ -30,7 +30,8 @@ fn replicas_are_identical() {
         let mut random = Random(seed);
         // The leader reuses files, whose first 64 KiB it zeroes. The follower does not.
         let mut config = replica_config();
-        (config.log_id, config.lineage_id) = (Some(LOG), Some(LOG + 1));
+        config.log_id = Some(LOG);
+        config.lineage_id = Some(LOG + 1);
         config.segment_bytes = 128 << 10;
         let leader = Node::open_with(1, SimDisk::new(1), config.clone());
         leader.lead(1);
@@ -70,7 +71,8 @@ fn followers_use_the_segment_lengths_of_the_leader() {
     let mut random = Random(8);
     let mut leader = Node::new(1, LOG);
     let mut config = replica_config();
-    (config.log_id, config.lineage_id) = (Some(LOG), Some(LOG + 1));
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
     config.segment_bytes = 256 << 10;
     let mut follower = Node::open_with(2, SimDisk::new(2), config);
     let mut files = Vec::new();
@@ -155,7 +157,8 @@ fn readers_of_the_buffer_are_notified() {
 fn check_notifications() {
     let leader = Arc::new(Node::new(1, LOG));
     let received = Arc::new(Mutex::new(Vec::new()));
-    let (notes, log) = (Arc::clone(&received), Arc::downgrade(&leader));
+    let notes = Arc::clone(&received);
+    let log = Arc::downgrade(&leader);
     let notify = move |news| {
         // This deadlocks if the log's lock is held during the call.
         let end = log.upgrade().map(|leader| leader.replica.end_place());
@@ -213,7 +216,8 @@ fn promised_epochs_only_increase() {
     let error = node.replica.lead().expect_err("another node is the leader");
     assert!(matches!(error, PromiseError::Promised(_)), "{error}");
     assert!(matches!(node.log().append(b"no"), Err(AppendError::NotLeading)));
-    let (number, disk) = (node.number, node.disk.clone());
+    let number = node.number;
+    let disk = node.disk.clone();
     drop(node);
     disk.kill_process();
     let node = Node::open(number, disk);

@@ -35,7 +35,8 @@ fn producer_runs_are_read_batch_by_batch() {
         let mut next = [0, 1 << 40];
         for step in 0..300_usize {
             let records = vec![vec![1; step % 1000]; 1 + step % 3];
-            let (count, who) = (records.len() as u64, step % 2);
+            let count = records.len() as u64;
+            let who = step % 2;
             if step % 5 == 0 {
                 log.append_batch(&records).expect("nothing fails");
                 continue;

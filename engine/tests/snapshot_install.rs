@@ -208,7 +208,8 @@ fn the_installed_state_survives_damage_to_later_records() {
 /// state, or the new one without it.
 #[test]
 fn a_new_lineage_has_no_state_of_lost_records() {
-    let (mut old, mut new) = (0, 0);
+    let mut old = 0;
+    let mut new = 0;
     for has_some in [false, true] {
         let mut random = Random(11);
         let prepared = Node::new(2, LOG);
@@ -218,7 +219,8 @@ fn a_new_lineage_has_no_state_of_lost_records() {
         if has_some {
             append_next(&prepared, &leader);
         }
-        let (place, lineage_id) = (prepared.place(), prepared.replica.identity().lineage_id);
+        let place = prepared.place();
+        let lineage_id = prepared.replica.identity().lineage_id;
         assert!(place.lsn < state_lsn);
         for cut in 1.. {
             let disk = prepared.disk.after(PowerCut::KeepingAll);
@@ -283,7 +285,8 @@ fn a_refused_snapshot_changes_nothing() {
     let follower = Node::new(2, LOG);
     let (leader, state_lsn) = trimmed_leader(&mut random, &follower);
     follower.promise_to(&leader);
-    let (before, beginning) = (follower.place(), leader.replica.beginning().expect("trimmed"));
+    let before = follower.place();
+    let beginning = leader.replica.beginning().expect("trimmed");
     transfer(&follower, state_lsn).expect("nothing fails");
     let refused = |node: &Node, beginning: &LogStart, state_lsn| {
         let before = node.place();
@@ -376,7 +379,8 @@ fn diverged_records_are_kept_in_a_fork() {
 /// C9: after a power cut the replica has the old log or the new one, with the matching checkpoint.
 #[test]
 fn a_power_cut_at_every_operation_of_an_installation() {
-    let (mut old, mut new) = (0, 0);
+    let mut old = 0;
+    let mut new = 0;
     for diverges in [false, true] {
         for seed in 0..2 {
             let mut random = Random(seed);
@@ -393,7 +397,8 @@ fn a_power_cut_at_every_operation_of_an_installation() {
             let sent = leader.replica.promised();
             prepared.replica.promise(sent).expect("a greater epoch");
             let beginning = leader.replica.beginning().expect("it has trimmed");
-            let (before, prepared) = (prepared.place(), prepared.disk);
+            let before = prepared.place();
+            let prepared = prepared.disk;
             for cut in 1.. {
                 let disk = prepared.after(PowerCut::KeepingAll);
                 let follower = Node::open(2, disk.clone());

@@ -34,7 +34,8 @@ fn filled(model: &mut Model, disk: &SimDisk, config: &Config) -> Result<Log, Sto
 }
 
 fn new_log(config: &Config) -> (SimDisk, Model, Log) {
-    let (disk, mut model) = (SimDisk::new(1), Model::default());
+    let disk = SimDisk::new(1);
+    let mut model = Model::default();
     let log = filled(&mut model, &disk, config).expect("nothing fails");
     (disk, model, log)
 }
@@ -95,7 +96,8 @@ fn every_lsn_can_be_truncated() {
 fn a_log_can_be_truncated_repeatedly() {
     let (disk, mut model, log) = new_log(&config());
     for round in 0..6 {
-        let (end, back) = (log.end_lsn().get(), [9, 1, 3, 17, 2, 5][round]);
+        let end = log.end_lsn().get();
+        let back = [9, 1, 3, 17, 2, 5][round];
         model.truncate(&log, Lsn::new(end - back)).expect("nothing fails");
         model.append_some(&log).expect("the log accepts records");
         model.append_large(&log, 2).expect("the log accepts records");
@@ -115,8 +117,10 @@ fn a_power_cut_at_every_operation_of_a_truncation() {
     let (disk, _, log) = new_log(&config);
     // Sealed segments have parity, which must not restore discarded records.
     log.scrub().expect("nothing fails");
-    let (start, end) = (disk.operations(), log.end_lsn().get());
-    let (mut undone, mut done) = (0, 0);
+    let start = disk.operations();
+    let end = log.end_lsn().get();
+    let mut undone = 0;
+    let mut done = 0;
     for lsn in [end - 1, end - 4, end / 2, 7, 1] {
         let mut operation = start + 1;
         loop {
@@ -325,7 +329,8 @@ fn kept_records_are_restored_beyond_the_limits() {
         drop(log);
         disk.restart_losing_all();
         let mut smaller = config();
-        (smaller.record_bytes_max, smaller.batch_bytes_max) = (100, 104);
+        smaller.record_bytes_max = 100;
+        smaller.batch_bytes_max = 104;
         let (log, report) = Log::open_on(Arc::new(disk.clone()), smaller).expect("the log opens");
         restored += u64::from(was_cut && report.end_lsn == lsn);
         assert!(report.end_lsn == lsn || report.end_lsn == lsns.end, "{report:?}");
@@ -355,7 +360,8 @@ fn the_cut_of_a_torn_tail_is_recorded_first() {
         let names = disk.files().into_iter().filter(|name| name.ends_with(".seg"));
         names.map(|name| disk.read_file(&name)).collect()
     };
-    let (mut zeroed, mut tails) = (0, 0);
+    let mut zeroed = 0;
+    let mut tails = 0;
     for seed in 0..30 {
         let reader = LogReader::open_on(Arc::new(torn(seed))).expect("a log");
         if !matches!(reader.verdict(), Verdict::TornTail { .. }) {
@@ -389,7 +395,8 @@ fn the_cut_of_a_torn_tail_is_recorded_first() {
 fn parity_restores_no_records_after_a_power_cut() {
     let config = config();
     let new_log = || {
-        let (disk, mut model) = (SimDisk::new(1), Model::default());
+        let disk = SimDisk::new(1);
+        let mut model = Model::default();
         let log = model.open(&disk, &config).expect("an empty disk");
         model.append_large(&log, 4).expect("nothing fails");
         while log.stats().segments < 2 {
@@ -429,7 +436,8 @@ fn damage_near_the_cut_is_repaired_first() {
         inspect_on(disk, &mut see).expect("a log");
         let holds = |b: &&BatchHeader| (b.base_lsn.get()..b.end_lsn().get()).contains(&lsn);
         let around = batches.iter().find(holds).expect("the LSN is in the log").clone();
-        let (first, second) = (batches[0].offset, batches[1].offset);
+        let first = batches[0].offset;
+        let second = batches[1].offset;
         assert_eq!(around.segment, 1);
         [0, first, second, around.offset].map(|offset| offset + 150)
     };
@@ -437,7 +445,8 @@ fn damage_near_the_cut_is_repaired_first() {
         for place in 0..4 {
             let mut config = config();
             config.parity = parity;
-            let (disk, mut model) = (SimDisk::new(1), Model::default());
+            let disk = SimDisk::new(1);
+            let mut model = Model::default();
             let log = model.open(&disk, &config).expect("an empty disk");
             for _ in 0..4 {
                 model.append_batch(&log).expect("nothing fails");

@@ -55,7 +55,8 @@ fn check_batch(bytes: &[u8]) {
 }
 
 fn check_header(header: &BatchHeader) {
-    let (length, payload) = (size(header.length), size(header.payload_bytes));
+    let length = size(header.length);
+    let payload = size(header.payload_bytes);
     assert!(length.is_multiple_of(SECTOR_BYTES) && length <= LENGTH_MAX);
     assert!(HEADER_BYTES + payload <= length);
     assert!(size(header.record_count) * RECORD_PREFIX_BYTES <= payload);
@@ -70,7 +71,8 @@ fn check_header(header: &BatchHeader) {
 
 fn check_records(header: &BatchHeader, bytes: &[u8]) {
     let payload_end = HEADER_BYTES + size(header.payload_bytes);
-    let (mut records, mut end) = (Records::new(header), HEADER_BYTES);
+    let mut records = Records::new(header);
+    let mut end = HEADER_BYTES;
     let mut count = 0;
     while let Ok(place) = records.next_in(bytes) {
         let Some(place) = place else {
@@ -79,7 +81,8 @@ fn check_records(header: &BatchHeader, bytes: &[u8]) {
         };
         assert_eq!(place.start, end + RECORD_PREFIX_BYTES, "B3");
         assert!(place.start <= place.end && place.end <= payload_end.min(bytes.len()), "B3");
-        (count, end) = (count + 1, place.end);
+        count = count + 1;
+        end = place.end;
         assert!(count <= header.record_count, "B3");
     }
 }

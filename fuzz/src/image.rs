@@ -169,7 +169,8 @@ fn check_opened(
     forged: bool,
     intact: bool,
 ) {
-    let (first, end) = (log.first_lsn(), log.end_lsn());
+    let first = log.first_lsn();
+    let end = log.end_lsn();
     if !forged {
         assert!(
             end <= image.model.end_lsn(),

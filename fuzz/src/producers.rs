@@ -15,7 +15,8 @@ pub fn check(bytes: &[u8]) {
     assert!(encoded == bytes || encoded[..8] != bytes[..8], "T2");
     let start = table.end_lsn();
     if start < Lsn::new(u64::MAX - 2) {
-        let (producer_id, lsns) = (7, start..start.plus(2));
+        let producer_id = 7;
+        let lsns = start..start.plus(2);
         table.apply(Run { producer_id, first_sequence: 5, lsns: lsns.clone() });
         assert_eq!(table.check(producer_id, 5, 2), Verdict::Duplicate(lsns), "T3");
         assert_eq!(table.check(producer_id, 7, 1), Verdict::New, "T3");

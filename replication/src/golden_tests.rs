@@ -20,7 +20,8 @@ pub(crate) fn assert_kept<T: Debug>(file: &str, examples: impl IntoIterator<Item
     let known = fs::read_to_string(&path).unwrap_or_default();
     let mut kept: BTreeMap<&str, &str> =
         known.lines().filter_map(|line| line.split_once(' ')).collect();
-    let (mut counts, mut added) = (BTreeMap::new(), String::new());
+    let mut counts = BTreeMap::new();
+    let mut added = String::new();
     for (example, bytes) in examples {
         let debug = format!("{example:?}");
         let kind =
@@ -28,7 +29,8 @@ pub(crate) fn assert_kept<T: Debug>(file: &str, examples: impl IntoIterator<Item
         let kind = kind.expect("a name").to_owned();
         let count = counts.entry(kind.clone()).or_insert(0);
         *count += 1;
-        let (name, text) = (format!("{kind}/{count}"), text_of(&bytes));
+        let name = format!("{kind}/{count}");
+        let text = text_of(&bytes);
         match kept.remove(&*name) {
             Some(line) => {
                 assert_eq!(text, line, "{file}: {name} is not as released versions send or save it")

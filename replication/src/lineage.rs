@@ -176,7 +176,8 @@ fn start_lineage<T>(
 ) -> Result<T, LineageError> {
     let new = NewLineage { lineage_id: random()?, incarnation: random()? };
     let members: Members = [(node, new.incarnation)].into();
-    let (identity, epochs) = (replica.identity(), replica.epochs(usize::MAX));
+    let identity = replica.identity();
+    let epochs = replica.epochs(usize::MAX);
     let mut lineages = Lineages::of_log(identity.log_id, identity.lineage_id, &epochs);
     lineages.give_up_epochs(&epochs);
     given_up.into_iter().for_each(|lineage_id| lineages.note(lineage_id, true));
@@ -213,7 +214,8 @@ fn empty(directory: &Path) -> io::Result<()> {
 /// does not open.
 #[must_use]
 pub fn others_of(directory: &Path) -> usize {
-    let (mut newest, mut others) = (0, 0);
+    let mut newest = 0;
+    let mut others = 0;
     // If the superblock cannot be read, no other member is known.
     let _ = inspect(directory, &mut |found| match found {
         Inspected::Superblock { content: Ok(superblock), .. } if superblock.sequence > newest => {
@@ -234,7 +236,8 @@ pub fn others_of(directory: &Path) -> usize {
 fn open(directory: &Path, is_only_copy: bool) -> Result<Replica, OpenError> {
     // An open prepares a segment, which is not used here.
     let mut config = Config::with_segment_bytes(1 << 20);
-    (config.create, config.trim_needs_checkpoint) = (false, true);
+    config.create = false;
+    config.trim_needs_checkpoint = true;
     config.is_only_copy = is_only_copy;
     Ok(Replica::open(directory, config)?.0)
 }
@@ -365,7 +368,8 @@ fn logs_beside(directory: &Path) -> PathBuf {
 /// Brings the directories of further logs back, also after a crash.
 pub(crate) fn restore_logs(directory: &Path) -> io::Result<()> {
     let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
-    let (beside, logs) = (logs_beside(&directory), directory.join(LOGS_DIRECTORY));
+    let beside = logs_beside(&directory);
+    let logs = directory.join(LOGS_DIRECTORY);
     if beside.exists() && !logs.exists() {
         std::fs::create_dir_all(&directory)?;
         std::fs::rename(beside, logs)?;
@@ -387,13 +391,15 @@ pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<Pat
     }
     let permissions = directory.metadata()?.permissions();
     let mut kept = directory.as_os_str().to_owned();
-    let (lineage, incarnation) = (identity.lineage_id >> 96, identity.incarnation >> 96);
+    let lineage = identity.lineage_id >> 96;
+    let incarnation = identity.incarnation >> 96;
     kept.push(format!(".lineage-{lineage:08x}-{incarnation:08x}"));
     let kept = PathBuf::from(kept);
     let logs = directory.join(LOGS_DIRECTORY);
     let moved = if logs.exists() { std::fs::rename(logs, logs_beside(&directory)) } else { Ok(()) };
     moved.and_then(|()| std::fs::rename(&directory, &kept)).map_err(|error| {
-        let (from, to) = (directory.display(), kept.display());
+        let from = directory.display();
+        let to = kept.display();
         let text = format!(
             "cannot rename {from} to {to}: {error}. Move the files to another directory, and start again"
         );
@@ -444,7 +450,8 @@ mod tests {
     #[test]
     fn a_link_leads_to_the_new_directory() {
         let folder = tempfile::tempdir().unwrap();
-        let (disk, link) = (folder.path().join("disk"), folder.path().join("link"));
+        let disk = folder.path().join("disk");
+        let link = folder.path().join("link");
         std::fs::create_dir_all(disk.join("log")).unwrap();
         std::os::unix::fs::symlink(disk.join("log"), &link).unwrap();
         std::fs::write(link.join("superblock"), "old").unwrap();

@@ -18,9 +18,12 @@ use cairnlog_replication::events::now_ms;
 
 fn small() -> Config {
     let mut config = Config::default();
-    (config.segment_bytes, config.record_bytes_max) = (64 << 10, 8 << 10);
-    (config.batch_bytes_max, config.scrub_bytes_per_second) = (16 << 10, 0);
-    (config.fork_reserve_bytes, config.retain_bytes) = (0, None);
+    config.segment_bytes = 64 << 10;
+    config.record_bytes_max = 8 << 10;
+    config.batch_bytes_max = 16 << 10;
+    config.scrub_bytes_per_second = 0;
+    config.fork_reserve_bytes = 0;
+    config.retain_bytes = None;
     config
 }
 
@@ -66,7 +69,8 @@ fn fill(directory: &Path, rounds: u64, mut between: impl FnMut(u64)) {
 #[test]
 fn a_restore_ends_at_every_record() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     fill(&directory, 3, |_| _ = copy(&store, &directory).unwrap());
     let all = records_of(&directory);
     let copied = copy(&store, &directory).unwrap();
@@ -103,7 +107,8 @@ fn packed_in(folder: &Path) -> (char, usize) {
 #[test]
 fn a_backup_may_have_both_kinds_of_objects() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     let mut seen = Vec::new();
     fill(&directory, 5, |round| {
         copy_with(&store, &directory, round % 2 == 1).unwrap();
@@ -134,7 +139,8 @@ fn every_damaged_object_is_found() {
 
 fn find_every_damaged_object(packs: bool) {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     fill(&directory, 2, |_| ());
     copy_with(&store, &directory, packs).unwrap();
     let whole = verify(&*store, false, &mut |_| ()).unwrap();
@@ -146,7 +152,8 @@ fn find_every_damaged_object(packs: bool) {
     let manifest = read_manifest(&*store).unwrap();
     let names: Vec<_> = manifest.all().map(|(name, ..)| name).collect();
     let path = |nth: usize| folder.path().join("backup").join(&names[nth]);
-    let (first, second) = (std::fs::read(path(0)).unwrap(), std::fs::read(path(1)).unwrap());
+    let first = std::fs::read(path(0)).unwrap();
+    let second = std::fs::read(path(1)).unwrap();
     let mut flipped = first.clone();
     flipped[first.len() / 2] ^= 1;
     type Damage<'a> = (&'a str, Vec<(usize, Option<&'a [u8]>)>);
@@ -196,9 +203,11 @@ fn find_every_damaged_object(packs: bool) {
 #[test]
 fn a_long_segment_is_copied_without_damage() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     let mut config = small();
-    (config.batch_bytes_max, config.segment_bytes) = (1 << 20, 32 << 20);
+    config.batch_bytes_max = 1 << 20;
+    config.segment_bytes = 32 << 20;
     config.record_bytes_max = 1 << 20;
     let (log, _) = Log::open(&directory, config).unwrap();
     for n in 0..80 {
@@ -222,7 +231,8 @@ fn a_long_segment_is_copied_without_damage() {
 #[test]
 fn another_log_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     fill(&directory, 1, |_| ());
     copy(&store, &directory).unwrap();
     let other = folder.path().join("other");
@@ -268,7 +278,8 @@ fn a_replaced_checkpoint_is_copied_again() {
 #[test]
 fn a_trimmed_log_is_restored_from_its_checkpoints() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     let mut ends = Vec::new();
     for round in 0..6_u8 {
         let (log, _) = Log::open(&directory, small()).unwrap();
@@ -316,9 +327,11 @@ fn a_trimmed_log_is_restored_from_its_checkpoints() {
 fn logs_of_any_block_size_are_restored() {
     for (block_bytes, segment_bytes) in [(512, 64 << 10), (65536, 512 << 10)] {
         let folder = tempfile::tempdir().unwrap();
-        let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+        let directory = folder.path().join("log");
+        let store = store_in(folder.path());
         let mut config = small();
-        (config.block_bytes, config.segment_bytes) = (block_bytes, segment_bytes);
+        config.block_bytes = block_bytes;
+        config.segment_bytes = segment_bytes;
         config.record_bytes_max = 100;
         let (log, _) = Log::open(&directory, config).unwrap();
         (0..20).for_each(|n| _ = log.append(&[n; 100]).unwrap());
@@ -339,7 +352,8 @@ impl Store for Breaking {
     fn get(&self, name: &str) -> Result<Option<(Vec<u8>, Version)>, StoreError> {
         if self.1.fetch_sub(1, Ordering::Relaxed) == 0 {
             self.1.store(0, Ordering::Relaxed);
-            let (name, reason) = (name.to_owned(), "it broke".to_owned());
+            let name = name.to_owned();
+            let reason = "it broke".to_owned();
             return Err(StoreError { operation: "read", name, reason });
         }
         self.0.get(name)
@@ -370,7 +384,8 @@ impl Store for Breaking {
 #[test]
 fn an_interrupted_restore_continues() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     fill(&directory, 3, |_| ());
     copy(&store, &directory).unwrap();
     let names: Vec<_> = read_manifest(&*store).unwrap().all().map(|(name, ..)| name).collect();
@@ -404,7 +419,8 @@ fn an_interrupted_restore_continues() {
 #[test]
 fn a_backup_keeps_what_the_log_has_lost() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     let append = |count: u8| {
         let (log, _) = Log::open(&directory, small()).unwrap();
         (0..count).for_each(|n| _ = log.append(&[n; 100]).unwrap());
@@ -432,7 +448,8 @@ fn a_backup_keeps_what_the_log_has_lost() {
 #[test]
 fn a_backup_begins_once() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     fill(&directory, 1, |_| ());
     let mut source = DirectorySource::open(&directory).unwrap();
     let mut copier = Copier::new(Arc::clone(&store));
@@ -461,7 +478,8 @@ fn a_backup_begins_once() {
 #[test]
 fn a_store_that_forbids_deletion_gets_no_endless_list() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     fill(&directory, 1, |_| ());
     copy(&store, &directory).unwrap();
     // Objects that were replaced so many seconds ago. Folders cannot be deleted like objects.
@@ -492,7 +510,8 @@ fn a_store_that_forbids_deletion_gets_no_endless_list() {
 #[test]
 fn a_moment_before_the_backup_is_refused() {
     let folder = tempfile::tempdir().unwrap();
-    let (directory, store) = (folder.path().join("log"), store_in(folder.path()));
+    let directory = folder.path().join("log");
+    let store = store_in(folder.path());
     let (log, _) = Log::open(&directory, small()).unwrap();
     let mut middle_ms = 0;
     for round in 0..40_u8 {
@@ -528,7 +547,8 @@ fn restored_logs_end_where_the_backup_did() {
     let folder = tempfile::tempdir().unwrap();
     let time_ms = now_ms();
     (1..=2).for_each(|log| grow(folder.path(), log, time_ms));
-    let (store, directory) = (store_in(folder.path()), folder.path().join("restored"));
+    let store = store_in(folder.path());
+    let directory = folder.path().join("restored");
     let mut meanwhile = |_| grow(folder.path(), 2, time_ms);
     let restored = restore(&*store, &directory, RestoreOptions::default(), &mut meanwhile).unwrap();
     assert_eq!((restored.end_lsn, restored.logs[0].1.end_lsn), (Lsn::new(2), Lsn::new(2)));
@@ -556,7 +576,8 @@ impl Source for Following {
 fn a_quiet_log_does_not_keep_the_others_from_newer_times() {
     for quiet in [1, 2] {
         let folder = tempfile::tempdir().unwrap();
-        let (store, quiet_ms) = (store_in(folder.path()), now_ms() - 9_000_000);
+        let store = store_in(folder.path());
+        let quiet_ms = now_ms() - 9_000_000;
         grow(folder.path(), 3 - quiet, now_ms() - 1_000_000);
         let directory = folder.path().join("quiet");
         let (log, _) = Log::open(&directory, small()).unwrap();
@@ -600,8 +621,8 @@ fn all_logs_are_restored_to_one_time() {
     let folder = tempfile::tempdir().unwrap();
     let store = store_in(folder.path());
     for (number, seconds) in [(1, &[0, 100, 200, 300][..]), (2, &[101, 200, 290])] {
-        let (directory, time) =
-            (folder.path().join(number.to_string()), Arc::new(AtomicU64::new(0)));
+        let directory = folder.path().join(number.to_string());
+        let time = Arc::new(AtomicU64::new(0));
         let (log, _) = Log::open(&directory, small()).unwrap();
         let clock = Arc::clone(&time);
         log.set_wall_clock(move || clock.load(Ordering::Relaxed));
@@ -614,7 +635,8 @@ fn all_logs_are_restored_to_one_time() {
         copier.copy(&mut DirectorySource::open(&directory).unwrap(), true, &mut |_| ()).unwrap();
     }
     let restore_to = |name: &str, target| {
-        let (directory, options) = (folder.path().join(name), RestoreOptions::default());
+        let directory = folder.path().join(name);
+        let options = RestoreOptions::default();
         let restored = restore(&*store, &directory, options.with_target(target), &mut |_| ())?;
         let ends = restored.logs.iter().map(|(log, other)| (*log, other.end_lsn.get()));
         assert_eq!(records_of(&directory).len() as u64 + 1, restored.end_lsn.get());

@@ -84,7 +84,9 @@ async fn all_logs_are_restored() {
     let server = start_again(&config).await;
     let client = client_of(std::slice::from_ref(&server), folder.path()).await;
     let mut wish = NewLogs::default();
-    (wish.folder, wish.count, wish.confirm) = ("debug/".to_owned(), 1, Some(2));
+    wish.folder = "debug/".to_owned();
+    wish.count = 1;
+    wish.confirm = Some(2);
     assert!(client.add_logs(&wish).await.unwrap().is_done);
     let create = async |server: &Server, name: &str| {
         let create = StreamAppend::to(name).creating_new(StreamSettings::default()).record(name);
@@ -162,7 +164,8 @@ async fn a_backup_that_is_gone_is_not_begun_again() {
     until("all know the backup", || servers.iter().all(|server| backup_end(server) == 201)).await;
 
     // The disk of the backup is not mounted. A node has never seen the backup.
-    let (mounted, disk) = (folder.path().join("backup"), folder.path().join("disk"));
+    let mounted = folder.path().join("backup");
+    let disk = folder.path().join("disk");
     std::fs::rename(&mounted, &disk).unwrap();
     std::fs::create_dir(&mounted).unwrap();
     let first = some_leader(&servers).await;
@@ -209,7 +212,8 @@ async fn a_new_leader_continues_and_a_restore_makes_a_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let mut configs = cluster(folder.path(), 3);
     for config in &mut configs {
-        (config.coordination, config.backup) = (Coordination::Quorum, Some(url_of(folder.path())));
+        config.coordination = Coordination::Quorum;
+        config.backup = Some(url_of(folder.path()));
         config.backup_interval = Duration::from_millis(50);
     }
     let mut servers = start_all(&configs).await;
@@ -229,7 +233,8 @@ async fn a_new_leader_continues_and_a_restore_makes_a_cluster() {
     // A client copies from any node.
     let other =
         open_store(&BackupUrl::Directory(folder.path().join("other")), Duration::ZERO).unwrap();
-    let (mut source, target) = (client.log_source(), other.clone());
+    let mut source = client.log_source();
+    let target = other.clone();
     let copied = tokio::task::spawn_blocking(move || {
         Copier::new(target).copy(&mut *source, true, &mut |_| ()).unwrap()
     });

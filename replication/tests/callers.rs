@@ -72,7 +72,8 @@ fn write_dated(folder: &Path, after: i32, before: i32) {
     let mut params = CertificateParams::new(vec!["node-1.cairnlog".to_owned()]).unwrap();
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    (params.not_before, params.not_after) = (year(after), year(before));
+    params.not_before = year(after);
+    params.not_after = year(before);
     let key = KeyPair::generate().unwrap();
     let certificate = params.signed_by(&key, &authority).unwrap();
     std::fs::create_dir_all(folder).unwrap();
@@ -170,7 +171,8 @@ async fn i5_idle_clients_do_not_delay_others() {
     until("the node leads", || server.status().is_ready).await;
     let busy = connect(folder.path(), &server).await;
     let rate = async || {
-        let (began, mut appended) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut appended = 0;
         while began.elapsed() < Duration::from_secs(2) {
             let answers = ask_over(&busy, append(Ack::Quorum, "x")).await;
             assert!(!matches!(answers[..], [Response::Failed(_)]), "{answers:?}");
@@ -204,7 +206,8 @@ async fn i5_endless_requests_leave_room_for_others() {
     config.client_memory_bytes = 190 << 20;
     let server = start_again(&config).await;
     until("the node leads", || server.status().is_ready).await;
-    let (mut waiting, mut is_full) = (Vec::new(), false);
+    let mut waiting = Vec::new();
+    let mut is_full = false;
     while !is_full {
         assert!(waiting.len() < 5000, "the memory has no end");
         let connection = connect(folder.path(), &server).await;
@@ -289,7 +292,8 @@ async fn long_appends_of_one_client_do_not_block_each_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_are_renewed() {
     let out = tempfile::tempdir().unwrap();
-    let (node, client) = (out.path().join("node-1"), out.path().join("client"));
+    let node = out.path().join("node-1");
+    let client = out.path().join("client");
     make_development_certificates(out.path(), 1).unwrap();
     let server = bind(&node);
     assert!(!server.renew(node.clone()).await.unwrap(), "nothing has changed");
@@ -377,7 +381,8 @@ async fn s3_a_node_of_another_cluster_is_refused() {
     until("it has heard who leads", || servers[0].status().leader == Some(2)).await;
     let elsewhere = UdpSocket::bind(ANY).unwrap().local_addr().unwrap();
     let mut stranger = configs[1].clone();
-    (stranger.directory, stranger.listen) = (folder.path().join("elsewhere"), elsewhere);
+    stranger.directory = folder.path().join("elsewhere");
+    stranger.listen = elsewhere;
     stranger.peers = [(node(2), vec![elsewhere.to_string()])].into();
     // Its log exists before it connects to the other cluster.
     start_again(&stranger).await.shutdown().await.unwrap();
@@ -423,7 +428,8 @@ async fn a_second_server_with_a_number_is_refused() {
     let (sender, told) = queue(1024, Level::Warn);
     second.events = Some(sender);
     let second = start_again(&second).await;
-    let (own, first) = (second.local_addr().to_string(), configs[0].listen.to_string());
+    let own = second.local_addr().to_string();
+    let first = configs[0].listen.to_string();
     let names = |events: &EventReceiver, address: &str| {
         let entry = events.try_recv().filter(|entry| entry.event.kind == EventKind::NodeIdTaken);
         entry.is_some_and(|entry| entry.event.to_string().contains(&format!("address={address}")))

@@ -31,7 +31,8 @@ async fn serve(lane: Lane, log: Log) {
         let responses = match decode_request(&frame).unwrap() {
             Request::Append { ack, records, .. } => {
                 let (first, end) = append(&log, records);
-                let (epoch, replicas) = (Epoch::new(1), Vec::new());
+                let epoch = Epoch::new(1);
+                let replicas = Vec::new();
                 vec![Response::Appended { lsns: first..end, epoch, ack, replicas }]
             }
             Request::Read { from, .. } => {
@@ -69,7 +70,8 @@ fn node_with(limits: &Limits) -> (Endpoint, String, Log) {
     let endpoint = Endpoint::bind(any, &security, limits).unwrap();
     let address = endpoint.local_addr().to_string();
     let log = Log::default();
-    let (accepting, shared) = (endpoint.clone(), log.clone());
+    let accepting = endpoint.clone();
+    let shared = log.clone();
     tokio::spawn(async move {
         while let Some(Accepted::Client(connection)) = accepting.accept().await {
             let log = shared.clone();

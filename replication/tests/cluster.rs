@@ -50,7 +50,8 @@ fn run_told(seed: u64) -> Report {
 /// lowest seed that failed.
 fn run_all(seeds: u64) -> Report {
     let first = asked("CAIRNLOG_FIRST_SEED").unwrap_or(1);
-    let (next, failed) = (AtomicU64::new(first), AtomicU64::new(u64::MAX));
+    let next = AtomicU64::new(first);
+    let failed = AtomicU64::new(u64::MAX);
     let all = Mutex::new(Report::default());
     let work = || {
         // Seeds are taken in order, so all below a failed one are finished too.

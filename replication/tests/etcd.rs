@@ -45,7 +45,8 @@ fn register(epoch: u64) -> Register {
 #[tokio::test]
 async fn a_key_in_etcd_holds_the_register() {
     let Some(etcd) = Etcd::start() else { return };
-    let (one, other) = (store(&[&etcd.url]), store(&[&etcd.url]));
+    let one = store(&[&etcd.url]);
+    let other = store(&[&etcd.url]);
     assert_eq!(one.read().await.unwrap(), Versioned::default());
     // Both have read the same version.
     assert_eq!(one.compare_and_set(0, register(1)).await.unwrap(), Outcome::Set);
@@ -57,7 +58,8 @@ async fn a_key_in_etcd_holds_the_register() {
         one.compare_and_set(held.version, register(2)),
         other.compare_and_set(held.version, register(3)),
     );
-    let (a, b) = (a.unwrap(), b.unwrap());
+    let a = a.unwrap();
+    let b = b.unwrap();
     assert_ne!(a, b, "only one change is made");
     let newer = one.read().await.unwrap();
     assert_eq!(newer.register, register(if a == Outcome::Set { 2 } else { 3 }));
@@ -114,7 +116,9 @@ async fn etcd_and_nodes_show_certificates() {
     let folder = tempfile::tempdir().unwrap();
     write_certificates(folder.path());
     let file = |name| folder.path().join(name).display().to_string();
-    let (ca, certificate, key) = (file("ca.pem"), file("cert.pem"), file("key.pem"));
+    let ca = file("ca.pem");
+    let certificate = file("cert.pem");
+    let key = file("key.pem");
     let flags = ["--client-cert-auth", "--trusted-ca-file", &ca, "--cert-file", &certificate];
     let flags = [&flags[..], &["--key-file", &key]].concat();
     let Some(etcd) = Etcd::start_with("https", &flags) else { return };

@@ -50,7 +50,8 @@ async fn connect(server: &Server, tls: Option<&Path>) -> Client {
 
 fn new_logs(folder: &str) -> NewLogs {
     let mut wish = NewLogs::default();
-    (wish.folder, wish.count) = (folder.to_owned(), 1);
+    wish.folder = folder.to_owned();
+    wish.count = 1;
     wish
 }
 
@@ -163,7 +164,8 @@ async fn a_folder_moves_to_newer_logs() {
     }
     server.shutdown().await.unwrap();
 
-    let (two, away) = (config.directory.join("logs/2"), folder.path().join("away"));
+    let two = config.directory.join("logs/2");
+    let away = folder.path().join("away");
     std::fs::rename(&two, &away).unwrap();
     let server = start_again(&config).await;
     let streams = server.streams();
@@ -196,7 +198,8 @@ async fn one_append_reaches_one_log() {
     assert_eq!(add(&server, wish).await, [2, 3, 4]);
     let both = async |one: &str, other: &str| {
         let create = |name| StreamAppend::to(name).creating(StreamSettings::default()).record("x");
-        let (one, other) = (one.to_owned(), other.to_owned());
+        let one = one.to_owned();
+        let other = other.to_owned();
         streams.append(&[create(&one), create(&other)], Ack::Quorum).await
     };
     for user in 0..8 {
@@ -220,7 +223,8 @@ async fn workers_get_records_of_all_logs() {
     add(&server, new_logs("jobs/")).await;
     create(&streams, "jobs/new").await.unwrap();
     let wanted = ClaimOptions::of_folder("c", "jobs/").with_wait(Duration::from_secs(60));
-    let (mut seen, mut place) = (Vec::new(), FolderPlace::default());
+    let mut seen = Vec::new();
+    let mut place = FolderPlace::default();
     for _ in 0..2 {
         let claim = streams.claim(&wanted).await.unwrap().unwrap();
         let result = |name| StreamAppend::to(name).creating(StreamSettings::default()).record("x");
@@ -338,7 +342,9 @@ async fn a_log_keeps_what_its_limits_say() {
     // The limit goes, and everything stays.
     let client = connect(&server, None).await;
     let mut limits = LogLimits::default();
-    (limits.log, limits.retain_bytes, limits.confirm) = (2, Some(0), true);
+    limits.log = 2;
+    limits.retain_bytes = Some(0);
+    limits.confirm = true;
     assert!(client.set_log(&limits).await.unwrap().is_done);
     until("the limit is gone", || server.status().logs[0].entry.retain_bytes.is_none()).await;
     // The list has no other door.
@@ -386,7 +392,8 @@ async fn a_log_that_was_cut_back_gets_the_newest_list() {
 /// Starts a cluster from a single server with two logs.
 async fn begin(folder: &Path, configs: &[ServerConfig]) -> Vec<Server> {
     let mut alone = configs[0].clone();
-    (alone.coordination, alone.witness) = (Coordination::Manual, None);
+    alone.coordination = Coordination::Manual;
+    alone.witness = None;
     alone.peers.clear();
     let server = start_again(&alone).await;
     create(&server.streams(), "debug/old").await.unwrap();
@@ -577,7 +584,8 @@ async fn a_lost_log_is_replaced() {
     let streams = servers[some_leader(&servers).await].streams();
     let mut waiting = tokio::task::JoinSet::new();
     for number in 0..12 {
-        let (streams, name) = (streams.clone(), format!("debug/{number}"));
+        let streams = streams.clone();
+        let name = format!("debug/{number}");
         let record = vec![b'x'; configs[0].engine.record_bytes_max];
         waiting.spawn(async move {
             let create = StreamAppend::to(&name).creating(StreamSettings::default());
@@ -620,11 +628,14 @@ async fn one_node_goes_on_with_the_newest_list() {
     let end_lsn = servers[some_leader(&servers).await].status().end_lsn;
     let client = connect(&servers[some_leader(&servers).await], Some(folder.path())).await;
     let mut limits = LogLimits::default();
-    (limits.log, limits.retain_bytes, limits.confirm) = (2, Some(1 << 30), true);
+    limits.log = 2;
+    limits.retain_bytes = Some(1 << 30);
+    limits.confirm = true;
     assert!(client.set_log(&limits).await.unwrap().is_done);
     // This waits until all logs have the list.
     let mut wish = new_logs("debug/");
-    (wish.retain_bytes, wish.confirm) = (limits.retain_bytes, Some(2));
+    wish.retain_bytes = limits.retain_bytes;
+    wish.confirm = Some(2);
     assert!(client.add_logs(&wish).await.unwrap().is_done);
     client.close().await;
     for server in servers {
@@ -654,7 +665,8 @@ async fn a_server_on_all_addresses_reaches_itself() {
     let tls = folder.path().join("tls");
     make_development_certificates(&tls, 1).unwrap();
     let mut config = single(folder.path());
-    (config.listen, config.tls_folder) = ("0.0.0.0:0".parse().unwrap(), Some(tls.join("node-1")));
+    config.listen = "0.0.0.0:0".parse().unwrap();
+    config.tls_folder = Some(tls.join("node-1"));
     let server = start_again(&config).await;
     create(&server.streams(), "debug/old").await.unwrap();
     let address = format!("127.0.0.1:{}", server.local_addr().port());
@@ -698,8 +710,10 @@ async fn a_client_finds_the_log_of_a_stream() {
     }
     assert_eq!((read, client.stream_info("debug/api").await.unwrap().sequences), (3, 0..3));
     // Pages go on behind a name, whatever the log.
-    let (first, all) = (client.list_streams("", None, 1), client.list_streams("", None, 9));
-    let (first, all) = (first.await.unwrap(), all.await.unwrap());
+    let first = client.list_streams("", None, 1);
+    let all = client.list_streams("", None, 9);
+    let first = first.await.unwrap();
+    let all = all.await.unwrap();
     assert_eq!(first, all[..1]);
     assert_eq!(all.iter().map(|info| &*info.name).collect::<Vec<_>>(), ["debug/api", "orders"]);
     let next = client.list_streams("", Some("debug/api"), 9).await.unwrap();

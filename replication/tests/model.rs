@@ -150,7 +150,8 @@ impl State {
         if epoch <= replica.promised || !sets.members.counts(id(index), replica.directory) {
             return None;
         }
-        (replica.promised, replica.members) = (epoch, sets.members.clone());
+        replica.promised = epoch;
+        replica.members = sets.members.clone();
         let own = (replica.directory, last(&replica.log));
         replica.role = Role::Candidate(sets, BTreeMap::from([(id(index), own)]));
         Some(())
@@ -170,7 +171,8 @@ impl State {
         let replica = &mut self.replicas[to];
         let promised = (replica.directory, last(&replica.log));
         if is_member {
-            (replica.promised, replica.role) = (epoch, Role::Follower);
+            replica.promised = epoch;
+            replica.role = Role::Follower;
         }
         let Role::Candidate(_, sealed) = &mut self.replicas[from].role else { return None };
         is_member.then(|| _ = sealed.insert(id(to), promised))
@@ -192,11 +194,13 @@ impl State {
             // A replica removes no entries for an epoch below its promise.
             return None;
         }
-        let (members, mut log) = (sets.members.clone(), self.replicas[best].log.clone());
+        let members = sets.members.clone();
+        let mut log = self.replicas[best].log.clone();
         log.push((epoch, true));
         let replica = &mut self.replicas[index];
         let has = BTreeMap::from([(id(index), (replica.directory, log.len()))]);
-        (replica.log, replica.role) = (log, Role::Leader(members, has));
+        replica.log = log;
+        replica.role = Role::Leader(members, has);
         Some(())
     }
 
@@ -220,7 +224,8 @@ impl State {
             replica.log.iter().zip(&leader.log).take_while(|(one, other)| one == other).count();
         replica.log.truncate(common);
         replica.log.extend(leader.log.get(common));
-        (replica.promised, replica.role) = (leader.promised, Role::Follower);
+        replica.promised = leader.promised;
+        replica.role = Role::Follower;
         if leader.members.since >= replica.members.since {
             replica.members = leader.members;
         }

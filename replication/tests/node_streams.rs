@@ -85,7 +85,8 @@ async fn every_node_has_what_was_acknowledged() {
     }
     // What an append expects reaches the leader.
     for streams in of(&servers) {
-        let (id, late) = (look(&streams, "a").await.id, StreamAppend::to("a").record("late"));
+        let id = look(&streams, "a").await.id;
+        let late = StreamAppend::to("a").record("late");
         for wrong in [late.clone().expecting(59), late.expecting(60).identified(id.next())] {
             let refused = streams.append(&[wrong], Ack::Quorum).await.unwrap_err();
             assert!(
@@ -133,7 +134,8 @@ async fn a_stopping_node_finishes_appends() {
         let streams = servers[gone].streams();
         let writers: Vec<_> = (0..16)
             .map(|_| {
-                let (streams, name) = (streams.clone(), name.clone());
+                let streams = streams.clone();
+                let name = name.clone();
                 tokio::spawn(async move {
                     for count in 0.. {
                         let append = StreamAppend::to(&name).record("x");
@@ -243,7 +245,8 @@ async fn many_workers_wait_at_a_follower() {
     let workers: Vec<_> = (0..400)
         .map(|worker| {
             let wanted = ClaimOptions::of_folder(&format!("job-{}", worker / 2), "");
-            let (streams, wanted) = (streams.clone(), wanted.with_wait(Duration::from_secs(60)));
+            let streams = streams.clone();
+            let wanted = wanted.with_wait(Duration::from_secs(60));
             tokio::spawn(async move { streams.claim(&wanted).await.unwrap().unwrap() })
         })
         .collect();

@@ -202,7 +202,8 @@ async fn a_new_leader_reports_no_record_as_missing() {
     assert_eq!(replicas.len(), 2, "the machine stood still: {appended:?}");
     let gone = servers.remove(led);
     let ending = tokio::spawn(async move { gone.shutdown().await });
-    let (from, visibility) = (Some(Lsn::new(3)), Visibility::Committed);
+    let from = Some(Lsn::new(3));
+    let visibility = Visibility::Committed;
     let read =
         Request::Read { from, to: None, count: None, min_lsn: None, visibility, follows: false };
     let deadline = Instant::now() + Duration::from_secs(20);

@@ -419,7 +419,8 @@ async fn a_trimmed_log_goes_back_with_its_producers() {
 /// table of later records. Returns the start of the log, and the end of the table.
 fn begin_anew(config: &ServerConfig) -> (Lsn, Lsn) {
     let (replica, _) = Replica::open(&config.directory, config.engine.clone()).unwrap();
-    let (end, table_lsn) = (replica.durable_place(), Lsn::new(1000));
+    let end = replica.durable_place();
+    let table_lsn = Lsn::new(1000);
     let segment = end.segment + 3;
     let at = LogPosition { segment, offset: 8 << 10, lsn: Lsn::new(40), link: 9, ..end };
     let begun = replica.epochs(1)[0];

@@ -185,7 +185,8 @@ async fn messages_keep_their_order() {
         let length = usize::try_from(number % 97).unwrap() * 300;
         pair.one.send(batches(1, number, vec![7; length]));
     }
-    let (mut control, mut data) = (0, 0);
+    let mut control = 0;
+    let mut data = 0;
     while (control, data) != (2000, 2000) {
         match next(&pair.two).await {
             Message::Ready { stream } => {
@@ -305,7 +306,8 @@ async fn a_node_cannot_impersonate_another() {
 /// S2.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_another_authority_are_refused() {
-    let (files, others) = (certificates(), certificates());
+    let files = certificates();
+    let others = certificates();
     let server = bind(&security(files.path(), "node-1"));
     let stranger = calling(&security(others.path(), "client"));
     let refused = stranger.connect_server(&at(&server)).await;
@@ -378,9 +380,11 @@ fn runtime() -> tokio::runtime::Runtime {
 #[test]
 fn a_silent_peer_is_disconnected() {
     let files = certificates();
-    let (here, there) = (runtime(), runtime());
+    let here = runtime();
+    let there = runtime();
     let _entered = here.enter();
-    let (any, limits) = (ANY.parse().unwrap(), Limits::default());
+    let any = ANY.parse().unwrap();
+    let limits = Limits::default();
     let server = Endpoint::bind(any, &security(files.path(), "node-1"), &limits).unwrap();
     let address = at(&server);
     let security = security(files.path(), "node-2");
@@ -403,7 +407,8 @@ fn a_silent_peer_is_disconnected() {
 #[test]
 fn a_restart_ends_old_connections() {
     let files = certificates();
-    let (here, there) = (runtime(), runtime());
+    let here = runtime();
+    let there = runtime();
     let _entered = here.enter();
     let client = calling(&security(files.path(), "client"));
     let server = there.block_on(async { bind(&security(files.path(), "node-1")) });
@@ -496,7 +501,8 @@ async fn lanes_carry_frames() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dropped_receive_loses_no_bytes() {
     let throw_away = Security::throw_away().unwrap();
-    let (server, client) = (bind(&throw_away), calling(&throw_away));
+    let server = bind(&throw_away);
+    let client = calling(&throw_away);
     let here = client.connect_server(&at(&server)).await.unwrap();
     let there = accept_client(&server).await;
     let (mut send, _) = here.open().await.unwrap().split();
@@ -514,7 +520,8 @@ async fn a_dropped_receive_loses_no_bytes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_length_over_the_limit_is_refused() {
     let throw_away = Security::throw_away().unwrap();
-    let (server, client) = (bind(&throw_away), calling(&throw_away));
+    let server = bind(&throw_away);
+    let client = calling(&throw_away);
     let here = client.connect_server(&at(&server)).await.unwrap();
     let there = accept_client(&server).await;
     let (mut send, _) = here.open().await.unwrap().split();
@@ -573,7 +580,8 @@ async fn too_many_connections_are_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_closed_endpoint_accepts_no_connections() {
     let pair = pair().await;
-    let (first, second) = (&pair._endpoints.0, &pair._endpoints.1);
+    let first = &pair._endpoints.0;
+    let second = &pair._endpoints.1;
     assert!(first.warnings().iter().all(|warning| warning.contains("UDP buffer")));
     second.close().await;
     assert!(timeout(SOON, second.accept()).await.unwrap().is_none());

@@ -369,7 +369,8 @@ async fn a_lone_server_becomes_a_cluster() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path());
     let mut alone = configs[0].clone();
-    (alone.peers, alone.coordination) = (Default::default(), Coordination::Manual);
+    alone.peers = Default::default();
+    alone.coordination = Coordination::Manual;
     let server = start_again(&alone).await;
     append_somewhere(folder.path(), std::slice::from_ref(&server), "alone").await;
     server.shutdown().await.unwrap();

@@ -113,7 +113,8 @@ async fn records_of_any_length_can_be_read() {
     let texts: Vec<Vec<u8>> = lengths.iter().map(|length| vec![b'x'; *length]).collect();
     let connection = connect(folder.path(), &server).await;
     for records in texts.chunk_by(|one, next| one.len() == 100 && next.len() == 100) {
-        let (ack, records) = (Ack::Local, records.to_vec());
+        let ack = Ack::Local;
+        let records = records.to_vec();
         let request = Request::Append { ack, expected_lsn: None, sequence: None, records };
         let answers = ask_over(&connection, request).await;
         assert!(matches!(answers[..], [Response::Appended { .. }]), "{answers:?}");
@@ -165,7 +166,8 @@ async fn a_tail_leaves_a_partitioned_node() {
     while ended(&ask_over(&connection, read(Visibility::Committed)).await).0 == 0 {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    let (from, visibility) = (Some(cairnlog_engine::Lsn::FIRST), Visibility::Committed);
+    let from = Some(cairnlog_engine::Lsn::FIRST);
+    let visibility = Visibility::Committed;
     let request =
         Request::Read { from, to: None, count: None, min_lsn: None, visibility, follows: true };
     let following = tokio::spawn(async move { ask_over(&connection, request).await });

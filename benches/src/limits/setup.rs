@@ -39,7 +39,8 @@ impl Setup {
     ) -> Result<Self> {
         let tls = supervisor.make_dir("bare-tls")?;
         make_development_certificates(&tls, 1)?;
-        let (supervisor, cairnlog) = (Arc::clone(supervisor), cairnlog.to_path_buf());
+        let supervisor = Arc::clone(supervisor);
+        let cairnlog = cairnlog.to_path_buf();
         Ok(Self { supervisor, cairnlog, stopped, tls })
     }
 

@@ -130,7 +130,8 @@ impl RaftGroups {
 
 impl Target for RaftGroups {
     fn durable(&self, writer_index: usize) -> Result<Box<dyn Writer + '_>> {
-        let (writer, batch) = (u64::try_from(writer_index)?, LogBatch::with_capacity(1));
+        let writer = u64::try_from(writer_index)?;
+        let batch = LogBatch::with_capacity(1);
         Ok(Box::new(GroupsWriter { target: self, writer, appends: 0, batch }))
     }
 }

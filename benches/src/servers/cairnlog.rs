@@ -45,7 +45,8 @@ impl Target for Cairnlog {
             Level::Quorum => "quorum",
             Level::Local => "local",
         };
-        let (record_bytes, in_flight) = (workload.record_bytes, workload.in_flight);
+        let record_bytes = workload.record_bytes;
+        let in_flight = workload.in_flight;
         Ok(self.cluster.load(Load { ack, record_bytes, in_flight }, duration)?.figures)
     }
 }

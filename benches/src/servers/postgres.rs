@@ -59,7 +59,8 @@ pub(crate) fn programs() -> Result<PathBuf> {
 impl Postgres {
     pub(crate) fn start(supervisor: Arc<Supervisor>) -> Result<Self> {
         let dir = supervisor.make_dir("postgresql")?;
-        let (port, programs) = (free_port()?, programs()?);
+        let port = free_port()?;
+        let programs = programs()?;
         let mut postgres = Self { supervisor, programs, dir, port, processes: Vec::new() };
         postgres.change_owner()?;
         let data = postgres.dir.join("one");

@@ -83,7 +83,8 @@ fn measure(
 fn cpu_load(processes: &[u32], duration: Duration) -> Result<f64> {
     let measured = duration.checked_sub(CONNECT_TIME).ok_or("the turn is too short")?;
     thread::sleep(WARM_UP + CONNECT_TIME);
-    let (before, started) = (cpu::seconds_of(processes)?, Instant::now());
+    let before = cpu::seconds_of(processes)?;
+    let started = Instant::now();
     thread::sleep(measured);
     let after = cpu::seconds_of(processes)?;
     Ok((after - before) / started.elapsed().as_secs_f64())

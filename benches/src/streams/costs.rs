@@ -44,7 +44,8 @@ pub(crate) fn create_and_read(dir: &Path, streams: u32) -> Result<()> {
     let (files, threads) = handles()?;
     let started = Instant::now();
     target.create_all()?;
-    let (elapsed, count) = (started.elapsed().as_secs_f64(), f64::from(streams));
+    let elapsed = started.elapsed().as_secs_f64();
+    let count = f64::from(streams);
     // Their threads end, and the background work is done.
     thread::sleep(Duration::from_secs(1));
     let memory = approximate(resident_bytes()?.saturating_sub(before)) / count;
@@ -56,7 +57,8 @@ pub(crate) fn create_and_read(dir: &Path, streams: u32) -> Result<()> {
 
     let record = record_of(RECORD_BYTES);
     target.append_to_all(&record, DEPTH)?;
-    let (read_before, started) = (bytes_read()?, Instant::now());
+    let read_before = bytes_read()?;
+    let started = Instant::now();
     let step = target.names.len() / STREAMS_READ;
     let mut returned = 0;
     for name in target.names.iter().step_by(step) {

@@ -75,7 +75,8 @@ fn measure(arguments: &Arguments) -> Result<()> {
 }
 
 fn measure_in(dir: &Path, arguments: &Arguments) -> Result<()> {
-    let (streams, turns) = (arguments.streams, usize::from(arguments.rounds));
+    let streams = arguments.streams;
+    let turns = usize::from(arguments.rounds);
     println!("| {streams} streams | target | median | p50 | p99 | streams ÷ target |");
     println!("| --- | --- | ---: | ---: | ---: | ---: |");
     // First, so that the process has no free memory that others have used.
@@ -102,8 +103,10 @@ fn measure_in(dir: &Path, arguments: &Arguments) -> Result<()> {
                 }
             };
             let latency = |ns: Option<f64>| ns.map_or(0.0, |ns| ns / 1e6);
-            let (p50, p99) = (latency(figures.p50_ns), latency(figures.p99_ns));
-            let (rate, ratio) = (figures.value, own.value / figures.value);
+            let p50 = latency(figures.p50_ns);
+            let p99 = latency(figures.p99_ns);
+            let rate = figures.value;
+            let ratio = own.value / figures.value;
             println!(
                 "| {title} | {name} | {rate:.0}/s | {p50:.2} ms | {p99:.2} ms | {ratio:.2}× |"
             );

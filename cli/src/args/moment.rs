@@ -83,7 +83,8 @@ fn relative<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<Fixed
 
 /// A date, a time of day, or both, in the zone of `now`. A date alone is its beginning.
 fn on_the_clock<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
-    let (zone, today) = (now.timezone(), now.date_naive());
+    let zone = now.timezone();
+    let today = now.date_naive();
     let yesterday = || today.checked_sub_days(Days::new(1));
     if let Some(time) = time_of_day(text) {
         let moment = in_zone(today.and_time(time), &zone)?;

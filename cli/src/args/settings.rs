@@ -49,7 +49,8 @@ pub(crate) fn settings(args: &ServeArgs) -> Result<Vec<Setting>, Failure> {
     let (name, matches) = matches.subcommand().expect("the arguments were parsed before");
     let command = command.find_subcommand(name).expect("clap matched this subcommand");
     let setting = |arg: &Arg| {
-        let (key, id) = (key_of(arg)?, arg.get_id().as_str());
+        let key = key_of(arg)?;
+        let id = arg.get_id().as_str();
         let values = matches.get_raw(id).into_iter().flatten();
         let values = values.map(|value| value.to_string_lossy().into_owned());
         let values = match id {
@@ -143,7 +144,8 @@ fn describe(text: &str, error: &toml::de::Error) -> String {
 /// The line with quotes around its value, if only they are missing.
 fn quoted(line: &str) -> Option<String> {
     let (key, value) = line.split_once('=')?;
-    let (key, value) = (key.trim(), value.split(" #").next()?.trim());
+    let key = key.trim();
+    let value = value.split(" #").next()?.trim();
     let is_key = key.starts_with(|c: char| c.is_ascii_alphabetic()) && !key.contains(' ');
     let is_text = !value.is_empty() && !value.contains(['"', '\'', '[', '{']);
     let is_wrong = line.parse::<Table>().is_err();
@@ -202,7 +204,8 @@ fn is_of_kubernetes(name: &str, value: &str) -> bool {
 /// Adds the variable to an error of clap if the refused value comes from there.
 pub(super) fn name_source(mut error: Error) -> Error {
     let mut arguments = env::args_os().skip(1);
-    let (name, root) = (arguments.next().unwrap_or_default(), Args::command());
+    let name = arguments.next().unwrap_or_default();
+    let root = Args::command();
     let Some(ContextValue::String(refused)) = error.get(ContextKind::InvalidArg) else {
         return error;
     };

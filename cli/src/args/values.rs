@@ -225,7 +225,8 @@ fn form_of_times(unit: &str) -> String {
 
 /// The sum of the parts of a time such as `2h30m`, in milliseconds.
 pub(super) fn sum_ms(text: &str) -> Option<u64> {
-    let (mut sum_ms, mut rest) = (0_u64, text);
+    let mut sum_ms = 0_u64;
+    let mut rest = text;
     loop {
         let (number, unit, behind) = first_part(rest)?;
         sum_ms = sum_ms.checked_add(number.checked_mul(factor_of(&TIMES_MS, unit)?)?)?;

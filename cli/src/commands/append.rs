@@ -117,7 +117,8 @@ impl Transfer<'_> {
         };
         let (feeding, stop) = start(input, lines, submit, first)?;
         let mut tally = Tally::default();
-        (tally.ack, tally.publisher) = (args.ack.unwrap_or_default(), publisher);
+        tally.ack = args.ack.unwrap_or_default();
+        tally.publisher = publisher;
         for answer in answers {
             match answer {
                 Ok(stored) => {
@@ -194,7 +195,8 @@ fn append_to_stream(
     } else if let StreamInfo { name, sequences, is_closed: true, .. } = info()? {
         return Err(StreamError::Closed { name, next_sequence: sequences.end }.into());
     }
-    let (outage, buffer) = (transfer.outage.clone(), transfer.buffer.clone());
+    let outage = transfer.outage.clone();
+    let buffer = transfer.buffer.clone();
     let mut producer = None;
     if let Some(buffer) = &buffer {
         // The epoch of the producer counts the lines. The stream refuses an earlier epoch, and
@@ -295,7 +297,8 @@ fn append_to_stream_in(
 }
 
 fn append_to_servers(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Failure> {
-    let (waiting, source) = (transfer.outage.clone(), transfer.input.source.clone());
+    let waiting = transfer.outage.clone();
+    let source = transfer.input.source.clone();
     let mut config = connecting::config(cluster)
         .on_failed_attempt(move |error| waiting.note_error(error))
         // Without a time limit, `outage` tells of it.
@@ -336,7 +339,8 @@ fn append_to_remote_log(
 ) -> Result<(), Failure> {
     let ack = transfer.args.ack.unwrap_or_default();
     let mut options = AppendOptions::default().with_ack(ack);
-    let (mut sends_again, mut next) = (false, 0);
+    let mut sends_again = false;
+    let mut next = 0;
     if let Some(id) = transfer.args.producer {
         let stored_lines = runtime.block_on(client.next_sequence(id, ack))?;
         sends_again = transfer.publisher.is_some() && stored_lines > 0;
@@ -364,7 +368,8 @@ fn append_to_remote_log(
         handle.block_on(submitter.submit(lines))?;
         Ok(Taken::All)
     };
-    let (outage, buffer) = (transfer.outage.clone(), transfer.buffer.clone());
+    let outage = transfer.outage.clone();
+    let buffer = transfer.buffer.clone();
     let answers = std::iter::from_fn(|| runtime.block_on(answers.next())).map(|answer| {
         let appended = answer.map_err(|error| refused(error, sends_again))?;
         outage.end();
@@ -403,7 +408,8 @@ fn append_to_remote_stream(
     line_bytes_max: usize,
 ) -> Result<(), Failure> {
     let options = AppendOptions::default().with_ack(transfer.args.ack.unwrap_or_default());
-    let (handle, appending) = (runtime.handle().clone(), client.clone());
+    let handle = runtime.handle().clone();
+    let appending = client.clone();
     let append = move |append: StreamAppend<'_>| {
         Ok(handle.block_on(appending.append_to_streams(&[append], options))?.ack)
     };

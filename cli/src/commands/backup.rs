@@ -31,7 +31,9 @@ pub(crate) fn run(args: &BackupArgs) -> Result<(), Failure> {
         (Some(BackupCommand::Prune(args)), ..) => run_prune(args),
         (None, Some(place), Some(url)) => {
             let places = of_all_logs(place)?;
-            let (is_only, mut all, mut ended) = (places.len() == 1, Vec::new(), Ok(()));
+            let is_only = places.len() == 1;
+            let mut all = Vec::new();
+            let mut ended = Ok(());
             for (log, place) in places {
                 let answer = match copy(&place, url, (log, args.pack)) {
                     Ok(copied) => json!({
@@ -108,7 +110,8 @@ fn copy(place: &Place, url: &BackupUrl, (log, packs): (u32, bool)) -> Result<Cop
 
 fn list(args: &BackupListArgs) -> Result<(), Failure> {
     let Backup { url } = &args.backup;
-    let (store, refused) = (open(url)?, |error| failed(url, &error));
+    let store = open(url)?;
+    let refused = |error| failed(url, &error);
     let mut all = Vec::new();
     for (log, store) in logs_in(&*store).map_err(|error| refused(error.into()))? {
         all.push((log, describe(&read_manifest(&store).map_err(refused)?)));

@@ -130,7 +130,8 @@ impl Latencies {
 
     /// The microseconds that `per_mille` of 1000 latencies do not exceed; 0 without any.
     fn percentile_us(&self, per_mille: u64) -> f64 {
-        let (rank, mut seen) = ((self.count() * per_mille).div_ceil(1000).max(1), 0);
+        let rank = (self.count() * per_mille).div_ceil(1000).max(1);
+        let mut seen = 0;
         let found = (1_u32..).zip(&self.counts).find(|(_, count)| {
             seen += *count;
             seen >= rank
@@ -194,7 +195,8 @@ impl Phase {
     fn lead(&self, seconds: f64, has_ended: impl Fn() -> bool) -> Duration {
         thread::sleep(WARM_UP);
         self.counts.store(true, Ordering::SeqCst);
-        let (start, wanted) = (Instant::now(), Duration::from_secs_f64(seconds));
+        let start = Instant::now();
+        let wanted = Duration::from_secs_f64(seconds);
         while start.elapsed() < wanted && !has_ended() {
             thread::sleep(CHECK_INTERVAL.min(wanted.saturating_sub(start.elapsed())));
         }
@@ -218,7 +220,8 @@ impl Phase {
         submit: impl Fn() -> Result<T, AppendError>,
         wait: impl Fn(T) -> Result<(), AppendError>,
     ) -> Result<Latencies, AppendError> {
-        let (mut latencies, mut tickets) = (Latencies::new(), VecDeque::with_capacity(in_flight));
+        let mut latencies = Latencies::new();
+        let mut tickets = VecDeque::with_capacity(in_flight);
         loop {
             if tickets.len() < in_flight && !self.is_over.load(Ordering::Relaxed) {
                 let start = Instant::now();
@@ -303,7 +306,8 @@ fn run_on_servers(args: &BenchArgs, cluster: &Cluster) -> Result<(), Failure> {
         };
         let tasks: Vec<_> = (1..).zip(connected).map(write).collect();
         let running: Vec<_> = tasks.iter().map(JoinHandle::abort_handle).collect();
-        let (leading, seconds) = (Arc::clone(&phase), args.seconds);
+        let leading = Arc::clone(&phase);
+        let seconds = args.seconds;
         let has_ended = move || running.iter().any(AbortHandle::is_finished);
         let leading = spawn_blocking(move || leading.lead(seconds, has_ended));
         let mut latencies = Latencies::new();
@@ -323,7 +327,8 @@ async fn append_to_servers(
     in_flight: usize,
     phase: Arc<Phase>,
 ) -> Result<Latencies, Failure> {
-    let (mut latencies, mut starts) = (Latencies::new(), VecDeque::with_capacity(in_flight));
+    let mut latencies = Latencies::new();
+    let mut starts = VecDeque::with_capacity(in_flight);
     loop {
         if starts.len() < in_flight && !phase.is_over.load(Ordering::Relaxed) {
             starts.push_back(Instant::now());
@@ -369,7 +374,9 @@ fn show(
     let appends_per_second = latencies.count() as f64 / elapsed.as_secs_f64();
     let mb_per_second = appends_per_second * args.record_bytes as f64 / 1e6;
     let [p50, p99, p999, max] = [500, 990, 999, 1000].map(|rank| latencies.percentile_us(rank));
-    let (writers, in_flight, bytes) = (args.writers, args.in_flight, args.record_bytes);
+    let writers = args.writers;
+    let in_flight = args.in_flight;
+    let bytes = args.record_bytes;
     let rounded = |value: f64| (value * 100.0).round() / 100.0;
     let json = json!({
         "appends_per_second": rounded(appends_per_second),

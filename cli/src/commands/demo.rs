@@ -65,7 +65,8 @@ pub(crate) fn run(input: Option<&Path>) -> Result<(), Failure> {
 }
 
 fn lines_of(path: &Path) -> Result<Vec<Vec<u8>>, Failure> {
-    let (name, bytes_max) = (path.display(), RECORD_BYTES_MAX / BATCH_RECORDS);
+    let name = path.display();
+    let bytes_max = RECORD_BYTES_MAX / BATCH_RECORDS;
     let bytes = fs::read(path).context(&name)?;
     let mut lines: Vec<Vec<u8>> = bytes.split(|byte| *byte == b'\n').map(Vec::from).collect();
     // The text after the last newline is empty, and not a line.
@@ -93,7 +94,8 @@ async fn play(nodes: &mut Nodes, lines: &[Vec<u8>], began: Instant) -> Result<()
     print_message(format_args!("three servers with certificates run in {directory}"));
     print_message(format_args!("node {leader} leads after {}", ms(began.elapsed())));
     let client = nodes.client(None, REQUEST_MAX).await?;
-    let (is_over, records) = (Cell::new(false), Cell::new(0));
+    let is_over = Cell::new(false);
+    let records = Cell::new(0);
     let story = async {
         sleep(BEFORE).await;
         let count = records.get();
@@ -148,7 +150,9 @@ async fn append(
         Ok::<_, Failure>(())
     };
     let take = async {
-        let (mut end_lsn, mut longest_gap, mut last) = (Lsn::FIRST, Duration::ZERO, Instant::now());
+        let mut end_lsn = Lsn::FIRST;
+        let mut longest_gap = Duration::ZERO;
+        let mut last = Instant::now();
         while let Some(answer) = answers.next().await {
             let lsns = answer?.lsns;
             longest_gap = longest_gap.max(last.elapsed());

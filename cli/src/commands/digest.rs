@@ -190,7 +190,8 @@ impl<'a> Covered<'a> {
             }
             None => (Lsn::NONE, state.first_lsn.get()..state.end_lsn.get()),
         };
-        let (log_id, commit_lsn) = (state.log_id, state.commit_lsn);
+        let log_id = state.log_id;
+        let commit_lsn = state.commit_lsn;
         Ok(Covered { streams, stream, stream_id, log_id, numbers, commit_lsn })
     }
 
@@ -207,7 +208,8 @@ impl<'a> Covered<'a> {
     }
 
     fn check(&self, file: &DigestFile) -> Result<(), String> {
-        let (own, other) = (self.log_id, file.log_id);
+        let own = self.log_id;
+        let other = file.log_id;
         let text =
             || format!("this file is for another log: its id is {other:032x}, not {own:032x}");
         if own == other { Ok(()) } else { Err(text()) }
@@ -250,8 +252,10 @@ impl<'a> Covered<'a> {
         if let Some(name) = self.stream {
             // A server that lags has the last records soon.
             let follows = matches!(self.streams, Streams::Servers(..));
-            let (from, end) = (Some(numbers.start), Some(numbers.end));
-            let (mut next, mut read) = (numbers.start, Instant::now());
+            let from = Some(numbers.start);
+            let end = Some(numbers.end);
+            let mut next = numbers.start;
+            let mut read = Instant::now();
             self.streams.read(name, Part { from, end, since_ms: 0, follows }, |record| {
                 let Some(record) = record else {
                     let text =
@@ -260,7 +264,8 @@ impl<'a> Covered<'a> {
                     return if is_late { Err(text.into()) } else { Ok(true) };
                 };
                 let number = record.sequence.unwrap_or_default();
-                (next, read) = (number + 1, Instant::now());
+                next = number + 1;
+                read = Instant::now();
                 if number < numbers.end {
                     take(number, record);
                 }
@@ -463,9 +468,11 @@ impl Compared {
         (states, gone): (&[&str], &[Range<u64>]),
         since: Option<Moment>,
     ) -> Vec<Value> {
-        let (subject, mut lines) = (file.subject(), Vec::new());
+        let subject = file.subject();
+        let mut lines = Vec::new();
         for (Line { numbers, time, .. }, state) in file.lines.iter().zip(states) {
-            let (start, last) = (numbers.start, numbers.end - 1);
+            let start = numbers.start;
+            let last = numbers.end - 1;
             let day = time.format("%Y-%m-%d %H:%M UTC");
             let is_wanted = |since: Moment| time.timestamp_millis() >= since.ms().cast_signed();
             let problem = match *state {
@@ -492,7 +499,8 @@ impl Compared {
             0 => String::new(),
             lines => format!(", {lines} {kind}"),
         });
-        let (whole, all) = (count(WHOLE), states.len());
+        let whole = count(WHOLE);
+        let all = states.len();
         self.texts.push(format!("{subject}: whole lines {whole} of {all}{}", removed.concat()));
         lines
     }

@@ -199,7 +199,8 @@ impl Report {
                 return self.note(FAIL, "backend", text);
             }
         };
-        let (backend, reason) = (disk.probe().backend, &*disk.probe().backend_reason);
+        let backend = disk.probe().backend;
+        let reason = &*disk.probe().backend_reason;
         let (mark, name, text) = match backend {
             Backend::Uring => (OK, "io_uring", "io_uring".to_owned()),
             _ => (WARN, "blocking", format!("blocking: {reason}")),
@@ -317,13 +318,15 @@ fn measure(directory: &Path) -> io::Result<(bool, Option<f64>, f64)> {
         write(&file, &block, number * block_bytes, ReadWriteFlags::empty())?;
     }
     file.sync_all()?;
-    let (mut dsync, mut write_sync) = (Some(Vec::new()), Vec::new());
+    let mut dsync = Some(Vec::new());
+    let mut write_sync = Vec::new();
     let begun = Instant::now();
     for round in 0..BLOCKS / 2 {
         if round >= ROUNDS_MIN && begun.elapsed() > MEASURE_MAX {
             break;
         }
-        let (offset, start) = (2 * round * block_bytes, Instant::now());
+        let offset = 2 * round * block_bytes;
+        let start = Instant::now();
         if let Some(times) = &mut dsync {
             match write(&file, &block, offset, ReadWriteFlags::DSYNC) {
                 Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {

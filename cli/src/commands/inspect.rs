@@ -60,16 +60,22 @@ fn as_text(found: &Inspected) -> String {
         }
         Inspected::Batch { header, body_is_whole } => batch_text(header, *body_is_whole),
         Inspected::Checkpoint { name, content } => line(name, content, |header| {
-            let (lsn, epoch, bytes) = (header.lsn, header.epoch, header.content_bytes);
+            let lsn = header.lsn;
+            let epoch = header.epoch;
+            let bytes = header.content_bytes;
             format!("checkpoint at LSN {lsn}, epoch {epoch}, {bytes} bytes of content")
         }),
         Inspected::Parity { name, content } => line(name, content, |header| {
-            let (segment, digest) = (header.segment, hex_digest(&header.digest));
-            let (first, end) = (header.base_lsn, header.end_lsn);
+            let segment = header.segment;
+            let digest = hex_digest(&header.digest);
+            let first = header.base_lsn;
+            let end = header.end_lsn;
             format!("parity of segment {segment}, LSN {first}..{end}, digest {digest}")
         }),
         Inspected::Fork { name, content } => line(name, content, |header| {
-            let (lsn, end, bytes) = (header.lsn, header.end_lsn, header.content_bytes);
+            let lsn = header.lsn;
+            let end = header.end_lsn;
+            let bytes = header.content_bytes;
             let place = format!("segment {}, offset {}", header.segment, header.offset);
             format!("records {lsn}..{end} removed at {place}, {bytes} bytes of batches")
         }),
@@ -107,7 +113,9 @@ fn superblock_text(superblock: &Superblock) -> String {
     );
     let cut = &superblock.cut;
     if cut.is_pending() {
-        let (segment, offset, lsn) = (cut.segment, cut.offset, cut.lsn);
+        let segment = cut.segment;
+        let offset = cut.offset;
+        let lsn = cut.lsn;
         text += &format!(", unfinished cut at segment {segment}, offset {offset}, LSN {lsn}");
     }
     let Missing { end_lsn, epoch } = superblock.missing;
@@ -120,7 +128,8 @@ fn superblock_text(superblock: &Superblock) -> String {
     }
     let truncations = &superblock.truncations;
     if truncations.count > 0 {
-        let (count, lsn) = (truncations.count, truncations.last_lsn);
+        let count = truncations.count;
+        let lsn = truncations.last_lsn;
         text += &format!(", truncated {count} times, last to LSN {lsn}");
     }
     text

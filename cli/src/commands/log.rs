@@ -21,7 +21,10 @@ pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
         LogCommand::List { servers } => list(servers),
         LogCommand::Add { folder, logs, limits, lost, confirm, servers } => {
             let LogLimitArgs { retain_seconds, retain_bytes } = *limits;
-            let (folder, count, lost, confirm) = (folder.clone(), *logs, *lost, *confirm);
+            let folder = folder.clone();
+            let count = *logs;
+            let lost = *lost;
+            let confirm = *confirm;
             let wish = NewLogs { folder, count, retain_seconds, retain_bytes, confirm, lost };
             let change = ask(servers, async |client| client.add_logs(&wish).await)?;
             let first = change.logs.first().map_or_else(String::new, |first| format!(" {first}"));
@@ -108,7 +111,8 @@ fn time(seconds: u64) -> String {
 }
 
 fn size(bytes: u64) -> String {
-    let (bytes, units) = (bytes as f64, [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")]);
+    let bytes = bytes as f64;
+    let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")];
     let unit = units.into_iter().find(|(length, _)| bytes >= *length);
     let (length, name) = unit.unwrap_or((1.0, "B"));
     format!("{} {name}", (bytes / length * 10.0).round() / 10.0)

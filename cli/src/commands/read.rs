@@ -127,7 +127,8 @@ fn print_stream(
         from = Some(info.next_of(consumer));
     }
     let end = if printer.left == 0 { 0 } else { args.to.map_or(u64::MAX, Lsn::get) };
-    let (since_ms, follows) = (printer.since_ms, printer.follows(args));
+    let since_ms = printer.since_ms;
+    let follows = printer.follows(args);
     let part = Part { from, end: Some(end), since_ms, follows };
     streams.read(name, part, |record| {
         let number = record.and_then(|record| record.sequence);
@@ -144,15 +145,18 @@ async fn print_log(
     let client = connecting::connect(cluster).await?;
     left_out::note_with(cluster, &client).await;
     let mut options = ReadOptions::default().with_follow(printer.follows(args));
-    (options.from, options.to) = (args.from, args.to);
-    (options.count, options.min_lsn) = (args.count, args.min_lsn);
+    options.from = args.from;
+    options.to = args.to;
+    options.count = args.count;
+    options.min_lsn = args.min_lsn;
     options.log_id = args.log_id;
     options.visibility = args.visibility.unwrap_or_default();
     let is_committed = options.visibility == Visibility::Committed;
     if printer.since_ms > 0 {
         let lsn = client.lsn_at_time(printer.since_ms).await.map_err(failure_of)?;
         // Another server may lag, and not have that record yet.
-        (options.from, options.min_lsn) = (args.from.max(Some(lsn)), args.min_lsn.max(Some(lsn)));
+        options.from = args.from.max(Some(lsn));
+        options.min_lsn = args.min_lsn.max(Some(lsn));
         // A server that lagged may have named a record before the period, which does not count.
         options.count = None;
     }
@@ -186,7 +190,8 @@ fn print_directory(
 ) -> Result<(), Failure> {
     let reader = LogReader::open(directory).map_err(|error| Failure::open(directory, &error))?;
     let range = reader.range();
-    let (from, to) = (args.from.unwrap_or(range.start), args.to.unwrap_or(Lsn::MAX));
+    let from = args.from.unwrap_or(range.start);
+    let to = args.to.unwrap_or(Lsn::MAX);
     check_order(from, to)?;
     let from = from.max(match printer.since_ms {
         0 => Lsn::NONE,
@@ -204,7 +209,8 @@ fn print_directory(
     // out.
     let is_behind = from > range.end && is_damage(reader.verdict());
     let records = reader.iter(if is_behind { range.end } else { from }..to)?;
-    let (streams, skipped) = (None, None);
+    let streams = None;
+    let skipped = None;
     let mut reading =
         Reading { args, directory, reader, records, streams, printer, from, to, skipped };
     let ended = reading.run();
@@ -275,7 +281,8 @@ impl Reading<'_> {
                 Ok(Some((record, stream))) => {
                     // Only JSON shows the name.
                     let stream = stream.filter(|_| self.args.format == RecordFormat::Json);
-                    let (known, end) = (&mut self.streams, self.reader.range().end);
+                    let known = &mut self.streams;
+                    let end = self.reader.range().end;
                     let stream = stream.map(|id| name_of(known, self.directory, id, end));
                     let stream = stream.as_deref();
                     self.printer.take(Some(&Shown { stream, ..record.into() }))?;
@@ -292,7 +299,8 @@ impl Reading<'_> {
 
     /// Continues after unreadable records.
     fn skip_damage(&mut self, error: ReadError) -> Result<(), Failure> {
-        let (next, end) = (self.records.next_lsn(), self.reader.range().end);
+        let next = self.records.next_lsn();
+        let end = self.reader.range().end;
         let after = match &error {
             ReadError::Lost { range } => range.end,
             ReadError::Corrupt(_) => self.records.damaged_to().unwrap_or(next.next()),

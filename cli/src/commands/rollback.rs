@@ -222,8 +222,11 @@ fn list(directory: &Path, forks: &[(Lsn, Epoch)], format: RecordFormat) -> Resul
             }
         };
         let header = fork.header();
-        let (lsn, end_lsn, epoch) = (lsn.get(), header.end_lsn.get(), epoch.get());
-        let (records, time_ms) = (end_lsn.saturating_sub(lsn), header.time_ms);
+        let lsn = lsn.get();
+        let end_lsn = header.end_lsn.get();
+        let epoch = epoch.get();
+        let records = end_lsn.saturating_sub(lsn);
+        let time_ms = header.time_ms;
         let text = match format {
             RecordFormat::Raw => format!(
                 "LSN {lsn}..{end_lsn}, {records} records, up to epoch {epoch}, removed at {time_ms} ms since 1970"

@@ -117,7 +117,8 @@ async fn serve(
         false => failure,
     })?;
     let address = listener.local_addr().context("--http")?;
-    let (node, started) = (config.node, Arc::default());
+    let node = config.node;
+    let started = Arc::default();
     let recent = Arc::clone(&log.recent);
     let events = move || recent.lock().iter().cloned().collect();
     let files = (args.token_file.as_deref(), args.tls_dir.clone());

@@ -66,7 +66,8 @@ pub(crate) fn make_token(args: &TokenArgs) -> Result<(), Failure> {
     if let Some(time) = args.expires.filter(|time| time.ms() <= now_ms()) {
         return Err(format!("--expires: {time} is over: give a later time, with its date").into());
     }
-    let (path, name) = (&args.file, &args.name);
+    let path = &args.file;
+    let name = &args.name;
     let (known, text) = match fs::read_to_string(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => (Tokens::default(), String::new()),
         read => {

@@ -156,7 +156,8 @@ fn set<'a>(
     info: &'a StreamInfo,
     given: &StreamSettingArgs,
 ) -> Result<(), Failure> {
-    let (before, settings) = (&info.settings, given.over(info.settings.clone()));
+    let before = &info.settings;
+    let settings = given.over(info.settings.clone());
     // Nothing may have changed meanwhile that would not fit.
     let old_type = before.content_type.as_deref().unwrap_or("application/octet-stream");
     let mut set = to.of_type(old_type);
@@ -195,7 +196,8 @@ pub(super) fn note_unknown(known: &[ConsumerInfo], consumer: &str, what: &str) {
 /// Says which records a consumer has missed.
 pub(super) fn note_missing(info: &StreamInfo, consumer: &str) {
     if let Some(missing) = info.missing_of(consumer) {
-        let (first, last) = (missing.start, missing.end - 1);
+        let first = missing.start;
+        let last = missing.end - 1;
         print_message(format_args!(
             "{} records were removed before consumer {consumer:?} had processed them: {first} to {last}",
             missing.end - first

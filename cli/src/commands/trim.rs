@@ -25,7 +25,8 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     let mut config = config_for(segment_bytes(directory));
     // Create no log, and delete old segments instead of keeping them for recycling: the user wants
     // the space.
-    (config.create, config.spare_segments_max) = (false, 0);
+    config.create = false;
+    config.spare_segments_max = 0;
     let (log, opened) = place::open_log(directory, config)?;
     refuse_foreign_log(&log, directory)?;
     let stored =

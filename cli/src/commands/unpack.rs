@@ -36,7 +36,8 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     // If the free space is unknown, a full disk stops the command, which can be repeated.
     let free = free_bytes(directory).unwrap_or(u64::MAX);
     if needed > free {
-        let (needed, free) = (BinaryBytes(needed), BinaryBytes(free));
+        let needed = BinaryBytes(needed);
+        let free = BinaryBytes(free);
         let text =
             format!("plain segments need {needed} more, and {free} are free. Nothing was changed");
         return Err(text.into());
@@ -61,7 +62,8 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
 /// Opens the log of a program or a server, without background work that needs space.
 fn open(directory: &Path) -> Result<Log, Failure> {
     let mut config = config_for(segment_bytes(directory));
-    (config.create, config.scrub_bytes_per_second) = (false, 0);
+    config.create = false;
+    config.scrub_bytes_per_second = 0;
     let opened = match Log::open(directory, config.clone()) {
         Err(OpenError::Replica(_)) => {
             Replica::open(directory, config).map(|(replica, _)| replica.log().clone())

@@ -190,7 +190,8 @@ fn add_report(text: &mut String, report: &VerifyReport) {
     if let (Verdict::TornTail { .. }, true) = (&report.verdict, report.writer_lives) {
         line("", &"another process has the log open: these are writes in flight");
     }
-    let (first, end) = (report.first_lsn, report.end_lsn);
+    let first = report.first_lsn;
+    let end = report.end_lsn;
     line("records", &format_args!("{} (LSN {first} up to, not including, {end})", report.records));
     line("batches", &report.batches);
     line("segments", &report.segments);

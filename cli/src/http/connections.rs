@@ -319,7 +319,8 @@ impl<A: Answering> Connection<A> {
         let Connection { site, activity, limits, .. } = self;
         let mut is_ending = pin!(activity.ending());
         let service = service_fn(move |mut request: Request<Incoming>| {
-            let (site, activity) = (Arc::clone(&site), Arc::clone(&activity));
+            let site = Arc::clone(&site);
+            let activity = Arc::clone(&activity);
             async move {
                 let exchange = Exchange::new(activity, !request.method().is_safe());
                 let is_event_source = request.method() == Method::GET
@@ -481,7 +482,8 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let runtime =
             || tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (first, second) = (runtime(), runtime());
+        let first = runtime();
+        let second = runtime();
         let more = vec![second.handle().clone()];
         std::thread::spawn(move || second.block_on(std::future::pending::<()>()));
         std::thread::spawn(move || {
@@ -536,7 +538,8 @@ mod tests {
                 let mut stream = TcpStream::connect(address).unwrap();
                 stream.set_read_timeout(Some(SHORT * 10)).unwrap();
                 stream.write_all(b"GET /events HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-                let (mut text, mut part) = (Vec::new(), [0; 500]);
+                let mut text = Vec::new();
+                let mut part = [0; 500];
                 while !text.ends_with(b"first\r\n") {
                     let length = stream.read(&mut part).unwrap();
                     assert_ne!(length, 0);
@@ -564,7 +567,8 @@ mod tests {
             stream.set_read_timeout(Some(SHORT * 10)).unwrap();
             let mut ask = || {
                 stream.write_all(b"GET /thread HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
-                let (mut text, mut byte) = (String::new(), [0]);
+                let mut text = String::new();
+                let mut byte = [0];
                 while !text.ends_with(')') {
                     stream.read_exact(&mut byte).unwrap();
                     text.push(char::from(byte[0]));
@@ -618,8 +622,10 @@ mod tests {
             stream.write_all(b"GET /long HTTP/1.0\r\n\r\n").unwrap();
             stream
         };
-        let (mut slow, mut stalled) = (ask(), ask());
-        let (since, mut taken) = (Instant::now(), 0);
+        let mut slow = ask();
+        let mut stalled = ask();
+        let since = Instant::now();
+        let mut taken = 0;
         let mut part = vec![0; 4 << 20];
         // Each pause is shorter than the limit, and all are longer.
         while since.elapsed() < LIMITS.stalled * 2 {

@@ -79,11 +79,13 @@ mod tests {
 
     #[test]
     fn samples_have_rates_and_latencies() {
-        let (history, mut status) = (History::default(), Status::default());
+        let history = History::default();
+        let mut status = Status::default();
         status.log_id = Some(1);
         status.counters = vec![("batch_bytes_total", "", 0.0)];
         history.sample(&status.clone().into());
-        (status.commit_lsn, status.append_p99_ms) = (500, Some(1.5));
+        status.commit_lsn = 500;
+        status.append_p99_ms = Some(1.5);
         status.counters = vec![("batch_bytes_total", "", 4096.0)];
         history.sample(&status.into());
         let json = history.to_json();

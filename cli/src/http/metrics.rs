@@ -138,7 +138,8 @@ fn add_log(page: &mut Page, status: &Value, label: &[(&str, &str)]) {
         let leader = leader.as_u64().unwrap_or(0);
         page.add("leader_node_id", "Number of the leader; 0 if unknown.", label, leader);
         for role in ROLES.map(Role::name) {
-            let (labels, is) = ([&[("role", role)], label].concat(), status["role"] == role);
+            let labels = [&[("role", role)], label].concat();
+            let is = status["role"] == role;
             page.add("role", "1 for the current role of this node.", &labels, u8::from(is));
         }
     }
@@ -185,18 +186,29 @@ pub(super) mod tests {
     pub(in crate::http) fn leader() -> Status {
         let follower = |node_id, connected| {
             let mut follower = FollowerStatus::default();
-            (follower.node_id, follower.durable_lsn) = (node_id, 90);
-            (follower.behind_bytes, follower.behind_ms) = (4096, 1500);
-            (follower.in_service, follower.connected, follower.retained) =
-                (true, connected, connected);
+            follower.node_id = node_id;
+            follower.durable_lsn = 90;
+            follower.behind_bytes = 4096;
+            follower.behind_ms = 1500;
+            follower.in_service = true;
+            follower.connected = connected;
+            follower.retained = connected;
             follower
         };
         let mut status = Status::default();
-        (status.node_id, status.role, status.leader) = (1, Role::Leader, Some(1));
-        (status.epoch, status.members, status.failover_ms) = (7, vec![1, 2, 3], Some(250));
-        (status.first_lsn, status.commit_lsn) = (1, 91);
-        (status.durable_lsn, status.end_lsn) = (101, 102);
-        (status.is_live, status.is_ready, status.log_bytes) = (true, true, 1 << 20);
+        status.node_id = 1;
+        status.role = Role::Leader;
+        status.leader = Some(1);
+        status.epoch = 7;
+        status.members = vec![1, 2, 3];
+        status.failover_ms = Some(250);
+        status.first_lsn = 1;
+        status.commit_lsn = 91;
+        status.durable_lsn = 101;
+        status.end_lsn = 102;
+        status.is_live = true;
+        status.is_ready = true;
+        status.log_bytes = 1 << 20;
         status.followers = vec![follower(2, true), follower(3, false)];
         status.counters = vec![("appends_total", "Appends that were acknowledged.", 12.0)];
         status.events = vec![("leads", 3), ("leader_lost", 0)];
@@ -256,7 +268,8 @@ pub(super) mod tests {
         for line in text.lines() {
             if let Some(rest) = line.strip_prefix("# ") {
                 let mut words = rest.splitn(3, ' ');
-                let (word, name) = (words.next().unwrap(), words.next().unwrap());
+                let word = words.next().unwrap();
+                let name = words.next().unwrap();
                 assert!(word == "HELP" || (word == "TYPE" && name == family), "{line}");
                 name.clone_into(&mut family);
                 continue;

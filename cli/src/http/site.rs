@@ -190,7 +190,8 @@ impl Site {
             return Refusal::new(StatusCode::BAD_REQUEST, text).into_response();
         }
         let path = request.uri().path();
-        let (is_stream, is_s2) = (path.starts_with(streams::PREFIX), s2::owns(path));
+        let is_stream = path.starts_with(streams::PREFIX);
+        let is_s2 = s2::owns(path);
         if !is_stream && !is_s2 && !page::API.contains(&path) {
             return match page::file(path) {
                 Some(file) => page::answer_file(request.method(), file),
@@ -213,7 +214,9 @@ impl Site {
                 Err(refusal) => refusal.into_response(),
                 Ok((rights, streams)) if is_s2 || is_stream => {
                     let scheme = if caller.is_encrypted { "https" } else { "http" };
-                    let (rights, bodies, answers) = (&rights, &self.bodies, &self.answers);
+                    let rights = &rights;
+                    let bodies = &self.bodies;
+                    let answers = &self.answers;
                     let name = String::new();
                     let call = Call { streams, rights, bodies, answers, scheme, name };
                     match is_s2 {

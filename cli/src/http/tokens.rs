@@ -217,7 +217,8 @@ impl TokenFile {
 
     /// The token with this secret.
     pub(super) fn find(&self, secret: &str) -> Option<Arc<Token>> {
-        let (tokens, hash) = (Arc::clone(&self.tokens.lock()), hash(secret));
+        let tokens = Arc::clone(&self.tokens.lock());
+        let hash = hash(secret);
         // All are compared, so that the time does not tell which one it is.
         tokens.iter().fold(
             None,
@@ -272,12 +273,14 @@ mod tests {
     #[test]
     fn texts_and_dates_stand_alone() {
         let parse = |rest: &str| {
-            let (head, hash) = ("[[token]]\nname = \"a\"\nsha256 = ", "0".repeat(64));
+            let head = "[[token]]\nname = \"a\"\nsha256 = ";
+            let hash = "0".repeat(64);
             Tokens::parse(&format!("{head}\"{hash}\"\n{rest}")).unwrap().tokens.remove(0)
         };
         assert_eq!(parse("read = \"jobs/\"\nappend = [\"a\", \"b\"]").read, ["jobs/"]);
         let ends = |text: &str| parse(&format!("expires = {text}")).ends_ms().unwrap();
-        let (day, evening) = (1_830_211_200_000, 1_830_276_000_000);
+        let day = 1_830_211_200_000;
+        let evening = 1_830_276_000_000;
         for text in ["2027-12-31", "\"2027-12-31\"", "2027-12-31T01:00:00+01:00"] {
             assert_eq!(ends(text), day, "{text}");
         }

@@ -60,8 +60,10 @@ impl Drop for Proxy {
 
 impl Site {
     pub(crate) fn new() -> Site {
-        let (scratch, process) = (Scratch::new(), std::process::id());
-        let (high, low) = ((process >> 8) % 250 + 1, process % 256);
+        let scratch = Scratch::new();
+        let process = std::process::id();
+        let high = (process >> 8) % 250 + 1;
+        let low = process % 256;
         let first = NEXT.fetch_add(6, Ordering::Relaxed);
         let addresses = [0, 1, 2, 3, 4, 5].map(|host| format!("127.{high}.{low}.{}", first + host));
         let mut certificates = bare("cert");
@@ -72,7 +74,9 @@ impl Site {
         token.args(["all", "--read", "", "--append", "", "--manage", "", "--file", "tokens.toml"]);
         let token = answer(token.current_dir(scratch.path()));
         let token = String::from_utf8(token).unwrap().trim().to_owned();
-        let (servers, proxies, routes) = (Vec::new(), Vec::new(), Vec::new());
+        let servers = Vec::new();
+        let proxies = Vec::new();
+        let routes = Vec::new();
         let mut site = Site { scratch, addresses, token, servers, proxies, routes };
         site.start();
         site.add_route("direct", "http", OPEN);
@@ -141,7 +145,8 @@ impl Site {
 
     /// The configuration of HTTP.md, as a person fills it in.
     fn of_the_manual(&self, language: &str, host: u8) -> String {
-        let (tls, address) = (self.path("tls/node-1"), self.address(host));
+        let tls = self.path("tls/node-1");
+        let address = self.address(host);
         let text = examples(&page("HTTP.md"), "Proxies", language).concat();
         let one_node =
             text.lines().filter(|line| !line.contains("node-2.") && !line.contains("node-3."));
@@ -220,7 +225,8 @@ listen plain
         };
         let address = format!("{}:{port}", self.address(host));
         eventually(name, || TcpStream::connect(&address).map_err(|error| error.to_string()));
-        let (name, url) = (name.to_owned(), format!("{scheme}://{address}"));
+        let name = name.to_owned();
+        let url = format!("{scheme}://{address}");
         self.routes.push(Route { name, url, is_guarded: scheme == "https" });
     }
 }

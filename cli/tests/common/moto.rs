@@ -113,7 +113,8 @@ impl Relay {
         let address = listener.local_addr().unwrap();
         let connections = Arc::new(Mutex::new(Some(Vec::new())));
         let rule: Arc<Mutex<Rule>> = Arc::new(Mutex::new(Box::new(|_: &mut String| None)));
-        let (known, rules) = (Arc::clone(&connections), Arc::clone(&rule));
+        let known = Arc::clone(&connections);
+        let rules = Arc::clone(&rule);
         std::thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
                 if let Some(open) = &mut *known.lock().unwrap() {

@@ -26,7 +26,8 @@ impl Mounted {
 
     /// Like [`Mounted::new`], with options of mount(8).
     pub(crate) fn with_options(scratch: &Path, kind: &str, options: &str) -> Option<Mounted> {
-        let (image, folder) = (scratch.join("image"), scratch.join("mounted"));
+        let image = scratch.join("image");
+        let folder = scratch.join("mounted");
         make_image(&image);
         std::fs::create_dir(&folder).unwrap();
         let is_there = runs(Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image))

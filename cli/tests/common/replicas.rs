@@ -37,7 +37,8 @@ impl Placement for Loopback {
         // Addresses that no other process or test uses, and that no client gets while a node is
         // down.
         let process = std::process::id();
-        let (high, low) = ((process >> 8) % 250 + 1, process % 256);
+        let high = (process >> 8) % 250 + 1;
+        let low = process % 256;
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         (1..=NODES).map(|node| format!("127.{high}.{low}.{node}:{port}")).collect()
     }
@@ -87,7 +88,8 @@ impl<G: Placement> Cluster<G> {
         answer(command.args(["dev", "--nodes", "3", "--out"]).arg(&certificates));
         let addresses = placement.addresses();
         let flags = flags.iter().map(|&flag| flag.to_owned()).collect();
-        let (nodes, programs) = (BTreeMap::new(), BTreeMap::new());
+        let nodes = BTreeMap::new();
+        let programs = BTreeMap::new();
         Cluster { placement, addresses, nodes, programs, scratch, flags }
     }
 
@@ -296,14 +298,16 @@ pub(crate) fn by_lsn(records: &str) -> BTreeMap<u64, String> {
 /// The newest segment file of a directory, and the offsets of its batches.
 pub(crate) fn newest_batches(directory: &Path) -> (PathBuf, Vec<u64>) {
     let inspected = answer(cairnlog("inspect", directory).args(["--format", "json"]));
-    let (mut segment, mut offsets) = (0, Vec::new());
+    let mut segment = 0;
+    let mut offsets = Vec::new();
     for line in String::from_utf8(inspected).unwrap().lines() {
         let found: Value = serde_json::from_str(line).unwrap();
         let number = |key: &str| found[key].as_u64().unwrap();
         if found["kind"] == "batch" {
             let at = number("segment");
             if at != segment {
-                (segment, offsets) = (at, Vec::new());
+                segment = at;
+                offsets = Vec::new();
             }
             offsets.push(number("offset"));
         }

@@ -99,7 +99,8 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
         cluster.wait_until_equal(2);
         cluster.kill(1);
         let (segment, batches) = newest_batches(&mount.log());
-        let (inode, at) = (segment.metadata().unwrap().ino(), batches[batches.len() / 2]);
+        let inode = segment.metadata().unwrap().ino();
+        let at = batches[batches.len() / 2];
         mount.device.faults(|faults| faults.unreadable = Some((inode, at..at + 1)));
         cluster.start(1);
         cluster.nodes[&1].wait_for_log(&[" error opened_damaged: "]);
@@ -130,7 +131,8 @@ fn d4_a_voter_with_an_unreadable_sector_recovers() {
             std::fs::read_dir(&control).unwrap().map(|entry| entry.unwrap().path()).collect()
         };
         let (segment, batches) = newest_batches(&seats()[0].join("log"));
-        let (inode, at) = (segment.metadata().unwrap().ino(), batches[batches.len() / 2]);
+        let inode = segment.metadata().unwrap().ino();
+        let at = batches[batches.len() / 2];
         mount.device.faults(|faults| faults.unreadable = Some((inode, at..at + 1)));
         cluster.start(1);
         eventually("another seat", || match seats() {
@@ -196,7 +198,8 @@ fn a_second_disk_doubles_the_rate() {
         let rounds = std::env::var("CAIRNLOG_ROUNDS").map_or(1, |rounds| rounds.parse().unwrap());
         for _ in 0..rounds {
             let rate = |logs: &[usize]| rate(|| client("bench"), logs, 5);
-            let (one, two) = (rate(&[1]), rate(&[1, 2]));
+            let one = rate(&[1]);
+            let two = rate(&[1, 2]);
             println!("| second disk | one {one:.0}/s | two {two:.0}/s | {:.2}x |", two / one);
         }
         disks.iter().for_each(|disk| disk.device.faults(Faults::lift));

@@ -77,7 +77,8 @@ fn wait_until_quiet(mount: &Mount) {
     let done = || {
         mount.device.faults(|faults| [Operation::Write, Operation::Sync].map(|o| faults.count(o)))
     };
-    let (mut last, mut looks) = (done(), 0);
+    let mut last = done();
+    let mut looks = 0;
     while looks < 10 {
         std::thread::sleep(std::time::Duration::from_millis(10));
         let now = done();

@@ -38,7 +38,8 @@ fn d5_enospc_is_retryable_and_appends_resume() {
             assert!(matches!(refused, Err(AppendError::Full(_))), "{refused:?}");
             // Acknowledged records can be read.
             model.check_open(&log);
-            let (acknowledged, refused) = (model.acknowledged(), model.refused());
+            let acknowledged = model.acknowledged();
+            let refused = model.refused();
             mount.device.faults(|faults| faults.bytes_max = None);
             for _ in 0..10 {
                 model.append(&log).unwrap();

@@ -52,7 +52,8 @@ struct Ends {
 
 impl Each {
     fn new(operation: Operation, effect: Effect, backend: BackendChoice) -> Each {
-        let (ways, durable_writes) = (WAYS, DURABLE_WRITES);
+        let ways = WAYS;
+        let durable_writes = DURABLE_WRITES;
         Each { operation, effect, backend, ways, durable_writes, step: 1 }
     }
 

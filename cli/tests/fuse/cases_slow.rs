@@ -30,7 +30,8 @@ fn d18_slow_disk_stays_bounded() {
         let mount = Mount::new(Store::default(), Way::Direct);
         let mut config = config(backend, DurableWrite::Dsync);
         config.segment_bytes = 1 << 20;
-        (config.record_bytes_max, config.batch_bytes_max) = (4096, 16 << 10);
+        config.record_bytes_max = 4096;
+        config.batch_bytes_max = 16 << 10;
         config.inflight_bytes_max = (16 << 10) + (256 << 10) + 4;
         let (log, _) = Log::open(mount.log(), config.clone()).unwrap();
         log.append(b"first").unwrap();
@@ -67,7 +68,8 @@ fn d19_a_hung_disk_acknowledges_nothing_until_it_answers() {
             mount.device.faults(|faults| faults.held.push(held));
             let (appended, answer) = channel();
             std::thread::scope(|scope| {
-                let (log, model) = (&log, &mut model);
+                let log = &log;
+                let model = &mut model;
                 scope.spawn(move || {
                     let result = model.append_together(log, 2).and_then(|()| model.append(log));
                     appended.send(result).unwrap();
@@ -265,7 +267,8 @@ fn d19_a_server_on_a_hung_disk_goes_on() {
 #[test]
 fn d19_a_hung_second_disk_stops_one_log() {
     under_both_drivers(|backend| {
-        let (mount, scratch) = (Mount::that_hangs(Way::Direct), Scratch::new());
+        let mount = Mount::that_hangs(Way::Direct);
+        let scratch = Scratch::new();
         let logs = scratch.log().join("logs");
         std::fs::create_dir_all(&logs).unwrap();
         std::fs::create_dir(mount.log()).unwrap();

@@ -70,7 +70,8 @@ struct State {
 impl Device {
     pub(crate) fn new(store: Store, way: Way, dsync_counts: bool) -> Arc<Device> {
         let state = State { store, faults: Faults::default(), at_cut: None };
-        let (changed, ignores_dsync) = (Condvar::new(), AtomicBool::new(false));
+        let changed = Condvar::new();
+        let ignores_dsync = AtomicBool::new(false);
         Arc::new(Device { state: Mutex::new(state), changed, way, dsync_counts, ignores_dsync })
     }
 

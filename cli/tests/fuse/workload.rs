@@ -195,7 +195,8 @@ impl Model {
     pub(crate) fn check_open(&self, log: &Log) {
         let first = log.first_lsn();
         assert!(first <= self.trimmed.max(Lsn::FIRST), "{first}: too many records were trimmed");
-        let (mut next, mut last_number) = (first, 0);
+        let mut next = first;
+        let mut last_number = 0;
         for record in log.iter(..).expect("the log has a first record") {
             let record = record.expect("recovered records can be read");
             assert_eq!(record.lsn, next, "a gap");
@@ -203,7 +204,8 @@ impl Model {
             let number = u64::from_le_bytes(record[..8].try_into().expect("it has a number"));
             assert!(number > last_number, "{next}: a duplicate, or out of order");
             assert!(!self.refused.contains(&number), "{next}: a refused record");
-            (next, last_number) = (next.next(), number);
+            next = next.next();
+            last_number = number;
         }
         if let Some((last, _)) = self.acknowledged.last_key_value() {
             assert!(*last < next, "{last} was acknowledged and is lost: the log ends at {next}");

@@ -325,7 +325,8 @@ fn every_request_gets_a_whole_answer() {
     let packed = pack(b"[\"a long line of text\", 1, 2, 3]");
     std::thread::scope(|scope| {
         for number in 0..CLIENTS {
-            let (node, packed) = (&node, packed.clone());
+            let node = &node;
+            let packed = packed.clone();
             scope.spawn(move || {
                 let mut client = Client { number, packed, ..Client::default() };
                 for case in 0..cases / CLIENTS {

@@ -119,7 +119,8 @@ fn appends_of_many_connections_keep_their_order() {
             });
         }
     });
-    let (all, count) = (read(&node, "all"), ROUNDS * AT_ONCE);
+    let all = read(&node, "all");
+    let count = ROUNDS * AT_ONCE;
     for name in &names {
         assert_eq!(lines_in(&all, name), lines(name, count));
         assert_eq!(read(&node, name), lines(name, count));
@@ -172,7 +173,8 @@ fn a_stop_loses_no_append() {
         .map(|connection| {
             let stream = TcpStream::connect(&http).unwrap();
             std::thread::spawn(move || {
-                let (name, mut reader) = (format!("p{connection}"), BufReader::new(&stream));
+                let name = format!("p{connection}");
+                let mut reader = BufReader::new(&stream);
                 let mut send = |number| {
                     (&stream).write_all(Append::new("all", &name, number).to_text().as_bytes())?;
                     Head::read(&mut reader)

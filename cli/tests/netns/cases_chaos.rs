@@ -46,7 +46,8 @@ impl Chaos {
         let disk = Mounted::new(scratch.path(), "ext4");
         if let Some(disk) = &disk {
             cluster.kill(SMALL);
-            let (directory, log) = (cluster.directory(SMALL), disk.folder().join("log"));
+            let directory = cluster.directory(SMALL);
+            let log = disk.folder().join("log");
             std::fs::remove_dir_all(&directory).unwrap();
             std::fs::create_dir(&log).unwrap();
             std::os::unix::fs::symlink(log, directory).unwrap();
@@ -67,7 +68,8 @@ impl Chaos {
 
     /// A partition of any shape, or none.
     fn shape(&mut self) -> Vec<Rule> {
-        let (one, next) = (self.any_node(), self.any_node());
+        let one = self.any_node();
+        let next = self.any_node();
         let one = [Host::Node(one)];
         match self.random.below(6) {
             0 | 1 => Vec::new(),
@@ -159,7 +161,8 @@ impl Chaos {
         let folder = File::open(disk.folder()).unwrap();
         let path = disk.folder().join("filler");
         let filler = File::create(&path).unwrap();
-        let (mut end, mut piece) = (0, 64 << 20);
+        let mut end = 0;
+        let mut piece = 64 << 20;
         while piece >= 4096 {
             match fallocate(&filler, FallocateFlags::empty(), end, piece) {
                 Ok(()) => end += piece,
@@ -200,7 +203,8 @@ impl Chaos {
         a.wait_for(100, HEALED);
         b.wait_for(100, HEALED);
         self.wait_until_all_count();
-        let (a, b) = (a.end(), b.end());
+        let a = a.end();
+        let b = b.end();
         streams.into_iter().for_each(|streams| streams.end(&self.cluster));
         let is_last = is_over();
         if is_last {
@@ -215,7 +219,8 @@ impl Chaos {
 #[test]
 #[ignore = "runs for CAIRNLOG_CHAOS_SECONDS, at least 40 s"]
 fn n5_n6_k1_k2_k4_k5_k7_d5_chaos() {
-    let (start, seconds) = (Instant::now(), number("CAIRNLOG_CHAOS_SECONDS").unwrap_or(0));
+    let start = Instant::now();
+    let seconds = number("CAIRNLOG_CHAOS_SECONDS").unwrap_or(0);
     let mut seed = number("CAIRNLOG_CHAOS_SEED");
     for clusters in 1.. {
         let Some(network) = network() else { return };

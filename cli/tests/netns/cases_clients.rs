@@ -102,7 +102,8 @@ fn n9_a_client_continues_after_a_lost_link() {
     producer.wait_for(300, HEALED);
     tail.wait_for(shown + 300);
 
-    let (producer, steady) = (producer.end(), steady.end());
+    let producer = producer.end();
+    let steady = steady.end();
     cluster.wait_until_equal_within(1, HEALED);
     let log = cluster.read(1);
     tail.wait_for(log.lines().count());

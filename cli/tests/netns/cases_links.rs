@@ -28,7 +28,8 @@ fn n1_a_fifth_of_all_packets_is_lost() {
     let producer = Producer::start(&cluster, "a", Host::Client);
     producer.wait_for(100, HEALED);
     cluster.placement.set(&one_way(&ALL, &ALL, Fault::Lose(20)));
-    let (start, before) = (Instant::now(), producer.acknowledged());
+    let start = Instant::now();
+    let before = producer.acknowledged();
     producer.wait_for(LOSSY_RECORDS, LOSSY_MOST);
     // Congestion control takes the loss for full queues, and slows down further.
     while start.elapsed() < LOSSY_LEAST {
@@ -93,8 +94,11 @@ fn n7_a_slow_follower_delays_no_append() {
     producer.wait_for(100, HEALED);
     let memory_before = memory_bytes(&cluster, 1);
     cluster.placement.slow(Host::Node(3), SLOW_BITS_PER_SECOND);
-    let (start, before) = (Instant::now(), producer.acknowledged());
-    let (mut looks, mut missed, mut memory) = (0, 0, 0);
+    let start = Instant::now();
+    let before = producer.acknowledged();
+    let mut looks = 0;
+    let mut missed = 0;
+    let mut memory = 0;
     // The backlog only grows if the leader does not wait for the slow follower.
     within(BUSY, "a backlog", || {
         let (code, reason) =
@@ -194,7 +198,8 @@ fn n7_three_logs_share_slow_links() {
     for _ in 0..number("CAIRNLOG_ROUNDS").unwrap_or(1) {
         let bench = || cluster.client("bench", &[1, 2, 3]);
         let rate = |logs: &[usize]| cluster.placement.at(Host::Client, || rate(bench, logs, 5));
-        let (one, three) = (rate(&[1]), rate(&[1, 2, 3]));
+        let one = rate(&[1]);
+        let three = rate(&[1, 2, 3]);
         println!("| 100 Mbit/s | one log {one:.0}/s | three {three:.0}/s | {:.2}x |", three / one);
     }
 }

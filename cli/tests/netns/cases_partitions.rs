@@ -58,8 +58,8 @@ fn n5_a_leader_without_followers_acknowledges_nothing_until_they_return() {
     producer.wait_for(300, HEALED);
     cluster.placement.set(&both_ways(&[LEADER], &FOLLOWERS, Fault::Cut));
     wait_until_connected(&cluster, 1, 0);
-    let (acknowledged, committed) =
-        (producer.acknowledged(), cluster.status(1)["commit_lsn"].clone());
+    let acknowledged = producer.acknowledged();
+    let committed = cluster.status(1)["commit_lsn"].clone();
     // Clients get an error that says the outcome is unknown. They do not wait forever.
     producer.wait_for_doubt();
     append_locally(&cluster, Host::Client, 1, "of the leader alone\n");
@@ -106,7 +106,8 @@ fn n5_an_isolated_follower_delays_no_append() {
         producer.wait_for(100, HEALED);
     }
     // The follower shows the records that it has, and they are a prefix of the leader's.
-    let (some, all) = (cluster.read(3), cluster.read(1));
+    let some = cluster.read(3);
+    let all = cluster.read(1);
     assert!(!some.is_empty() && all.starts_with(&some), "a prefix");
     cluster.placement.heal();
     wait_until_connected(&cluster, 1, 2);
@@ -124,16 +125,19 @@ fn n5_k7_the_majority_side_of_a_partition_gets_a_new_leader() {
     let sides = ([LEADER, Host::Client], [Host::Node(2), Host::Node(3), Host::Other]);
     cluster.placement.set(&both_ways(&sides.0, &sides.1, Fault::Cut));
     wait_until_connected(&cluster, 1, 0);
-    let (acknowledged, committed) = (old.acknowledged(), cluster.status(1)["commit_lsn"].clone());
+    let acknowledged = old.acknowledged();
+    let committed = cluster.status(1)["commit_lsn"].clone();
     cluster.promote(2);
     new.wait_for(1000, HEALED);
     append_locally(&cluster, Host::Client, 1, "alone 1\nalone 2\n");
     old.wait_for_doubt();
     // The old leader does not show the records that only it has.
-    let (some, all) = (cluster.read(1), cluster.read(2));
+    let some = cluster.read(1);
+    let all = cluster.read(2);
     assert!(!some.contains("alone") && !some.is_empty() && all.starts_with(&some), "a prefix");
     // Both nodes lead, but only one of them commits.
-    let (first, second) = (cluster.status(1), cluster.status(2));
+    let first = cluster.status(1);
+    let second = cluster.status(2);
     assert_eq!((&first["role"], &second["role"]), (&"leader".into(), &"leader".into()));
     assert!(first["epoch"].as_u64() < second["epoch"].as_u64(), "{first} {second}");
     assert_eq!(first["commit_lsn"], committed);
@@ -141,7 +145,8 @@ fn n5_k7_the_majority_side_of_a_partition_gets_a_new_leader() {
     cluster.placement.heal();
     wait_until_it_follows(&cluster, 1, 2);
     old.wait_for(300, HEALED);
-    let (old, new) = (old.end(), new.end());
+    let old = old.end();
+    let new = new.end();
     cluster.wait_until_equal_within(2, HEALED);
     let forked = forked(&cluster, 1);
     for alone in ["alone 1", "alone 2"] {
@@ -157,7 +162,8 @@ fn forked(cluster: &Cluster<Network>, number: usize) -> String {
     let forks: Vec<Value> = told.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     for fork in forks {
         // Several forks may begin at one LSN.
-        let (lsn, epoch) = (fork["lsn"].to_string(), fork["epoch"].to_string());
+        let lsn = fork["lsn"].to_string();
+        let epoch = fork["epoch"].to_string();
         let mut show = cairnlog("fork", &directory);
         told += &text(show.args(["--lsn", &lsn, "--epoch", &epoch]).output().unwrap());
     }
@@ -173,8 +179,8 @@ fn one_way_partition(from: &[Host], to: &[Host]) {
     cluster.placement.set(&one_way(from, to, Fault::Cut));
     // Acknowledgements in flight still arrive in the open direction.
     wait_until_connected(&cluster, 1, 0);
-    let (acknowledged, committed) =
-        (producer.acknowledged(), cluster.status(1)["commit_lsn"].clone());
+    let acknowledged = producer.acknowledged();
+    let committed = cluster.status(1)["commit_lsn"].clone();
     producer.wait_for_doubt();
     producer.wait_for_doubt();
     assert_eq!(producer.acknowledged(), acknowledged);
@@ -205,8 +211,8 @@ fn k3_two_followers_die_and_come_back() {
     cluster.kill(2);
     cluster.kill(3);
     wait_until_connected(&cluster, 1, 0);
-    let (acknowledged, committed) =
-        (producer.acknowledged(), cluster.status(1)["commit_lsn"].clone());
+    let acknowledged = producer.acknowledged();
+    let committed = cluster.status(1)["commit_lsn"].clone();
     producer.wait_for_doubt();
     producer.wait_for_doubt();
     assert_eq!(producer.acknowledged(), acknowledged);

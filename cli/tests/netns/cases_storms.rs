@@ -75,8 +75,8 @@ fn n1_n5_n6_n10_k1_k2_k7_a_storm() {
         Some(seed) => Random::of(seed),
         None => Random::new(),
     };
-    let (a, b) =
-        (Producer::start(&cluster, "a", Host::Client), Producer::start(&cluster, "b", Host::Other));
+    let a = Producer::start(&cluster, "a", Host::Client);
+    let b = Producer::start(&cluster, "b", Host::Other);
     for round in 0..number("CAIRNLOG_STORM_ROUNDS").unwrap_or(ROUNDS) {
         let rules = if random.below(4) == 0 { Vec::new() } else { draw(&mut random) };
         println!("round {round}: {} faults", rules.len());
@@ -89,7 +89,8 @@ fn n1_n5_n6_n10_k1_k2_k7_a_storm() {
     eventually("one leader", || agreed_leader(&cluster).inspect_err(|_| promote(&cluster, 2)));
     a.wait_for(100, HEALED);
     b.wait_for(100, HEALED);
-    let (a, b) = (a.end(), b.end());
+    let a = a.end();
+    let b = b.end();
     let leader = eventually("one leader", || agreed_leader(&cluster));
     compare(cluster, leader, &[&a, &b], &[]);
 }

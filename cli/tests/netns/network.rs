@@ -217,7 +217,8 @@ impl Network {
 
     /// Connects a host to the hub.
     fn join(&self, host: Host) {
-        let (number, namespace) = (host.number(), self.namespace(host));
+        let number = host.number();
+        let namespace = self.namespace(host);
         // No segmentation offload: otherwise several packets would be dropped as one.
         let script = format!(
             "link add to{number} gso_max_segs 1 type veth peer name wire gso_max_segs 1 netns {}\n\
@@ -305,7 +306,8 @@ fn is_node(host: Host) -> bool {
 fn script(rules: &[Rule]) -> String {
     let mut script = "flush chain ip faults forward\n".to_owned();
     for Rule { from, to, fault } in rules {
-        let (source, target) = (from.address(), to.address());
+        let source = from.address();
+        let target = to.address();
         // The leader and its followers exchange packets all the time, other hosts only now and
         // then.
         let is_busy = *from == LEADER || *to == LEADER && !matches!(fault, Fault::DropLong(_));

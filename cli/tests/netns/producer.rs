@@ -125,7 +125,8 @@ impl Producer {
         (record_bytes, pause): (usize, Duration),
         replicas_min: usize,
     ) -> Producer {
-        let (journal, stop) = (Mutex::default(), AtomicBool::new(false));
+        let journal = Mutex::default();
+        let stop = AtomicBool::new(false);
         let shared = Arc::new(Shared { name, record_bytes, pause, replicas_min, journal, stop });
         let mut config = ClientConfig::new(&cluster.addresses);
         config.tls_folder = Some(cluster.certificates("client"));

@@ -76,7 +76,8 @@ async fn append_all(
     stop: Arc<AtomicBool>,
     failure: Arc<Mutex<String>>,
 ) -> Acknowledged {
-    let (client, streams) = (connect(&config).await, streams_of(folder));
+    let client = connect(&config).await;
+    let streams = streams_of(folder);
     for stream in &streams {
         let create = StreamAppend::to(stream).creating(StreamSettings::default());
         // The first stream is refused until all nodes are connected.
@@ -95,7 +96,8 @@ async fn append_all(
         }
         let text = format!("{MARK}{number}");
         let first = number % 3;
-        let (new, is_new) = (format!("{folder}new-{number}"), number % APPENDS_FOR_ONE == 1);
+        let new = format!("{folder}new-{number}");
+        let is_new = number % APPENDS_FOR_ONE == 1;
         let names = match number.is_multiple_of(5) {
             _ if is_new => vec![&new],
             true => vec![&streams[first], &streams[(first + 1) % 3]],
@@ -123,7 +125,8 @@ async fn append_all(
 
 /// Follows the first stream until it is closed.
 async fn follow(folder: &str, config: ClientConfig) -> Vec<String> {
-    let (client, [first, ..]) = (connect(&config).await, streams_of(folder));
+    let client = connect(&config).await;
+    let [first, ..] = streams_of(folder);
     let options = StreamReadOptions::default().with_from(0).with_follow(true);
     let mut all = Vec::new();
     let mut reader = loop {
@@ -187,7 +190,8 @@ impl StreamLoad {
             }
         });
         let acknowledged = self.appending.join().unwrap();
-        let (config, folder) = (self.config.with_deadline(TIMEOUT), self.folder);
+        let config = self.config.with_deadline(TIMEOUT);
+        let folder = self.folder;
         let streams = streams_of(folder);
         let all = cluster.placement.at(Host::Client, || {
             in_thread(async move {

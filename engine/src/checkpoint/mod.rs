@@ -117,7 +117,8 @@ pub(crate) struct PieceWriter {
 
 impl PieceWriter {
     pub(crate) fn new(file: Arc<dyn DiskFile>, header: &CheckpointHeader) -> PieceWriter {
-        let (seed, piece) = (header.seed(), Aligned::zeroed(PIECE_BYTES));
+        let seed = header.seed();
+        let piece = Aligned::zeroed(PIECE_BYTES);
         PieceWriter { file, seed, number: 0, piece, filled: 0, content_bytes: 0 }
     }
 
@@ -203,7 +204,9 @@ impl CheckpointReader {
         }
         let seed = header.seed();
         let piece = Aligned::zeroed(PIECE_BYTES);
-        let (number, content, passed_over) = (0, 0..0, Vec::new());
+        let number = 0;
+        let content = 0..0;
+        let passed_over = Vec::new();
         Ok(CheckpointReader { file, header, seed, number, piece, content, passed_over })
     }
 
@@ -238,7 +241,8 @@ impl CheckpointReader {
         while self.next_piece()? {
             progress();
         }
-        (self.number, self.content) = (0, 0..0);
+        self.number = 0;
+        self.content = 0..0;
         Ok(())
     }
 
@@ -263,7 +267,8 @@ impl Read for CheckpointReader {
             let next = self.next_piece();
             let is_there = next.map_err(|error| match fault_of(&error) {
                 Some(fault) => {
-                    let (lsn, piece) = (self.lsn(), self.number);
+                    let lsn = self.lsn();
+                    let piece = self.number;
                     let what = format!("checkpoint at {lsn}: piece {piece}: {fault}");
                     io::Error::new(io::ErrorKind::InvalidData, what)
                 }
@@ -329,7 +334,8 @@ pub(crate) fn newest_table(
     entries: &[Entry],
     superblock: &Superblock,
 ) -> io::Result<Table> {
-    let (cut, log_id) = (superblock.cut, superblock.log_id);
+    let cut = superblock.cut;
+    let log_id = superblock.log_id;
     let mut table = Table::default();
     let mut tables = Vec::new();
     for kind in [Kind::Segments, Kind::State] {

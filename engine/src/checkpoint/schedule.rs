@@ -73,7 +73,8 @@ impl CheckpointSchedule {
         let retry_ms = (2 * self.retry_ms).clamp(RETRY_MS, RETRY_MS_MAX);
         self.retry_ms = if is_taken { 0 } else { retry_ms };
         if is_taken {
-            (self.bytes, self.taken_ms) = (bytes, now_ms);
+            self.bytes = bytes;
+            self.taken_ms = now_ms;
         }
         let pause_ms = self.share * now_ms.saturating_sub(begun_ms);
         self.next_ms = now_ms + pause_ms.max(self.retry_ms);

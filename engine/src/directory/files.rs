@@ -144,7 +144,8 @@ pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::R
 /// Copies the content of a file. The length of a truncated file may not be a whole number of
 /// blocks; zeros fill up the copy.
 pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile) -> io::Result<()> {
-    let (bytes, mut offset) = (from.len()?, 0);
+    let bytes = from.len()?;
+    let mut offset = 0;
     let mut buffer = Aligned::zeroed(COPY_BYTES);
     while offset < bytes {
         buffer.fill(0);

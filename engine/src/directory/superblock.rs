@@ -327,7 +327,8 @@ mod tests {
             Err(OpenError::Superblock { fault, .. }) => fault,
             other => panic!("{other:?}"),
         };
-        let (torn, refused) = (Fault::Checksum, Fault::Unreadable);
+        let torn = Fault::Checksum;
+        let refused = Fault::Unreadable;
         for copies in [[Err(torn), Err(refused)], [Err(refused), Err(torn)]] {
             assert_eq!(fault_of(copies), refused);
         }

@@ -335,7 +335,8 @@ impl Disk for OsDisk {
     }
 
     fn link(&self, name: &str, other: &str) -> io::Result<()> {
-        let (directory, flags) = (&self.directory, AtFlags::empty());
+        let directory = &self.directory;
+        let flags = AtFlags::empty();
         Ok(rustix::fs::linkat(directory, name, directory, other, flags)?)
     }
 

@@ -313,7 +313,8 @@ pub(crate) fn runs_within(
     batch: &[u8],
     within: Range<usize>,
 ) -> Vec<ProducerRun> {
-    let (start, end) = (to_u32(within.start), to_u32(within.end));
+    let start = to_u32(within.start);
+    let end = to_u32(within.end);
     let cut = runs(header, batch).filter_map(|run| {
         let first = run.first_record.max(start);
         let run_end = (run.first_record + run.record_count).min(end);

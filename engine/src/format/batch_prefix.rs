@@ -28,7 +28,8 @@ pub fn prefix(batch: &[u8], lsn: Lsn, block_bytes: u32) -> Result<Vec<u8>, Fault
     if kept == 0 {
         return Ok(Vec::new());
     }
-    let (mut places, mut end) = (Records::new(&header), HEADER_BYTES);
+    let mut places = Records::new(&header);
+    let mut end = HEADER_BYTES;
     for _ in 0..kept {
         end = places.next_in(batch)?.ok_or(Fault::Field)?.end;
     }

@@ -129,7 +129,8 @@ impl PackedHeader {
     /// The table again, and the header twice, or three times if the file would get an impossible
     /// length.
     pub(crate) fn tail(&self, frames: &[Frame]) -> Vec<u8> {
-        let (mut tail, mut block) = (Vec::new(), vec![0; HEADER_BYTES]);
+        let mut tail = Vec::new();
+        let mut block = vec![0; HEADER_BYTES];
         put_table(frames, &mut tail);
         tail.resize(tail.len().next_multiple_of(HEADER_BYTES), 0);
         self.encode(&mut block);
@@ -164,7 +165,8 @@ fn frames_in(table: &[u8], plain_bytes: u64, places: &Range<u64>) -> Result<Vec<
     }
     let frames = entries.chunks(ENTRY_BYTES).map(|entry| Decoder::new(entry).take());
     let frames: Vec<Frame> = frames.collect::<Result<_, _>>()?;
-    let (mut end, mut is_possible) = (0, true);
+    let mut end = 0;
+    let mut is_possible = true;
     for frame in &frames {
         is_possible &= frame.offset >= end && frame.is_possible(plain_bytes, places);
         end = frame.end().unwrap_or(u64::MAX);
@@ -178,7 +180,8 @@ fn frames_in(table: &[u8], plain_bytes: u64, places: &Range<u64>) -> Result<Vec<
 /// zstd has no memory.
 pub fn pack_object(plain: &[u8]) -> io::Result<Vec<u8>> {
     let mut compressor = Compressor::new(LEVEL)?;
-    let (mut out, mut frames) = (Vec::new(), Vec::new());
+    let mut out = Vec::new();
+    let mut frames = Vec::new();
     put(&(MAGIC_PACKED, to_u64(plain.len())), &mut out);
     for (part, offset) in plain.chunks(FRAME_BYTES).zip((0..).step_by(FRAME_BYTES)) {
         frames.push(Frame::pack(&mut compressor, part, offset, (&mut out, 0))?);
@@ -230,7 +233,8 @@ impl Frame {
         };
         let place = out_at + to_u64(out.len());
         out.extend_from_slice(bytes);
-        let (plain_bytes, checksum) = (to_u32(plain.len()), checksum(bytes));
+        let plain_bytes = to_u32(plain.len());
+        let checksum = checksum(bytes);
         Ok(Frame { offset, place, plain_bytes, bytes: to_u32(bytes.len()), kind, checksum })
     }
 

@@ -258,8 +258,8 @@ impl DigestWriter {
         if header.record_count == 0 {
             return Ok(());
         }
-        let (mut producers, mut streams) =
-            (RunsByRecord(producer_runs(header, batch)), RunsByRecord(stream_runs(header, batch)));
+        let mut producers = RunsByRecord(producer_runs(header, batch));
+        let mut streams = RunsByRecord(stream_runs(header, batch));
         streams.0.retain(|run| matches!(StreamRun::of(run), Some(StreamRun::Records { .. })));
         producers.0.reverse();
         streams.0.reverse();
@@ -386,7 +386,8 @@ mod tests {
             unit[636..640].copy_from_slice(&own.to_le_bytes());
             (checksum(unit), unit_checksum(unit))
         };
-        let (one, other) = (seal(&mut unit, 1), seal(&mut unit, 2));
+        let one = seal(&mut unit, 1);
+        let other = seal(&mut unit, 2);
         assert_eq!(one.0, other.0, "the CRC does not change");
         assert_ne!(one.1, other.1);
     }

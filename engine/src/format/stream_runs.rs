@@ -92,7 +92,8 @@ impl StreamRun {
     pub fn of(run: &ProducerRun) -> Option<StreamRun> {
         match halves(run.producer_id) {
             (RECORDS, stream_id) => {
-                let (stream_id, first_sequence) = (Lsn::new(stream_id), run.first_sequence);
+                let stream_id = Lsn::new(stream_id);
+                let first_sequence = run.first_sequence;
                 Some(StreamRun::Records { stream_id, first_sequence })
             }
             (OPERATIONS, _) => Some(StreamRun::Operations),

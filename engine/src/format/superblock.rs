@@ -298,7 +298,8 @@ impl Superblock {
         let mut superblock: Superblock =
             open_block_of(&versions, block, COPY_BYTES, MAGIC_SUPERBLOCK)?;
         if u16::from(block[VERSION_AT]) == VERSION_LEVEL {
-            let (level, flags) = (block[LEVEL_AT], block[LEVEL_AT + 1]);
+            let level = block[LEVEL_AT];
+            let flags = block[LEVEL_AT + 1];
             let is_low = flags == PACKED && [LEVEL_MIN, LEVEL_STREAMS].contains(&level);
             if flags > PACKED || !(is_low || is_high_level(level.into())) {
                 return Err(Fault::Version(u16::from_le_bytes([level, flags])));
@@ -405,7 +406,8 @@ mod tests {
 
     #[test]
     fn a_cut_voids_older_epochs_after_it() {
-        let (lsn, epoch) = (Lsn::new(5), Epoch::new(3));
+        let lsn = Lsn::new(5);
+        let epoch = Epoch::new(3);
         let cut = Cut { lsn, segment: 2, offset: 8192, epoch, kind: CutKind::Suffix };
         assert!(cut.voids(2, 8192, Epoch::new(3)));
         assert!(cut.voids(3, 4096, Epoch::new(1)));

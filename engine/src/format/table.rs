@@ -158,7 +158,8 @@ mod tests {
         let start = EpochStart { lineage_id: 1, incarnation: 2, nonce: 3 };
         let epochs: Vec<EpochEntry> = (1..4)
             .map(|n| {
-                let (epoch, lsn) = (Epoch::new(n), Lsn::new(n * 7));
+                let epoch = Epoch::new(n);
+                let lsn = Lsn::new(n * 7);
                 EpochEntry { epoch, lsn, segment: n, offset: 4096, start }
             })
             .collect();

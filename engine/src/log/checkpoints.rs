@@ -240,7 +240,9 @@ impl LogShared {
     }
 
     pub(crate) fn checkpoint_header(&self, kind: Kind, lsn: Lsn) -> CheckpointHeader {
-        let (log_id, epoch, time_ms) = (self.log_id, self.epoch(), self.now_ms());
+        let log_id = self.log_id;
+        let epoch = self.epoch();
+        let time_ms = self.now_ms();
         CheckpointHeader { kind, log_id, lsn, epoch, time_ms, content_bytes: 0 }
     }
 
@@ -279,7 +281,8 @@ impl LogShared {
         let entries: Vec<_> =
             all.iter().take_while(is_listed).map_while(|segment| segment.table_entry()).collect();
         let Some(last) = entries.last() else { return Ok(()) };
-        let (lsn, next) = (last.trailer.end_lsn, last.header.segment + 1);
+        let lsn = last.trailer.end_lsn;
+        let next = last.header.segment + 1;
         if next <= maintenance.unlisted_segment {
             return Ok(());
         }

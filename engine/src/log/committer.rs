@@ -443,7 +443,8 @@ impl LogShared {
         match &durable.content {
             Content::Segment(header, file) => {
                 let extent = Extent::empty(header);
-                let (header, file) = (header.clone(), Arc::clone(file));
+                let header = header.clone();
+                let file = Arc::clone(file);
                 self.segments.add(Segment::unsealed(header, file, extent, Index::default()));
                 self.threads.segment_begun.raise();
             }

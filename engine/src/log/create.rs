@@ -67,7 +67,8 @@ pub(super) fn check_identity(
     config: &Config,
     superblock: &Superblock,
 ) -> Result<(), OpenError> {
-    let (found, directory) = (superblock.log_id, disk.describe());
+    let found = superblock.log_id;
+    let directory = disk.describe();
     match config.log_id {
         Some(expected) if expected != found => {
             Err(OpenError::AnotherLog { directory, found, expected })

@@ -262,7 +262,8 @@ impl LogShared {
         // Space that was never written reads as zeros too.
         let first = if self.config.prewrites_segments { 0 } else { bytes };
         for (offset, length) in pieces(first..bytes, ZERO_BYTES) {
-            let (start, batches) = (Instant::now(), self.counters.lock().batches);
+            let start = Instant::now();
+            let batches = self.counters.lock().batches;
             file.write_at(&zeros[..length], offset)?;
             self.note_prepared();
             // A long segment takes many seconds.
@@ -341,7 +342,8 @@ impl LogShared {
         match write(&*file) {
             // The place holds no acknowledged data, and a new file uses other sectors.
             Err(error) if is_of_the_medium(&error) => {
-                let (name, answers) = (file_name(segment.number()), || self.note_maintained());
+                let name = file_name(segment.number());
+                let answers = || self.note_maintained();
                 write(&*renew(&*self.disk, segment, file, &name, false, &answers)?)?;
                 self.sync_directory()?;
                 segment.handle_replaced();
@@ -446,7 +448,8 @@ impl LogShared {
 
 /// Checks that a user cell is not too long.
 pub(crate) fn check_cell(cell: &[u8]) -> Result<(), ChangeError> {
-    let (bytes, bytes_max) = (cell.len(), CELL_BYTES_MAX);
+    let bytes = cell.len();
+    let bytes_max = CELL_BYTES_MAX;
     if bytes > bytes_max {
         return Err(ChangeError::CellTooLarge { bytes, bytes_max });
     }

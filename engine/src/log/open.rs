@@ -190,11 +190,13 @@ impl Opening {
         created: bool,
         starts: u64,
     ) -> RecoveryReport {
-        let (disk, current) = (&*self.disk, self.superblock.current());
+        let disk = &*self.disk;
+        let current = self.superblock.current();
         let verdict = verdict_of(found);
         let foreign = entries.iter().map(|entry| &entry.name);
         let foreign = foreign.filter(|name| classify(name) == Name::Foreign).cloned().collect();
-        let (mut epoch, mut start_counter) = (current.promised_epoch, current.start_counter);
+        let mut epoch = current.promised_epoch;
+        let mut start_counter = current.start_counter;
         if !verdict.is_loss() {
             start_counter += starts;
             // Otherwise this replica continues in the epoch that it promised.
@@ -318,10 +320,14 @@ impl Opening {
 
     /// The writer that continues at the end of the log.
     pub(super) fn writer(&self, found: &Examined, feed: Arc<ReplicationBuffer>) -> Writer {
-        let (config, current, end) = (&self.config, self.superblock.current(), &found.end);
+        let config = &self.config;
+        let current = self.superblock.current();
+        let end = &found.end;
         let segment = found.segments.last().and_then(|segment| {
             let file = segment.writer()?;
-            let (number, offset, data_end) = (end.segment, end.offset, end.data_end);
+            let number = end.segment;
+            let offset = end.offset;
+            let data_end = end.data_end;
             Some(ActiveSegment { number, file, offset, data_end })
         });
         let start = Start {
@@ -385,11 +391,13 @@ impl Opening {
         let disk = Arc::clone(&self.disk);
         let config = self.config.clone();
         let current = self.superblock.current();
-        let (log_id, epoch) = (current.log_id, current.promised_epoch);
+        let log_id = current.log_id;
+        let epoch = current.promised_epoch;
         let truncations_at_open = current.truncations.count;
         let level = self.superblock.level();
-        let (nonce, commit_lsn, front) =
-            (self.nonce, self.commit_lsn, LogPosition::in_front_of(current));
+        let nonce = self.nonce;
+        let commit_lsn = self.commit_lsn;
+        let front = LogPosition::in_front_of(current);
         let feed = Arc::new(ReplicationBuffer::new(config.feed_bytes_max, LogPosition::default()));
         let writer = self.writer(&found, Arc::clone(&feed));
         let durable = writer.durable;
@@ -446,7 +454,8 @@ fn table_of(found: Vec<Segment>, wants_parity: bool) -> Segments {
     for segment in found {
         let protected = segment.table_entry().and_then(|entry| entry.digest);
         let protected = protected.filter(|_| segment.is_protected(wants_parity));
-        let (number, has_parity) = (segment.number(), segment.has_parity());
+        let number = segment.number();
+        let has_parity = segment.has_parity();
         segments.add(segment);
         if let (Some(digest), Some(segment)) = (protected, segments.get(number)) {
             segments.handle_protected(&segment, digest, has_parity);

@@ -107,7 +107,8 @@ impl DroppedList {
         if let Some(last) = list.back_mut()
             && (last.reason, last.lsns.end) == (reason, first_lsn)
         {
-            (last.lsns.end, last.last_time_ms) = (extent.end_lsn, extent.last_time_ms);
+            last.lsns.end = extent.end_lsn;
+            last.last_time_ms = extent.last_time_ms;
             return;
         }
         if list.len() == DROPPED_MAX {
@@ -229,7 +230,8 @@ impl LogShared {
         let all = self.segments.all();
         let latest_ms = horizon_ms.saturating_add(CLOCK_JUMP_MAX_MS);
         let old_ahead = retain_seconds.map(|seconds| {
-            let (retain_ms, elapsed_ms) = (seconds.saturating_mul(1000), self.disk.elapsed_ms());
+            let retain_ms = seconds.saturating_mul(1000);
+            let elapsed_ms = self.disk.elapsed_ms();
             self.dated_ahead.older_than(retain_ms, &all, latest_ms, elapsed_ms)
         });
         let bytes = bytes_of(all.iter());
@@ -385,7 +387,8 @@ impl LogShared {
         reason: DropReason,
     ) -> Result<(), IoFailure> {
         self.note_maintained();
-        let (first_lsn, first_segment) = (segment.extent().end_lsn, segment.number() + 1);
+        let first_lsn = segment.extent().end_lsn;
+        let first_segment = segment.number() + 1;
         let extent = segment.extent();
         self.forget_checkpoints(maintenance, first_lsn);
         let first_epoch = self.epochs.lock().find(extent.last_epoch).copied();

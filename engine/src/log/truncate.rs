@@ -151,14 +151,16 @@ impl LogShared {
         if lsn < commit_lsn.min(end.lsn) {
             return Err(ChangeError::Committed { lsn, commit_lsn });
         }
-        let (mut segment, mut offset) = (kept.segment, kept.offset);
+        let mut segment = kept.segment;
+        let mut offset = kept.offset;
         if leads || !(kept == end || self.holds(kept).map_err(ChangeError::Unreadable)?) {
             return Err(ChangeError::NoSuchPlace { segment, offset });
         }
         let first_segment = maintenance.superblock.current().first_segment;
         if segment < first_segment {
             // If the log starts elsewhere, not even the header of the first segment is kept.
-            (segment, offset) = (first_segment, 0);
+            segment = first_segment;
+            offset = 0;
         }
         let is_lost = self.before_loss.is_some_and(|(lost_end, _)| lost_end == end);
         // A repair marks lost records with the epoch after the promised one.
@@ -396,7 +398,8 @@ impl LogShared {
                 if header.lost.is_some() {
                     return Err(ReadError::Lost { range: header.base_lsn..header.end_lsn() });
                 }
-                (place.cut.lsn, place.cut.offset) = (header.base_lsn, offset);
+                place.cut.lsn = header.base_lsn;
+                place.cut.offset = offset;
                 let end_lsn = whole_appends(&header, &batch, lsn);
                 if end_lsn > header.base_lsn {
                     place.restore = Restore { end_lsn, epoch };
@@ -502,8 +505,8 @@ impl LogShared {
         let epoch = opening.superblock.current().promised_epoch;
         let epochs = found.epochs.clone();
         let (segments, renewed) = opening.maintenance(found, cleaned)?;
-        let (clock_checked_ms, self_test_pending) =
-            (maintenance.clock_checked_ms, maintenance.self_test_pending);
+        let clock_checked_ms = maintenance.clock_checked_ms;
+        let self_test_pending = maintenance.self_test_pending;
         let damaged_checkpoints = std::mem::take(&mut maintenance.damaged_checkpoints);
         *maintenance =
             Maintenance { clock_checked_ms, self_test_pending, damaged_checkpoints, ..renewed };

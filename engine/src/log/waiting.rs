@@ -178,7 +178,8 @@ impl LogShared {
         if let Some(awaited) = &*awaited {
             return Ok(Arc::clone(awaited));
         }
-        let (shared, room) = (Arc::clone(self), Arc::new(Commit::default()));
+        let shared = Arc::clone(self);
+        let room = Arc::new(Commit::default());
         let spawned = thread::Builder::new().name("cairnlog-room".to_owned()).spawn({
             let room = Arc::clone(&room);
             move || {

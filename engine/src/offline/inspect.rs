@@ -226,7 +226,9 @@ fn inspect_segment(
     let data_end = header.as_ref().map_or(plain_bytes, |header| header.data_end().min(plain_bytes));
     viewer.show(Inspected::Segment { number, bytes, header, trailer });
     let mut window = Window::new(file, true);
-    let (mut offset, mut lsn, mut damage) = (length, Lsn::NONE, None);
+    let mut offset = length;
+    let mut lsn = Lsn::NONE;
+    let mut damage = None;
     while !viewer.is_done && offset + length <= data_end {
         let accept = |header: &BatchHeader| match (header.segment, header.offset) {
             place if place == (number, offset) => Ok(()),
@@ -238,7 +240,8 @@ fn inspect_segment(
                 if let Some(damage) = damage.take() {
                     viewer.show(Inspected::Damage(damage));
                 }
-                (offset, lsn) = (header.end_offset().max(offset + length), header.end_lsn());
+                offset = header.end_offset().max(offset + length);
+                lsn = header.end_lsn();
                 viewer.show(Inspected::Batch { header, body_is_whole });
             }
             Err(fault) => {

@@ -112,7 +112,8 @@ impl std::fmt::Display for RepairStep {
                 )
             }
             RepairStep::GiveUp { segment, offset, lsns } => {
-                let (start, end) = (lsns.start, lsns.end);
+                let start = lsns.start;
+                let end = lsns.end;
                 write!(f, "segment {segment}, offset {offset}: give up records {start}..{end}")
             }
             RepairStep::SetAside { name } if parse_file_name(name).is_some() => write!(
@@ -121,7 +122,8 @@ impl std::fmt::Display for RepairStep {
             ),
             RepairStep::SetAside { name } => write!(f, "rename {name}: it is damaged"),
             RepairStep::EndLog { segment, offset, lsns } => {
-                let (start, end) = (lsns.start, lsns.end);
+                let start = lsns.start;
+                let end = lsns.end;
                 write!(
                     f,
                     "segment {segment}, offset {offset}: end the log there, without records {start}..{end}"
@@ -315,7 +317,8 @@ impl Plan {
             }
         }
         let is_rebuilt = verdict.is_none();
-        let (cut, accepts_loss) = (None, true);
+        let cut = None;
+        let accepts_loss = true;
         Ok(Plan { verdict, superblock, is_rebuilt, segments, damaged_files, cut, accepts_loss })
     }
 
@@ -324,7 +327,8 @@ impl Plan {
         let lost = |segment: &Surveyed| segment.lost().next().map(|(from, lsn, _)| (*from, *lsn));
         let first = self.segments.iter().enumerate().find_map(|(n, s)| Some((n, lost(s)?)));
         let Some((nth, (offset, lsn))) = first else { return Ok(()) };
-        let (superblock, header) = (&self.superblock, &self.segments[nth].header);
+        let superblock = &self.superblock;
+        let header = &self.segments[nth].header;
         let impossible = |why: &str| {
             let text =
                 format!("{why}; without `copy`, a repair keeps what follows the missing part");

@@ -252,7 +252,8 @@ fn verify_files(
         if let Err(error) = checked
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            let (name, fault) = (entry.name.clone(), fault_of(&error));
+            let name = entry.name.clone();
+            let fault = fault_of(&error);
             let fault = fault.unwrap_or(Fault::Unreadable);
             report.damaged_files.push(DamagedFile { name, fault });
         }
@@ -273,7 +274,8 @@ fn check_footer(
     found: Extent,
     report: &mut VerifyReport,
 ) -> std::io::Result<()> {
-    let (header, expected) = (&segment.header, segment.extent());
+    let header = &segment.header;
+    let expected = segment.extent();
     let trailer = read_trailer(file, header.segment_bytes, header.block_bytes)?;
     let Some(trailer) = trailer.filter(|_| segment.is_sealed()) else { return Ok(()) };
     let at_the_end = |offset, fault| {
@@ -301,7 +303,8 @@ fn verify_after_damage(
     report: &mut VerifyReport,
 ) -> std::io::Result<()> {
     let Verdict::Damaged(corruption) = &report.verdict else { return Ok(()) };
-    let (damaged, damaged_offset) = (corruption.segment, corruption.offset);
+    let damaged = corruption.segment;
+    let damaged_offset = corruption.offset;
     for number in segment_files(entries).range(damaged..).map(|(number, _)| number) {
         let file = open_segment(disk, *number, Access::Read)?;
         let bytes = file.len()?;
@@ -314,7 +317,8 @@ fn verify_after_damage(
         }
         let mut chain = Chain::at_segment(&header, superblock.cut);
         let mut window = Window::new(file, true);
-        let (mut records, mut lsns) = (0, None);
+        let mut records = 0;
+        let mut lsns = None;
         let see = |batch: &BatchHeader, _: &[u8]| {
             if *number > damaged || batch.offset > damaged_offset {
                 records += u64::from(batch.record_count);

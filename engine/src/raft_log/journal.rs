@@ -256,10 +256,13 @@ impl Inner {
     /// The LSNs of the entries that must be read from the disk, and the following entries that are
     /// in memory.
     fn look_up(&self, range: Range<u64>) -> (Vec<Lsn>, Vec<Vec<u8>>) {
-        let (start, end) = (range.start.max(self.first), range.end.min(self.end()));
+        let start = range.start.max(self.first);
+        let end = range.end.min(self.end());
         let recent_from = self.end() - self.recent.len() as u64;
         let index = |at: u64| usize::try_from(at).expect("below the number of LSNs in memory");
-        let (mut lsns, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut lsns = Vec::new();
+        let mut entries = Vec::new();
+        let mut bytes = 0;
         for at in start..end {
             if at < recent_from && lsns.len() < LOOKED_UP_MAX {
                 lsns.push(self.lsns[index(at - self.first)]);
@@ -298,7 +301,8 @@ impl Journal {
             return Err(RaftLogError::Hole { index: inner.first, next: inner.purged_to });
         }
         let Config { record_bytes_max, batch_bytes_max, .. } = *config;
-        let (writes, inner) = (log.in_order(), Mutex::new(inner));
+        let writes = log.in_order();
+        let inner = Mutex::new(inner);
         let journal = Journal { log, writes, record_bytes_max, batch_bytes_max, inner };
         if let Some(lsn) = journal.take_due_trim() {
             journal.log.trim(lsn)?;
@@ -392,7 +396,8 @@ impl Journal {
     fn records(&self, entries: &[(u64, Vec<u8>)]) -> Result<Vec<Vec<u8>>, AppendError> {
         let record = |(index, bytes): &(u64, Vec<u8>)| {
             let record = record(Kind::Entry, *index, bytes);
-            let (bytes, bytes_max) = (record.len(), self.record_bytes_max);
+            let bytes = record.len();
+            let bytes_max = self.record_bytes_max;
             if bytes > bytes_max {
                 return Err(AppendError::RecordTooLarge { bytes, bytes_max });
             }
@@ -431,7 +436,8 @@ impl Journal {
     /// Replaces the state. It is written with the next record.
     pub(super) fn set_state(&self, state: Vec<u8>) {
         let mut inner = self.inner.lock();
-        (inner.state, inner.is_dirty) = (state, true);
+        inner.state = state;
+        inner.is_dirty = true;
     }
 
     /// Replaces the state and writes it. It is durable when the ticket completes.

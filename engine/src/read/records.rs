@@ -214,7 +214,8 @@ impl View {
         let mut cursor = Cursor::at_start(self.disk(), segment, self.way())?;
         let index = self.index(segment)?;
         if let Some(entry) = index.as_ref().and_then(|index| index.find_before_time(time_ms)) {
-            let (disk, way) = (self.disk(), self.way());
+            let disk = self.disk();
+            let way = self.way();
             cursor = Cursor::near(disk, segment, way, index.as_deref(), entry.lsn)?;
         }
         let extent = segment.extent();
@@ -407,7 +408,8 @@ impl Records {
                     return Ok(self.batch.is_some());
                 }
                 Err(error) => {
-                    let (lsn, range) = (self.next, self.view.range_now());
+                    let lsn = self.next;
+                    let range = self.view.range_now();
                     if let Some(cut_lsn) = self.view.truncated_since() {
                         self.end = lsn;
                         return Err(ReadError::Truncated { lsn: cut_lsn, next: lsn });
@@ -432,7 +434,8 @@ impl Records {
         if truncations == self.truncations {
             return Ok(());
         }
-        let (lsn, next) = (self.view.truncated_below(self.truncations), self.next);
+        let lsn = self.view.truncated_below(self.truncations);
+        let next = self.next;
         if next > lsn {
             self.end = next;
             return Err(ReadError::Truncated { lsn, next });

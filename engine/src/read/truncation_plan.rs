@@ -36,7 +36,8 @@ impl LogReader {
     /// As for [`LogReader::fork_bytes`].
     pub fn truncated_at(&self, lsn: Lsn) -> Result<(Lsn, u64), ReadError> {
         let disk = &*self.snapshot.disk;
-        let (mut end_lsn, mut bytes) = (lsn, 0);
+        let mut end_lsn = lsn;
+        let mut bytes = 0;
         for segment in self.snapshot.segments.all() {
             let extent = segment.extent();
             if extent.end_lsn <= lsn {

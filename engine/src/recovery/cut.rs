@@ -172,7 +172,8 @@ fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure
     if is_kept || is_packed || found.is_unreadable(last.number()) {
         return renew_last(disk, found, is_kept);
     }
-    let (end, block_bytes) = (last.header.segment_bytes, last.header.block_bytes);
+    let end = last.header.segment_bytes;
+    let block_bytes = last.header.block_bytes;
     let trailer = if_readable(read_trailer(&*file, end, block_bytes));
     // An unreadable trailer may have been a valid one.
     let was_sealed = trailer.map(|trailer| trailer.is_none_or(|trailer| trailer.is_some()));

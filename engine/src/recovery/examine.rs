@@ -90,7 +90,8 @@ pub(crate) fn examine(
     let mut found = Examined::nothing(superblock, evidence);
     found.notes = std::mem::take(&mut table.notes);
     let refused = UnreadableBlocks { gives_up, segment: None, error: None };
-    let (newer, started) = (None, None);
+    let newer = None;
+    let started = None;
     let mut examiner =
         Examiner { disk, superblock, access, files, found, newer, started, refused, is_only_copy };
     examiner.run(table)?;
@@ -291,7 +292,8 @@ impl Examiner<'_> {
     }
 
     fn take_sealed(&mut self, entry: TableEntry, file_bytes: u64) {
-        let (end, trailer) = (&mut self.found.end, &entry.trailer);
+        let end = &mut self.found.end;
+        let trailer = &entry.trailer;
         *end = Chain::at_segment(&entry.header, self.superblock.cut);
         end.offset = trailer.end_offset;
         end.lsn = trailer.end_lsn;
@@ -309,7 +311,8 @@ impl Examiner<'_> {
     fn scan(&mut self, header: SegmentHeader, file: Arc<dyn DiskFile>) -> io::Result<ScanEnd> {
         let before = &self.found.end;
         let mut chain = Chain::at_segment(&header, self.superblock.cut);
-        (chain.epoch, chain.time_ms) = (before.epoch, before.time_ms);
+        chain.epoch = before.epoch;
+        chain.time_ms = before.time_ms;
         let mut extent = Extent::empty(&header);
         let mut index = Index::default();
         let mut window = Window::new(Arc::clone(&file), true);
@@ -353,7 +356,8 @@ impl Examiner<'_> {
             _ => None,
         };
         if let Some(last) = self.found.segments.last() {
-            (facts.segment, facts.offset) = (chain.segment, chain.offset);
+            facts.segment = chain.segment;
+            facts.offset = chain.offset;
             if let Some(file) = last.writer() {
                 // Twice the window: writes in flight span one, and a batch that proves the end
                 // durable starts in the second.

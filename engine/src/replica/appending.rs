@@ -161,7 +161,8 @@ impl Replica {
     /// # Errors
     /// See [`RawError`].
     pub fn append_raw(&self, bytes: &[u8]) -> Result<(), RawError> {
-        let (shared, pieces) = (self.shared(), self.parse_raw(bytes)?);
+        let shared = self.shared();
+        let pieces = self.parse_raw(bytes)?;
         let _guard = shared.poison_on_panic();
         let _turn = shared.take_turn();
         let (state, ticket) = self.push_all(&pieces)?;
@@ -173,7 +174,8 @@ impl Replica {
     /// # Errors
     /// As for [`Replica::append_raw`]. Errors of the write are reported by the ticket.
     pub fn submit_raw(&self, bytes: &[u8]) -> Result<Ticket, RawError> {
-        let (shared, pieces) = (self.shared(), self.parse_raw(bytes)?);
+        let shared = self.shared();
+        let pieces = self.parse_raw(bytes)?;
         let _guard = shared.poison_on_panic();
         let _turn = shared.take_turn();
         let (state, ticket) = self.push_all(&pieces)?;
@@ -187,7 +189,8 @@ impl Replica {
 
     fn parse_raw(&self, bytes: &[u8]) -> Result<Vec<RawPiece>, RawError> {
         let shared = self.shared();
-        let (config, copy) = (&shared.config, |bytes: &[u8]| shared.receive_buffer.copy(bytes));
+        let config = &shared.config;
+        let copy = |bytes: &[u8]| shared.receive_buffer.copy(bytes);
         let pieces = parse(bytes, config.block_bytes, config.inflight_bytes_max, copy);
         let pieces = pieces.map_err(RawError::Refused)?;
         let newest = pieces.iter().filter_map(RawPiece::epoch).max().unwrap_or(Epoch::NONE);
@@ -265,8 +268,10 @@ impl Replica {
     /// # Errors
     /// As for [`Replica::append_raw`].
     pub fn append_lost(&self, to: LogPosition, segment_bytes: u64) -> Result<(), RawError> {
-        let (shared, block_bytes) = (self.shared(), self.shared().config.block_bytes);
-        let (end, time_ms) = (self.end_place(), self.log.newest_time_ms());
+        let shared = self.shared();
+        let block_bytes = self.shared().config.block_bytes;
+        let end = self.end_place();
+        let time_ms = self.log.newest_time_ms();
         let mut chain = Chain::behind(end, time_ms, shared.log_id, block_bytes);
         let mut bytes = Vec::new();
         if to.segment != chain.segment {
@@ -282,7 +287,8 @@ impl Replica {
             chain.epoch = chain.epoch.max(Epoch::new(1));
             bytes.resize(to_usize(u64::from(block_bytes)), 0);
             chain.segment_header(segment_bytes).encode(&mut bytes);
-            (chain.segment, chain.offset) = (chain.segment + 1, u64::from(block_bytes));
+            chain.segment = chain.segment + 1;
+            chain.offset = u64::from(block_bytes);
         }
         chain.epoch = shared.epoch();
         let lost = Lost { end_lsn: to.lsn, end_offset: to.offset, link: to.link };

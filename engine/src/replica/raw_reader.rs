@@ -193,8 +193,10 @@ impl RawReader {
         let block_bytes = u64::from(header.block_bytes);
         let mut block = vec![0; to_usize(block_bytes)];
         header.encode(&mut block);
-        (self.at.segment, self.at.offset) = (number, block_bytes);
-        let (disk, mode) = (self.view.disk(), self.view.way());
+        self.at.segment = number;
+        self.at.offset = block_bytes;
+        let disk = self.view.disk();
+        let mode = self.view.way();
         self.open = Some(Open::new(segment, |s| Cursor::at_start(disk, s, mode))?);
         Ok(Some(block))
     }
@@ -232,7 +234,8 @@ impl Replica {
     ) -> Result<Option<Vec<u8>>, ReadError> {
         let sealed = self.shared().segments.get(at.segment).filter(|segment| segment.is_sealed());
         let Some(segment) = sealed else { return Ok(None) };
-        let (header, end_offset) = (&segment.header, segment.extent().end_offset);
+        let header = &segment.header;
+        let end_offset = segment.extent().end_offset;
         if at.offset == 0 {
             let is_same = (header.base_lsn, header.prev_checksum) == (at.lsn, at.link);
             let mut block = vec![0; to_usize(u64::from(header.block_bytes))];
@@ -286,13 +289,17 @@ fn open_at(
     segment: Arc<Segment>,
     offset: u64,
 ) -> Result<Option<(Open, LogPosition)>, ReadError> {
-    let (segments, disk, mode) = (view.segments(), view.disk(), view.way());
+    let segments = view.segments();
+    let disk = view.disk();
+    let mode = view.way();
     let header = &segment.header;
     let block = u64::from(header.block_bytes);
     if !(block..=segment.extent().end_offset).contains(&offset) {
         return Ok(None);
     }
-    let (number, lsn, link) = (segment.number(), header.base_lsn, header.prev_checksum);
+    let number = segment.number();
+    let lsn = header.base_lsn;
+    let link = header.prev_checksum;
     let unknown = LogPosition { segment: number, offset: block, lsn, epoch: Epoch::NONE, link };
     let index = segments.index(&segment, disk).ok().flatten();
     let entry = index.as_deref().and_then(|index| index.find_before_offset(offset));
@@ -395,7 +402,8 @@ impl DirectoryReader {
     /// The directory cannot be listed.
     pub fn newest_checkpoint(&self) -> Result<Option<CheckpointReader>, ReadError> {
         let snapshot = self.reader.snapshot();
-        let (disk, log_id) = (&*snapshot.disk, snapshot.superblock.log_id);
+        let disk = &*snapshot.disk;
+        let log_id = snapshot.superblock.log_id;
         Ok(newest(disk, Kind::State, &self.reader.checkpoints()?, log_id, &|| ()).0)
     }
 }

@@ -336,14 +336,17 @@ impl SegmentRepair {
         let Ok(file) = open_segment(&*self.shared.disk, number, Access::Read) else {
             return Ok(false);
         };
-        let (extent, index) = (self.segment.extent(), &self.rewriter.index);
+        let extent = self.segment.extent();
+        let index = &self.rewriter.index;
         let fault = check_ends(&*file, &self.segment.header, &extent, Some(index));
         Ok(matches!(fault, Ok(None)))
     }
 
     fn publish(&self, entry: TableEntry) -> Result<(), SegmentRepairError> {
-        let (shared, number) = (&self.shared, self.segment.number());
-        let (name, temporary) = (file_name(number), temporary_name(number));
+        let shared = &self.shared;
+        let number = self.segment.number();
+        let name = file_name(number);
+        let temporary = temporary_name(number);
         keep_once(shared, &name).map_err(failed("keep a copy of", number))?;
         // The scrub must not replace the segment meanwhile.
         let _turn = shared.take_scrub_turn()?;

@@ -49,7 +49,8 @@ layout! {
 impl LogStart {
     /// `None` if the log has its first record, or if an older version trimmed it.
     pub(crate) fn of(superblock: &Superblock) -> Option<LogStart> {
-        let (at, time_ms) = (LogPosition::in_front_of(superblock), superblock.beginning.time_ms);
+        let at = LogPosition::in_front_of(superblock);
+        let time_ms = superblock.beginning.time_ms;
         let started = superblock.first_epoch.filter(|started| started.epoch == at.epoch)?;
         Some(LogStart { at, time_ms, started })
     }
@@ -115,7 +116,8 @@ impl Replica {
         let _alone = shared.stop_changes()?;
         let mut maintenance = shared.lock_idle()?;
         self.check_beginning(&maintenance, beginning, state_lsn)?;
-        let (at, end_lsn) = (beginning.at, shared.progress.durable_lsn());
+        let at = beginning.at;
+        let end_lsn = shared.progress.durable_lsn();
         let first_lsn = maintenance.superblock.current().first_lsn;
         let kept_lsn = kept_lsn.max(first_lsn).min(end_lsn);
         let fork = if kept_lsn < end_lsn {
@@ -134,7 +136,8 @@ impl Replica {
             let LogPosition { offset, epoch: last_epoch, link, .. } = at;
             let time_ms = beginning.time_ms;
             superblock.beginning = Kept { offset, epoch: last_epoch, link, time_ms, state_lsn };
-            let (lsn, segment) = (at.lsn, at.segment + 1);
+            let lsn = at.lsn;
+            let segment = at.segment + 1;
             superblock.cut = Cut { lsn, segment, offset: 0, epoch, kind: CutKind::BeginsAnew };
             superblock.restore = Restore::default();
             let count = superblock.truncations.count + 1;
@@ -225,7 +228,8 @@ impl TransferWriter {
     /// directory could not be synced.
     pub fn finish(self) -> Result<(), ChangeError> {
         let TransferWriter { shared, mut header, writer } = self;
-        let (disk, lsn) = (&*shared.disk, header.lsn);
+        let disk = &*shared.disk;
+        let lsn = header.lsn;
         let named = writer
             .finish(&mut header)
             .and_then(|()| disk.rename(&temporary_name(lsn), &transfer_name(lsn)));

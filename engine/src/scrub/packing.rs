@@ -45,8 +45,10 @@ impl Log {
     /// What packing saves, or would save; see [`Config::pack`](crate::Config::pack).
     #[must_use]
     pub fn archive(&self) -> Archive {
-        let (scrub, segments) = (&self.shared.scrub, &self.shared.segments);
-        let (waiting, estimate) = (self.shared.unpacked().len() as u64, *scrub.estimate.lock());
+        let scrub = &self.shared.scrub;
+        let segments = &self.shared.segments;
+        let waiting = self.shared.unpacked().len() as u64;
+        let estimate = *scrub.estimate.lock();
         let errors = scrub.pack_errors.lock();
         let error = errors.iter().find(|(segment, _)| segments.get(**segment).is_some());
         let error = error.map(|(segment, (_, error))| format!("segment {segment}: {error}"));
@@ -83,7 +85,8 @@ impl Log {
 impl LogShared {
     /// The segments that wait for being packed, oldest first.
     pub(crate) fn unpacked(&self) -> Vec<Arc<Segment>> {
-        let (committed_lsn, mut all) = (self.commit_lsn(), self.segments.all());
+        let committed_lsn = self.commit_lsn();
+        let mut all = self.segments.all();
         while all.pop_if(|segment| !segment.is_sealed()).is_some() {}
         all.pop();
         let waits = |segment: &Arc<Segment>| {
@@ -145,8 +148,11 @@ impl LogShared {
 
     /// About how much shorter a segment gets.
     fn saved_by_packing(&self, segment: &Arc<Segment>) -> io::Result<u64> {
-        let (file, end) = (self.open_for_scrub(segment)?, segment.extent().end_offset);
-        let (mut packer, mut packed, mut looked) = (Compressor::new(1)?, 0, 0);
+        let file = self.open_for_scrub(segment)?;
+        let end = segment.extent().end_offset;
+        let mut packer = Compressor::new(1)?;
+        let mut packed = 0;
+        let mut looked = 0;
         let mut plain = Aligned::zeroed(FRAME_BYTES);
         for offset in (0..end).step_by(16 * FRAME_BYTES) {
             file.read_direct_at(&mut plain, offset)?;
@@ -172,7 +178,8 @@ impl LogShared {
             return Ok(());
         }
         let file = self.open_for_scrub(segment)?;
-        let (paced, read) = (self.paced(segment, &*file), Cell::new(0));
+        let paced = self.paced(segment, &*file);
+        let read = Cell::new(0);
         let progress = |bytes: u64| {
             self.note_scrub();
             read.set(read.get() + bytes);
@@ -239,7 +246,8 @@ impl LogShared {
         is_packed: bool,
         progress: &dyn Fn(u64) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (disk, number) = (&*self.disk, segment.number());
+        let disk = &*self.disk;
+        let number = segment.number();
         let file = rewrite(disk, segment, from, is_packed, progress)?;
         let bytes = file.len()?;
         if is_packed

@@ -128,7 +128,8 @@ impl Window {
             self.buffer = Arc::new(Aligned::zeroed(bytes));
         }
         let buffer = Arc::get_mut(&mut self.buffer).expect("not shared");
-        (self.start, self.filled) = (offset, 0);
+        self.start = offset;
+        self.filled = 0;
         self.filled = match self.direct {
             true => self.file.read_direct_at(buffer, offset)?,
             false => self.file.read_at(buffer, offset)?,
@@ -222,7 +223,8 @@ impl Window {
         self.filled = 0;
         let next = self.next_kept(chain);
         if !direct {
-            (self.direct, self.filled) = (false, 0);
+            self.direct = false;
+            self.filled = 0;
         }
         next
     }
@@ -353,7 +355,9 @@ impl Cursor {
         };
         let entry = index.and_then(|index| index.find(lsn)).filter(leads_to_a_batch);
         if let Some(entry) = entry {
-            (chain.lsn, chain.offset, chain.checksum) = (entry.lsn, entry.offset, None);
+            chain.lsn = entry.lsn;
+            chain.offset = entry.offset;
+            chain.checksum = None;
         }
         Cursor::at(disk, segment, way, chain)
     }
@@ -436,9 +440,12 @@ pub(crate) fn read_batch(
     (lsn, offset): (Lsn, u64),
 ) -> Result<(BatchHeader, BatchBytes), ReadError> {
     let mut chain = Chain::at_segment(&segment.header, Cut::default());
-    (chain.lsn, chain.offset, chain.checksum) = (lsn, offset, None);
+    chain.lsn = lsn;
+    chain.offset = offset;
+    chain.checksum = None;
     let mut cursor = Cursor::at(disk, segment, ReadMode::OtherProcess, chain)?;
-    (cursor.window.piece_bytes, cursor.window.prefetch_end) = (ALIGNMENT, 0);
+    cursor.window.piece_bytes = ALIGNMENT;
+    cursor.window.prefetch_end = 0;
     if let Ok(found) = cursor.next_as_it_is() {
         return Ok(found);
     }

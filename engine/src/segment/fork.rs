@@ -298,7 +298,8 @@ impl ForkReader {
 
     /// The next whole batch; `None` at the end.
     pub(crate) fn next_batch(&mut self) -> Result<Option<(BatchHeader, BatchBytes)>, ForkError> {
-        let (at, end) = (self.offset, self.end());
+        let at = self.offset;
+        let end = self.end();
         // Stop after a fault.
         self.offset = end;
         if at >= end {

@@ -132,12 +132,14 @@ impl Segment {
         index: Index,
     ) -> Segment {
         let handles = Handles { file: Some(Arc::downgrade(&file)), ..Handles::default() };
-        let (index, writer) = (Some(Arc::new(index)), Some(file));
+        let index = Some(Arc::new(index));
+        let writer = Some(file);
         Segment::new(header, Facts { extent, index, writer, ..Facts::default() }, handles)
     }
 
     fn new(header: SegmentHeader, facts: Facts, handles: Handles) -> Segment {
-        let (facts, handles) = (Mutex::new(facts), Mutex::new(handles));
+        let facts = Mutex::new(facts);
+        let handles = Mutex::new(handles);
         let stays_plain = AtomicBool::new(false);
         Segment { header, header_is_derived: false, stays_plain, facts, handles }
     }
@@ -145,7 +147,8 @@ impl Segment {
     /// A segment with a valid footer. Its file is opened for the first reader.
     pub(crate) fn sealed(entry: TableEntry) -> Segment {
         let TableEntry { header, trailer, digest } = entry;
-        let (extent, trailer) = (Extent::sealed(&trailer), Some(trailer));
+        let extent = Extent::sealed(&trailer);
+        let trailer = Some(trailer);
         let facts = Facts { extent, trailer, digest, ..Facts::default() };
         Segment::new(header, facts, Handles::default())
     }

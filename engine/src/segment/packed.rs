@@ -104,8 +104,8 @@ impl PackedFile {
         let mut nth = self.frames.partition_point(ends_before);
         while let Some(frame) = self.frames.get(nth).filter(|frame| frame.offset < end) {
             if let Some(content) = self.content(nth, is_direct)? {
-                let (from, to) =
-                    (frame.offset.max(offset), end.min(frame.offset + to_u64(content.len())));
+                let from = frame.offset.max(offset);
+                let to = end.min(frame.offset + to_u64(content.len()));
                 let content = &content[to_usize(from - frame.offset)..to_usize(to - frame.offset)];
                 bytes[to_usize(from - offset)..to_usize(to - offset)].copy_from_slice(content);
             }

@@ -116,7 +116,8 @@ impl ParityWriter {
     }
 
     fn finish_slab(&mut self) -> io::Result<()> {
-        let (slab, layout) = (self.slab, self.layout);
+        let slab = self.slab;
+        let layout = self.layout;
         let mut units = Aligned::zeroed(layout.parity_units(slab) * UNIT_BYTES);
         let places = units.chunks_exact_mut(UNIT_BYTES);
         for (unit, (bytes, place)) in self.encoder.finish().zip(places).enumerate() {
@@ -126,7 +127,8 @@ impl ParityWriter {
         self.file.write_at(&units, self.start + layout.parity_offset(slab, 0))?;
         self.slab += 1;
         if self.slab < layout.slabs() {
-            let (data, parity) = (layout.data_units(self.slab), layout.parity_units(self.slab));
+            let data = layout.data_units(self.slab);
+            let parity = layout.parity_units(self.slab);
             self.encoder = SlabEncoder::new(data, parity);
         }
         Ok(())
@@ -420,7 +422,8 @@ impl RebuiltFile {
             let stop = end.min(slab_start + to_u64(SLAB_BYTES));
             let mut kept = self.slab.lock();
             if kept.as_ref().is_none_or(|(number, _)| *number != slab) {
-                let (file, parity) = (&*self.segment, &self.parity);
+                let file = &*self.segment;
+                let parity = &self.parity;
                 let rebuilt = parity.rebuilt_slab(file, slab);
                 let content = rebuilt.unwrap_or_else(|_| (parity.read_slab(file, slab).0, 0)).0;
                 *kept = Some((slab, content));

@@ -60,7 +60,8 @@ pub(crate) fn rewrite<'a>(
     is_packed: bool,
     progress: &dyn Fn(u64) -> io::Result<()>,
 ) -> io::Result<NewFile<'a>> {
-    let (header, extent) = (&segment.header, segment.extent());
+    let header = &segment.header;
+    let extent = segment.extent();
     // A packed file grows while it is written.
     let bytes = if is_packed { to_u64(HEADER_BYTES) } else { header.segment_bytes };
     let file = NewFile::create_with_suffix(disk, &file_name(header.segment), MEND_SUFFIX, bytes)?;

@@ -194,7 +194,8 @@ impl Explorer {
             let (disk, _) = attempt.run(u64::MAX)?;
             Ok(SeedReport { seed, operations: disk.operations(), trace: disk.trace() })
         };
-        let (one, other) = (once()?, once()?);
+        let one = once()?;
+        let other = once()?;
         if one == other {
             return Ok(one);
         }
@@ -216,8 +217,8 @@ impl Explorer {
         let failed: Mutex<Option<(u64, Failure)>> = Mutex::new(None);
         let failed_at = AtomicU64::new(u64::MAX);
         let work = || {
-            let (mut found, attempt) =
-                (Found::default(), Attempt { explorer: self, scenario, seed });
+            let mut found = Found::default();
+            let attempt = Attempt { explorer: self, scenario, seed };
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
                 let cut = if number < cuts { first + number * self.cut_every } else { last };

@@ -52,7 +52,8 @@ impl fmt::Display for Report {
         }
         let Report { cuts, states, distinct_states, .. } = self;
         write!(f, "{cuts} power cuts, {states} states, {distinct_states} of them distinct")?;
-        let (exhausted, over) = (self.cuts_exhausted, self.cuts_over_bound);
+        let exhausted = self.cuts_exhausted;
+        let over = self.cuts_over_bound;
         match (exhausted, over) {
             (0, 0) => Ok(()),
             (_, 0) => write!(f, "; every possible outcome of each cut was checked"),

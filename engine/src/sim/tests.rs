@@ -161,7 +161,8 @@ fn all_outcomes_of_a_cut_are_checked() {
 
 #[test]
 fn the_number_of_threads_changes_no_result() {
-    let (one, four) = (explorer().threads(1), explorer().threads(4));
+    let one = explorer().threads(1);
+    let four = explorer().threads(4);
     assert_eq!(explored(&one, &CORRECT), explored(&four, &CORRECT));
     assert_eq!(failed(&one, &TOO_EARLY), failed(&four, &TOO_EARLY));
 }

@@ -316,7 +316,8 @@ impl<S: StateMachine> Shared<S> {
         let turn = self.take_turn();
         let applied = self.applied.read();
         self.check(&applied)?;
-        let (lsn, bytes) = (self.applied_lsn(), self.applied_bytes.load(Ordering::Relaxed));
+        let lsn = self.applied_lsn();
+        let bytes = self.applied_bytes.load(Ordering::Relaxed);
         let mut held = Some((turn, applied));
         // The state follows from the records, so a checkpoint at this LSN is the same one.
         self.log.checkpoint_unless_taken(lsn, |out| {

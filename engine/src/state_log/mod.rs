@@ -347,7 +347,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
         state: S,
     ) -> Result<(StateLog<S>, StateReport), StateError> {
         let (shared, report) = Shared::restored(log, recovery, policy, state)?;
-        let (shared, mut thread) = (Arc::new(shared), None);
+        let shared = Arc::new(shared);
+        let mut thread = None;
         if shared.log.shared().has_threads {
             let background = Arc::clone(&shared);
             let spawned = thread::Builder::new()
@@ -356,7 +357,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
             let failed = |error| OpenError::from(IoFailure::new("start", "a thread", error));
             thread = Some(spawned.map_err(failed)?);
         }
-        let (thread, is_left) = (Mutex::new(thread), AtomicBool::new(false));
+        let thread = Mutex::new(thread);
+        let is_left = AtomicBool::new(false);
         let checkpointer = Checkpointer { shared: Arc::clone(&shared), thread, is_left };
         Ok((StateLog { shared, checkpointer: Arc::new(checkpointer) }, report))
     }
@@ -511,7 +513,8 @@ impl<S> Clone for StateLog<S> {
 impl<S> Checkpointer<S> {
     /// Waits until the thread has taken the checkpoint that is due.
     fn stop(&self) {
-        let (shared, log) = (&self.shared, self.shared.log.shared());
+        let shared = &self.shared;
+        let log = self.shared.log.shared();
         if !log.process.is_current() {
             // A forked child does not have the thread.
             return std::mem::forget(self.thread.try_lock().and_then(|mut thread| thread.take()));

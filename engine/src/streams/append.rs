@@ -197,7 +197,8 @@ impl<'a> StreamAppend<'a> {
     /// to its end. They are not copied, and stay if the other stream is trimmed or deleted. Use it
     /// with [`StreamAppend::creating_new`].
     pub fn branching(mut self, source: &'a str, sequence: Option<u64>) -> StreamAppend<'a> {
-        let (source, source_id) = (Cow::Borrowed(source), None);
+        let source = Cow::Borrowed(source);
+        let source_id = None;
         let point = BranchPoint { source, source_id, sequence, copied_bytes: 0, last_lsn: None };
         self.branch = Some(point);
         self
@@ -208,7 +209,8 @@ impl<'a> StreamAppend<'a> {
     #[doc(hidden)]
     pub fn branching_exactly(mut self, source_id: Lsn, copied_bytes: u64) -> StreamAppend<'a> {
         if let Some(point) = &mut self.branch {
-            (point.source_id, point.copied_bytes) = (Some(source_id), copied_bytes);
+            point.source_id = Some(source_id);
+            point.copied_bytes = copied_bytes;
         }
         self
     }
@@ -290,7 +292,8 @@ impl<'a> StreamAppend<'a> {
     /// Replaces the list of logs, in the log with this number.
     #[doc(hidden)]
     pub fn set_logs(number: u32, list: &LogList) -> StreamAppend<'static> {
-        let (line, list) = (String::new(), Arc::new(list.clone()));
+        let line = String::new();
+        let list = Arc::new(list.clone());
         StreamAppend::to_log().with(Change::SetLogs(KnownLogs { number, line, list }))
     }
 
@@ -363,7 +366,8 @@ impl<'a> StreamAppend<'a> {
         }
         match (&self.mark, found.ok().and_then(Stream::mark)) {
             (Some(mark), Some(newest)) if **mark <= *newest => {
-                let (mark, newest) = (mark.to_string(), newest.to_owned());
+                let mark = mark.to_string();
+                let newest = newest.to_owned();
                 Err(StreamError::Mark { name: name(), mark, newest })
             }
             _ => Ok(()),

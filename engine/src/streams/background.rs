@@ -164,7 +164,8 @@ impl Work {
 
     /// Removes what the settings of streams say.
     fn remove_due(&self) -> Result<(), StreamError> {
-        let (refusals, due) = (self.refusals(), self.streams.due()?);
+        let refusals = self.refusals();
+        let due = self.streams.due()?;
         for due in &due {
             self.streams.submit_due(self.streams.led(), due)?;
         }
@@ -190,7 +191,8 @@ impl Work {
     /// Saves the table as it is now, while appends continue.
     fn checkpoint(&self, schedule: &mut CheckpointSchedule) -> Result<(), StreamError> {
         let (bytes, begun_ms) = self.length_and_time();
-        let (log, refusals) = (&self.streams.log, self.refusals());
+        let log = &self.streams.log;
+        let refusals = self.refusals();
         let saved = self.streams.begin_saving();
         // A checkpoint covers durable records only.
         let taken = log.shared().sync(Some(refusals)).map_err(StreamError::from).and_then(|_| {

@@ -228,7 +228,8 @@ impl ReplicaStreams {
     /// # Errors
     /// The log cannot be read.
     pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
-        let (streams, shared) = (&self.streams, self.log.shared());
+        let streams = &self.streams;
+        let shared = self.log.shared();
         let reading = self.read_clocks();
         let elapsed_ms = reading.elapsed_ms;
         let clock = self.usage.lock().begin_look(reading);
@@ -236,7 +237,8 @@ impl ReplicaStreams {
         let old = OldRecords::find(streams, &clock)?;
         let line = line_of(shared);
         let expires = {
-            let (live, mut usage) = (streams.lock(), self.usage.lock());
+            let live = streams.lock();
+            let mut usage = self.usage.lock();
             usage.uses.retain(|id, _| live.table.slot_of(*id).is_some());
             let expires = live.table.expires_in(&line);
             usage.expires = expires == Some(true);

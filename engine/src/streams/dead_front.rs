@@ -85,7 +85,8 @@ impl ReplicaStreams {
         let undo_ms = shared.config.undo_seconds?.saturating_mul(1000);
         let is_full = shared.lacks_space.load(Ordering::Acquire);
         let every_ms = if is_full { 0 } else { (undo_ms / CHECKPOINTS).max(LOOK_MS) };
-        let (mut front, now_ms) = (self.dead_front.lock(), shared.disk.elapsed_ms());
+        let mut front = self.dead_front.lock();
+        let now_ms = shared.disk.elapsed_ms();
         let (looked_ms, took_ms, has_read) = front.looked;
         let pause_ms = if has_read { 0 } else { every_ms.clamp(LOOK_MS, 60 * LOOK_MS) };
         if now_ms >= looked_ms + pause_ms.max(SHARE * took_ms) {
@@ -104,7 +105,8 @@ impl ReplicaStreams {
         (undo_ms, now_ms): (u64, u64),
         is_full: bool,
     ) -> Result<(), StreamError> {
-        let (shared, view) = (self.log.shared(), self.streams.view());
+        let shared = self.log.shared();
+        let view = self.streams.view();
         let checkpoints = self.log.checkpoints();
         if now_ms - front.seen.1 >= undo_ms {
             front.given_up_lsn = front.given_up_lsn.max(front.seen.0);
@@ -153,7 +155,8 @@ impl ReplicaStreams {
     /// Reads on in the log, up to the first record that belongs to no stream or cannot be read: a
     /// replica may have that one.
     fn check_until(&self, front: &mut DeadFront, end_lsn: Lsn) {
-        let (view, mut bytes) = (self.streams.view(), 0);
+        let view = self.streams.view();
+        let mut bytes = 0;
         let from_lsn = front.checked_lsn.max(view.first_lsn());
         let _: Result<(), Option<ReadError>> = view.each_batch(from_lsn..end_lsn, |found| {
             front.checked_lsn = match found {

@@ -49,9 +49,12 @@ impl ReplicaStreams {
     ) -> (Vec<Arc<str>>, Option<Arc<str>>) {
         let first_lsn = self.streams.view().first_lsn();
         let find = |table: &StreamTable| {
-            let (mut found, mut last, mut looked) = (Vec::new(), None, 0);
+            let mut found = Vec::new();
+            let mut last = None;
+            let mut looked = 0;
             for stream in table.list(prefix, after, max) {
-                (last, looked) = (Some(&stream.name), looked + 1);
+                last = Some(&stream.name);
+                looked = looked + 1;
                 if stream.last_lsn >= first_lsn && stream.has_work(consumer) {
                     found.push(Arc::clone(&stream.name));
                 }
@@ -98,7 +101,9 @@ impl ReplicaStreams {
         let end_lsn = self.streams.end_lsn().min(self.table_lsn());
         // A new reader begins with the oldest record. Others learn that retention has removed some.
         let from = if from == Lsn::NONE { view.first_lsn() } else { from };
-        let (mut found, mut looked, mut length) = (Vec::new(), 0, 0);
+        let mut found = Vec::new();
+        let mut looked = 0;
+        let mut length = 0;
         if from >= end_lsn {
             return Ok((found, from));
         }

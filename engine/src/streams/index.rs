@@ -125,7 +125,8 @@ impl Index {
         first_lsn: Lsn,
         holds: impl Fn(LogPosition) -> bool,
     ) -> io::Result<Index> {
-        let (mut found, mut index) = (Vec::new(), Index::default());
+        let mut found = Vec::new();
+        let mut index = Index::default();
         for name in disk.names()? {
             if !matches!(classify(&name), Name::StreamIndex(..)) {
                 continue;
@@ -143,7 +144,8 @@ impl Index {
             .max_by_key(|at| found[*at].end.lsn)
         {
             let file = found.swap_remove(at);
-            (index.end, index.recent_lsn) = (file.end, file.end.lsn);
+            index.end = file.end;
+            index.recent_lsn = file.end.lsn;
             let lsns = file.start_lsn..file.end.lsn;
             let records = lsns.end.since(lsns.start);
             let prefix_bytes = records.saturating_mul(to_u64(RECORD_PREFIX_BYTES));
@@ -167,7 +169,8 @@ impl Index {
         self.recent.clear();
         self.tallies.clear();
         self.recent_bytes = 0;
-        (self.end, self.recent_lsn) = (LogPosition { lsn, ..LogPosition::START }, lsn);
+        self.end = LogPosition { lsn, ..LogPosition::START };
+        self.recent_lsn = lsn;
         self.useless.extend(self.files.drain(..).map(|file| file.name.clone()));
     }
 
@@ -178,8 +181,10 @@ impl Index {
             let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(run) else {
                 continue;
             };
-            let (stream_id, sequence) = (stream_id.get(), first_sequence);
-            let (lsn, offset) = (header.base_lsn.get(), header.offset);
+            let stream_id = stream_id.get();
+            let sequence = first_sequence;
+            let lsn = header.base_lsn.get();
+            let offset = header.offset;
             self.recent.push(Entry { stream_id, sequence, lsn, offset });
             records += u64::from(run.record_count);
         }
@@ -277,7 +282,9 @@ impl Index {
         let mut entries = self.recent.clone();
         entries.sort_unstable();
         entries.dedup_by_key(|entry| (entry.stream_id, entry.lsn));
-        let (taken, start_lsn, bytes) = (self.recent.len(), self.recent_lsn, self.recent_bytes);
+        let taken = self.recent.len();
+        let start_lsn = self.recent_lsn;
+        let bytes = self.recent_bytes;
         Some(Unwritten { entries, taken, bytes, start_lsn, end: self.end })
     }
 

@@ -122,7 +122,8 @@ impl LogList {
     fn history_of(&self, stream: &str) -> impl Iterator<Item = u32> {
         let mut longest = 0;
         self.logs.iter().filter_map(move |log| {
-            let (part, length) = (log.part(stream)?, log.folder.as_ref()?.len());
+            let part = log.part(stream)?;
+            let length = log.folder.as_ref()?.len();
             let is_next = length >= longest && log.takes(part);
             longest = if is_next { length } else { longest };
             is_next.then_some(log.number)

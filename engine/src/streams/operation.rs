@@ -124,7 +124,8 @@ mod tests {
     fn operations_are_lines_of_json() {
         let stream = || "é\"".to_owned();
         let settings = || StreamSettings::default().content_type("text/plain").retain_bytes(5);
-        let (consumer, producer) = (|| "mailer".to_owned(), "p".to_owned());
+        let consumer = || "mailer".to_owned();
+        let producer = "p".to_owned();
         for (operation, text) in [
             (
                 Operation::Create {
@@ -194,7 +195,8 @@ mod tests {
     fn branches_and_marks_are_lines_of_json() {
         let stream = || "é\"".to_owned();
         let branch = |copied_bytes| {
-            let (source_id, last_lsn) = (Lsn::new(5), Lsn::new(9));
+            let source_id = Lsn::new(5);
+            let last_lsn = Lsn::new(9);
             Some(Branch { source_id, next_sequence: 3, last_lsn, copied_bytes })
         };
         for (operation, text) in [

@@ -158,7 +158,8 @@ impl StreamRecords {
             // The next records are those of another stream, which was created later.
             self.batch.clear();
             self.places.clear();
-            (self.from_lsn, self.read_lsn) = (self.part().0, Lsn::NONE);
+            self.from_lsn = self.part().0;
+            self.read_lsn = Lsn::NONE;
         }
     }
 
@@ -206,7 +207,8 @@ impl StreamRecords {
         let stream = stream.ok_or_else(|| StreamError::Deleted(self.name.clone()))?;
         let range = stream.sequences();
         if self.next_sequence < range.start {
-            let (name, sequence) = (self.name.clone(), self.next_sequence);
+            let name = self.name.clone();
+            let sequence = self.next_sequence;
             return Err(StreamError::OutOfRange { name, sequence, range });
         }
         Ok(Some(stream.records_end()).filter(|_| self.next_sequence < range.end))

@@ -106,7 +106,8 @@ impl ReplicaStreams {
     }
 
     pub(super) fn of(log: &Log) -> Result<ReplicaStreams, StreamError> {
-        let (view, log_id) = (View::Live(Arc::clone(log.shared())), log.shared().log_id);
+        let view = View::Live(Arc::clone(log.shared()));
+        let log_id = log.shared().log_id;
         let streams = Streams::open(view, log_id, log.newest_checkpoint()?, log.has_streams())?;
         Ok(ReplicaStreams {
             log: log.clone(),
@@ -199,7 +200,8 @@ impl ReplicaStreams {
             let mut state = self.shared().lock_state();
             // Older refusals are about records that the table never had.
             state.refused_lsn = Lsn::MAX;
-            (live.refusals, live.led) = (state.refusals, epoch);
+            live.refusals = state.refusals;
+            live.led = epoch;
         }
         let taken = self.take(&mut live, self.streams.end_lsn(), true);
         let taken = taken.and_then(|()| self.take(&mut live, self.log.durable_lsn(), false));
@@ -333,8 +335,8 @@ impl ReplicaStreams {
                 // Records of the log itself.
                 _ => lsn.get(),
             };
-            let (sequences, last_lsn) =
-                (first..first + u64::from(*count), lsn.plus(u64::from(*count) - 1));
+            let sequences = first..first + u64::from(*count);
+            let last_lsn = lsn.plus(u64::from(*count) - 1);
             places.push(StreamPlace { sequences, last_lsn, request: None });
             next += count;
         }
@@ -418,11 +420,13 @@ impl ReplicaStreams {
         from_lsn: Lsn,
         mut tell: impl FnMut(StreamChange<'_>),
     ) -> Result<Lsn, StreamError> {
-        let (view, end_lsn) = (self.streams.view(), self.streams.end_lsn());
+        let view = self.streams.view();
+        let end_lsn = self.streams.end_lsn();
         if from_lsn >= end_lsn {
             return Ok(from_lsn);
         }
-        let (mut records, mut looked) = (Records::new(view, from_lsn..end_lsn)?, 0);
+        let mut records = Records::new(view, from_lsn..end_lsn)?;
+        let mut looked = 0;
         while looked < LOOKED_BYTES {
             let Some((header, batch)) = records.next_batch()? else { return Ok(end_lsn) };
             looked += batch.len();

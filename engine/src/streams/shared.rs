@@ -118,7 +118,8 @@ fn take_batch(
     let places = if runs.is_empty() { Vec::new() } else { places_of(header, batch)? };
     let known = u32::try_from(table.end_lsn().since(header.base_lsn)).unwrap_or(u32::MAX);
     for run in runs {
-        let (first, end) = (run.first_record.max(known), run.first_record + run.record_count);
+        let first = run.first_record.max(known);
+        let end = run.first_record + run.record_count;
         if first >= end {
             continue;
         }
@@ -152,7 +153,9 @@ pub(super) fn places_of(
     batch: &[u8],
 ) -> Result<Vec<Range<usize>>, ReadError> {
     record_places(header, batch).map_err(|fault| {
-        let (segment, offset, lsn) = (header.segment, header.offset, header.base_lsn);
+        let segment = header.segment;
+        let offset = header.offset;
+        let lsn = header.base_lsn;
         Corruption { segment, offset: offset + HEADER_BYTES as u64, lsn, fault }.into()
     })
 }
@@ -355,7 +358,8 @@ impl Streams {
     /// Writes the entries in memory to a file if there are at least `due`, and merges files.
     /// Returns whether it did.
     pub(super) fn write_index(&self, due: usize) -> io::Result<bool> {
-        let (view, first_lsn) = (self.view(), self.view().first_lsn());
+        let view = self.view();
+        let first_lsn = self.view().first_lsn();
         let disk = view.disk();
         let remove_useless = || {
             let useless = std::mem::take(&mut self.index.lock().useless);
@@ -433,7 +437,8 @@ impl Streams {
 
     /// The stream without the records that retention has dropped with whole segments.
     pub(super) fn kept(&self, stream: &Stream) -> Result<Stream, StreamError> {
-        let (first_lsn, mut stream) = (self.view().first_lsn(), stream.clone());
+        let first_lsn = self.view().first_lsn();
+        let mut stream = stream.clone();
         if stream.first_lsn < first_lsn && !stream.sequences().is_empty() {
             let is_gone = stream.last_lsn < first_lsn;
             let next = stream.next_sequence;
@@ -494,7 +499,8 @@ impl Streams {
 
     /// The place of the batch with a record.
     fn place_of(&self, stream: &Stream, sequence: u64) -> Result<Option<Entry>, StreamError> {
-        let (id, key) = (stream.part_of(sequence).0, Key::Sequence(sequence));
+        let id = stream.part_of(sequence).0;
+        let key = Key::Sequence(sequence);
         Ok(self.find((id, key, self.extent_of(stream), 1))?.first().copied())
     }
 
@@ -524,7 +530,8 @@ impl Streams {
     }
 
     fn read_batch(&self, place: &Entry) -> Result<(BatchHeader, BatchBytes), ReadError> {
-        let (view, lsn) = (self.view(), Lsn::new(place.lsn));
+        let view = self.view();
+        let lsn = Lsn::new(place.lsn);
         if let View::Live(shared) = &view
             && let Some(hot) = shared.tail_cache.find(lsn)
         {

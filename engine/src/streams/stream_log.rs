@@ -408,14 +408,16 @@ impl StreamLog {
         records: &[R],
         push: Push<R>,
     ) -> Result<(Range<u64>, Pushed), StreamError> {
-        let (shared, count) = (self.log().shared(), to_u32(records.len()));
+        let shared = self.log().shared();
+        let count = to_u32(records.len());
         self.admit(|live| {
             live.table.check_complete()?;
             let (slot, found) = live.table.find_open(stream)?;
             if found.settings().is_some_and(StreamSettings::is_json) {
                 check_json(stream, records)?;
             }
-            let (stream_id, first_sequence) = (found.id, found.next_sequence);
+            let stream_id = found.id;
+            let first_sequence = found.next_sequence;
             let runs = [
                 StreamRun::Records { stream_id, first_sequence }.over(0, count),
                 StreamRun::Append.over(0, count),
@@ -456,7 +458,8 @@ impl StreamLog {
                 Err(_) if live.note_refused(shared) => continue,
                 Err(refused) => refused,
             };
-            let (end_lsn, refusals) = (live.table.end_lsn(), live.refusals);
+            let end_lsn = live.table.end_lsn();
+            let refusals = live.refusals;
             drop(live);
             if self.is_durable(end_lsn, refusals)? {
                 return Err(refused);

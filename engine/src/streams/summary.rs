@@ -150,7 +150,8 @@ impl ReplicaStreams {
             summary.add(None, &table.rest.consumers, &kept);
         });
         // Retention has dropped segments with the oldest records of some.
-        let (mut cut, mut oldest_lsn) = (Vec::new(), Lsn::MAX);
+        let mut cut = Vec::new();
+        let mut oldest_lsn = Lsn::MAX;
         look_at_all(&self.streams, |stream| {
             summary.bytes += stream.own_bytes_from(first_lsn);
             let is_cut = stream.first_lsn < first_lsn && !stream.consumers.is_empty();
@@ -180,7 +181,8 @@ impl ReplicaStreams {
             summary.overruled.len() < OVERRULED_MAX
         });
         let mut looked = self.looked.lock();
-        (looked.next_ms, looked.is_new) = (now_ms + SUMMARY_INTERVAL_MS, true);
+        looked.next_ms = now_ms + SUMMARY_INTERVAL_MS;
+        looked.is_new = true;
         looked.summary = summary;
     }
 
@@ -213,14 +215,17 @@ impl ReplicaStreams {
     /// Warnings for operators since the last call.
     #[must_use]
     pub fn take_warnings(&self) -> Vec<String> {
-        let (mut looked, mut warnings) = (self.looked.lock(), Vec::new());
+        let mut looked = self.looked.lock();
+        let mut warnings = Vec::new();
         if !std::mem::take(&mut looked.is_new) {
             return warnings;
         }
         let missing = looked.summary.missing.clone();
         for (who, lost) in missing.iter().filter(|(who, _)| !looked.missing.contains_key(who)) {
             let of = who.0.as_ref().map_or("the log".to_owned(), |name| format!("stream {name}"));
-            let (first, last, consumer) = (lost.start, lost.end - 1, &who.1);
+            let first = lost.start;
+            let last = lost.end - 1;
+            let consumer = &who.1;
             warnings.push(format!(
                 "records {first} to {last} of {of} were removed before consumer {consumer} had processed them"
             ));
@@ -244,7 +249,8 @@ impl ReplicaStreams {
     /// Which setting of the log removes records that the settings of a stream keep.
     pub(super) fn overruled(&self, stream: &Stream) -> Option<String> {
         let shared = self.log.shared();
-        let (first, last) = (shared.segments.first()?, shared.segments.last()?);
+        let first = shared.segments.first()?;
+        let last = shared.segments.last()?;
         // In a shorter log, the oldest records were not removed by `retain_bytes`.
         let bytes = (last.number() + 2 - first.number()) * shared.config.segment_bytes;
         let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);

@@ -344,7 +344,8 @@ impl StreamTable {
             stream.first_lsn = first_lsn;
         }
         for (number, bytes) in (0..).zip(lengths) {
-            let (sequence, bytes) = (first_sequence.saturating_add(number), bytes as u64);
+            let sequence = first_sequence.saturating_add(number);
+            let bytes = bytes as u64;
             if let Some(more) = &mut stream.more
                 && let Some(bytes_max) = more.settings.retain_bytes
             {
@@ -398,7 +399,9 @@ impl StreamTable {
             }
             Operation::Produce { stream, producer, epoch, number, records, time_ms } => {
                 self.change(lsn, stream, |stream| {
-                    let (epoch, number, time_ms) = (*epoch, *number, *time_ms);
+                    let epoch = *epoch;
+                    let number = *number;
+                    let time_ms = *time_ms;
                     let end = stream.next_sequence;
                     let first = end.saturating_sub(*records);
                     let produced = Produced { epoch, number, first, end, time_ms };

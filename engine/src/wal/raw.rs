@@ -106,7 +106,8 @@ pub(crate) fn parse(
     let all = copy(bytes);
     let mut pieces = Vec::new();
     let mut batches: Vec<BatchHeader> = Vec::new();
-    let (mut at, mut start) = (0, 0);
+    let mut at = 0;
+    let mut start = 0;
     while at < all.len() {
         let is_header = all[at..].starts_with(&MAGIC_SEGMENT.to_le_bytes());
         let is_gap = batches.last().is_some_and(|batch| batch.lost.is_some());

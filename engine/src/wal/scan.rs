@@ -43,7 +43,9 @@ impl LogPosition {
     /// The end of a batch.
     pub(crate) fn after(batch: &BatchHeader) -> LogPosition {
         let BatchHeader { segment, epoch, .. } = *batch;
-        let (offset, lsn, link) = (batch.end_offset(), batch.end_lsn(), batch.link());
+        let offset = batch.end_offset();
+        let lsn = batch.end_lsn();
+        let link = batch.link();
         LogPosition { segment, offset, lsn, epoch, link }
     }
 
@@ -57,7 +59,8 @@ impl LogPosition {
     /// the preceding batch is unknown.
     pub(crate) fn in_front_of(superblock: &Superblock) -> LogPosition {
         let StoredLogStart { offset, epoch, link, .. } = superblock.beginning;
-        let (segment, lsn) = (superblock.first_segment - 1, superblock.first_lsn);
+        let segment = superblock.first_segment - 1;
+        let lsn = superblock.first_lsn;
         LogPosition { segment, offset, lsn, epoch, link }
     }
 }
@@ -166,7 +169,8 @@ impl Chain {
 
     /// Continues at a recognized batch behind damage.
     pub(crate) fn continue_at(&mut self, header: &BatchHeader) {
-        (self.offset, self.lsn) = (header.offset, header.base_lsn);
+        self.offset = header.offset;
+        self.lsn = header.base_lsn;
         self.checksum = Some(header.prev_checksum);
     }
 

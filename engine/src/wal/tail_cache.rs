@@ -86,7 +86,8 @@ mod tests {
         for n in 1..=5 {
             let mut buffer = Appendable::alone(512);
             buffer.pad_to(512);
-            let (base_lsn, end_lsn) = (Lsn::new(n * 10), Lsn::new(n * 10 + 10));
+            let base_lsn = Lsn::new(n * 10);
+            let end_lsn = Lsn::new(n * 10 + 10);
             let bytes = buffer.freeze();
             hot.push(CachedBatch { base_lsn, end_lsn, bytes });
         }

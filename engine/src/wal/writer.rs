@@ -208,7 +208,9 @@ impl Writer {
 
     /// Releases all files: another writer continues the log.
     pub(crate) fn release(&mut self) {
-        (self.segment, self.next_segment, self.room.segment) = (None, None, None);
+        self.segment = None;
+        self.next_segment = None;
+        self.room.segment = None;
     }
 
     /// Whether the next segment is prepared, with any length.
@@ -345,11 +347,13 @@ impl Writer {
         }
         self.buffer.pad_to(length);
         let mut header = self.header(Kind::Records, &place);
-        (header.record_count, header.producer_run_count) = (open.records, to_u32(open.runs.len()));
+        header.record_count = open.records;
+        header.producer_run_count = to_u32(open.runs.len());
         finish_for(self.level, self.buffer.open_mut(), payload, &mut header);
         let bytes = self.buffer.freeze();
         let placed = self.add_batch(&place, &header, bytes);
-        (placed.commit, placed.waiters) = (Some(open.commit), open.waiters);
+        placed.commit = Some(open.commit);
+        placed.waiters = open.waiters;
         placed.has_unheard = open.has_unheard;
         Ok(())
     }
@@ -412,7 +416,8 @@ impl Writer {
 
     /// Takes no more records. Records that were accepted are still written.
     pub(crate) fn stop_leading(&mut self) {
-        (self.leads, self.epoch_start) = (false, None);
+        self.leads = false;
+        self.epoch_start = None;
         if self.in_flight.is_empty() && !self.has_pending() {
             self.return_clock();
         }
@@ -470,7 +475,8 @@ impl Writer {
             if !failure.is_full() {
                 return self.handle_failure(failure);
             }
-            (placed.completed, placed.found_no_room) = (false, true);
+            placed.completed = false;
+            placed.found_no_room = true;
             self.room.lacking = Some(failure);
         } else {
             self.note_room();

@@ -139,7 +139,8 @@ fn checkpoints_are_taken_despite_many_restarts() {
         let disk = SimDisk::new(1);
         for _ in 0..40 {
             disk.pass_ms(600_000);
-            let (disk, policy) = (Arc::new(disk.clone()), policy.clone());
+            let disk = Arc::new(disk.clone());
+            let policy = policy.clone();
             let opened = if has_threads {
                 StateLog::open_with_threads_on(disk, config(), policy, Sums::default())
             } else {
@@ -413,7 +414,8 @@ fn a_state_does_not_open_without_its_first_records() {
     let disk = SimDisk::new(1);
     let (store, _) = open_state(&disk).expect("an empty disk opens");
     append_some(&store, 200, &mut 0).expect("nothing fails");
-    let (checkpoints, first_lsn) = (store.log().checkpoints(), store.log().first_lsn());
+    let checkpoints = store.log().checkpoints();
+    let first_lsn = store.log().first_lsn();
     store.close().expect("nothing fails");
     for lsn in checkpoints {
         disk.remove_file(&file_name(Kind::State, lsn));

@@ -231,7 +231,8 @@ impl Model {
     }
 
     fn submit_records(&mut self, log: &Log, records: &[Arc<[u8]>]) -> Result<(), Stopped> {
-        let (mut tickets, before) = (Vec::new(), self.records.len() - records.len());
+        let mut tickets = Vec::new();
+        let before = self.records.len() - records.len();
         for (number, record) in (1..).zip(records) {
             let ticket = log.submit(record)?;
             assert_eq!(ticket.lsns_if_durable().start.get(), before as u64 + number);
@@ -274,7 +275,8 @@ impl Model {
         let cell = self.counter.to_le_bytes().to_vec();
         self.next_cell = Some(cell.clone());
         log.set_cell(&cell)?;
-        (self.cell, self.next_cell) = (cell, None);
+        self.cell = cell;
+        self.next_cell = None;
         Ok(())
     }
 
@@ -305,7 +307,8 @@ impl Model {
 
     /// Trims to a position between the first record and the durable end, in eighths.
     pub(crate) fn trim(&mut self, log: &Log, eighths: u64) -> Result<(), Stopped> {
-        let (first, end) = (log.first_lsn().get(), log.durable_lsn().get());
+        let first = log.first_lsn().get();
+        let end = log.durable_lsn().get();
         let lsn = Lsn::new(first + (end - first) * eighths / 8);
         self.trim_asked = self.trim_asked.max(lsn);
         self.first_lsn = log.trim(lsn)?;
@@ -377,7 +380,8 @@ impl Model {
 
     /// Checks the report of an open against the model, and updates the model.
     fn check_report(&mut self, log: &Log, report: &RecoveryReport) {
-        let (first, end) = (report.first_lsn, report.end_lsn);
+        let first = report.first_lsn;
+        let end = report.end_lsn;
         let kept = end.get() - 1;
         if let Some(lsn) = self.truncating.take().filter(|lsn| *lsn == end) {
             self.truncated(lsn);
@@ -396,10 +400,13 @@ impl Model {
         assert!(report.foreign.is_empty(), "{:?}", report.foreign);
         let cell = log.cell();
         assert!(cell == self.cell || self.next_cell.as_ref() == Some(&cell), "{cell:?}");
-        (self.cell, self.next_cell) = (cell, None);
+        self.cell = cell;
+        self.next_cell = None;
         self.records.truncate(usize::try_from(kept).expect("a small log"));
-        (self.acknowledged, self.first_lsn) = (kept, first);
-        (self.epoch, self.start_counter) = (report.epoch, report.start_counter);
+        self.acknowledged = kept;
+        self.first_lsn = first;
+        self.epoch = report.epoch;
+        self.start_counter = report.start_counter;
         self.closed = false;
     }
 

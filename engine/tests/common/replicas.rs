@@ -29,7 +29,8 @@ impl Node {
     /// Creates a log and its first replica.
     pub(crate) fn new(number: u64, log_id: u128) -> Node {
         let mut config = replica_config();
-        (config.log_id, config.lineage_id) = (Some(log_id), Some(log_id + 1));
+        config.log_id = Some(log_id);
+        config.lineage_id = Some(log_id + 1);
         Node::open_with(number, SimDisk::new(number), config)
     }
 
@@ -105,7 +106,8 @@ pub(crate) fn assert_identical(one: &Node, other: &Node) {
     };
     assert_eq!(files(one), files(other));
     for name in files(one) {
-        let (mine, theirs) = (one.disk.read_file(&name), other.disk.read_file(&name));
+        let mine = one.disk.read_file(&name);
+        let theirs = other.disk.read_file(&name);
         let number = parse_file_name(&name).expect("a segment");
         let end = match one.place() {
             place if place.segment == number => usize::try_from(place.offset).expect("small"),

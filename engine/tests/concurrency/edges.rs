@@ -186,7 +186,8 @@ fn records_from_empty_to_the_limit() {
         assert!(named, "{error:?}");
     }
     // A batch has space for the largest record with its 4-byte prefix, and no more.
-    let (half, limit) = (RECORD_BYTES_MAX / 2, RECORD_BYTES_MAX + 4);
+    let half = RECORD_BYTES_MAX / 2;
+    let limit = RECORD_BYTES_MAX + 4;
     let error = log.append_batch(&[&too_large[..half], &too_large[..half]]).map(drop);
     let named = matches!(error, Err(AppendError::BatchTooLarge { bytes, bytes_max })
         if bytes == limit + 4 && bytes_max == limit);

@@ -113,7 +113,8 @@ fn mixed_load(backend: BackendChoice, name: &str) {
         })
         .into();
     let reader = {
-        let (directory, ended) = (scratch.0.clone(), Arc::clone(&ended));
+        let directory = scratch.0.clone();
+        let ended = Arc::clone(&ended);
         std::thread::spawn(move || follow_reader(&directory, &ended))
     };
     let deadline = Instant::now() + LOAD;

@@ -165,7 +165,8 @@ fn the_tail_of_a_newer_version_is_refused() {
                     patch_version(&fixture.disk, &name, batch.offset, header, HEADER_BYTES - 4);
                 }
             } else {
-                let (name, header) = (file_name(ACTIVE), HEADER_BYTES as u64);
+                let name = file_name(ACTIVE);
+                let header = HEADER_BYTES as u64;
                 patch_version(&fixture.disk, &name, last.offset, header, HEADER_BYTES - 4);
             }
             if !has_watermark {

@@ -23,7 +23,8 @@ fn a_damaged_batch_of_a_sealed_segment() {
                 let at = if in_header { batch.offset + 40 } else { body_of(&batch) };
                 flip(&fixture.disk, segment, at);
                 let fault = if in_header { Fault::Checksum } else { Fault::Body };
-                let (offset, lsn) = (batch.offset, batch.base_lsn);
+                let offset = batch.offset;
+                let lsn = batch.base_lsn;
                 damaged_when_sealed(&fixture, &batch, &Corruption { segment, offset, lsn, fault });
             }
         }

@@ -30,7 +30,8 @@ fn every_damaged_sector_is_detected() {
         for number in 0..sectors {
             let at_an_end = number < 3 || number + 3 >= sectors;
             for way in (0..3).filter(|way| at_an_end || number % 3 == *way) {
-                let (at, other) = (number * sector, (number + 7) % sectors * sector);
+                let at = number * sector;
+                let other = (number + 7) % sectors * sector;
                 let mut damaged = content.clone();
                 match way {
                     0 => damaged[at + number % sector] ^= 0x10,
@@ -64,7 +65,8 @@ fn check_damaged(fixture: &Fixture, name: &str, damaged: &[u8], what: &str) {
             while from < log.end_lsn() {
                 let records = log.iter(from..).expect("the start is in the log");
                 let (count, next) = here.check_until_damage(records);
-                (readable, from) = (readable + count, next);
+                readable = readable + count;
+                from = next;
             }
             // A sector belongs to one batch, which has three records.
             let unreadable = here.records.len() as u64 - readable;

@@ -109,9 +109,10 @@ fn an_older_copy_of_the_active_segment_is_refused() {
 
 fn swapped(one: u64, other: u64) -> Fixture {
     let fixture = Fixture::new(1);
-    let (first, second) = (file_name(one), file_name(other));
-    let (content, other_content) =
-        (fixture.disk.read_file(&first), fixture.disk.read_file(&second));
+    let first = file_name(one);
+    let second = file_name(other);
+    let content = fixture.disk.read_file(&first);
+    let other_content = fixture.disk.read_file(&second);
     fixture.disk.write_file(&first, &other_content);
     fixture.disk.write_file(&second, &content);
     fixture
@@ -140,7 +141,8 @@ fn two_swapped_segments_are_named() {
 
 /// A log with the segment of another log in place of one of its own.
 fn with_foreign_segment(segment: u64) -> Fixture {
-    let (fixture, other) = (Fixture::new(1), Fixture::new(2));
+    let fixture = Fixture::new(1);
+    let other = Fixture::new(2);
     let name = file_name(segment);
     fixture.disk.write_file(&name, &other.disk.read_file(&name));
     fixture
@@ -167,7 +169,8 @@ fn a_segment_of_another_log_is_named() {
 #[test]
 fn a_segment_of_another_log_after_the_end_is_not_changed() {
     for distance in 1..=2 {
-        let (fixture, other) = (Fixture::new(1), Fixture::new(2));
+        let fixture = Fixture::new(1);
+        let other = Fixture::new(2);
         let name = file_name(ACTIVE + distance);
         let foreign = other.disk.read_file(&file_name(ACTIVE));
         fixture.disk.write_file(&name, &foreign);

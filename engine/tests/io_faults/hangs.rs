@@ -169,7 +169,8 @@ fn one_hang(kind: OperationKind, nth: u64) -> Ended {
     let appended = Arc::new(Appended::default());
     disk.hang_nth(kind, nth);
     let worker = {
-        let (log, appended) = (Arc::clone(&log), Arc::clone(&appended));
+        let log = Arc::clone(&log);
+        let appended = Arc::clone(&appended);
         std::thread::spawn(move || _ = run(&log, &appended))
     };
     while !worker.is_finished() && disk.hung_threads().is_empty() {
@@ -178,7 +179,8 @@ fn one_hang(kind: OperationKind, nth: u64) -> Ended {
     let mut is_inside = disk.hung_threads().contains(&worker.thread().id());
     if !disk.hung_threads().is_empty() {
         let witness = {
-            let (log, appended) = (Arc::clone(&log), Arc::clone(&appended));
+            let log = Arc::clone(&log);
+            let appended = Arc::clone(&appended);
             std::thread::spawn(move || _ = appended.append(&log))
         };
         assert!(ends(&disk, &witness), "{what}: an append never returns");
@@ -218,7 +220,8 @@ fn d19_each_operation_hangs() {
         Create, List, Open, Read, Remove, Rename, Submit, Sync, SyncDirectory, Write,
     };
     for kind in [Create, Open, Rename, Remove, List, SyncDirectory, Read, Write, Sync, Submit] {
-        let (mut all_calls, mut all_but_one) = (0, 0);
+        let mut all_calls = 0;
+        let mut all_but_one = 0;
         for nth in 1.. {
             let ended = one_hang(kind, nth);
             println!("{kind:?} {nth}: {ended:?}");
@@ -239,7 +242,8 @@ fn d19_each_operation_hangs() {
 fn hung_in_the_background(config: Config) -> Option<(SimDisk, Log, Appended)> {
     let disk = SimDisk::new(1);
     let opened = Log::open_with_threads_on(Arc::new(disk.clone()), config);
-    let (log, appended) = (opened.expect("an empty disk opens").0, Appended::default());
+    let log = opened.expect("an empty disk opens").0;
+    let appended = Appended::default();
     appended.append(&log).expect("nothing hangs yet");
     sleep(Duration::from_millis(20));
     disk.hang_nth(OperationKind::Write, 2);
@@ -321,7 +325,8 @@ fn d19_a_log_whose_checkpoint_hangs_can_be_closed() {
 fn a_durable_record_does_not_wait_for_the_next_segment() {
     for _ in 0..ATTEMPTS {
         let mut config = config();
-        (config.parity, config.scrub_bytes_per_second) = (false, 0);
+        config.parity = false;
+        config.scrub_bytes_per_second = 0;
         config.stall_deadline_ms = 0;
         let disk = SimDisk::new(1);
         let opened = Log::open_with_threads_on(Arc::new(disk.clone()), config);
@@ -367,7 +372,8 @@ fn a_durable_record_does_not_wait_for_the_next_segment() {
 #[test]
 fn try_submit_does_not_wait_for_a_segment() {
     let mut config = config();
-    (config.parity, config.scrub_bytes_per_second) = (false, 0);
+    config.parity = false;
+    config.scrub_bytes_per_second = 0;
     let disk = SimDisk::new(1);
     let opened = Log::open_with_threads_on(Arc::new(disk.clone()), config);
     let log = Arc::new(opened.expect("an empty disk opens").0);
@@ -411,7 +417,8 @@ fn try_submit_does_not_wait_for_a_segment() {
 #[test]
 fn the_deadline_applies_to_awaited_tickets() {
     let mut config = config();
-    (config.parity, config.scrub_bytes_per_second) = (false, 0);
+    config.parity = false;
+    config.scrub_bytes_per_second = 0;
     let hung = (0..100).find_map(|_| hung_in_the_background(config.clone()));
     let (disk, log, appended) = hung.expect("mostly it is the background");
     disk.hang_nth(OperationKind::Write, 1);
@@ -434,8 +441,10 @@ fn the_deadline_applies_to_awaited_tickets() {
 #[test]
 fn the_deadline_applies_to_all_waiting_appends() {
     let mut config = config();
-    (config.parity, config.scrub_bytes_per_second) = (false, 0);
-    (config.batch_bytes_max, config.commit_delay_us) = (32 << 10, 50_000);
+    config.parity = false;
+    config.scrub_bytes_per_second = 0;
+    config.batch_bytes_max = 32 << 10;
+    config.commit_delay_us = 50_000;
     let hung = (0..100).find_map(|_| hung_in_the_background(config.clone()));
     let (disk, log, appended) = hung.expect("mostly it is the background");
     let shared = Arc::new((log, appended));

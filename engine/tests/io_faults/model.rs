@@ -81,7 +81,8 @@ impl Model {
     }
 
     pub(crate) fn append(&mut self, log: &Log) -> Result<(), Stop> {
-        let (expected, record) = (log.end_lsn(), self.record());
+        let expected = log.end_lsn();
+        let record = self.record();
         self.write(expected, record.clone());
         match log.append(&record) {
             Ok(lsn) => {
@@ -112,7 +113,8 @@ impl Model {
     pub(crate) fn submit_some(&mut self, log: &Log) -> Result<(), Stop> {
         let mut tickets = Vec::new();
         for _ in 0..6 {
-            let (expected, record) = (log.end_lsn(), self.record());
+            let expected = log.end_lsn();
+            let record = self.record();
             match log.submit(&record) {
                 Ok(ticket) => {
                     assert_eq!(ticket.lsns_if_durable().start, expected);
@@ -138,7 +140,8 @@ impl Model {
 
     pub(crate) fn append_buffered(&mut self, log: &Log) -> Result<(), Stop> {
         for _ in 0..3 {
-            let (expected, record) = (log.end_lsn(), self.record());
+            let expected = log.end_lsn();
+            let record = self.record();
             match log.append_buffered(&record) {
                 Ok(buffered) => {
                     assert_eq!(buffered.lsn_if_durable(), expected);
@@ -280,7 +283,8 @@ impl Model {
         self.acknowledged = report.end_lsn;
         let cell = log.cell();
         assert!(cell == self.cell || Some(&cell) == self.next_cell.as_ref(), "{cell:?}");
-        (self.cell, self.next_cell) = (cell, None);
+        self.cell = cell;
+        self.next_cell = None;
     }
 
     /// Runs the workload in two processes, until the log is poisoned.

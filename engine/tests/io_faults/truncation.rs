@@ -59,7 +59,8 @@ fn check_poisoned(log: &Log) {
 
 /// Truncates in the middle of a batch. Returns the number of truncations that failed.
 fn each_fails(kind: OperationKind, error: io::ErrorKind) -> u64 {
-    let (cut, whole) = (Lsn::new(RECORDS / 2 + 2), Lsn::new(RECORDS + 1));
+    let cut = Lsn::new(RECORDS / 2 + 2);
+    let whole = Lsn::new(RECORDS + 1);
     let mut failures = 0;
     for nth in 1..=OPERATIONS_MAX {
         let disk = SimDisk::new(1);

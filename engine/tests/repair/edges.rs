@@ -123,8 +123,8 @@ fn d16_swapped_segments_are_not_repaired() {
     let (whole, _, _) = closed_log(false);
     for number in 1..=3 {
         let disk = copy(&whole);
-        let (one, other) =
-            (disk.read_file(&file_name(number)), disk.read_file(&file_name(number + 1)));
+        let one = disk.read_file(&file_name(number));
+        let other = disk.read_file(&file_name(number + 1));
         disk.write_file(&file_name(number), &other);
         disk.write_file(&file_name(number + 1), &one);
         let refused = repair_on(&disk, false).expect_err("the files are swapped").to_string();

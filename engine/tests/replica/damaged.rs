@@ -65,7 +65,8 @@ fn config() -> Config {
 }
 
 fn discarding_damage(mut config: Config) -> Config {
-    (config.gives_up_damage, config.parity) = (true, false);
+    config.gives_up_damage = true;
+    config.parity = false;
     config
 }
 
@@ -85,7 +86,9 @@ impl Prepared {
         let leader = Node::new(1, LOG);
         leader.lead(1);
         let mut plain = replica_config();
-        (plain.log_id, plain.lineage_id, plain.parity) = (Some(LOG), Some(LOG + 1), false);
+        plain.log_id = Some(LOG);
+        plain.lineage_id = Some(LOG + 1);
+        plain.parity = false;
         let follower = Node::open_with(2, SimDisk::new(2), plain);
         follower.promise_to(&leader);
         let mut whole = follower.place();
@@ -103,7 +106,8 @@ impl Prepared {
         }
         follower.catch_up(&leader, &mut random);
         follower.log().set_cell(b"cell").expect("nothing fails");
-        let (disk, before) = (follower.disk.clone(), follower.place());
+        let disk = follower.disk.clone();
+        let before = follower.place();
         follower.replica.close().expect("nothing fails");
         assert_eq!(in_last.segment, before.segment);
         // Listed segments would not be read at open.
@@ -217,7 +221,8 @@ fn a_damaged_replica_fetches_its_records() {
 #[test]
 fn the_segment_before_the_damage_keeps_its_parity() {
     let mut random = Random(3);
-    let (leader, follower) = (Node::new(1, LOG), Node::new(2, LOG));
+    let leader = Node::new(1, LOG);
+    let follower = Node::new(2, LOG);
     leader.lead(1);
     follower.promise_to(&leader);
     while leader.place().segment < 4 {
@@ -253,7 +258,8 @@ fn damage_is_discarded_on_a_full_disk() {
 fn a_repair_accepts_the_loss() {
     let Prepared { disk, .. } = Prepared::new(Damage::Flip, 9);
     let node = Node::open_with(2, disk.clone(), config());
-    let (missing, end) = (node.replica.missing().expect("records are missing"), node.place());
+    let missing = node.replica.missing().expect("records are missing");
+    let end = node.place();
     node.replica.close().expect("nothing fails");
     let step = RepairStep::AcceptLoss { end_lsn: missing.end_lsn };
     for confirmed in [false, true] {
@@ -273,7 +279,8 @@ fn a_repair_accepts_the_loss() {
 fn damage_is_not_discarded_without_permission() {
     for damage in ALL {
         let disk = Prepared::new(damage, 3).disk;
-        let (before, asked_ms) = (disk.fingerprint(), disk.elapsed_ms());
+        let before = disk.fingerprint();
+        let asked_ms = disk.elapsed_ms();
         let opened = Replica::open_on(Arc::new(disk.clone()), replica_config());
         let is_refused = opened.as_ref().is_err_and(|error| damage.is_refusal(error));
         assert!(is_refused, "{damage:?}: {opened:?}");
@@ -368,7 +375,8 @@ fn a_checkpoint_before_the_last_segment_is_kept() {
 /// All damaged bytes are kept.
 #[test]
 fn a_power_cut_at_every_operation_of_discarding_damage() {
-    let (mut unchanged, mut discarded) = (0, 0);
+    let mut unchanged = 0;
+    let mut discarded = 0;
     for damage in ALL {
         let Prepared { leader, disk: prepared, before, whole } = Prepared::new(damage, 11);
         for cut in 1.. {
@@ -563,7 +571,9 @@ fn a_repair_of_the_end_keeps_the_epochs() {
 #[test]
 fn a_follower_copies_a_lost_range() {
     let mut config = replica_config();
-    (config.log_id, config.lineage_id, config.parity) = (Some(LOG), Some(LOG + 1), false);
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
+    config.parity = false;
     let leader = Node::open_with(1, SimDisk::new(1), config);
     leader.lead(1);
     leader.append(700);

@@ -33,7 +33,8 @@ fn a_position_of_another_log_is_refused() {
 #[test]
 fn every_end_of_a_batch_is_a_position() {
     let mut config = replica_config();
-    (config.log_id, config.lineage_id) = (Some(LOG), Some(LOG + 1));
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
     config.segment_bytes = 1 << 20;
     let leader = Node::open_with(1, SimDisk::new(1), config);
     let mut places = vec![LogPosition::START];
@@ -107,7 +108,8 @@ fn a_diverged_end_is_truncated() {
 /// F2. A log can be truncated twice at one position in one epoch.
 #[test]
 fn two_forks_of_one_position_are_both_kept() {
-    let (old, new) = (Node::new(1, LOG), Node::new(2, LOG));
+    let old = Node::new(1, LOG);
+    let new = Node::new(2, LOG);
     old.lead(1);
     old.append(100);
     new.promise_to(&old);
@@ -170,7 +172,8 @@ fn logs_diverge_between_two_segments() {
 #[test]
 fn a_leader_appends_to_a_segment_sealed_elsewhere() {
     let mut random = Random(4);
-    let (old, new) = (Node::new(1, LOG), Node::new(2, LOG));
+    let old = Node::new(1, LOG);
+    let new = Node::new(2, LOG);
     old.lead(1);
     new.promise_to(&old);
     let mut watermark = Vec::new();
@@ -219,7 +222,8 @@ fn a_damaged_epoch_start_hides_earlier_epochs() {
             node.replica.epochs(9).iter().map(|begun| begun.epoch.get()).collect()
         };
         assert_eq!(numbers(&leader), [1, 2, 3, 4]);
-        let (lost, end) = (started[2], leader.place());
+        let lost = started[2];
+        let end = leader.place();
         assert!(lost.segment < end.segment, "the epoch start is in a sealed segment");
         let disk = leader.disk.clone();
         drop(leader);

@@ -13,7 +13,8 @@ fn committed_records_are_not_truncated() {
     leader.lead(1);
     leader.append_some(&mut random);
     assert_eq!(leader.replica.commit_lsn(), Lsn::NONE, "the commit LSN was not set");
-    let (place, lsn) = (leader.place(), Lsn::new(15));
+    let place = leader.place();
+    let lsn = Lsn::new(15);
     leader.replica.set_commit_lsn(lsn);
     leader.replica.set_commit_lsn(Lsn::new(3));
     assert_eq!(leader.replica.commit_lsn(), lsn);
@@ -44,7 +45,8 @@ fn a_new_lineage_survives_a_power_cut() {
     let node = Node::new(1, LOG);
     node.lead(1);
     node.append(100);
-    let (before, promised) = (node.replica.identity(), node.replica.promised());
+    let before = node.replica.identity();
+    let promised = node.replica.promised();
     let new = cairnlog_engine::NewLineage { lineage_id: 7, incarnation: 8 };
     let error = node.replica.begin_lineage(new, &[0; 1025]).expect_err("the cell is too large");
     assert!(matches!(error, ChangeError::CellTooLarge { .. }), "{error}");
@@ -63,12 +65,14 @@ fn a_new_lineage_survives_a_power_cut() {
 #[test]
 fn a_replica_trims_only_what_is_committed() {
     let mut config = replica_config();
-    (config.retain_bytes, config.log_id) = (Some(1), Some(LOG));
+    config.retain_bytes = Some(1);
+    config.log_id = Some(LOG);
     let leader = Node::open_with(1, SimDisk::new(1), config);
     leader.lead(1);
     let mut ends = Vec::new();
     while ends.len() < 3 {
-        let (before, end_lsn) = (leader.place().segment, leader.log().end_lsn());
+        let before = leader.place().segment;
+        let end_lsn = leader.log().end_lsn();
         leader.append(5000);
         if leader.place().segment != before && before > 0 {
             ends.push(end_lsn);
@@ -94,7 +98,8 @@ fn a_replica_with_a_wrong_clock_drops_nothing_early() {
     let leader = Node::new(1, LOG);
     leader.lead(1);
     let mut config = replica_config();
-    (config.log_id, config.lineage_id) = (Some(LOG), Some(LOG + 1));
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
     config.retain_seconds = Some(7 * DAY_MS / 1000);
     let disk = SimDisk::new(2);
     disk.set_now_ms(leader.disk.now_ms() + 365 * DAY_MS);
@@ -160,7 +165,8 @@ fn segments_are_kept_for_other_replicas() {
 #[test]
 fn dead_records_wait_for_others() {
     let mut config = replica_config();
-    (config.log_id, config.undo_seconds) = (Some(LOG), Some(0));
+    config.log_id = Some(LOG);
+    config.undo_seconds = Some(0);
     let leader = Node::open_with(1, SimDisk::new(1), config);
     leader.lead(1);
     ReplicaStreams::switch_on(&leader.replica).expect("nothing fails");
@@ -212,7 +218,8 @@ fn dead_records_wait_for_others() {
 #[test]
 fn replicas_continue_when_the_disk_has_space_again() {
     let mut random = Random(9);
-    let (leader, follower) = (Node::new(1, LOG), Node::new(2, LOG));
+    let leader = Node::new(1, LOG);
+    let follower = Node::new(2, LOG);
     leader.lead(1);
     follower.promise_to(&leader);
     for node in [&leader, &follower] {
@@ -221,7 +228,8 @@ fn replicas_continue_when_the_disk_has_space_again() {
     }
     let refused = leader.log().append(b"refused");
     assert!(matches!(refused, Err(AppendError::Full(_))), "{refused:?}");
-    let (end, waiting) = (leader.place(), leader.log().submit(b"waits").expect("it leads"));
+    let end = leader.place();
+    let waiting = leader.log().submit(b"waits").expect("it leads");
     leader.replica.place_all().expect("there is a segment");
     let sent = leader.replica.read_buffer((end.segment, end.offset), 9000);
     assert!(matches!(sent, BufferRead::Pieces(_)), "{sent:?}");
@@ -249,7 +257,8 @@ fn replicas_continue_when_the_disk_has_space_again() {
 #[test]
 fn a_leader_without_room_for_a_segment_can_follow() {
     let mut random = Random(10);
-    let (old, new) = (Node::new(1, LOG), Node::new(2, LOG));
+    let old = Node::new(1, LOG);
+    let new = Node::new(2, LOG);
     old.lead(1);
     let config = replica_config();
     let is_almost_full = |place: LogPosition| {

@@ -20,7 +20,8 @@ fn submit(streams: &ReplicaStreams, epoch: u64, append: StreamAppend<'_>) {
 
 #[test]
 fn followers_get_the_level_with_the_first_batch() {
-    let (leader, follower) = (Node::new(1, LOG), Node::new(2, LOG));
+    let leader = Node::new(1, LOG);
+    let follower = Node::new(2, LOG);
     leader.lead(1);
     follower.promise_to(&leader);
     let [streams, followed] =
@@ -34,7 +35,10 @@ fn followers_get_the_level_with_the_first_batch() {
     assert_eq!((level(&leader), level(&follower)), (vec![3, 0, 0, 0], vec![3, 0, 0, 0]));
 
     let folder = Some("debug/".to_owned());
-    let (number, log_id, first, count) = (2, 7, 2, 1);
+    let number = 2;
+    let log_id = 7;
+    let first = 2;
+    let count = 1;
     let entry =
         LogEntry { number, log_id, folder, first, count, retain_seconds: None, retain_bytes: None };
     let list = LogList { version: 1, logs: vec![entry] };

@@ -86,7 +86,8 @@ fn a_power_cut_at_every_operation_of_a_rollback() {
     let end = LogReader::open_on(Arc::new(prepared.clone())).expect("a log").range().end;
     // Between two batches, and in the middle of one.
     for lsn in [7, 8].map(Lsn::new) {
-        let (mut undone, mut done) = (0, 0);
+        let mut undone = 0;
+        let mut done = 0;
         for cut in 1.. {
             let disk = prepared.after(PowerCut::KeepingAll);
             disk.cut_at(disk.operations() + cut);
@@ -101,7 +102,8 @@ fn a_power_cut_at_every_operation_of_a_rollback() {
                 disk.restart(cut);
             }
             let node = Node::open(1, disk.clone());
-            let (found, lineage_id) = (node.log().end_lsn(), node.replica.identity().lineage_id);
+            let found = node.log().end_lsn();
+            let lineage_id = node.replica.identity().lineage_id;
             drop(node);
             let name = format!("LSN {lsn}, cut {cut}");
             if lineage_id == 7 {

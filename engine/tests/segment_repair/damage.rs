@@ -64,7 +64,8 @@ fn d15_a_missing_segment_is_fetched_from_another_replica() {
         let [mut node, other] = pair(false);
         let replaced = if is_reopened {
             node.replica.close().expect("nothing fails");
-            let (disk, config) = (node.disk, node.config);
+            let disk = node.disk;
+            let config = node.config;
             damage(&disk, is_cut);
             node = Node::open(disk, &config);
             node.lead(3);

@@ -131,7 +131,8 @@ fn a_repaired_epoch_start_is_listed_again() {
     // A later epoch, and a segment table written now, do not list it either.
     node.lead(3);
     node.append(20, 0);
-    let (disk, config) = (node.disk.clone(), node.config.clone());
+    let disk = node.disk.clone();
+    let config = node.config.clone();
     node.replica.close().expect("nothing fails");
     assert!(disk.files().iter().any(|name| name.ends_with(".segments")), "{:?}", disk.files());
     node = Node::open(disk, &config);

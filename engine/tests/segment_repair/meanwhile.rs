@@ -13,7 +13,8 @@ fn a_power_cut_while_a_segment_is_repaired() {
     let [node, other] = pair(false);
     let config = node.config.clone();
     node.replica.close().expect("nothing fails");
-    let (whole, damaged_disk) = (other.segment(2), node.disk);
+    let whole = other.segment(2);
+    let damaged_disk = node.disk;
     let batches = other.batches(2);
     for at in [batches[2], batches[5]] {
         damaged_disk.flip_bit(&file_name(2), (at as u64 + 200) * 8);

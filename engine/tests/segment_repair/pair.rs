@@ -20,7 +20,8 @@ pub(crate) const SEALED: u64 = 5;
 pub(crate) fn replica_config(has_parity: bool) -> Config {
     let mut config = config();
     config.parity = has_parity;
-    (config.log_id, config.lineage_id) = (Some(LOG), Some(LOG + 1));
+    config.log_id = Some(LOG);
+    config.lineage_id = Some(LOG + 1);
     config
 }
 
@@ -42,7 +43,8 @@ impl Node {
     /// Kills the process and opens the log again. The engine's checkpoint does not list further
     /// segments then.
     pub(crate) fn reopened(self) -> Node {
-        let (disk, config) = (self.disk.clone(), self.config.clone());
+        let disk = self.disk.clone();
+        let config = self.config.clone();
         disk.kill_process();
         drop(self);
         Node::open(disk, &config)

@@ -94,7 +94,8 @@ fn a_segment_with_a_lost_range_is_repaired() {
     let [one, _] = pair(false);
     let batches = one.batches(2);
     let long = batches.windows(2).find(|pair| pair[1] - pair[0] > 2000).expect("some")[0];
-    let (disk, config) = (one.disk.clone(), one.config.clone());
+    let disk = one.disk.clone();
+    let config = one.config.clone();
     one.replica.close().expect("nothing fails");
     disk.flip_bit(&file_name(2), long as u64 * 8 + 1000);
     assert_eq!(repair_on(&disk, true).expect("the log can be repaired").lost().len(), 1);
@@ -126,7 +127,9 @@ fn d12_segments_of_another_history_are_replaced() {
         node.scrub();
         node
     };
-    let (node, other, theirs) = (written_with(7), written_with(7), written_with(8));
+    let node = written_with(7);
+    let other = written_with(7);
+    let theirs = written_with(8);
     assert!(node.segment(2) == other.segment(2), "the same seed, and the same records");
     for segment in 1..=SEALED {
         node.disk.write_file(&file_name(segment), &theirs.segment(segment));

@@ -42,7 +42,8 @@ fn retention_of_the_log_is_told_too() {
         log.append("a", &[[b'x'; 5000]; 10]).unwrap();
         log.checkpoint().unwrap();
     }
-    let (first_lsn, info) = (log.log().first_lsn(), log.info("a").unwrap());
+    let first_lsn = log.log().first_lsn();
+    let info = log.info("a").unwrap();
     assert!(first_lsn > Lsn::new(20), "retention has dropped segments");
     assert_eq!(info.missing_of("late"), Some(7..info.sequences.start));
     assert_eq!(info.consumers[0].lag, info.sequences.end - info.sequences.start);

@@ -47,7 +47,8 @@ impl Scenario for Streams {
     type Evidence = (u64, Model);
 
     fn run(&self, disk: &SimDisk, seed: u64) -> (u64, Model) {
-        let (mut model, mut random) = (Model::new(), Random(seed));
+        let mut model = Model::new();
+        let mut random = Random(seed);
         for _ in 0..3 {
             if Streams::run_process(&mut model, disk, seed, &mut random).is_err() {
                 disk.kill_process();
@@ -64,7 +65,8 @@ impl Scenario for Streams {
     }
 
     fn check(&self, disk: &SimDisk, (seed, model): &(u64, Model)) -> Result<(), String> {
-        let (mut model, mut random) = (model.clone(), Random(*seed));
+        let mut model = model.clone();
+        let mut random = Random(*seed);
         for _ in 0..2 {
             let log = StreamLog::open_on(sim(disk), Streams::config(*seed));
             let log = log.map_err(|error| error.to_string())?;

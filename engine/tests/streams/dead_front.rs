@@ -65,7 +65,8 @@ fn a_rollback_brings_deleted_streams_back() {
     log.delete("old").unwrap();
     pass(&disk, &log, 20);
     fill(&log, "chat", 4);
-    let (before, content) = (log.log().end_lsn(), content_of(&log).unwrap());
+    let before = log.log().end_lsn();
+    let content = content_of(&log).unwrap();
     log.delete("chat").unwrap();
     pass(&disk, &log, 2);
     assert_eq!(first_lsn(&log), Lsn::FIRST, "all of it was deleted in the last day");

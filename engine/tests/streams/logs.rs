@@ -6,7 +6,8 @@ use cairnlog_engine::streams::{LogEntry, LogList, StreamAppend, StreamError, Str
 use super::{create, open, read_all};
 
 fn entry(number: u32, folder: &str, first: u32, count: u32) -> LogEntry {
-    let (log_id, folder) = (u128::from(number), Some(folder.to_owned()));
+    let log_id = u128::from(number);
+    let folder = Some(folder.to_owned());
     LogEntry { number, log_id, folder, first, count, retain_seconds: None, retain_bytes: None }
 }
 
@@ -73,7 +74,8 @@ fn streams_are_not_together_by_chance() {
     let list = LogList { version: 3, logs: vec![entry(2, "s/", 2, 2), entry(3, "s/", 2, 2)] };
     log.append_all(&[StreamAppend::set_logs(3, &list)]).unwrap();
     let mut here = (0..).map(|n| format!("s/{n}")).filter(|name| list.log_of(name) == 3);
-    let (one, other) = (here.next().unwrap(), here.next().unwrap());
+    let one = here.next().unwrap();
+    let other = here.next().unwrap();
     create(&log, &[&one, &other]);
     let append = |name: &str| {
         let parts = [StreamAppend::to(&one).record("x"), StreamAppend::to(name).record("y")];

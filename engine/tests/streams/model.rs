@@ -28,8 +28,10 @@ impl Model {
     /// Runs a random operation.
     pub(crate) fn step(&mut self, log: &StreamLog, random: &mut Random) -> Result<(), StreamError> {
         let mut next = self.now();
-        let (at, other) = (random.below(4), random.below(4));
-        let (name, other) = (format!("s{at}"), format!("s{other}"));
+        let at = random.below(4);
+        let other = random.below(4);
+        let name = format!("s{at}");
+        let other = format!("s{other}");
         let length = usize::try_from(random.below(900)).expect("it is small");
         let text = format!("{}-{}", self.states.len(), "x".repeat(length));
         let takes = |content: &Content, name: &str| content.get(name).is_some_and(|s| !s.1);

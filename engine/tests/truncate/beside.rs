@@ -41,7 +41,8 @@ fn readers_after_the_cut_get_an_error() {
     assert!(matches!(error, ReadError::Truncated { lsn, next } if lsn == cut && next == end));
     assert!(after.next().is_none());
     // Readers before the cut continue with the new records.
-    let (seen, expected) = (before.count(), log.end_lsn().get() - 2);
+    let seen = before.count();
+    let expected = log.end_lsn().get() - 2;
     assert_eq!(seen as u64, expected);
     let first = tail.next_record().expect("the record is intact").expect("the log has a record");
     assert_eq!((first.lsn, first.bytes().len()), (cut, 12_008));

@@ -146,7 +146,8 @@ impl Maker {
         // Records that were truncated since do not have to exist.
         let promised = promised.min(self.model.acknowledged);
         let structures = files.values().flat_map(|file| structures(file)).collect();
-        let (model, middle_ms) = (self.model, self.middle_ms);
+        let model = self.model;
+        let middle_ms = self.middle_ms;
         Image { files, model, promised, middle_ms, structures }
     }
 }

@@ -103,7 +103,8 @@ impl World {
     /// the log.
     fn failed(&mut self, records: &[Vec<u8>], producer: Producer, error: &AppendError) {
         if matches!(error, AppendError::Poisoned(_)) {
-            let (before, end) = (self.model.end_lsn(), self.log().end_lsn());
+            let before = self.model.end_lsn();
+            let end = self.log().end_lsn();
             // The log dropped earlier records first. It is unknown whether these got their LSNs.
             self.has_unknown_records = end != before && end != before.plus(count(records));
             self.enter(before, records, producer);

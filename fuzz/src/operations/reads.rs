@@ -24,7 +24,8 @@ impl World {
                 Ok(())
             }
             Operation::ReadOn { records } => {
-                let (iterator, reader_records) = (self.iterator.take(), self.reader_records.take());
+                let iterator = self.iterator.take();
+                let reader_records = self.reader_records.take();
                 self.iterator = self.read_on(iterator, records);
                 self.reader_records = self.read_on(reader_records, records);
                 Ok(())
@@ -44,7 +45,8 @@ impl World {
     }
 
     fn read_one(&self, record: u16) -> Result<(), ReadError> {
-        let (log, lsn) = (self.log(), self.some_lsn(record));
+        let log = self.log();
+        let lsn = self.some_lsn(record);
         match log.read(lsn) {
             Ok(record) => self.model.check(&record),
             Err(ReadError::OutOfRange { .. }) => {
@@ -94,7 +96,8 @@ impl World {
     fn open_reader(&mut self, record: u16) {
         let Ok(reader) = LogReader::open_on(Arc::new(self.disk.clone())) else { return };
         assert_not_damaged(reader.verdict());
-        let (range, end) = (reader.range(), self.model.end_lsn());
+        let range = reader.range();
+        let end = self.model.end_lsn();
         assert!(range.end <= end, "O6: the log ends at {}, beyond the records appended", range.end);
         let lsn = self.some_lsn(record);
         self.reader_records = reader.iter(lsn..).ok().map(|records| (records, lsn));

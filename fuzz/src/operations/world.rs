@@ -150,7 +150,8 @@ impl World {
             _ if operation.appends() => self.run_append(operation),
             _ => self.run_read(operation),
         }
-        let (durable, end) = (self.log().durable_lsn(), self.log().end_lsn());
+        let durable = self.log().durable_lsn();
+        let end = self.log().end_lsn();
         assert!(self.model.acknowledged <= durable && durable <= end);
         self.note_dropped(end);
         self.note_durable();
@@ -226,7 +227,8 @@ impl World {
         self.drop_readers();
         self.run_append(&Operation::WaitForAll);
         self.run_append(&Operation::Sync);
-        let (lsn, durable) = (self.some_lsn(record), self.log().durable_lsn());
+        let lsn = self.some_lsn(record);
+        let durable = self.log().durable_lsn();
         if self.has_unknown_records || durable < self.model.end_lsn() {
             return;
         }
@@ -335,7 +337,8 @@ impl World {
     }
 
     fn drop_readers(&mut self) {
-        (self.iterator, self.reader_records) = (None, None);
+        self.iterator = None;
+        self.reader_records = None;
     }
 
     /// Settles all tickets after the log was closed or dropped.
@@ -400,7 +403,8 @@ impl World {
         let cell = log.cell();
         assert!(self.cells.contains(&cell), "O4: {cell:?}");
         self.cells = vec![cell];
-        (self.buffered, self.must_report_drop) = (None, false);
+        self.buffered = None;
+        self.must_report_drop = false;
         if std::mem::take(&mut self.has_unknown_records) {
             let first = self.model.acknowledged.max(log.first_lsn());
             for record in log.iter(first..).into_iter().flatten().flatten() {

@@ -120,7 +120,8 @@ impl Disk {
         if self.places.contains(&at) {
             return false;
         }
-        (self.places, self.durable) = (vec![at], 1);
+        self.places = vec![at];
+        self.durable = 1;
         true
     }
 

@@ -450,7 +450,8 @@ impl World {
 
     fn check_commit(&mut self, lsn: Lsn) {
         assert!(lsn > self.commit_lsn, "R4: {lsn} after {}", self.commit_lsn);
-        (self.commit_lsn, self.disk.commit_lsn) = (lsn, lsn);
+        self.commit_lsn = lsn;
+        self.disk.commit_lsn = lsn;
         if self.node.leads() {
             let acknowledged = |node: &NodeId| match *node {
                 OWN => self.disk.durable().lsn,

@@ -344,7 +344,8 @@ impl Copier {
         state: &SourceState,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Option<u64>, BackupError> {
-        let (store, packs) = (Arc::clone(&self.store), self.packs);
+        let store = Arc::clone(&self.store);
+        let packs = self.packs;
         let start = self.manifest().end_place().unwrap_or_default();
         let mut bytes = 0;
         let (mut begin, mut replaced, mut next) = self.first_object(source, start, state)?;
@@ -376,7 +377,8 @@ impl Copier {
                     digest: String::new(),
                 };
                 begin = found.end;
-                let (name, store) = (object.name(), &store);
+                let name = object.name();
+                let store = &store;
                 let written = scope.spawn(move || {
                     let digest = digest(&content);
                     store.put(&name, stored(content, packs)).map(|()| digest)
@@ -481,7 +483,8 @@ impl Copier {
     /// Deletes objects that have not been needed for a while. After an error, the others wait for
     /// the next time.
     fn delete_removed(&mut self, now_ms: u64) {
-        let (store, mut refused) = (Arc::clone(&self.store), None);
+        let store = Arc::clone(&self.store);
+        let mut refused = None;
         self.manifest().removed.retain(|(name, at_ms)| {
             let age_ms = now_ms.saturating_sub(*at_ms);
             if age_ms > REMOVED_MS && refused.is_none() {
@@ -558,7 +561,8 @@ fn merge(objects: &[Object], segment: u64, mut bytes: u64) -> usize {
 
 /// Estimates the bytes of all records from those of the first ones.
 fn estimate(done_bytes: u64, start: Lsn, at: Lsn, end: Lsn) -> Progress {
-    let (done, all) = (at.since(start).max(1), end.since(start).max(1));
+    let done = at.since(start).max(1);
+    let all = end.since(start).max(1);
     let total = u128::from(done_bytes) * u128::from(all) / u128::from(done);
     let total_bytes = u64::try_from(total).unwrap_or(u64::MAX).max(done_bytes);
     Progress { done_bytes, total_bytes }
@@ -573,7 +577,8 @@ mod tests {
     #[test]
     fn a_segment_has_few_objects() {
         let mut span = manifest(&[]).spans.remove(0);
-        let (mut written, step) = (0, 4096);
+        let mut written = 0;
+        let step = 4096;
         for round in 1..=10_000 {
             let end = manifest(&[(1, round * step, round)]).spans[0].objects[0].end;
             let count = merge(&span.objects, 1, step);

@@ -153,7 +153,8 @@ impl Span {
 impl Manifest {
     /// That of a log of which nothing is copied yet.
     pub(super) fn new(log_id: u128, lineage_id: u128) -> Manifest {
-        let (spans, removed) = (Vec::new(), Vec::new());
+        let spans = Vec::new();
+        let removed = Vec::new();
         Manifest { log_id, lineage_id, cell: None, complete_ms: 0, spans, removed }
     }
 
@@ -323,14 +324,17 @@ impl StoredEpoch {
     fn of(entry: &EpochEntry) -> StoredEpoch {
         let EpochEntry { epoch, lsn, segment, offset, start, .. } = *entry;
         let EpochStart { lineage_id, incarnation, nonce } = start;
-        let (epoch, lsn) = (epoch.get(), lsn.get());
+        let epoch = epoch.get();
+        let lsn = lsn.get();
         StoredEpoch(epoch, lsn, segment, offset, hex(lineage_id), hex(incarnation), hex(nonce))
     }
 
     fn decode(&self) -> Option<EpochEntry> {
         let StoredEpoch(epoch, lsn, segment, offset, lineage_id, incarnation, nonce) = self;
         let id = |text: &str| u128::from_str_radix(text, 16).ok();
-        let (lineage_id, incarnation, nonce) = (id(lineage_id)?, id(incarnation)?, id(nonce)?);
+        let lineage_id = id(lineage_id)?;
+        let incarnation = id(incarnation)?;
+        let nonce = id(nonce)?;
         let start = EpochStart { lineage_id, incarnation, nonce };
         Some(EpochEntry::new(Epoch::new(*epoch), Lsn::new(*lsn), (*segment, *offset), start))
     }
@@ -363,7 +367,8 @@ impl StoredSpan {
             return None;
         }
         for (end, last_ms, bytes, digest) in self.objects {
-            let (start, end) = (span.end_place(), end.decode());
+            let start = span.end_place();
+            let end = end.decode();
             let continues = end.segment == start.segment && end.offset > start.offset
                 || start.segment.checked_add(1) == Some(end.segment);
             if !continues || end.lsn < start.lsn || !is_digest(&digest) {
@@ -380,7 +385,8 @@ pub(super) mod tests {
     use super::*;
 
     pub(in crate::backup) fn place(segment: u64, offset: u64, lsn: u64) -> LogPosition {
-        let (lsn, epoch) = (Lsn::new(lsn), Epoch::new(1));
+        let lsn = Lsn::new(lsn);
+        let epoch = Epoch::new(1);
         LogPosition { segment, offset, lsn, epoch, link: u32::try_from(offset).unwrap() }
     }
 
@@ -388,8 +394,10 @@ pub(super) mod tests {
     pub(in crate::backup) fn manifest(ends: &[(u64, u64, u64)]) -> Manifest {
         let mut span = Span::new(None);
         for (segment, offset, lsn) in ends {
-            let (start, end) = (span.end_place(), place(*segment, *offset, *lsn));
-            let (last_ms, digest) = (1000 * lsn, digest(&offset.to_le_bytes()));
+            let start = span.end_place();
+            let end = place(*segment, *offset, *lsn);
+            let last_ms = 1000 * lsn;
+            let digest = digest(&offset.to_le_bytes());
             span.objects.push(Object { start, end, last_ms, bytes: *offset, digest });
         }
         Manifest {

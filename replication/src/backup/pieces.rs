@@ -62,7 +62,8 @@ impl<'a> Walk<'a> {
                 return Err(Fault::Misplaced);
             }
             let length = u64::from(header.block_bytes);
-            (self.at.segment, self.at.offset) = (header.segment, length);
+            self.at.segment = header.segment;
+            self.at.offset = length;
             (length, None, None)
         } else {
             let header = BatchHeader::decode(rest)?;
@@ -74,7 +75,8 @@ impl<'a> Walk<'a> {
             let at = (header.segment, header.offset);
             let started =
                 start.map(|start| EpochEntry::new(header.epoch, header.base_lsn, at, start));
-            (self.at.offset, self.at.lsn) = (header.end_offset(), header.end_lsn());
+            self.at.offset = header.end_offset();
+            self.at.lsn = header.end_lsn();
             self.at.link = header.link();
             if header.lost.is_none() {
                 self.at.epoch = header.epoch;
@@ -129,7 +131,8 @@ pub(super) fn committed(
             epochs: Vec::new(),
             has_lost: false,
         });
-        (found.bytes, found.end) = (step.range.end, step.end);
+        found.bytes = step.range.end;
+        found.end = step.end;
         found.has_lost |= step.batch.as_ref().is_some_and(|batch| batch.lost.is_some());
         found.last_ms = step.batch.map_or(found.last_ms, |batch| batch.time_ms);
         found.epochs.extend(step.started);
@@ -139,7 +142,8 @@ pub(super) fn committed(
 
 /// The length of the whole batches at the start of some bytes, and the position after them.
 pub(super) fn whole(bytes: &[u8], at: LogPosition) -> (usize, LogPosition) {
-    let (mut walk, mut end) = (Walk::new(bytes, at), (0, at));
+    let mut walk = Walk::new(bytes, at);
+    let mut end = (0, at);
     while let Ok(Some(step)) = walk.next() {
         let is_whole = |batch: &BatchHeader| batch.body_is_whole(&bytes[step.range.clone()]);
         // A gap follows a lost range.

@@ -53,7 +53,8 @@ impl Span {
         if nth == 0 {
             return Some(self.start);
         }
-        let (at, time_ms) = (object.start, self.objects[nth - 1].last_ms);
+        let at = object.start;
+        let time_ms = self.objects[nth - 1].last_ms;
         // A log starts with the header of a segment.
         let started = self.epoch_entry(at.epoch).filter(|_| object.end.segment > at.segment)?;
         Some(Some(LogStart { at, time_ms, started }))

@@ -188,7 +188,8 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for Remote
     }
 
     fn checkpoint(&mut self) -> Result<Option<SourceCheckpoint>, SourceError> {
-        let (mut bytes, mut lsn) = (Vec::new(), Lsn::NONE);
+        let mut bytes = Vec::new();
+        let mut lsn = Lsn::NONE;
         loop {
             let part = match self.has_parts {
                 true => CopyPart::CheckpointPart { lsn, from: bytes.len() as u64 },

@@ -182,14 +182,16 @@ pub fn restore(
 ) -> Result<Restored, RestoreError> {
     let Manifest { log_id, cell, .. } = manifest_of(store, options)?;
     let is_server = cell.is_none();
-    let (unfinished, finished) = (directory.join(UNFINISHED), directory.join(FINISHED));
+    let unfinished = directory.join(UNFINISHED);
+    let finished = directory.join(FINISHED);
     let mut wanted = Vec::new();
     if !finished.exists() {
         check_empty(directory)?;
         // Before it builds the first one: a server may continue the backup meanwhile.
         wanted = logs_at(store, options)?;
         for Wanted { log, end_lsn, .. } in &wanted {
-            let (store, folder) = (LogStore::new(store, *log), directory_of(&unfinished, *log));
+            let store = LogStore::new(store, *log);
+            let folder = directory_of(&unfinished, *log);
             build(&store, &folder, (*end_lsn, options), progress)?;
         }
         wanted.extend(begin_others(store, log_id, &unfinished, &wanted)?);

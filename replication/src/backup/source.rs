@@ -83,7 +83,8 @@ pub struct SourceCheckpoint {
 
 impl From<CheckpointReader> for SourceCheckpoint {
     fn from(reader: CheckpointReader) -> SourceCheckpoint {
-        let (lsn, time_ms) = (reader.lsn(), reader.time_ms());
+        let lsn = reader.lsn();
+        let time_ms = reader.time_ms();
         SourceCheckpoint { lsn, time_ms, content: Box::new(reader) }
     }
 }
@@ -156,7 +157,8 @@ fn cell_of(cell: &[u8]) -> Option<Vec<u8>> {
 /// dates records.
 pub(crate) fn state_of(storage: &Storage, now_ms: u64) -> SourceState {
     let replica = storage.replica();
-    let (log, Identity { log_id, lineage_id, .. }) = (replica.log(), storage.identity());
+    let log = replica.log();
+    let Identity { log_id, lineage_id, .. } = storage.identity();
     // Later records are dated later. A follower does not know which records are on their way.
     let end_lsn = log.end_lsn();
     let commit_lsn = replica.commit_lsn().min(log.durable_lsn());
@@ -193,7 +195,8 @@ impl DirectorySource {
     pub fn open(directory: &Path) -> Result<DirectorySource, SourceError> {
         let has_members = crate::lineage::others_of(directory) > 0;
         let reader = DirectoryReader::open(directory)?;
-        let (directory, reading) = (directory.to_owned(), Reading::default());
+        let directory = directory.to_owned();
+        let reading = Reading::default();
         Ok(DirectorySource { directory, reader, has_members, reading, end: LogPosition::START })
     }
 
@@ -232,7 +235,8 @@ impl Source for DirectorySource {
         let now_ms = now_ms();
         self.reader.refresh()?;
         self.reading = Reading::default();
-        let (reader, range) = (&self.reader, self.reader.records().range());
+        let reader = &self.reader;
+        let range = self.reader.records().range();
         let verdict = reader.records().verdict();
         if matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. }) {
             return Err(SourceError::Damaged(verdict.clone()));

@@ -97,7 +97,8 @@ fn verify_log(
     let mut known = Known::new();
     let mut verified = Verified::default();
     let total_bytes = manifest.all().map(|(_, bytes, _)| bytes).sum();
-    let (mut saved_bytes, mut done_bytes) = (0, 0);
+    let mut saved_bytes = 0;
+    let mut done_bytes = 0;
     for (name, bytes, expected) in manifest.all() {
         verified.objects += 1;
         done_bytes += bytes;

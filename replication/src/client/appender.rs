@@ -247,7 +247,8 @@ impl Carrier {
                 Event::Expired => {
                     let last = self.last.take().map(|error| self.route.last_error(error));
                     self.window.expired(last);
-                    (self.lane, self.opening) = (None, None);
+                    self.lane = None;
+                    self.opening = None;
                 }
                 Event::Abandoned => return,
             }

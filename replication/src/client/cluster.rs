@@ -217,7 +217,8 @@ impl Cluster {
         // In the same epoch the known address stays. It may have acknowledged an append, and is
         // then reachable from here.
         if heard.epoch > known.epoch {
-            (known.leader, known.epoch) = (Some(heard.address.clone()), heard.epoch);
+            known.leader = Some(heard.address.clone());
+            known.epoch = heard.epoch;
         }
         drop(known);
         self.news.send_if_modified(|news| {
@@ -450,7 +451,8 @@ impl Cluster {
                     let mut known = self.known.lock();
                     if known.logs.handle_answer(address, &news, theirs) {
                         // Epochs of different lineages cannot be compared.
-                        (known.leader, known.epoch) = (None, Epoch::NONE);
+                        known.leader = None;
+                        known.epoch = Epoch::NONE;
                         self.news.send_replace(None);
                         self.lineage_news.send_modify(|count| *count += 1);
                     }
@@ -512,7 +514,8 @@ impl Cluster {
 }
 
 fn unreachable(address: &str, NoLink { text, cause }: NoLink) -> ClientError {
-    let (servers, is_refused) = (vec![address.to_owned()], cause == Cause::Refused);
+    let servers = vec![address.to_owned()];
+    let is_refused = cause == Cause::Refused;
     ClientError::Unreachable { servers, text, is_refused }
 }
 

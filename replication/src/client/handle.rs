@@ -57,7 +57,8 @@ impl Client {
         let limits = Limits { round_trip_ms, ..Limits::default() };
         let endpoint = security.and_then(|security| Endpoint::client(&security, &limits));
         let endpoint = endpoint.map_err(|error| ClientError::over(error.to_string()))?;
-        let (own, tls_folder) = (endpoint.for_log(config.log), config.tls_folder.clone());
+        let own = endpoint.for_log(config.log);
+        let tls_folder = config.tls_folder.clone();
         let client =
             Client::connect_by(config, Box::new(Quic { endpoint: own, tls_folder })).await?;
         let logs = Some(Arc::new(Logs::new(endpoint, &client.cluster)));
@@ -227,7 +228,8 @@ impl Client {
     #[cfg(feature = "server")]
     #[must_use]
     pub fn log_source(&self) -> Box<dyn backup::Source + Send> {
-        let (cluster, runtime) = (Arc::clone(&self.cluster), tokio::runtime::Handle::current());
+        let cluster = Arc::clone(&self.cluster);
+        let runtime = tokio::runtime::Handle::current();
         // Stays with the server that answers.
         let (mut route, _) = cluster.route_to_leader();
         let mut is_first = true;

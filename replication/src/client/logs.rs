@@ -46,7 +46,8 @@ impl Logs {
         let mut clusters = self.clusters.lock();
         let cluster = clusters.entry(log).or_insert_with(|| {
             let config = own.config.clone().with_log(log);
-            let (endpoint, tls_folder) = (self.endpoint.for_log(log), config.tls_folder.clone());
+            let endpoint = self.endpoint.for_log(log);
+            let tls_folder = config.tls_folder.clone();
             Arc::new(Cluster::new(config, Box::new(Quic { endpoint, tls_folder })))
         });
         Arc::clone(cluster)

@@ -177,7 +177,8 @@ impl Reader {
     /// Waits for the next record in a future that outlives this call.
     fn poll_waiting(&mut self, context: &mut Context<'_>) -> Poll<Next> {
         if let Some(mut fetcher) = self.fetcher.take() {
-            let (next_lsn, log_id) = (fetcher.cursor.left.from, fetcher.log_id);
+            let next_lsn = fetcher.cursor.left.from;
+            let log_id = fetcher.log_id;
             let next: Wait<'static, _> = Box::pin(async move {
                 let next = fetcher.next().await;
                 (fetcher, next)
@@ -186,7 +187,8 @@ impl Reader {
         }
         let polled = self.polled.as_mut().expect("it has the fetcher");
         let (fetcher, next) = ready!(polled.next.get_mut().as_mut().poll(context));
-        (self.fetcher, self.polled) = (Some(fetcher), None);
+        self.fetcher = Some(fetcher);
+        self.polled = None;
         Poll::Ready(next)
     }
 }
@@ -337,7 +339,8 @@ impl Fetcher {
                     // The last record may have been sent again, which takes as long as the next
                     // one.
                     if !self.came.is_empty() && !is_renewed {
-                        (deadline, is_renewed) = (self.lane.cluster.deadline(), true);
+                        deadline = self.lane.cluster.deadline();
+                        is_renewed = true;
                     }
                     continue;
                 }
@@ -407,7 +410,8 @@ impl Fetcher {
             self.cursor.is_behind(error.reason()) || self.may_be_kept_elsewhere(&error);
         if !is_elsewhere && is_final && self.cursor.leaves_out_last(error.reason()) {
             // This node may have the next record, so ask it again.
-            (is_elsewhere, self.trimmed) = (true, 0);
+            is_elsewhere = true;
+            self.trimmed = 0;
         }
         if is_elsewhere { error.with_outcome(Outcome::Retryable) } else { error }
     }

@@ -92,7 +92,8 @@ impl Route {
     /// Makes a server the next one to ask.
     pub(super) fn turn_to(&mut self, server: &str) {
         if let Some(turn) = self.servers.iter().position(|known| known == server) {
-            (self.turn, self.hint) = (turn, None);
+            self.turn = turn;
+            self.hint = None;
         }
     }
 

@@ -254,7 +254,8 @@ impl Client {
             // The leader knows the newest position.
             let info = self.stream_info(stream).await?;
             from = StreamStart::Sequence(info.next_of(&consumer));
-            (id, missing) = (Some(info.id), info.missing_of(&consumer));
+            id = Some(info.id);
+            missing = info.missing_of(&consumer);
         }
         let stream = stream.to_owned();
         let left = StreamRead { stream, id, from, count, min_lsn, follows };

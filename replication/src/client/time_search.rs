@@ -27,7 +27,8 @@ type Dated = (Lsn, u64);
 
 /// See [`Client::lsn_at_time`](crate::Client::lsn_at_time).
 pub(super) async fn lsn_at_time(cluster: &Cluster, time_ms: u64) -> Result<Lsn, ClientError> {
-    let (route, deadline) = (cluster.route_home(), cluster.deadline());
+    let route = cluster.route_home();
+    let deadline = cluster.deadline();
     let mut search = Search { cluster, route, deadline, skips_unreadable: false };
     // Number of searches that ended at a record that the server could not read.
     let mut unreadable = 0;
@@ -67,7 +68,8 @@ impl Search<'_> {
             _ => Lsn::FIRST,
         };
         // T2. Below this LSN, durable records are committed, and reading them never waits.
-        let (mut high, mut found) = (self.commit_lsn().await?, None);
+        let mut high = self.commit_lsn().await?;
+        let mut found = None;
         while low < high {
             let middle = middle_of(low, high);
             match self.first_readable(middle, high).await? {
@@ -82,7 +84,9 @@ impl Search<'_> {
 
     /// The first record of a range that the server can read.
     async fn first_readable(&mut self, from: Lsn, end: Lsn) -> Result<Option<Dated>, ClientError> {
-        let (mut low, mut high, mut found) = (from, end, None);
+        let mut low = from;
+        let mut high = end;
+        let mut found = None;
         let mut step = 0;
         while low < high {
             // Unreadable records are few: search near them first.
@@ -90,7 +94,8 @@ impl Search<'_> {
             match self.first_kept(near).await {
                 Ok(record) => (high, found) = (near, record),
                 Err(error) if self.skips_unreadable && is_unreadable(&error) => {
-                    (low, step) = (near.next(), 2 * step + 1);
+                    low = near.next();
+                    step = 2 * step + 1;
                 }
                 Err(error) => return Err(error),
             }
@@ -121,7 +126,10 @@ impl Search<'_> {
         from: Option<Lsn>,
         visibility: Visibility,
     ) -> Result<Response, ClientError> {
-        let (to, count, min_lsn, follows) = (None, Some(1), None, false);
+        let to = None;
+        let count = Some(1);
+        let min_lsn = None;
+        let follows = false;
         match self.ask(&Request::Read { from, to, count, min_lsn, visibility, follows }).await? {
             response @ (Response::Records(_) | Response::End(_)) => Ok(response),
             _ => Err(ClientError::retryable("the answer is none to a read")),

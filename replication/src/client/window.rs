@@ -58,7 +58,8 @@ pub(super) struct Window<G> {
 
 impl<G> Window<G> {
     pub(super) fn new(resends: bool) -> Window<G> {
-        let (pending, answers) = (VecDeque::new(), VecDeque::new());
+        let pending = VecDeque::new();
+        let answers = VecDeque::new();
         Window { pending, sent: 0, is_proven: false, resends, is_over: false, answers }
     }
 

@@ -127,7 +127,8 @@ impl EtcdStore {
             }
         };
         let endpoints = urls.iter().map(endpoint).collect::<Result<_, _>>()?;
-        let (key, preferred) = (STANDARD.encode(key), AtomicUsize::new(0));
+        let key = STANDARD.encode(key);
+        let preferred = AtomicUsize::new(0);
         Ok(EtcdStore { endpoints, key, preferred, user: None })
     }
 
@@ -142,7 +143,8 @@ impl EtcdStore {
             return Err(EtcdError("the name of the user of etcd is empty".to_owned()));
         }
         read_password(password_file).map_err(|error| EtcdError(error.to_string()))?;
-        let (name, password_file) = (name.to_owned(), password_file.to_owned());
+        let name = name.to_owned();
+        let password_file = password_file.to_owned();
         self.user = Some(Arc::new(User { name, password_file, token: Mutex::default() }));
         Ok(self)
     }
@@ -153,12 +155,14 @@ impl EtcdStore {
     where
         T: DeserializeOwned + Send + 'static,
     {
-        let (first, count) = (self.preferred.load(Ordering::Relaxed), self.endpoints.len());
+        let first = self.preferred.load(Ordering::Relaxed);
+        let count = self.endpoints.len();
         // Dropping the set cancels the remaining requests.
         let mut asked = JoinSet::new();
         let mut wait = Duration::ZERO;
         for index in (first..first + count).map(|index| index % count) {
-            let (endpoint, question) = (Arc::clone(&self.endpoints[index]), question.clone());
+            let endpoint = Arc::clone(&self.endpoints[index]);
+            let question = question.clone();
             let user = self.user.clone();
             asked.spawn(async move {
                 tokio::time::sleep(wait).await;
@@ -192,7 +196,8 @@ impl ConfigStore for EtcdStore {
 
     fn compare_and_set(&self, version: u64, register: Register) -> Answer<'_, Outcome> {
         Box::pin(async move {
-            let (key, value) = (&self.key, STANDARD.encode(register.to_json()));
+            let key = &self.key;
+            let value = STANDARD.encode(register.to_json());
             let question = json!({
                 "compare": [{ "key": key, "target": "MOD", "mod_revision": version.to_string() }],
                 "success": [{ "request_put": { "key": key, "value": value } }],

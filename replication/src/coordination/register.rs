@@ -405,13 +405,15 @@ mod tests {
     async fn one_of_two_needs_the_common_register() {
         let members: Members = [(NodeId::FIRST, 5), (NodeId::new(2).expect("not 0"), 5)].into();
         let claim = |above, node| {
-            let (above, members) = (Epoch::new(above), members.clone());
+            let above = Epoch::new(above);
+            let members = members.clone();
             let wanted = Some([(NodeId::new(node).expect("not 0"), 5)].into());
             EpochRequest { above, insists: false, members, wanted }
         };
         // Each node got the first epoch from its own register, and the second node has promised
         // that of the first.
-        let (first, second) = (MemoryStore::default(), MemoryStore::default());
+        let first = MemoryStore::default();
+        let second = MemoryStore::default();
         let taken = async |store, above, node, promised| {
             let claim = claim(above, node);
             acquire(store, 7, &claim, leader(node), promised).await
@@ -458,7 +460,8 @@ mod tests {
         let second = NodeId::new(2).expect("not 0");
         let members: Members = [(NodeId::FIRST, 5), (second, 5)].into();
         let acquire = async |lineage_id, above, insists, node| {
-            let (above, members) = (Epoch::new(above), members.clone());
+            let above = Epoch::new(above);
+            let members = members.clone();
             let claim = EpochRequest { above, insists, members, wanted: None };
             acquire(&store, lineage_id, &claim, leader(node), nothing()).await
         };

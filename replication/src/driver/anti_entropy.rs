@@ -89,7 +89,8 @@ impl Mender {
         let all = self.cached.as_ref().map_or(&[][..], |range| &range.bytes);
         let from = usize::try_from(skip).unwrap_or(usize::MAX).min(all.len());
         let until = all.len().min(from.saturating_add(PART_BYTES_MAX));
-        let (total, bytes) = (all.len() as u64, all[from..until].to_vec());
+        let total = all.len() as u64;
+        let bytes = all[from..until].to_vec();
         if until == all.len() {
             // The peer has the whole range.
             self.cached = None;

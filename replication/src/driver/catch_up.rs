@@ -212,7 +212,8 @@ impl CatchUp {
             _ => 0,
         };
         read.map_or(Ok(()), |read| self.report(read))?;
-        let (now_us, appended) = (self.now_us(), self.storage.replica().log().stats().batch_bytes);
+        let now_us = self.now_us();
+        let appended = self.storage.replica().log().stats().batch_bytes;
         self.throttle.is_shared = self.storage.is_shared();
         let pause_us = self.throttle.pause_us(began_us, now_us, appended, read_bytes);
         self.is_throttled = pause_us > 0;
@@ -265,7 +266,8 @@ impl CatchUpThrottle {
     ) -> u64 {
         let last_sample = self.last_sample.replace((now_us, appended_bytes));
         let Some((since_us, appended_before)) = last_sample else { return 0 };
-        let (passed_us, appended) = (now_us - since_us, appended_bytes - appended_before);
+        let passed_us = now_us - since_us;
+        let appended = appended_bytes - appended_before;
         if (appended == 0 && !self.is_shared) || passed_us == 0 || passed_us > SAMPLE_US_MAX {
             return 0;
         }
@@ -367,8 +369,11 @@ mod throttle_tests {
     /// became durable; one replica catches up, and `reads` returns its pauses. Returns the bytes
     /// appended and read per second.
     fn simulate(pause_us: u64, mut reads: impl FnMut(u64, u64, u64) -> u64) -> (u64, u64) {
-        let (mut appended, mut read) = (0, 0);
-        let (mut append_us, mut read_us, mut free_us) = (0, reads(0, 0, 0), 0);
+        let mut appended = 0;
+        let mut read = 0;
+        let mut append_us = 0;
+        let mut read_us = reads(0, 0, 0);
+        let mut free_us = 0;
         while free_us < 4_000_000 {
             let begins_us = free_us.max(read_us.min(append_us));
             if append_us <= read_us {

@@ -60,7 +60,8 @@ fn decode_old(mut d: Decoder<'_>) -> Result<ClusterState, Malformed> {
     if d.left() != count * MEMBER_BYTES_OLD {
         return Err(Malformed::Short);
     }
-    let (mut members, mut shown) = (Members::default(), BTreeMap::new());
+    let mut members = Members::default();
+    let mut shown = BTreeMap::new();
     for _ in 0..count {
         let (node, incarnation) = d.take()?;
         if incarnation == 0 {

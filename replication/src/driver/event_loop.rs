@@ -49,7 +49,8 @@ pub(crate) fn start(
     let (operations, disk_requests) = channel();
     let (lookups, catch_up_requests) = channel();
     let (jobs, mend_requests) = channel();
-    let (storage, directory) = (|| Arc::clone(&setup.storage), setup.directory.clone());
+    let storage = || Arc::clone(&setup.storage);
+    let directory = setup.directory.clone();
     let lineages = lineage_file::load(&directory);
     spawn_disk(storage(), disk_requests, events.clone())?;
     spawn_catch_up(storage(), directory, catch_up_requests, events.clone())?;
@@ -57,7 +58,8 @@ pub(crate) fn start(
     let register = StoreClient::of(&setup, &events);
     // The standard library draws random keys for hash tables.
     let random = Box::new(|| RandomState::new().hash_one(0));
-    let (clock, lease_ms) = (Clock::start(), setup.settings.lease_ms);
+    let clock = Clock::start();
+    let lease_ms = setup.settings.lease_ms;
     let outputs = Outputs { operations, lookups, jobs, events, register, random, notices: None };
     let node_loop = NodeLoop::new(setup, outputs, clock.now_ms());
     let handle = node_loop.handle_for(clock, lease_ms);

@@ -114,7 +114,8 @@ impl NodeLoop {
             StatusSource::new(setup.segment_bytes, setup.out_of_service_ms, setup.degrade_after_ms);
         let log_wakeup = LogWakeup::new(outputs.events.clone());
         log_wakeup.listen(&storage);
-        let (summary, own) = (storage.summary(), settings.node);
+        let summary = storage.summary();
+        let own = settings.node;
         let mut failover = Failover::new(settings.heartbeat_interval_ms, settings.lease_ms, now_ms);
         failover.set_round_trip_ms(round_trip_ms);
         failover.manual = outputs.register.is_none().then(ManualElection::default);
@@ -414,7 +415,8 @@ impl NodeLoop {
         let ReadAsked { peer, stream, from, commit_lsn, .. } = asked;
         let sent = piece.as_ref().map(|piece| (piece.end, piece.bytes.len() as u64));
         if let (Some(piece), Some((_, link))) = (piece, self.links.get(&peer)) {
-            let (after, Piece { end, bytes }) = ((from.segment, from.offset), piece);
+            let after = (from.segment, from.offset);
+            let Piece { end, bytes } = piece;
             link.send(Message::Batches { stream, after, end, commit_lsn, bytes });
         }
         self.node.handle_sent(peer, stream, sent);
@@ -444,7 +446,8 @@ impl NodeLoop {
 
     /// Runs a task of the anti-entropy. Only jobs need the disk.
     fn run_task(&mut self, task: RepairTask) -> Result<(), StorageError> {
-        let (now_ms, replica) = (self.now_ms, self.storage.replica());
+        let now_ms = self.now_ms;
+        let replica = self.storage.replica();
         match task {
             RepairTask::Send(to, message) => self.send(to, message),
             RepairTask::TellDigests(to, from) => {
@@ -453,8 +456,8 @@ impl NodeLoop {
             }
             RepairTask::Compare(peer, from, theirs) => {
                 let first = theirs.first().map_or(from, |first| first.segment);
-                let (own, first_kept) =
-                    (replica.digests(first, DIGESTS_MAX), replica.first_segment());
+                let own = replica.digests(first, DIGESTS_MAX);
+                let first_kept = replica.first_segment();
                 let compared = theirs.into_iter().map(|theirs| {
                     let found = own.iter().find(|own| own.segment == theirs.segment);
                     let is_gone = theirs.segment < first_kept;

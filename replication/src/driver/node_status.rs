@@ -183,7 +183,8 @@ struct Degradation {
 
 impl Degradation {
     fn note(&mut self, (commit_lsn, durable_lsn): (Lsn, Lsn), now_ms: u64) {
-        let (moved, is_complete) = (commit_lsn > self.commit_lsn, commit_lsn >= durable_lsn);
+        let moved = commit_lsn > self.commit_lsn;
+        let is_complete = commit_lsn >= durable_lsn;
         let was_complete = std::mem::replace(&mut self.was_complete, is_complete);
         self.commit_lsn = commit_lsn;
         if moved || was_complete {
@@ -205,7 +206,8 @@ impl Degradation {
     }
 
     fn stop(&mut self, now_ms: u64) {
-        (self.until, self.progress_ms) = (None, now_ms);
+        self.until = None;
+        self.progress_ms = now_ms;
     }
 }
 
@@ -291,7 +293,8 @@ impl StatusSource {
             if is_complete || progress.acked != acked {
                 progress.progress_ms = now_ms;
             }
-            (progress.acked, progress.held_lsn) = (acked, Some(acked.lsn));
+            progress.acked = acked;
+            progress.held_lsn = Some(acked.lsn);
         }
     }
 
@@ -317,7 +320,8 @@ impl StatusSource {
         self.lacks_lsn = self.first_commit_lsn.filter(|lsn| *lsn > durable.lsn);
         let Some(led) = self.led else {
             self.degradation.stop(now_ms);
-            let (durable_lsn, told_lsn) = (durable.lsn, node.told_lsn);
+            let durable_lsn = durable.lsn;
+            let told_lsn = node.told_lsn;
             return AckProgress { durable_lsn, commit_lsn, told_lsn, ..AckProgress::default() };
         };
         let held = self.progress.iter();

@@ -140,10 +140,14 @@ impl StoreClient {
         }
         let fails = self.health.failures.load(Ordering::Relaxed) > 0;
         self.check_ms = now_ms + if fails { CHECK_AGAIN_MS } else { CHECK_MS };
-        let (store, lineage_id, health) =
-            (Arc::clone(&self.store), self.lineage_id, Arc::clone(&self.health));
-        let (promised, led, events) = (node.promised(), node.led_epoch(), self.events.clone());
-        let (known, leader) = (node.settings.members.since, self.leader);
+        let store = Arc::clone(&self.store);
+        let lineage_id = self.lineage_id;
+        let health = Arc::clone(&self.health);
+        let promised = node.promised();
+        let led = node.led_epoch();
+        let events = self.events.clone();
+        let known = node.settings.members.since;
+        let leader = self.leader;
         let limit = self.check_limit;
         tokio::spawn(async move {
             let checked = health.wait(limit, check_register(&*store, lineage_id, promised)).await;
@@ -179,8 +183,11 @@ impl RegisterClient for StoreClient {
     }
 
     fn acquire_epoch(&self, number: u64, claim: EpochRequest, promised: Promise, limit: Duration) {
-        let (store, lineage_id, leader) = (Arc::clone(&self.store), self.lineage_id, self.leader);
-        let (events, health) = (self.events.clone(), Arc::clone(&self.health));
+        let store = Arc::clone(&self.store);
+        let lineage_id = self.lineage_id;
+        let leader = self.leader;
+        let events = self.events.clone();
+        let health = Arc::clone(&self.health);
         tokio::spawn(async move {
             let taken =
                 health.wait(limit, acquire(&*store, lineage_id, &claim, leader, promised)).await;
@@ -190,8 +197,11 @@ impl RegisterClient for StoreClient {
     }
 
     fn activate(&self, epoch: Epoch, limit: Duration) {
-        let (store, lineage_id, leader) = (Arc::clone(&self.store), self.lineage_id, self.leader);
-        let (events, health) = (self.events.clone(), Arc::clone(&self.health));
+        let store = Arc::clone(&self.store);
+        let lineage_id = self.lineage_id;
+        let leader = self.leader;
+        let events = self.events.clone();
+        let health = Arc::clone(&self.health);
         tokio::spawn(async move {
             let asked = Instant::now();
             let active = health.wait(limit, activate(&*store, lineage_id, epoch, leader)).await;

@@ -140,7 +140,8 @@ impl Storage {
     pub(crate) fn new(replica: Replica) -> Storage {
         let identity = replica.identity();
         let cluster_state = super::cluster_state::decode(&replica.log().cell());
-        let (promised, missing) = (replica.promised(), replica.missing());
+        let promised = replica.promised();
+        let missing = replica.missing();
         let metadata = Mutex::new(Metadata { promised, missing, cluster_state });
         Storage {
             replica,
@@ -398,7 +399,8 @@ impl Storage {
     pub(crate) fn beginning(&self) -> Result<Option<(Offer, CheckpointReader)>, StorageError> {
         let Some(beginning) = self.replica.beginning() else { return Ok(None) };
         let Some(reader) = self.replica.log().newest_checkpoint()? else { return Ok(None) };
-        let (state_lsn, state_bytes) = (reader.lsn(), reader.content_bytes());
+        let state_lsn = reader.lsn();
+        let state_bytes = reader.content_bytes();
         let is_behind = state_lsn >= beginning.at.lsn && state_bytes <= STATE_BYTES_MAX;
         let offer = Offer { beginning, state_lsn, state_bytes };
         Ok(is_behind.then_some((offer, reader)))

@@ -61,7 +61,8 @@ impl Flap {
     /// of changes to log.
     fn update(&mut self, is_on: bool, now_ms: u64) -> (bool, Option<u64>) {
         let changed = is_on != self.is_on;
-        (self.is_on, self.changes) = (is_on, self.changes + u64::from(changed));
+        self.is_on = is_on;
+        self.changes = self.changes + u64::from(changed);
         if self.lines_left == BURST {
             self.next_line_ms = now_ms.saturating_add(LOG_INTERVAL_MS);
         } else if now_ms >= self.next_line_ms {
@@ -236,7 +237,8 @@ impl Watcher {
 
     /// The log dropped old records.
     pub(super) fn handle_dropped(&mut self, dropped: &Dropped) {
-        let (first_lsn, end_lsn) = (dropped.lsns.start.get(), dropped.lsns.end.get());
+        let first_lsn = dropped.lsns.start.get();
+        let end_lsn = dropped.lsns.end.get();
         let event = Event::new(EventKind::RecordsDropped).number("first_lsn", first_lsn);
         let event = event.number("end_lsn", end_lsn).text("first_time", utc(dropped.first_time_ms));
         let event = event.text("last_time", utc(dropped.last_time_ms));
@@ -381,7 +383,8 @@ impl Watcher {
         self.absent = status.absent(self.own);
         let is_silent = self.leader.is_some_and(|(.., is_missed)| is_missed);
         if status.leader.is_some() && !is_silent || status.members.is_empty() {
-            (self.leaderless_ms, self.leaderless_because) = (now_ms, String::new());
+            self.leaderless_ms = now_ms;
+            self.leaderless_because = String::new();
             self.election_failure = None;
             return;
         }
@@ -391,7 +394,8 @@ impl Watcher {
         let because = status.leaderless_because(self.own, &[]);
         if because != self.leaderless_because {
             self.emit(Event::new(EventKind::NoLeader).text("reason", because.clone()));
-            (self.leaderless_ms, self.leaderless_because) = (now_ms, because);
+            self.leaderless_ms = now_ms;
+            self.leaderless_because = because;
         }
     }
 

@@ -21,13 +21,18 @@ pub fn now_ms() -> u64 {
 /// Formats milliseconds since 1970 as RFC 3339 does, in UTC.
 #[must_use]
 pub fn utc(time_ms: u64) -> String {
-    let (seconds, ms) = (time_ms / 1000, time_ms % 1000);
-    let (days, of_day) = (seconds / 86400, seconds % 86400);
-    let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
+    let seconds = time_ms / 1000;
+    let ms = time_ms % 1000;
+    let days = seconds / 86400;
+    let of_day = seconds % 86400;
+    let hour = of_day / 3600;
+    let minute = of_day / 60 % 60;
+    let second = of_day % 60;
     // Count years from March, so that a leap day is the last day of its year. 400 years have
     // 146,097 days.
     let days = days + 719_468;
-    let (era, of_era) = (days / 146_097, days % 146_097);
+    let era = days / 146_097;
+    let of_era = days % 146_097;
     let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let month_from_march = (5 * of_year + 2) / 153;

@@ -64,7 +64,8 @@ impl Queue {
 /// one.
 #[must_use]
 pub fn queue(events_max: usize, least: Level) -> (EventSender, EventReceiver) {
-    let (state, changed) = (Mutex::default(), Condvar::new());
+    let state = Mutex::default();
+    let changed = Condvar::new();
     let queue = Arc::new(Queue { state, changed, events_max: events_max.max(2), least });
     (EventSender(Arc::new(Sending(Arc::clone(&queue)))), EventReceiver(queue))
 }

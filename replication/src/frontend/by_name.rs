@@ -70,7 +70,8 @@ impl NodeStreams {
         let bytes = appends.iter().flat_map(StreamAppend::record_bytes).map(|record| record.len());
         let permits = u32::try_from(bytes.sum::<usize>()).unwrap_or(u32::MAX);
         loop {
-            let (log, of_log) = (way.log, self.of(way.log)?);
+            let log = way.log;
+            let of_log = self.of(way.log)?;
             let has_others = !process.logs.list().logs.is_empty();
             let room = has_others.then(|| of_log.0.room.try_acquire_many(permits)).transpose();
             let _room = room.map_err(|_| {
@@ -92,7 +93,8 @@ impl NodeStreams {
     pub async fn look(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
         let mut way = way_to(stream, &*self.process()?);
         loop {
-            let (log, of_log) = (way.log, self.of(way.log)?);
+            let log = way.log;
+            let of_log = self.of(way.log)?;
             if let Some(mut looked) = way.follow(of_log.look_here(stream, kind).await).await {
                 looked.iter_mut().for_each(|info| info.log = log);
                 return looked;

@@ -131,7 +131,8 @@ pub(crate) type RecordOf<'a> = (u64, Lsn, u64, &'a [u8]);
 
 impl NodeStreams {
     fn new(node: &Arc<Node>, process: Weak<Process>) -> NodeStreams {
-        let (mut telling, watches) = (JoinSet::new(), StreamWatches::spawn(node));
+        let mut telling = JoinSet::new();
+        let watches = StreamWatches::spawn(node);
         if !node.site.config.is_witness() {
             telling.spawn(learn_commits(Arc::downgrade(node), Arc::clone(&watches)));
         }
@@ -210,7 +211,8 @@ impl NodeStreams {
 
     /// Answers the appends of this runtime.
     fn answers(&self, log: &Arc<Log>) -> Answers {
-        let (runtime, mut all) = (Handle::current().id(), self.0.answers.lock());
+        let runtime = Handle::current().id();
+        let mut all = self.0.answers.lock();
         if let Some(answers) = all.get(&runtime).filter(|answers| !answers.have_ended()) {
             return answers.clone();
         }
@@ -225,7 +227,8 @@ impl NodeStreams {
         ack: Ack,
         sequence: Option<Sequence>,
     ) -> Result<AppendedToStreams, ClientError> {
-        let (deadline, mut is_in_doubt) = (Instant::now() + DEADLINE, false);
+        let deadline = Instant::now() + DEADLINE;
+        let mut is_in_doubt = false;
         let content = Content::Streams(appends);
         let records = appends.iter().flat_map(StreamAppend::record_bytes);
         let bytes = records.map(|record| record.len()).sum();
@@ -373,7 +376,8 @@ impl NodeStreams {
         let part = StreamPart { next_sequence: from, ..StreamPart::default() };
         let reading = of_log.0.reads.acquire().await;
         let take = move |(all, part): &mut (T, StreamPart), sequence, record: RecordRef<'_>| {
-            (part.next_sequence, part.last_lsn) = (sequence + 1, Some(record.lsn));
+            part.next_sequence = sequence + 1;
+            part.last_lsn = Some(record.lsn);
             match add(all, (sequence, record.lsn, record.time_ms, record.bytes())) {
                 ControlFlow::Continue(()) => Take::AndMore,
                 ControlFlow::Break(()) => Take::AndStop,
@@ -415,7 +419,8 @@ impl NodeStreams {
             while let Some(next) = reader.next_record().await? {
                 part.next_sequence = next.sequence + 1;
                 part.last_lsn = Some(next.record.lsn);
-                let (lsn, time_ms) = (next.record.lsn, next.record.time_ms);
+                let lsn = next.record.lsn;
+                let time_ms = next.record.time_ms;
                 if visit((next.sequence, lsn, time_ms, &next)).is_break() {
                     return Ok(part);
                 }

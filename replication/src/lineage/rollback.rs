@@ -64,8 +64,10 @@ fn config_for(directory: &Path) -> Config {
     // Records that are appended again must fit into a segment.
     let mut config =
         segment_bytes(directory).map_or_else(Config::default, Config::with_segment_bytes);
-    (config.create, config.trim_needs_checkpoint) = (false, true);
-    (config.is_only_copy, config.fork_bytes_max) = (true, u64::MAX);
+    config.create = false;
+    config.trim_needs_checkpoint = true;
+    config.is_only_copy = true;
+    config.fork_bytes_max = u64::MAX;
     config
 }
 
@@ -121,7 +123,8 @@ fn segment_bytes(directory: &Path) -> Option<u64> {
     let entries = std::fs::read_dir(directory).ok()?.filter_map(Result::ok);
     let segments = entries.filter(|entry| entry.path().extension().is_some_and(|e| e == "seg"));
     let bytes = |entry: DirEntry| {
-        let (mut file, mut block) = (File::open(entry.path()).ok()?, [0; HEADER_BYTES]);
+        let mut file = File::open(entry.path()).ok()?;
+        let mut block = [0; HEADER_BYTES];
         let packed =
             file.read_exact(&mut block).ok().and_then(|()| PackedHeader::decode(&block).ok());
         packed.map(|header| header.segment_bytes).or(file.metadata().ok().map(|file| file.len()))
@@ -144,7 +147,8 @@ fn roll_back_replica(
         let truncated = start_lineage(&replica, directory, node, None, |new, cell| {
             truncate(&replica, lsn, new, cell)
         })?;
-        (rolled_back.removed, rolled_back.fork) = (truncated.given_up, truncated.fork);
+        rolled_back.removed = truncated.given_up;
+        rolled_back.fork = truncated.fork;
     } else if let Some(fork) = interrupted(&replica, directory, lsn) {
         start_lineage(&replica, directory, node, Some(fork.lineage_id), |new, cell| {
             replica.begin_lineage(new, cell)
@@ -203,7 +207,8 @@ mod tests {
     fn filled(directory: &Path) -> u128 {
         let (replica, _) = Replica::open(directory, Config::with_segment_bytes(64 << 10)).unwrap();
         let identity = replica.identity();
-        let (node, incarnation) = (NodeId::new(2).unwrap(), identity.incarnation);
+        let node = NodeId::new(2).unwrap();
+        let incarnation = identity.incarnation;
         let members: Members = [(NodeId::FIRST, 1), (node, incarnation)].into();
         let state = ClusterState { members, ..ClusterState::default() };
         replica.log().set_cell(&cluster_state::encode(&state)).unwrap();

@@ -253,7 +253,8 @@ fn check_certificate(
     folder: &Path,
     security: &Security,
 ) -> Result<(), ServerError> {
-    let (own, folder) = (config.node, folder.display());
+    let own = config.node;
+    let folder = folder.display();
     let whose = match security.node() {
         Some(node) if node == own => return Ok(()),
         Some(node) => format!("node {node}"),

@@ -26,7 +26,8 @@ impl Node {
     /// A client of this log, which knows the leader if this node does.
     pub(crate) fn client(self: &Arc<Self>) -> &Client {
         let (client, _) = self.client.get_or_init(|| {
-            let (site, config) = (&self.site, &self.site.config);
+            let site = &self.site;
+            let config = &self.site.config;
             let peers = config.peers.iter().filter(|(node, _)| **node != config.node);
             let mut servers: Vec<String> =
                 peers.filter_map(|(_, addresses)| addresses.first().cloned()).collect();
@@ -34,8 +35,10 @@ impl Node {
                 servers.push(self.own_address());
             }
             let mut reach = ClientConfig::new(servers);
-            (reach.deadline, reach.round_trip) = (DEADLINE, config.round_trip);
-            (reach.tls_folder, reach.log) = (config.tls_folder.clone(), site.endpoint.log());
+            reach.deadline = DEADLINE;
+            reach.round_trip = config.round_trip;
+            reach.tls_folder = config.tls_folder.clone();
+            reach.log = site.endpoint.log();
             let client = Client::of_endpoint(reach, site.endpoint.clone(), !config.is_witness());
             let mut telling = JoinSet::new();
             if !config.is_witness() {

@@ -173,11 +173,13 @@ impl Node {
         (lanes, siblings): (Arc<Semaphore>, Siblings),
     ) -> Node {
         let peers = Peers::new(&config, &event_sink);
-        let (control, ending) = (OnceLock::new(), channel::channel(false).0);
+        let control = OnceLock::new();
+        let ending = channel::channel(false).0;
         let logs = channel::channel((Arc::default(), true)).0;
         let site =
             Site { config, endpoint, peers, control, event_sink, lanes, siblings, logs, ending };
-        let (log, client) = (OnceLock::new(), OnceLock::new());
+        let log = OnceLock::new();
+        let client = OnceLock::new();
         let waits_for = Mutex::new("it is being opened".to_owned());
         // Until the disk has answered, it may have a copy.
         let may_have = site.endpoint.log() > 1 && !site.config.is_witness();

@@ -127,7 +127,8 @@ async fn open(
     mut engine: Config,
     event_sink: &EventSink,
 ) -> Result<Storage, ServerError> {
-    let (directory, has_peers) = (config.directory.clone(), config.replicas().count() > 1);
+    let directory = config.directory.clone();
+    let has_peers = config.replicas().count() > 1;
     let opened = tokio::task::spawn_blocking(move || {
         // Damaged records are fetched from the other members, if there are any. New nodes do not
         // have them.
@@ -158,7 +159,8 @@ fn event_of(report: &RecoveryReport) -> Event {
 impl Opening {
     /// Starts the node with the log that was found, or one whose log must be created first.
     pub(crate) fn begin(self, found: Option<Storage>) -> Result<(), ServerError> {
-        let (node, config) = (Arc::clone(&self.node), &self.node.site.config);
+        let node = Arc::clone(&self.node);
+        let config = &self.node.site.config;
         match found {
             Some(storage) if !(config.adopts && config.replicas().count() > 1) => {
                 self.start_node(storage)?;
@@ -226,7 +228,8 @@ impl Opening {
     /// Waits until the disk has room for a copy of the log. If a disk is not mounted, the directory
     /// is on that of log 1.
     async fn wait_for_room(&self) {
-        let (site, mut ending) = (&self.node.site, self.node.site.ending.subscribe());
+        let site = &self.node.site;
+        let mut ending = self.node.site.ending.subscribe();
         let others = || site.config.replicas().filter(|node| *node != site.config.node);
         loop {
             let mut needed = None;
@@ -255,7 +258,8 @@ impl Opening {
         let site = &self.node.site;
         let mut engine = engine_config(&site.config);
         engine.create = true;
-        (engine.log_id, engine.lineage_id) = (Some(log_id), Some(lineage_id));
+        engine.log_id = Some(log_id);
+        engine.lineage_id = Some(lineage_id);
         open(&site.config, engine, &site.event_sink).await
     }
 
@@ -409,7 +413,8 @@ impl Opening {
             // Until the backup is read, it may need every segment.
             storage.set_backup_segment(1);
         }
-        let (log, clocks) = (storage.replica().log(), Arc::clone(&self.node.site.peers.clocks));
+        let log = storage.replica().log();
+        let clocks = Arc::clone(&self.node.site.peers.clocks);
         clocks.note_log(log.newest_time_ms());
         log.set_wall_clock(move || clocks.now_ms());
     }
@@ -453,8 +458,10 @@ impl Opening {
 
     /// Reports the end of the event loop, unless the server shuts down.
     fn watch(&self, handle: &crate::driver::handle::Handle) {
-        let (mut progress, failing) = (handle.ack_progress(), self.failing.clone());
-        let (node, ending) = (Arc::clone(&self.task), self.node.site.ending.subscribe());
+        let mut progress = handle.ack_progress();
+        let failing = self.failing.clone();
+        let node = Arc::clone(&self.task);
+        let ending = self.node.site.ending.subscribe();
         tokio::spawn(async move {
             while progress.changed().await.is_ok() {}
             if *ending.borrow() {

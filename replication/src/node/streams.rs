@@ -89,7 +89,8 @@ impl Log {
     /// Stores the list of logs in this one.
     pub(crate) async fn set_logs(self: &Arc<Self>, list: &LogList) -> Result<(), Failure> {
         let content = [StreamAppend::set_logs(self.site.endpoint.log(), list)];
-        let (ack, content) = (Ack::Quorum, Content::Streams(&content));
+        let ack = Ack::Quorum;
+        let content = Content::Streams(&content);
         let append = Append { ack, sequence: None, content, bytes: LIST_BYTES };
         match self.append(&self.answers, append).await {
             Response::Failed(failure) => Err(failure),
@@ -116,7 +117,8 @@ impl Log {
         if self.has_stream(name) {
             return Ok(None);
         }
-        let (own, (list, is_newest)) = (self.site.endpoint.log(), self.site.logs.borrow().clone());
+        let own = self.site.endpoint.log();
+        let (list, is_newest) = self.site.logs.borrow().clone();
         if !is_newest {
             return Err(self.not_done(&StreamError::OldList));
         }
@@ -156,7 +158,8 @@ impl Log {
         let older =
             (self.site.siblings)(log).ok_or_else(|| self.not_done(&StreamError::OldList))?;
         if let Some(copy) = older.log().filter(|copy| copy.has_streams()) {
-            let (stream, led) = (name.to_owned(), copy.led());
+            let stream = name.to_owned();
+            let led = copy.led();
             let looked = copy.with_streams(move |streams| {
                 streams.follow()?;
                 Ok(streams.info(&stream))

@@ -60,9 +60,11 @@ const COMMIT_WAIT: Duration = Duration::from_secs(1);
 const SECOND_CHECKPOINT_MS: u64 = 1000;
 
 pub(super) async fn run(log: Arc<Log>) {
-    let (mut progress, mut leads) = (log.handle.ack_progress(), log.handle.ack_progress());
+    let mut progress = log.handle.ack_progress();
+    let mut leads = log.handle.ack_progress();
     let mut ending = log.site.ending.subscribe();
-    let (mut tables, mut keeping) = (Tables::new(), None::<JoinHandle<_>>);
+    let mut tables = Tables::new();
+    let mut keeping = None::<JoinHandle<_>>;
     let earlier = Arc::new(Mutex::new(EarlierCheckpoints::new()));
     loop {
         let step = log.in_thread(move |log| {
@@ -71,7 +73,8 @@ pub(super) async fn run(log: Arc<Log>) {
         });
         let Ok((back, stepped)) = step.await else { return };
         tables = back;
-        let (led, due_in) = (tables.led, tables.due_in);
+        let led = tables.led;
+        let due_in = tables.due_in;
         if keeping.as_ref().is_none_or(JoinHandle::is_finished) {
             let log = Arc::clone(&log);
             let earlier = Arc::clone(&earlier);
@@ -204,7 +207,8 @@ impl Tables {
         if !log.has_streams() {
             return Ok(());
         }
-        let (replica, events) = (log.storage.replica(), &log.site.event_sink);
+        let replica = log.storage.replica();
+        let events = &log.site.event_sink;
         let streams = match log.streams.get() {
             Some(streams) => streams,
             None => {
@@ -221,7 +225,8 @@ impl Tables {
         let has_logs = streams.logs().version > 0;
         log.site.peers.require(if has_logs { LOGS_VERSION } else { STREAMS_VERSION });
         streams.follow()?;
-        let (list, known) = (streams.logs(), log.site.logs.borrow().clone());
+        let list = streams.logs();
+        let known = log.site.logs.borrow().clone();
         // The newest list stays that as long as the log is open. To ask again may wait for the
         // disk.
         if list.version == 0 || known != (Arc::clone(&list), true) {
@@ -243,7 +248,8 @@ impl Tables {
     }
 
     fn checkpoint_if_due(&mut self, log: &Log) {
-        let (place, begun_ms) = (log.storage.replica().durable_place(), self.clock.now_ms());
+        let place = log.storage.replica().durable_place();
+        let begun_ms = self.clock.now_ms();
         self.schedule.set_interval(log.streams.get().and_then(ReplicaStreams::drop_dead));
         let bytes = place.segment * log.site.config.engine.segment_bytes + place.offset;
         self.is_checkpoint_needed = log.storage.replica().log().needs_checkpoint();
@@ -273,7 +279,8 @@ impl Tables {
             // would lose them.
             return (!log.has_streams()).then(|| save(log, None, self.producers.as_ref()));
         };
-        let (saved, deadline) = (streams.begin_saving(), Instant::now() + COMMIT_WAIT);
+        let saved = streams.begin_saving();
+        let deadline = Instant::now() + COMMIT_WAIT;
         while log.committed_lsn() < saved.lsn() {
             let led = log.handle.ack_progress().borrow().led;
             if led != self.led || Instant::now() > deadline {
@@ -287,8 +294,8 @@ impl Tables {
 
     /// When the next checkpoint is due, if the log has this length. `None` if none is wanted.
     fn next_checkpoint(&self, bytes: u64) -> Option<Duration> {
-        let (now_ms, end_lsn) =
-            (self.clock.now_ms(), self.producers.as_ref().map(ProducerTable::end_lsn));
+        let now_ms = self.clock.now_ms();
+        let end_lsn = self.producers.as_ref().map(ProducerTable::end_lsn);
         let needs_second = self.segment_lsn.is_some() && end_lsn > self.segment_lsn;
         let is_wanted = self.at_segment.is_some() || needs_second || self.is_checkpoint_needed;
         let pause_ms = || self.schedule.pause_ms(SECOND_CHECKPOINT_MS, now_ms);

@@ -40,7 +40,8 @@ fn apply_records(
                 for run in producer_runs(header, batch).iter().filter(|run| run.record_count > 0) {
                     let first = header.base_lsn.plus(run.first_record.into());
                     let lsns = first..first.plus(run.record_count.into());
-                    let (producer_id, first_sequence) = (run.producer_id, run.first_sequence);
+                    let producer_id = run.producer_id;
+                    let first_sequence = run.first_sequence;
                     // Overlapping runs are damage; no writer creates them.
                     if lsns.start >= table.end_lsn() {
                         table.apply(Run { producer_id, first_sequence, lsns });
@@ -107,12 +108,14 @@ fn table_in(
 ) -> Result<Option<ProducerTable>, ReadError> {
     let log = replica.log();
     let lsn = checkpoint.lsn();
-    let (mut bytes, mut checkpoint) = (Vec::new(), BufReader::new(checkpoint));
+    let mut bytes = Vec::new();
+    let mut checkpoint = BufReader::new(checkpoint);
     // The table of streams comes first, if there are any.
     let read = skip_streams(&mut checkpoint)
         .and_then(|()| checkpoint.take(TABLE_BYTES_MAX).read_to_end(&mut bytes));
     read.map_err(|error| {
-        let (operation, target) = ("read", "the checkpoint of producers".to_owned());
+        let operation = "read";
+        let target = "the checkpoint of producers".to_owned();
         ReadError::Io(IoFailure { operation, target, source: Arc::new(error) })
     })?;
     let Ok(table) = decode(&bytes, Limits::default()) else { return Ok(None) };

@@ -53,7 +53,8 @@ struct Ahead {
 impl Numbering {
     /// Starts with the table of the whole log.
     pub(crate) fn new(table: ProducerTable) -> Numbering {
-        let (pending, ahead) = (VecDeque::new(), HashMap::new());
+        let pending = VecDeque::new();
+        let ahead = HashMap::new();
         Numbering { table, pending, first_number: 0, ahead }
     }
 

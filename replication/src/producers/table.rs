@@ -273,7 +273,8 @@ impl ProducerTable {
             remembered.stretches.pop_front();
             self.stretches -= 1;
         }
-        (remembered.next_sequence, remembered.end_lsn) = (next_sequence, lsns.end);
+        remembered.next_sequence = next_sequence;
+        remembered.end_lsn = lsns.end;
         self.by_age.insert(lsns.end, producer_id);
         if remembered.stretches.len() > 1 {
             self.long.insert(lsns.end, producer_id);

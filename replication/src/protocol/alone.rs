@@ -80,7 +80,8 @@ impl Node {
 
     /// This node's own directory: the set of a leader that continues alone.
     pub(crate) fn own_directory(&self) -> BTreeMap<NodeId, u128> {
-        let (node, own) = (self.settings.node, self.settings.leader.incarnation);
+        let node = self.settings.node;
+        let own = self.settings.leader.incarnation;
         let named = self.settings.members.directories.get(&node).copied();
         let named = named.filter(|named| is_same_directory(*named, own));
         BTreeMap::from([(node, named.unwrap_or(own))])

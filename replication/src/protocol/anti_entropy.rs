@@ -283,7 +283,8 @@ impl AntiEntropy {
 
     /// Compares the digests of one segment. If they differ, asks the other peers for theirs.
     fn compare(&mut self, peer: NodeId, theirs: &SealedDigest, own: &SealedDigest) {
-        let (segment, is_same) = (own.segment, content(theirs) == content(own));
+        let segment = own.segment;
+        let is_same = content(theirs) == content(own);
         if let Some(dispute) = self.disputes.get_mut(&segment) {
             dispute.others.insert(peer, content(theirs));
             dispute.own = content(own);
@@ -469,13 +470,15 @@ impl AntiEntropy {
             RepairStep::Wants(wanted) => {
                 if current.wanted.replace(wanted) != Some(wanted) {
                     // A peer that lacked the previous range may have this one.
-                    (current.tried, current.was_denied) = (BTreeSet::new(), false);
+                    current.tried = BTreeSet::new();
+                    current.was_denied = false;
                 }
                 self.ask_next(now_ms);
             }
             RepairStep::Refused(wanted) => {
                 // The peer that sent the wrong bytes is in `tried` already.
-                (current.wanted, current.was_denied) = (Some(wanted), true);
+                current.wanted = Some(wanted);
+                current.was_denied = true;
                 self.ask_next(now_ms);
             }
             RepairStep::Complete => self.tasks.push_back(RepairTask::Mend(Job::Finish)),
@@ -510,7 +513,8 @@ impl AntiEntropy {
             return self.fail(now_ms);
         };
         self.repair.last_number += 1;
-        let (number, until_ms) = (self.repair.last_number, now_ms + ANSWER_MS);
+        let number = self.repair.last_number;
+        let until_ms = now_ms + ANSWER_MS;
         let request = Request { peer: *peer, number, bytes: Vec::new(), total: None, until_ms };
         current.phase = Phase::Request(request);
         self.ask(now_ms);
@@ -524,7 +528,8 @@ impl AntiEntropy {
             unreachable!("L1: a peer is asked for a range");
         };
         request.until_ms = now_ms + ANSWER_MS;
-        let (number, skip) = (request.number, request.bytes.len() as u64);
+        let number = request.number;
+        let skip = request.bytes.len() as u64;
         let message = Message::AskRange { number, at: wanted.at, to: wanted.to, skip };
         self.tasks.push_back(RepairTask::Send(request.peer, message));
     }

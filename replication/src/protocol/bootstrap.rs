@@ -154,7 +154,8 @@ mod tests {
 
     #[test]
     fn a_new_directory_is_not_a_member() {
-        let (mine, set) = (Summary::empty(11), nodes(3));
+        let mine = Summary::empty(11);
+        let set = nodes(3);
         let mut peers = BTreeMap::from([(node(2), Summary::empty(12))]);
         assert_eq!(members(node(1), &mine, &set, &peers), None, "a node is missing");
         peers.insert(node(3), Summary::empty(13));

@@ -136,7 +136,8 @@ mod tests {
         assert_eq!(common(&whole, &log(&[(1, 7, 1)])), Some(512 * 2));
         assert_eq!(common(&whole, &log(&[])), Some(0));
         let mut header = log(&[]);
-        (header.end.segment, header.end.offset) = (1, 512);
+        header.end.segment = 1;
+        header.end.offset = 512;
         assert_eq!(common(&whole, &header), Some(0), "a header without batches");
         // Another node led in between, or the same leader has written more.
         assert_eq!(common(&whole, &log(&[(1, 7, 4), (3, 9, 50)])), Some(512 * 5));
@@ -157,7 +158,8 @@ mod tests {
     /// The length alone does not decide.
     #[test]
     fn a_later_epoch_ranks_higher() {
-        let (long, late) = (log(&[(1, 7, 90)]), log(&[(1, 7, 1), (2, 8, 1)]));
+        let long = log(&[(1, 7, 90)]);
+        let late = log(&[(1, 7, 1), (2, 8, 1)]);
         assert!(late.rank() > long.rank());
         assert!(log(&[(1, 7, 3)]).rank() > log(&[(1, 7, 2)]).rank());
     }

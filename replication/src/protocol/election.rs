@@ -138,7 +138,8 @@ impl Node {
     /// the node campaigns.
     pub(crate) fn campaign_with_replaced(&mut self, now_ms: u64) -> bool {
         let Some((node, directory)) = self.replaced_directory(now_ms) else { return false };
-        let (epoch, before) = (self.next_epoch(), self.settings.members.clone());
+        let epoch = self.next_epoch();
+        let before = self.settings.members.clone();
         let mut directories = before.directories.clone();
         directories.insert(node, directory);
         let mut members = Members { since: epoch, directories, ..Members::default() };
@@ -158,7 +159,8 @@ impl Node {
         self.start_promise(promise, PromiseReason::Campaign);
         let until_ms = now_ms + self.settings.standing_ms_max;
         let ask_ms = now_ms + self.settings.heartbeat_interval_ms;
-        let (step, votes) = (Step::Promising, BTreeMap::new());
+        let step = Step::Promising;
+        let votes = BTreeMap::new();
         let leases = BTreeMap::new();
         let mut candidate =
             Candidate { promise, sets, step, votes, leases, until_ms, ask_ms, has_progress: false };
@@ -261,7 +263,8 @@ impl Node {
             self.begin_after_leases();
             return;
         }
-        let (best, end) = (*best, theirs.end);
+        let best = *best;
+        let end = theirs.end;
         // If the voter has trimmed the position where both logs diverge, it sends its checkpoint
         // instead.
         let is_trimmed = theirs.first_lsn > Lsn::FIRST;

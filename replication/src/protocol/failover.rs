@@ -460,7 +460,8 @@ impl Failover {
             Message::PreVote { number } => {
                 // The last heartbeat of a dead leader may have reached only some replicas. This
                 // lets them agree.
-                let (number, misses) = (*number, self.misses(now_ms + self.interval_ms, node));
+                let number = *number;
+                let misses = self.misses(now_ms + self.interval_ms, node);
                 let answer = Message::PreVoteAnswer { number, misses, end: node.durable };
                 self.tasks.push_back(ElectionTask::Send(from, answer));
             }
@@ -530,7 +531,8 @@ impl Failover {
         }
         if active == ActivationResult::Noted {
             self.timeouts.reset_register_timeout();
-            (self.active, self.change_ms) = (epoch, now_ms + CHANGE_AGAIN_MS);
+            self.active = epoch;
+            self.change_ms = now_ms + CHANGE_AGAIN_MS;
             return;
         }
         self.activated = Epoch::NONE;

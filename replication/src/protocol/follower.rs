@@ -100,10 +100,12 @@ impl Node {
         if !inbound.awaits_cut(number) {
             return;
         }
-        let (from, stream) = (inbound.from, inbound.stream);
+        let from = inbound.from;
+        let stream = inbound.stream;
         if done {
             inbound.handle_cut();
-            let (at, starts_anew) = (inbound.at(), inbound.starts_anew());
+            let at = inbound.at();
+            let starts_anew = inbound.starts_anew();
             self.durable = at;
             if starts_anew {
                 // Replicas trim only committed records.

@@ -184,7 +184,8 @@ impl Handover {
 
     /// The replica that the leader should ask now to take over.
     pub(super) fn successor(&mut self, now_ms: u64, node: &Node) -> Option<NodeId> {
-        let (is_slow, is_full) = (self.is_slow(now_ms, node), self.is_full(now_ms, node));
+        let is_slow = self.is_slow(now_ms, node);
+        let is_full = self.is_full(now_ms, node);
         let stop = self.stop.filter(|_| self.awaits_successor(now_ms, node));
         if !(is_slow || is_full || stop.is_some()) || now_ms < self.ask_ms {
             return None;
@@ -202,7 +203,8 @@ impl Handover {
         able.sort_by_key(|peer| Reverse(peer.acked.map(|acked| acked.lsn)));
         let next = able.get(self.asked % able.len().max(1))?.node;
         let ask_again_ms = stop.map_or(ASK_AGAIN_MS, |stop| stop.ask_again_ms);
-        (self.asked, self.ask_ms) = (self.asked.wrapping_add(1), now_ms + ask_again_ms);
+        self.asked = self.asked.wrapping_add(1);
+        self.ask_ms = now_ms + ask_again_ms;
         self.declines_until_ms = now_ms + DECLINES_MS;
         Some(next)
     }

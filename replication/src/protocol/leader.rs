@@ -138,7 +138,8 @@ impl Node {
         let is_current = self.outbound(from).is_some_and(|outbound| outbound.stream == stream);
         if is_current {
             let known = self.peers.entry(from).or_default();
-            (known.outbound, known.has_refused) = (None, true);
+            known.outbound = None;
+            known.has_refused = true;
             self.send(from, Message::Hello { summary: mine.clone(), asks: true });
         }
     }
@@ -157,7 +158,8 @@ impl Node {
 
     pub(super) fn restart_stream(&mut self, peer: NodeId, mine: &Summary) {
         if let Some(known) = self.peers.get_mut(&peer) {
-            (known.outbound, known.lookup) = (None, None);
+            known.outbound = None;
+            known.lookup = None;
         }
         if self.leads() {
             self.send(peer, Message::Hello { summary: mine.clone(), asks: true });
@@ -282,11 +284,12 @@ impl Node {
     /// directory.
     pub(super) fn replaced_directory(&self, now_ms: u64) -> Option<(NodeId, u128)> {
         let Role::Leader(leader) = &self.role else { return None };
-        let (set, interval_ms) = (&leader.members, self.settings.heartbeat_interval_ms);
+        let set = &leader.members;
+        let interval_ms = self.settings.heartbeat_interval_ms;
         let acked = |node| self.peers.get(&node).and_then(|peer| peer.outbound.as_ref()?.acked());
         let is_there = |node: &&NodeId| self.counts(**node) && acked(**node).is_some();
-        let (others, needed) =
-            (set.directories.keys().filter(is_there).count(), vote_quorum(set.len()));
+        let others = set.directories.keys().filter(is_there).count();
+        let needed = vote_quorum(set.len());
         // Without enough votes, the leader would step down in vain.
         let is_heard = now_ms <= leader.heard_ms().saturating_add(2 * interval_ms);
         let may_campaign = 1 + others >= needed && (is_heard || needed == 1);
@@ -344,11 +347,13 @@ impl Node {
 
     pub(super) fn send_heartbeats(&mut self, now_ms: u64) {
         let interval_ms = self.settings.heartbeat_interval_ms;
-        let (commit_lsn, acked) = (self.commit_lsn, self.acked_by_members());
+        let commit_lsn = self.commit_lsn;
+        let acked = self.acked_by_members();
         let durable_lsn = self.durable.lsn;
         let Role::Leader(leader) = &mut self.role else { return };
         leader.check_commits(now_ms, commit_lsn, durable_lsn);
-        let (promised, sequence) = (leader.promise, leader.sequence);
+        let promised = leader.promise;
+        let sequence = leader.sequence;
         leader.sequence += 1;
         leader.rounds.send(sequence, now_ms);
         leader.heartbeat_ms = now_ms + interval_ms;
@@ -440,7 +445,8 @@ impl Outbound {
         if !may_read || room == 0 || is_over {
             return None;
         }
-        (self.reads, self.again) = (true, false);
+        self.reads = true;
+        self.again = false;
         Some((self.sent, room))
     }
 

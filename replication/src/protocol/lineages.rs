@@ -212,7 +212,8 @@ impl Node {
     /// Tells a peer of the lineages, if there are several.
     pub(super) fn send_lineages(&mut self, peer: NodeId) {
         if self.lineages.known.len() > 1 {
-            let (lineage_id, lineages) = (self.lineage_id, self.lineages.clone());
+            let lineage_id = self.lineage_id;
+            let lineages = self.lineages.clone();
             self.send(peer, Message::Lineages { lineage_id, lineages });
         }
     }

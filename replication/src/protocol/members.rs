@@ -336,7 +336,8 @@ mod quorum_tests {
     use cairnlog_engine::Lsn;
 
     fn place(offset: u64, epoch: u64) -> LogPosition {
-        let (lsn, epoch) = (Lsn::new(offset / 512), Epoch::new(epoch));
+        let lsn = Lsn::new(offset / 512);
+        let epoch = Epoch::new(epoch);
         LogPosition { segment: 1, offset, lsn, epoch, link: 0 }
     }
 
@@ -344,7 +345,8 @@ mod quorum_tests {
     #[test]
     fn quorums_overlap() {
         for n in 1..=9 {
-            let (commit, vote) = (commit_quorum(n), vote_quorum(n));
+            let commit = commit_quorum(n);
+            let vote = vote_quorum(n);
             assert!(commit + vote > n && 2 * commit > n && vote >= 1);
         }
         assert_eq!(vote_quorum(0), 0);
@@ -356,7 +358,8 @@ mod quorum_tests {
     fn a_commit_needs_a_quorum_and_the_own_epoch() {
         let epoch = Epoch::new(2);
         let commit = |places: &[LogPosition]| commit_place(places, epoch).map(|place| place.offset);
-        let (far, near) = (place(4096, 2), place(1024, 2));
+        let far = place(4096, 2);
+        let near = place(1024, 2);
         assert_eq!(commit(&[far]), Some(4096));
         assert_eq!(commit(&[far, near]), Some(1024));
         assert_eq!(commit(&[far, near, far]), Some(4096));

@@ -407,7 +407,8 @@ impl Node {
         if let Some(inbound) = &mut self.inbound
             && let Some(acked) = inbound.handle_durable(place)
         {
-            let (to, stream) = (inbound.from, inbound.stream);
+            let to = inbound.from;
+            let stream = inbound.stream;
             self.send(to, Message::Ack { stream, durable: acked });
             self.handle_fetched(acked, mine.end);
         }
@@ -449,7 +450,8 @@ impl Node {
 
     /// Looks up the position at which a stream to a peer starts.
     pub(super) fn find_place(&mut self, peer: NodeId, lookup: StreamLookup) {
-        let (number, at) = (self.start_lookup(peer, lookup), lookup.at);
+        let number = self.start_lookup(peer, lookup);
+        let at = lookup.at;
         self.act(Action::LookUp(Lookup::Position { peer, number, at }));
     }
 
@@ -463,7 +465,8 @@ impl Node {
     fn start_lookup(&mut self, peer: NodeId, lookup: StreamLookup) -> u64 {
         let number = self.next_number();
         let known = self.peers.entry(peer).or_default();
-        (known.outbound, known.lookup) = (None, Some((number, lookup)));
+        known.outbound = None;
+        known.lookup = Some((number, lookup));
         number
     }
 
@@ -552,7 +555,9 @@ impl Node {
             self.act(Action::Notice(Notice::StoppedLeading(epoch)));
         }
         for peer in self.peers.values_mut() {
-            (peer.outbound, peer.lookup, peer.is_delayed) = (None, None, false);
+            peer.outbound = None;
+            peer.lookup = None;
+            peer.is_delayed = false;
         }
     }
 

@@ -86,14 +86,16 @@ impl MemberHistory {
     }
 
     fn update(&mut self, summary: &Summary) {
-        (self.start_counter, self.nonce) = (summary.start_counter, summary.nonce);
+        self.start_counter = summary.start_counter;
+        self.nonce = summary.nonce;
         self.promised = summary.promised.epoch;
     }
 
     /// Adds what another node knows of the same directory.
     fn merge(&mut self, theirs: &MemberHistory) {
         if theirs.start_counter > self.start_counter {
-            (self.start_counter, self.nonce) = (theirs.start_counter, theirs.nonce);
+            self.start_counter = theirs.start_counter;
+            self.nonce = theirs.nonce;
         }
         self.promised = self.promised.max(theirs.promised);
         self.note_acked(theirs.acked_epoch, theirs.acked);
@@ -324,8 +326,10 @@ impl Node {
     }
 
     pub(super) fn note(&mut self) {
-        (self.store_schedule.changed, self.store_schedule.is_urgent) = (false, false);
-        let (members, shown) = (self.settings.members.clone(), self.shown.clone());
+        self.store_schedule.changed = false;
+        self.store_schedule.is_urgent = false;
+        let members = self.settings.members.clone();
+        let shown = self.shown.clone();
         self.act(Action::LookUp(Lookup::SaveState(ClusterState { members, shown })));
     }
 

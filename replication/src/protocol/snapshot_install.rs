@@ -192,7 +192,8 @@ impl Node {
     pub fn handle_state_taken(&mut self, number: u64, done: bool) {
         let next_number = self.last_number + 1;
         let Some(inbound) = &mut self.inbound else { return };
-        let (from, stream) = (inbound.from, inbound.stream);
+        let from = inbound.from;
+        let stream = inbound.stream;
         let Some(incoming) = inbound.incoming_checkpoint() else { return };
         if incoming.writes.take_if(|own| *own == number).is_none() {
             return;
@@ -210,7 +211,8 @@ impl Node {
         } else {
             inbound.begin(next_number);
             self.last_number = next_number;
-            let (number, Offer { beginning, state_lsn, .. }) = (next_number, offer);
+            let number = next_number;
+            let Offer { beginning, state_lsn, .. } = offer;
             self.act(Action::Run(Operation::InstallSnapshot {
                 number,
                 beginning,

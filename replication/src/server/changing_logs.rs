@@ -90,7 +90,8 @@ impl Process {
         let _changing = self.logs.changing.lock().await;
         let (log, mut list) = self.newest_list().await?;
         let next = list.logs.last().map_or(2, |last| last.number + 1);
-        let (first, count) = (wish.confirm.unwrap_or(next), wish.count.max(1));
+        let first = wish.confirm.unwrap_or(next);
+        let count = wish.count.max(1);
         if first < 2 {
             return Err(refused(
                 "log 1 has all streams outside of the folders: the next one is log 2",
@@ -159,7 +160,8 @@ impl Process {
             let folder = entry.folder.as_deref().unwrap_or("no folder yet");
             return Err(refused(format!("log {lost} has another folder: {folder}")));
         }
-        let (node, site) = (self.node_of(lost), &self.node.site);
+        let node = self.node_of(lost);
+        let site = &self.node.site;
         // A closed log has its files.
         let mut with_copy = site.directories().contains(&lost).then_some(site.config.node);
         for member in self.node.log().map(|log| log.handle.status().members).unwrap_or_default() {
@@ -278,7 +280,8 @@ impl Process {
         list: &LogList,
         next: u32,
     ) -> Result<(), Failure> {
-        let (config, folder) = (&self.node.site.config, &wish.folder);
+        let config = &self.node.site.config;
+        let folder = &wish.folder;
         let check =
             |is_right: bool, text: &str| is_right.then_some(()).ok_or_else(|| refused(text));
         check(
@@ -293,7 +296,8 @@ impl Process {
             wish.confirm.is_none_or(|first| first == next),
             &format!("the next log is log {next}: look first what it would do"),
         )?;
-        let (members, peers) = (log.handle.status().members, config.replicas().collect::<Vec<_>>());
+        let members = log.handle.status().members;
+        let peers = config.replicas().collect::<Vec<_>>();
         check(
             members.len() < 2 || members == peers,
             &format!(
@@ -301,7 +305,8 @@ impl Process {
                 list_of(&members)
             ),
         )?;
-        let (count, new) = (1 + list.logs.len(), wish.count.max(1));
+        let count = 1 + list.logs.len();
+        let new = wish.count.max(1);
         check(
             count + new as usize - usize::from(wish.lost.is_some()) <= LOGS_MAX as usize,
             &format!("there can be {LOGS_MAX} logs, and there are {count}"),
@@ -385,7 +390,8 @@ impl Process {
 
     /// Waits until all members of log 1 have opened these logs.
     async fn wait_until_open(&self, logs: &[u32]) -> Result<(), Failure> {
-        let (deadline, list) = (Instant::now() + OPEN_MAX, self.logs.list());
+        let deadline = Instant::now() + OPEN_MAX;
+        let list = self.logs.list();
         let why_not = |log: &u32| {
             let node = self.node_of(*log);
             let Status { is_ready, members, not_ready_because, .. } = node.status();

@@ -130,7 +130,8 @@ mod tests {
 
     fn limits() -> Config {
         let mut limits = Config::default();
-        (limits.record_bytes_max, limits.batch_bytes_max) = (1000, 1 << 20);
+        limits.record_bytes_max = 1000;
+        limits.batch_bytes_max = 1 << 20;
         limits
     }
 
@@ -157,7 +158,8 @@ mod tests {
         assert!(!joins(append(Some(5), &[1]), other), "of another producer");
         let other = Group { ack: Ack::Local, ..append(None, &[1]) };
         assert!(!joins(append(None, &[1]), other), "answered at another time");
-        let (ack, expected_lsn) = (Ack::Quorum, Some(Lsn::new(3)));
+        let ack = Ack::Quorum;
+        let expected_lsn = Some(Lsn::new(3));
         let request = Request::Append { ack, expected_lsn, sequence: None, records: vec![vec![1]] };
         let other = Group::of(request, &limits()).expect("an append");
         assert!(!joins(append(None, &[1]), other), "perhaps refused");

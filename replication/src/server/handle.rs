@@ -87,7 +87,8 @@ impl Server {
         let memory = Arc::new(ClientMemory::new(&node.site.config, logs.known.clone()));
         let process = Arc::new(Process { node: Arc::new(node), memory, logs });
         let (sender, failed) = mpsc::channel(1);
-        let (node, task) = (Arc::clone(&process.node), Arc::new(Mutex::new(None)));
+        let node = Arc::clone(&process.node);
+        let task = Arc::new(Mutex::new(None));
         let failing = FailureReporter { sender, event_sink: Some(event_sink) };
         Opening { node, failing, task: Arc::clone(&task), may_begin: true }.begin(found)?;
         tokio::spawn(logs::follow(Arc::downgrade(&process), process.logs.known.clone()));

@@ -96,7 +96,8 @@ impl Process {
         if log == 1 {
             return Arc::clone(self);
         }
-        let (memory, logs) = (Arc::clone(&self.memory), Arc::clone(&self.logs));
+        let memory = Arc::clone(&self.memory);
+        let logs = Arc::clone(&self.logs);
         Arc::new(Process { node: self.node_of(log), memory, logs })
     }
 
@@ -116,7 +117,8 @@ impl Process {
         let _nodes = self.logs.nodes.lock();
         if log > 1 && node.site.config.is_witness() && node.site.control.get().is_none() {
             let failing = FailureReporter { sender: mpsc::channel(1).0, event_sink: None };
-            let (node, task) = (Arc::clone(&node), NodeTask::default());
+            let node = Arc::clone(&node);
+            let task = NodeTask::default();
             let opening = Opening { node: Arc::clone(&node), failing, task, may_begin: true };
             // It needs a directory, as for log 1.
             opening.begin(None).unwrap_or_else(|error| node.close(error.to_string()));
@@ -144,7 +146,8 @@ fn running(process: &Weak<Process>) -> Option<Arc<Process>> {
 
 /// Follows the list until the process ends.
 pub(super) async fn follow(process: Weak<Process>, mut known: watch::Receiver<KnownLogs>) {
-    let (mut opened, mut spreading) = (BTreeSet::new(), BTreeMap::new());
+    let mut opened = BTreeSet::new();
+    let mut spreading = BTreeMap::new();
     // Most servers have one log, and wait here.
     let has_others = |(list, is_newest): &KnownLogs| !list.logs.is_empty() || !is_newest;
     if known.wait_for(has_others).await.is_err() {
@@ -184,7 +187,8 @@ pub(super) async fn follow(process: Weak<Process>, mut known: watch::Receiver<Kn
 
 /// Opens a log, and keeps its list and its limits as log 1 has them. Tries again after a failure.
 async fn run(process: Weak<Process>, (mut node, mut task): (Arc<Node>, NodeTask), may_begin: bool) {
-    let (number, log_id) = (node.site.endpoint.log(), node.site.config.engine.log_id);
+    let number = node.site.endpoint.log();
+    let log_id = node.site.config.engine.log_id;
     loop {
         let (ended, has_begun) = match open(&node, &task, may_begin).await {
             Ok(failed) => (serve(&process, &node, failed).await, true),
@@ -269,7 +273,8 @@ async fn open(
     // A shutdown waits for this lock, and then closes the log.
     let ending = node.site.ending.borrow();
     if !*ending {
-        let (node, task) = (Arc::clone(node), Arc::clone(task));
+        let node = Arc::clone(node);
+        let task = Arc::clone(task);
         Opening { node, failing, task, may_begin }.begin(found)?;
     }
     Ok(failed)
@@ -298,15 +303,18 @@ impl Process {
         config.directory = config.directory.join(LOGS_DIRECTORY).join(number.to_string());
         config.engine.log_id = log_id;
         // Log 1 has the limits.
-        (config.engine.retain_bytes, config.engine.retain_seconds) = (None, None);
-        let (first, others) = (Arc::downgrade(&self.node), Arc::downgrade(&self.logs));
+        config.engine.retain_bytes = None;
+        config.engine.retain_seconds = None;
+        let first = Arc::downgrade(&self.node);
+        let others = Arc::downgrade(&self.logs);
         let siblings = move |log| match log {
             1 => first.upgrade(),
             _ => others.upgrade()?.nodes.lock().get(&log).map(|(node, _)| Arc::clone(node)),
         };
         let event_sink = Arc::new(EventSink::of_log(config.events.clone(), number));
         let first = &self.node.site;
-        let (endpoint, lanes) = (first.endpoint.for_log(number), Arc::clone(&first.lanes));
+        let endpoint = first.endpoint.for_log(number);
+        let lanes = Arc::clone(&first.lanes);
         let node = Node::new(config, endpoint, event_sink, (lanes, Box::new(siblings)));
         let begun = (Arc::new(node), NodeTask::default());
         nodes.insert(number, begun.clone());
@@ -329,7 +337,8 @@ impl Process {
             let begun = self.begin_node(&mut self.logs.nodes.lock(), *number, None);
             tokio::spawn(run(Weak::clone(process), begun, false));
         }
-        let (mut lists, mut silent) = (vec![self.logs.list()], Vec::new());
+        let mut lists = vec![self.logs.list()];
+        let mut silent = Vec::new();
         for number in numbers {
             let node = self.node_of(number);
             let is_opening = match node.log() {
@@ -362,7 +371,8 @@ impl Process {
 
     /// Copies the list into a log that this node leads, and sets the limits of the log.
     async fn keep(&self, log: &Arc<Log>) {
-        let (list, number) = (self.logs.list(), log.site.endpoint.log());
+        let list = self.logs.list();
+        let number = log.site.endpoint.log();
         let Some(entry) = list.logs.iter().find(|entry| entry.number == number) else { return };
         // A node that was away, or still copies log 1, may have an old list.
         let first = self.node.status();

@@ -326,7 +326,8 @@ impl Client {
         if let Some(held) = self.try_request_budget(length) {
             return held;
         }
-        let (bytes, mut frames) = (length + PENDING_APPEND_BYTES, Vec::new());
+        let bytes = length + PENDING_APPEND_BYTES;
+        let mut frames = Vec::new();
         let own = Some(&self.requests).filter(|_| bytes <= OWN_BYTES);
         let shared = self.shared().filter(|_| own.is_none()).map(|shared| &shared.frames);
         for share in own.into_iter().chain(shared) {
@@ -380,7 +381,9 @@ impl Client {
         doing: impl Future<Output = Result<T, TransportError>>,
     ) -> Result<T, TransportError> {
         let came = || if holds == Holds::Frame { self.connection.received_pieces() } else { 0 };
-        let (mut doing, mut checks, mut before) = (pin!(doing), 0, came());
+        let mut doing = pin!(doing);
+        let mut checks = 0;
+        let mut before = came();
         while checks < IDLE_CHECKS_MAX {
             if let Ok(done) = timeout(IDLE_CHECK_INTERVAL, &mut doing).await {
                 return done;

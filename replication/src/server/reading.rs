@@ -94,7 +94,8 @@ pub(super) async fn read(
     let may_lag = follows && visibility != Visibility::Durable;
     let min_lsn = wanted.min_lsn.max(from.filter(|_| may_lag));
     let own = log.storage.replica().log();
-    let (mut next, mut left) = (from, wanted.count.unwrap_or(u64::MAX));
+    let mut next = from;
+    let mut left = wanted.count.unwrap_or(u64::MAX);
     let last = to.unwrap_or(Lsn::MAX);
     let mut supply = Supply::new();
     loop {
@@ -157,7 +158,8 @@ pub(super) async fn read_stream(
     // A leader that lacks these records will never get them.
     let may_get = |lsn: &Lsn| log.led().is_none() || *lsn <= log.storage.replica().log().end_lsn();
     let min_lsn = wanted.min_lsn.filter(may_get);
-    let (mut supply, mut left) = (Supply::new(), wanted.count.unwrap_or(u64::MAX));
+    let mut supply = Supply::new();
+    let mut left = wanted.count.unwrap_or(u64::MAX);
     // Once everything below this LSN is committed, the stream is closed for good.
     let mut ended_lsn = None;
     let mut open = None;
@@ -311,7 +313,8 @@ async fn read_some(
     space: &ResponseBudget,
 ) -> Result<(Cursor, Answer, Reached), Stopped> {
     let records_max = usize::try_from(count_max).unwrap_or(usize::MAX).min(ANSWER_RECORDS);
-    let (answer_bytes, bytes_max) = (space.answer_bytes, 2 * space.answer_bytes);
+    let answer_bytes = space.answer_bytes;
+    let bytes_max = 2 * space.answer_bytes;
     let read_budget = client.read_budget().await;
     let take = move |answer: &mut Answer, _, record: RecordRef<'_>| {
         // Held until the read ends, even if the client disconnects.

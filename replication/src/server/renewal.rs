@@ -24,7 +24,8 @@ pub(super) fn spawn(site: &Arc<Site>) {
     let site = Arc::clone(site);
     tokio::spawn(async move {
         let mut ending = site.ending.subscribe();
-        let (mut told, mut warnings) = (String::new(), Warnings::default());
+        let mut told = String::new();
+        let mut warnings = Warnings::default();
         loop {
             let reason = match site.endpoint.renew(folder.clone()).await {
                 Ok(true) => {
@@ -81,12 +82,14 @@ mod tests {
     fn warnings_come_once_a_day() {
         let certificate = |name: &str, ends_ms| {
             let mut status = CertificateStatus::default();
-            (status.certificate, status.ends_ms) = (name.to_owned(), ends_ms);
+            status.certificate = name.to_owned();
+            status.ends_ms = ends_ms;
             status
         };
         let all =
             [certificate("own", 1), certificate("authority", u64::MAX), certificate("node-2", 1)];
-        let (mut warnings, start) = (Warnings::default(), Instant::now());
+        let mut warnings = Warnings::default();
+        let start = Instant::now();
         let told = |warnings: &mut Warnings, hours: u64| {
             warnings.due(&all, start + Duration::from_secs(hours * 3600)).len()
         };

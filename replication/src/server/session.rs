@@ -56,7 +56,8 @@ pub(super) async fn accept(process: Arc<Process>) {
 
 /// Serves a client until its connection or the server ends.
 async fn serve(process: Arc<Process>, connection: ClientConnection) {
-    let (site, address) = (&process.node.site, connection.remote_addr().to_string());
+    let site = &process.node.site;
+    let address = connection.remote_addr().to_string();
     let tell = |kind| site.event_sink.emit(Event::new(kind).text("address", address.clone()));
     let Some(client) = process.memory.admit(connection.clone(), &site.event_sink) else {
         tell(EventKind::ClientRefused);
@@ -73,7 +74,8 @@ async fn serve(process: Arc<Process>, connection: ClientConnection) {
 
 async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &ClientConnection) {
     let mut ending = process.node.site.ending.subscribe();
-    let (log, mut wait) = (connection.log(), LANE_WAIT);
+    let log = connection.log();
+    let mut wait = LANE_WAIT;
     loop {
         let lane = tokio::select! {
             // Open lanes still get their answers. The connection ends with the endpoint.
@@ -93,8 +95,9 @@ async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &
                 timeout(LANE_WAIT, answer_once(&mut sender, &Response::Failed(busy()))).await;
             continue;
         };
-        let (process, client, connection) =
-            (process.of_log(log), Arc::clone(client), connection.clone());
+        let process = process.of_log(log);
+        let client = Arc::clone(client);
+        let connection = connection.clone();
         tokio::spawn(async move {
             let _memory = memory;
             let Ok(_lane) = process.node.site.lanes.acquire().await else { return };
@@ -259,7 +262,8 @@ fn changed(done: Result<LogChange, Failure>) -> Response {
 /// Tells a follower how far this leader has committed, at once after each commit. The follower has
 /// readers that wait.
 async fn tell_commits(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
-    let (mut ending, mut last) = (log.site.ending.subscribe(), None);
+    let mut ending = log.site.ending.subscribe();
+    let mut last = None;
     let mut progress = log.handle.ack_progress();
     loop {
         let led = progress.borrow_and_update().led;
@@ -280,7 +284,8 @@ async fn tell_commits(log: &Log, sender: &mut LaneSender) -> Result<(), Transpor
 /// Sends the leader to a client, now and after each change, until the client disconnects or this
 /// node shuts down.
 async fn watch_leader(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
-    let (mut ending, mut leaders) = (log.site.ending.subscribe(), log.handle.leaders());
+    let mut ending = log.site.ending.subscribe();
+    let mut leaders = log.handle.leaders();
     loop {
         let led = *leaders.borrow_and_update();
         let address = led.and_then(|(_, node)| log.site.address_of(node));

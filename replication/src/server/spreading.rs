@@ -34,7 +34,8 @@ impl Node {
     /// Hands the log over if another node should lead it.
     pub(super) fn spread(&self, spreading: &mut Spreading) {
         let (Some(log), site) = (self.log(), &self.site) else { return };
-        let (own, led) = ((site.endpoint.log(), site.config.node), (log.led(), log.is_promoted()));
+        let own = (site.endpoint.log(), site.config.node);
+        let led = (log.led(), log.is_promoted());
         log.storage.share();
         let now = (Instant::now(), site.config.spreads_after);
         let next = spreading.next_leader(own, led, &log.handle.status(), now);
@@ -66,7 +67,8 @@ impl Spreading {
                 if is_promoted { WAIT_MAX } else { (2 * self.wait).clamp(wait_min, WAIT_MAX) };
         }
         if !is_back && !is_promoted {
-            (self.handed_to, self.wait) = (None, wait_min);
+            self.handed_to = None;
+            self.wait = wait_min;
         }
         led?;
         let first = usize::try_from(log - 1).unwrap_or(0) % seen.members.len().max(1);
@@ -109,7 +111,8 @@ mod tests {
             seen.connected = if is_there { vec![node(1), node(2)] } else { vec![node(1)] };
             seen
         };
-        let (mut spreading, start) = (Spreading::default(), Instant::now());
+        let mut spreading = Spreading::default();
+        let start = Instant::now();
         let mut next = |second, epoch: u64, is_promoted, is_there| {
             let led = Some(Epoch::new(epoch)).filter(|_| epoch > 0);
             let now = (start + Duration::from_secs(second), Duration::from_secs(60));
@@ -136,7 +139,8 @@ mod tests {
     fn configs(folder: &Path) -> Vec<ServerConfig> {
         make_development_certificates(&folder.join("tls"), 3).unwrap();
         let process = std::process::id();
-        let (high, low) = ((process >> 8) % 250 + 1, process % 256);
+        let high = (process >> 8) % 250 + 1;
+        let low = process % 256;
         let address = |number: u64| format!("127.{high}.{low}.{number}:7399");
         let config = |number: u64| {
             let mut config = ServerConfig::new(folder.join(number.to_string()));
@@ -178,8 +182,8 @@ mod tests {
             servers.push(Server::start(config.clone()).await.unwrap());
         }
         let mut config = ClientConfig::new(configs.iter().map(|config| config.listen));
-        (config.tls_folder, config.deadline) =
-            (Some(folder.path().join("tls/client")), Duration::from_secs(60));
+        config.tls_folder = Some(folder.path().join("tls/client"));
+        config.deadline = Duration::from_secs(60);
         let client = Client::connect(config).await.unwrap();
         let wish =
             NewLogs { folder: "a/".to_owned(), count: 2, confirm: Some(2), ..Default::default() };

@@ -121,7 +121,8 @@ impl Network {
         random: &mut Random,
     ) -> Vec<(u64, u64)> {
         let Weather { delay_ms_min, delay_ms_max, loss_per_mille } = self.weather;
-        let (is_cut, is_mute) = (self.is_cut(from, to), self.mute.contains(&(from, to)));
+        let is_cut = self.is_cut(from, to);
+        let is_mute = self.mute.contains(&(from, to));
         let Some(half) = self.halves.get_mut(&(from, to)) else { return Vec::new() };
         let mut arrives = || now_ms + delay_ms_min + random.below(delay_ms_max - delay_ms_min + 1);
         if is_datagram(message) {

@@ -429,7 +429,8 @@ impl World {
             .notes()
             .ok_or_else(|| Broken(format!("node {id} has an invalid cluster state")))?;
         let identity = storage.identity();
-        let (incarnation, nonce) = (identity.incarnation, identity.nonce);
+        let incarnation = identity.incarnation;
+        let nonce = identity.nonce;
         let settings = Settings {
             node: id,
             leader: LeaderId { node: id.get(), incarnation, nonce },

@@ -54,7 +54,8 @@ impl Authority {
     /// # Errors
     /// The system has no random numbers.
     pub fn new() -> Result<Authority, TransportError> {
-        let (params, key) = (Authority::params()?, KeyPair::generate().map_err(making)?);
+        let params = Authority::params()?;
+        let key = KeyPair::generate().map_err(making)?;
         let certificate = params.self_signed(&key).map_err(making)?.pem();
         Ok(Authority { issuer: Issuer::new(params, key), certificate })
     }
@@ -65,7 +66,8 @@ impl Authority {
             let file = folder.join(name);
             fs::read_to_string(&file).map_err(|error| wrong(&file, error))
         };
-        let (certificate, key) = (read(CA_FILE)?, read(KEY_FILE)?);
+        let certificate = read(CA_FILE)?;
+        let key = read(KEY_FILE)?;
         let key = KeyPair::from_pem(&key).map_err(making)?;
         Ok(Authority { issuer: Issuer::new(Authority::params()?, key), certificate })
     }

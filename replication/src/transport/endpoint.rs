@@ -463,8 +463,10 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
             let _checked = incoming.retry();
             continue;
         }
-        let (is_throw_away, own) = (endpoint.is_throw_away, endpoint.own.get().copied());
-        let (permits, accepted) = ((permit, endpoint.clients.clone()), accepted.clone());
+        let is_throw_away = endpoint.is_throw_away;
+        let own = endpoint.own.get().copied();
+        let permits = (permit, endpoint.clients.clone());
+        let accepted = accepted.clone();
         tokio::spawn(async move {
             let answer = async {
                 let connection = incoming.await.map_err(TransportError::of_connection)?;

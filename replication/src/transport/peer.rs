@@ -311,7 +311,8 @@ mod tests {
     use super::*;
 
     fn pieces(bytes: Vec<u8>) -> Message {
-        let (lsn, epoch) = (Lsn::new(3), Epoch::new(4));
+        let lsn = Lsn::new(3);
+        let epoch = Epoch::new(4);
         let end = LogPosition { segment: 1, offset: 2, lsn, epoch, link: 5 };
         Message::Batches { stream: 8, after: (1, 2), end, commit_lsn: Lsn::new(9), bytes }
     }

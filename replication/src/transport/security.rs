@@ -120,9 +120,11 @@ impl Security {
     /// # Errors
     /// A file is missing or damaged, or the key does not belong to the certificate.
     pub fn from_folder(folder: &Path) -> Result<Security, TransportError> {
-        let (ca, certificate) = (folder.join(CA_FILE), folder.join(CERTIFICATE_FILE));
+        let ca = folder.join(CA_FILE);
+        let certificate = folder.join(CERTIFICATE_FILE);
         let key_file = folder.join(KEY_FILE);
-        let (mut roots, mut authority) = (RootCertStore::empty(), None);
+        let mut roots = RootCertStore::empty();
+        let mut authority = None;
         for root in read_chain(&ca)? {
             let next = CertificateStatus::of("authority", &root);
             authority = authority.into_iter().chain(next).max_by_key(|last| last.ends_ms);
@@ -253,7 +255,8 @@ impl Security {
         let mut config = if self.is_throw_away() {
             builder.with_no_client_auth()
         } else {
-            let (chain, key) = (self.chain.clone(), self.key.clone_key());
+            let chain = self.chain.clone();
+            let key = self.key.clone_key();
             builder.with_client_auth_cert(chain, key).map_err(making)?
         };
         config.alpn_protocols = vec![protocol.to_vec()];
@@ -395,7 +398,8 @@ mod tests {
     fn a_key_of_another_certificate_is_noticed() {
         let out = tempfile::tempdir().unwrap();
         make_development_certificates(out.path(), 2).unwrap();
-        let (one, two) = (out.path().join("node-1"), out.path().join("node-2"));
+        let one = out.path().join("node-1");
+        let two = out.path().join("node-2");
         std::fs::copy(two.join(KEY_FILE), one.join(KEY_FILE)).unwrap();
         let loaded = Security::from_folder(&one);
         assert!(matches!(loaded, Err(TransportError::Certificate { .. })), "{loaded:?}");

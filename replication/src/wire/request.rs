@@ -291,7 +291,8 @@ struct Place;
 layout! {
     impl Layout<StreamPlace> for Place as (u64, u64, Lsn, u64) {
         |place| {
-            let (sequences, request) = (&place.sequences, place.request.unwrap_or(u64::MAX));
+            let sequences = &place.sequences;
+            let request = place.request.unwrap_or(u64::MAX);
             (sequences.start, sequences.end, place.last_lsn, request)
         },
         |(start, end, last_lsn, request)| {

@@ -108,7 +108,8 @@ impl ClaimOptions {
     /// Records of any stream whose name begins with `prefix`.
     #[must_use]
     pub fn of_folder(consumer: &str, prefix: &str) -> ClaimOptions {
-        let (consumer, prefix) = (consumer.to_owned(), prefix.to_owned());
+        let consumer = consumer.to_owned();
+        let prefix = prefix.to_owned();
         ClaimOptions { consumer, prefix, limit: 1000, seconds: 30, ..ClaimOptions::default() }
     }
 
@@ -325,7 +326,9 @@ mod tests {
         all.extend(uses.map(|kind| StreamRequest::Look { stream: stream(), kind }));
         let starts = [StreamStart::Oldest, StreamStart::TimeMs(8), StreamStart::End];
         all.extend(starts.map(|from| StreamRequest::Read(read(from))));
-        let (folder, seconds, bytes) = ("debug/".to_owned(), Some(1), Some(2));
+        let folder = "debug/".to_owned();
+        let seconds = Some(1);
+        let bytes = Some(2);
         let new = NewLogs {
             folder,
             count: 3,
@@ -336,7 +339,8 @@ mod tests {
         };
         all.push(StreamRequest::AddLogs(new.clone()));
         all.push(StreamRequest::AddLogs(NewLogs { lost: Some(2), ..new }));
-        let (retain_seconds, retain_bytes) = (seconds, bytes);
+        let retain_seconds = seconds;
+        let retain_bytes = bytes;
         all.push(StreamRequest::SetLog(LogLimits {
             log: 2,
             retain_seconds,
@@ -374,7 +378,8 @@ mod tests {
     fn errors() -> Vec<StreamError> {
         use StreamError as E;
         let text = |text: &str| text.to_owned();
-        let (name, content_type) = (text("a"), text("text/plain"));
+        let name = text("a");
+        let content_type = text("text/plain");
         vec![
             E::Name(text("")),
             E::Unknown(name.clone()),

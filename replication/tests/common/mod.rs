@@ -42,7 +42,8 @@ pub(crate) fn cluster(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
     // These addresses are unique to this process and test, so no client gets one while a node is
     // stopped.
     let process = std::process::id();
-    let (high, low) = ((process >> 8) % 250 + 1, process % 256);
+    let high = (process >> 8) % 250 + 1;
+    let low = process % 256;
     let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
     let address = |node| format!("127.{high}.{low}.{node}:{port}").parse().unwrap();
     let addresses: Vec<SocketAddr> = (1..=nodes).map(address).collect();
@@ -149,7 +150,10 @@ pub(crate) fn append(ack: Ack, text: &str) -> Request {
 }
 
 pub(crate) fn read(visibility: Visibility) -> Request {
-    let (from, to, count, min_lsn) = (None, None, None, None);
+    let from = None;
+    let to = None;
+    let count = None;
+    let min_lsn = None;
     Request::Read { from, to, count, min_lsn, visibility, follows: false }
 }
 

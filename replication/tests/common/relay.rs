@@ -22,7 +22,8 @@ impl Weather {
         if random(0..1000) < self.lost_per_mille {
             return;
         }
-        let (socket, packet) = (Arc::clone(socket), packet.to_vec());
+        let socket = Arc::clone(socket);
+        let packet = packet.to_vec();
         let delay = Duration::from_millis(random(self.delay_ms.clone()));
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
@@ -39,12 +40,16 @@ fn random(range: Range<u64>) -> u64 {
 /// Relays packets to this address, and the answers back. Returns the address of the relay.
 pub(crate) async fn relay(to: SocketAddr, weather: Weather) -> SocketAddr {
     let any = "127.0.0.1:0";
-    let (front, back) = (UdpSocket::bind(any).await.unwrap(), UdpSocket::bind(any).await.unwrap());
-    let (front, back) = (Arc::new(front), Arc::new(back));
+    let front = UdpSocket::bind(any).await.unwrap();
+    let back = UdpSocket::bind(any).await.unwrap();
+    let front = Arc::new(front);
+    let back = Arc::new(back);
     let own = front.local_addr().unwrap();
     // A relay has one client.
     let client = Arc::new(Mutex::new(None));
-    let (there, asked, same) = (Arc::clone(&back), Arc::clone(&client), weather.clone());
+    let there = Arc::clone(&back);
+    let asked = Arc::clone(&client);
+    let same = weather.clone();
     let listening = Arc::clone(&front);
     tokio::spawn(async move {
         let mut packet = vec![0; 1 << 16];

@@ -67,7 +67,8 @@ struct Idle([Cluster; 2]);
 impl Experiment for Idle {
     fn measure(&mut self, case: usize, duration: Duration) -> Result<Vec<f64>> {
         let processes = self.0[case].processes();
-        let (before, started) = (cpu::seconds_of(&processes)?, Instant::now());
+        let before = cpu::seconds_of(&processes)?;
+        let started = Instant::now();
         thread::sleep(duration);
         let used = cpu::seconds_of(&processes)? - before;
         let cores = used / started.elapsed().as_secs_f64();
@@ -111,7 +112,8 @@ impl Experiment for NewStreams {
         let rate = Builder::new_current_thread().enable_all().build()?.block_on(async {
             let client = Client::connect(config).await?;
             begin_streams(&client, folder, &self.begun, WARM_UP).await?;
-            let (before, started) = (self.begun.load(Ordering::Relaxed), Instant::now());
+            let before = self.begun.load(Ordering::Relaxed);
+            let started = Instant::now();
             begin_streams(&client, folder, &self.begun, duration).await?;
             let begun = self.begun.load(Ordering::Relaxed) - before;
             client.close().await;
@@ -128,9 +130,11 @@ async fn begin_streams(
     begun: &Arc<AtomicU64>,
     duration: Duration,
 ) -> Result<()> {
-    let (mut calls, ends) = (JoinSet::new(), Instant::now() + duration);
+    let mut calls = JoinSet::new();
+    let ends = Instant::now() + duration;
     for _ in 0..CALLS {
-        let (client, begun) = (client.clone(), Arc::clone(begun));
+        let client = client.clone();
+        let begun = Arc::clone(begun);
         calls.spawn(async move {
             while Instant::now() < ends {
                 let name = format!("{folder}{}", begun.fetch_add(1, Ordering::Relaxed));
@@ -184,7 +188,8 @@ struct Retention(Cluster);
 
 impl Experiment for Retention {
     fn measure(&mut self, _case: usize, duration: Duration) -> Result<Vec<f64>> {
-        let (cluster, started) = (&self.0, Instant::now());
+        let cluster = &self.0;
+        let started = Instant::now();
         let (ended, loading) = channel();
         let mut largest = [0, 0];
         thread::scope(|scope| -> Result<()> {

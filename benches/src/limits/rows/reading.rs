@@ -43,7 +43,8 @@ impl Reading {
         let cluster = setup.cluster(CONFIG)?;
         fill(&cluster, LOG_BYTES.into())?;
         thread::sleep(PARITY_TIME);
-        let (tls, address) = (cluster.client_tls(), cluster.addresses().join(","));
+        let tls = cluster.client_tls();
+        let address = cluster.addresses().join(",");
         let (reader, _) = setup.helper(["reader".as_ref(), tls.as_os_str(), address.as_ref()])?;
         let (server, client) = setup.bare_quic()?;
         Ok(Self { _cluster: cluster, reader, _server: server, client })

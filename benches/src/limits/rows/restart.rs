@@ -83,7 +83,8 @@ impl Experiment for Restart {
 fn append_one(node: &Cluster) -> Result<()> {
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         let mut config = client_config(node);
-        (config.backoff_min, config.backoff_max) = (POLL_INTERVAL, POLL_INTERVAL);
+        config.backoff_min = POLL_INTERVAL;
+        config.backoff_max = POLL_INTERVAL;
         let client = Client::connect(config).await?;
         client.append(&[record_of(RECORD_BYTES)], AppendOptions::default()).await?;
         Ok(())

@@ -79,7 +79,8 @@ impl Experiment for Stopped {
         let (meanwhile, memory) = peak_memory(cluster, "meanwhile", || self.load_and_stop())?;
         let (elapsed, memory_after) = peak_memory(cluster, "catching up", || {
             cluster.signal_node(FOLLOWER, Signal::CONT)?;
-            let (started, durable_lsn) = (Instant::now(), cluster.durable_lsn()?);
+            let started = Instant::now();
+            let durable_lsn = cluster.durable_lsn()?;
             let (_, until) = wait_for_follower(cluster, FOLLOWER, CATCH_UP_MAX, |follower| {
                 follower.durable_lsn >= durable_lsn
             })?;
@@ -121,7 +122,8 @@ fn peak_memory<T>(
     let leader = cluster.process_of(1)?;
     let has_ended = AtomicBool::new(false);
     let sample = || {
-        let (mut peak_bytes, mut printed) = (0, None::<Instant>);
+        let mut peak_bytes = 0;
+        let mut printed = None::<Instant>;
         while !has_ended.load(Ordering::Relaxed) {
             let bytes = resident_bytes_of(leader)?;
             peak_bytes = bytes.max(peak_bytes);

@@ -93,7 +93,8 @@ impl Tally {
 
     /// The result of the command. `ended`: that of everything but the appends.
     pub(super) fn result(self, ended: Result<(), Failure>) -> Result<(), Failure> {
-        let (acknowledged, lower) = (self.acknowledged, self.lower);
+        let acknowledged = self.acknowledged;
+        let lower = self.lower;
         let Some(mut failure) = self.failure.or(ended.err()) else {
             if lower == 0 {
                 return Ok(());
@@ -157,7 +158,8 @@ impl Publisher {
     /// Marks these LSNs as acknowledged.
     pub(super) fn publish(&self, lsns: &LsnRange) {
         let mut state = self.state.lock();
-        let (start, end) = (lsns.start.get(), lsns.end.get());
+        let start = lsns.start.get();
+        let end = lsns.end.get();
         // With `--ack buffered`, a full disk may refuse published records, and their LSNs are
         // assigned again. The command is about to fail then. Do not print these LSNs twice.
         if start < state.end || start == end {
@@ -326,7 +328,8 @@ impl Producer {
                 "{trimmed} of these lines were trimmed from the log: their LSNs are not printed"
             ));
         }
-        (self.publisher, self.stored_lsns) = (Some(Arc::clone(publisher)), lsns);
+        self.publisher = Some(Arc::clone(publisher));
+        self.stored_lsns = lsns;
         Ok(())
     }
 
@@ -373,7 +376,8 @@ impl Producer {
     /// Fails if the input had fewer lines than the log holds under its name (N1). Call it at the
     /// end of the input.
     pub(super) fn check_end(&self) -> Result<(), Failure> {
-        let (lines, stored) = (self.next_line, self.stored_lines);
+        let lines = self.next_line;
+        let stored = self.stored_lines;
         if lines >= stored {
             return Ok(());
         }

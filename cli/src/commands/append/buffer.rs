@@ -482,7 +482,8 @@ mod tests {
     #[test]
     fn a_full_buffer_does_not_outlast_the_servers() {
         let scratch = tempfile::tempdir().unwrap();
-        let (input, buffer) = (scratch.path().join("input"), scratch.path().join("buffer"));
+        let input = scratch.path().join("input");
+        let buffer = scratch.path().join("buffer");
         std::fs::write(&input, "one\ntwo\n").unwrap();
         // A server that does not answer.
         let silent = UdpSocket::bind("127.0.0.1:0").unwrap();

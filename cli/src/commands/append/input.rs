@@ -133,7 +133,8 @@ impl Input {
             file_bytes.is_some() && !(args.print_lsn && io::stdout().is_terminal());
         let progress = Progress::new(true, shows_progress);
         let rejected = Arc::new(Mutex::new(Rejected::open(args.rejected.as_deref())?));
-        let (file, has_ended) = (Arc::new(file), Arc::default());
+        let file = Arc::new(file);
+        let has_ended = Arc::default();
         let reader = Box::new(Arc::clone(&file));
         let source = Source { file, name, is_pipe, has_ended, file_bytes, progress, rejected };
         Ok(Input::new(source, reader))
@@ -225,7 +226,8 @@ impl Input {
 
     /// Skips the lines that are no JSON. `first`: the number of lines before these.
     fn skip_others(&mut self, first: u64, lines: &mut Vec<&[u8]>) {
-        let (mut number, mut rejected) = (first, self.source.rejected.lock());
+        let mut number = first;
+        let mut rejected = self.source.rejected.lock();
         lines.retain_mut(|line| {
             number += 1;
             // Each of several joined files can begin with a mark.
@@ -243,7 +245,8 @@ impl Input {
     /// Skips the next line, which is too long.
     fn skip_line(&mut self, lines: &mut Lines) -> Result<(), Failure> {
         self.lines += 1;
-        let (number, bytes_max) = (self.lines, lines.line_bytes_max);
+        let number = self.lines;
+        let bytes_max = lines.line_bytes_max;
         let why = format!("it is over the limit of {bytes_max} bytes");
         if self.producer.is_some() {
             return Err(format!("{}: line {number}: {why}", self.source.name).into());

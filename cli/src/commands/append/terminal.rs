@@ -73,7 +73,8 @@ impl fmt::Display for State {
         let records = self.records;
         write!(f, "{records} record{} stored", if records == 1 { "" } else { "s" })?;
         let Some(lsns) = self.lsns.as_ref().filter(|_| records > 0) else { return Ok(()) };
-        let (first, distance) = (lsns.start, lsns.end.since(lsns.start));
+        let first = lsns.start;
+        let distance = lsns.end.since(lsns.start);
         match distance {
             1 => write!(f, ", LSN {first}"),
             _ if distance == records => write!(f, ", LSN {first} to {}", first.plus(distance - 1)),

@@ -33,7 +33,9 @@ impl<'a> From<RecordRef<'a>> for Shown<'a> {
 
 impl<'a> From<&'a cairnlog_replication::Record> for Shown<'a> {
     fn from(record: &'a cairnlog_replication::Record) -> Shown<'a> {
-        let (lsn, epoch, time_ms) = (record.lsn, record.epoch, record.time_ms);
+        let lsn = record.lsn;
+        let epoch = record.epoch;
+        let time_ms = record.time_ms;
         Shown { sequence: None, stream: None, lsn, epoch, time_ms, data: &record.data }
     }
 }
@@ -80,7 +82,9 @@ fn write_raw(output: &mut impl Write, record: &Shown<'_>) -> io::Result<()> {
 }
 
 fn write_json(output: &mut impl Write, record: &Shown<'_>) -> io::Result<()> {
-    let (lsn, epoch, time_ms) = (record.lsn, record.epoch, record.time_ms);
+    let lsn = record.lsn;
+    let epoch = record.epoch;
+    let time_ms = record.time_ms;
     output.write_all(b"{")?;
     if let Some(sequence) = record.sequence {
         write!(output, r#""sequence":{sequence},"#)?;

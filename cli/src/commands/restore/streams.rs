@@ -54,7 +54,8 @@ pub(super) fn copy(
     let readers = exact.map_or(&readers[..], |exact| &readers[exact..=exact]);
     let (streams, records) = connecting::run(async {
         let client = connecting::connect(cluster).await?;
-        let (mut streams, mut records) = (0_u64, 0_u64);
+        let mut streams = 0_u64;
+        let mut records = 0_u64;
         for reader in readers {
             let mut page = match exact {
                 Some(_) => vec![reader.info(name)?],

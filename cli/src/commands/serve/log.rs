@@ -93,11 +93,13 @@ impl EventLog {
 }
 
 fn keep(recent: &Recent, entry: &Entry) {
-    let (event, mut recent) = (&entry.event, recent.lock());
+    let event = &entry.event;
+    let mut recent = recent.lock();
     if recent.len() == RECENT_MAX {
         recent.pop_front();
     }
-    let (name, level) = (event.kind.name(), event.kind.level().name());
+    let name = event.kind.name();
+    let level = event.kind.level().name();
     let text = words_of(event);
     let text = text.strip_prefix(&format!("{name}: ")).unwrap_or(&text);
     recent
@@ -138,11 +140,15 @@ fn words_of(event: &Event) -> String {
     let name = event.kind.name();
     match event.kind {
         EventKind::Starting => {
-            let (version, node, directory) = (field("version"), field("node"), field("directory"));
+            let version = field("version");
+            let node = field("node");
+            let directory = field("directory");
             format!("{name}: cairnlog {version}, node {node}, log in {directory}")
         }
         EventKind::Serving => {
-            let (node, quic, http) = (field("node"), field("quic"), field("http"));
+            let node = field("node");
+            let quic = field("quic");
+            let http = field("http");
             format!("{name}: node {node}, QUIC {quic}, HTTP http://{http}")
         }
         EventKind::Warning | EventKind::Failed => {
@@ -158,12 +164,14 @@ fn words_of(event: &Event) -> String {
 }
 
 fn line_of(entry: &Entry, format: Format) -> String {
-    let (time, event) = (utc(entry.time_ms), &entry.event);
+    let time = utc(entry.time_ms);
+    let event = &entry.event;
     let level = event.kind.level().name();
     match format {
         Format::Text => format!("{time} {level} {}", words_of(event)),
         Format::Json => {
-            let (name, text) = (event.kind.name(), event.kind.text());
+            let name = event.kind.name();
+            let text = event.kind.text();
             let mut object = json!({"time": time, "level": level, "event": name, "text": text});
             for (name, value) in &event.fields {
                 object[*name] = match value {

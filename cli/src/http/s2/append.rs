@@ -104,7 +104,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Bounded<T> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut all: A) -> Result<Vec<T>, A::Error> {
-        let (mut list, mut records) = (Vec::new(), 0);
+        let mut list = Vec::new();
+        let mut records = 0;
         while let Some(item) = all.next_element()? {
             records += (self.records_in)(&item);
             list.push(item);

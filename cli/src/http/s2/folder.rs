@@ -44,8 +44,10 @@ fn place_of(text: &str) -> Result<FolderPlace, Refusal> {
 
 pub(super) async fn records(call: &Call<'_>, request: Request<Body>) -> Answer {
     super::check_several(&request, "GET")?;
-    let (headers, mut fields) = (request.headers(), Fields::of(request.uri()));
-    let (prefix, mut after) = (fields.text("prefix"), fields.text("after").unwrap_or_default());
+    let headers = request.headers();
+    let mut fields = Fields::of(request.uri());
+    let prefix = fields.text("prefix");
+    let mut after = fields.text("after").unwrap_or_default();
     let wait = fields.number("wait")?.unwrap_or(0);
     fields.end()?;
     let missing = "prefix: it is missing. An empty one stands for all streams";
@@ -95,7 +97,8 @@ impl Reader {
 
     /// A record as JSON.
     fn show(&self, (stream, record, _): &FolderRecord) -> Vec<u8> {
-        let (mut json, number) = (Vec::new(), (record.sequence, record.record.time_ms));
+        let mut json = Vec::new();
+        let number = (record.sequence, record.record.time_ms);
         write_numbered(&mut json, number, record, self.is_base64);
         json.splice(..1, format!("{{\"stream\":{},", json!(stream)).into_bytes());
         json

@@ -89,7 +89,8 @@ impl Query {
             fields.number("tail_offset")?.map(Start::Tail),
         ];
         let mut starts = starts.into_iter().flatten();
-        let (start, until_ms) = (starts.next().unwrap_or(Start::Tail(0)), fields.number("until")?);
+        let start = starts.next().unwrap_or(Start::Tail(0));
+        let until_ms = fields.number("until")?;
         if starts.next().is_some() {
             return Err(Refusal::invalid("use one of seq_num, timestamp and tail_offset"));
         }
@@ -101,7 +102,8 @@ impl Query {
             )));
         }
         let clamp = fields.text("clamp").is_some_and(|value| value == "true");
-        let (count, bytes) = (fields.number("count")?, fields.number("bytes")?);
+        let count = fields.number("count")?;
+        let bytes = fields.number("bytes")?;
         let wait = fields.number("wait")?;
         fields.end()?;
         Ok(Query { start, clamp, count, bytes, until_ms, wait })
@@ -359,7 +361,8 @@ impl EventReader {
         if self.is_spent() {
             return Ok(self.end());
         }
-        let ((count, bytes), from) = (self.left(), self.records.next.sequence);
+        let (count, bytes) = self.left();
+        let from = self.records.next.sequence;
         self.records.limits.bytes = bytes;
         let ping = Instant::now() + PING.min(quiet_max(&self.records.info));
         let ends = self.wait.map(|wait| self.last + wait);
@@ -395,7 +398,8 @@ impl EventReader {
 
     /// The line with the id of an event. A client that has it continues with the record `next`.
     fn id_before(&self, next: u64) -> String {
-        let (last, (records, bytes)) = (next.saturating_sub(1), self.sent);
+        let last = next.saturating_sub(1);
+        let (records, bytes) = self.sent;
         format!("id: {last},{records},{bytes},{}\n", self.records.info.id.get())
     }
 

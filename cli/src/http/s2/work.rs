@@ -28,7 +28,8 @@ struct Wanted {
 }
 
 fn bounded(name: &str, value: u64, range: RangeInclusive<u64>) -> Result<u64, Refusal> {
-    let (least, most) = (range.start(), range.end());
+    let least = range.start();
+    let most = range.end();
     let refuse = || Refusal::invalid(format!("{name}: {value} is not from {least} to {most}"));
     range.contains(&value).then_some(value).ok_or_else(refuse)
 }
@@ -97,7 +98,8 @@ async fn show(call: &Call<'_>, claim: &Claim, is_base64: bool) -> Answer {
 
 /// The records of a claim as JSON.
 async fn read(call: &Call<'_>, claim: &Claim, is_base64: bool) -> Result<Vec<u8>, Refusal> {
-    let (info, to) = (call.streams.look(&claim.stream, StreamUse::Read).await?, claim.to);
+    let info = call.streams.look(&claim.stream, StreamUse::Read).await?;
+    let to = claim.to;
     let add = move |json: &mut Vec<u8>, (sequence, _, time_ms, record): (u64, _, u64, &[u8])| {
         json.extend_from_slice(if json.is_empty() { b"" } else { b"," });
         write_numbered(json, (sequence, time_ms), record, is_base64);

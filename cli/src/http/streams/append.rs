@@ -19,8 +19,10 @@ pub(super) async fn post(
     call.rights.check(Right::Append, &call.name)?;
     let (head, body) = request.into_parts();
     let headers = &head.headers;
-    let (producer, closes) = (request::producer(headers)?, request::closes(headers));
-    let (mark, ack) = (request::header(headers, "stream-seq")?, request::ack(headers)?);
+    let producer = request::producer(headers)?;
+    let closes = request::closes(headers);
+    let mark = request::header(headers, "stream-seq")?;
+    let ack = request::ack(headers)?;
     let content_type = request::header(headers, "content-type")?;
     let body = body::gather(call.bodies, headers, body).await?;
     let mut append = StreamAppend::to(&call.name);

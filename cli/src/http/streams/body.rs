@@ -61,8 +61,10 @@ pub(in crate::http) async fn gather(
     }
     let mut body = decompressed(headers, body)?;
     let expected = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
-    let (mut held, mut room) = (Held::default(), SHORT_BYTES);
-    let (mut first, mut all) = (None, BytesMut::new());
+    let mut held = Held::default();
+    let mut room = SHORT_BYTES;
+    let mut first = None;
+    let mut all = BytesMut::new();
     let mut deadline = None;
     while !body.is_end_stream() {
         // Most bodies come with their head, and need no timer.

@@ -41,8 +41,8 @@ pub(super) async fn put(
 ) -> Result<Response<Body>, Refusal> {
     call.rights.check(Right::Manage, &call.name)?;
     let (head, body) = request.into_parts();
-    let (mut settings, closes) =
-        (request::settings(&head.headers)?, request::closes(&head.headers));
+    let mut settings = request::settings(&head.headers)?;
+    let closes = request::closes(&head.headers);
     let ack = request::ack(&head.headers)?;
     let fork = fork(call, &head).await?;
     match &fork {
@@ -205,7 +205,8 @@ async fn advance(
     let read =
         call.streams.read(source, start, state, |(next, left, copied), (sequence, .., bytes)| {
             if let Some(rest) = left.checked_sub(bytes.len() as u64) {
-                (*next, *left) = (sequence + 1, rest);
+                *next = sequence + 1;
+                *left = rest;
                 return until(rest == 0);
             }
             copied.extend(bytes.iter().take(usize::try_from(*left).unwrap_or(usize::MAX)));

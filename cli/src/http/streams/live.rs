@@ -207,7 +207,8 @@ struct EventReader {
 impl EventReader {
     /// The next records as an event. `None` if none came.
     async fn next_text(&mut self) -> Result<Option<Arc<Piece>>, Refusal> {
-        let (encoding, quiet) = (self.encoding, (Instant::now() + self.quiet_max).min(self.ends));
+        let encoding = self.encoding;
+        let quiet = (Instant::now() + self.quiet_max).min(self.ends);
         let name = ["JSON", "text", "first text", "base64"][encoding as usize];
         let wanted = ("", u64::MAX, EVENT_BYTES);
         let write = move |piece: &mut Piece| write_event(piece, encoding);

@@ -42,8 +42,8 @@ pub(super) async fn head(call: &Call<'_>) -> Result<Response<Body>, Refusal> {
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, value(type_of(&info.settings)));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    let (start, end) =
-        (start_of(call.streams, &info, None).await?, Offset::end_of(call.streams, &info));
+    let start = start_of(call.streams, &info, None).await?;
+    let end = Offset::end_of(call.streams, &info);
     headers.insert(ETAG, value(condition::tag(&info, start, end, info.is_closed)));
     if let Some(seconds) = info.settings.expire_idle_seconds {
         headers.insert("stream-ttl", value(seconds));
@@ -189,7 +189,8 @@ async fn end_of_answer(
     info: &StreamInfo,
     start: u64,
 ) -> Result<Offset, Refusal> {
-    let (end, count) = (Offset::end_of(streams, info), info.sequences.end - info.sequences.start);
+    let end = Offset::end_of(streams, info);
+    let count = info.sequences.end - info.sequences.start;
     let record_bytes = (info.bytes / count.max(1)).max(1);
     let sequence = start.saturating_add((ANSWER_BYTES / record_bytes).max(1));
     if sequence >= end.sequence {

@@ -110,7 +110,9 @@ impl RecordReader {
     ) -> RecordReader {
         let form = if info.settings.is_json() { Form::Json } else { Form::Plain };
         let is_behind = next.sequence < info.sequences.end && info.bytes > SHORT_BYTES as u64;
-        let (streams, info, memory) = (streams.clone(), info.clone(), memory.clone());
+        let streams = streams.clone();
+        let info = info.clone();
+        let memory = memory.clone();
         RecordReader {
             streams,
             info,
@@ -130,7 +132,8 @@ impl RecordReader {
 
     /// Length of the records before the number `end` as one answer.
     pub(super) async fn length(&self, end: u64) -> Result<usize, Refusal> {
-        let (first, mut length) = (self.next.sequence, 0);
+        let first = self.next.sequence;
+        let mut length = 0;
         let mut place = (first, None);
         while place.0 < end {
             let from = place.0;
@@ -142,7 +145,8 @@ impl RecordReader {
             if part.next_sequence == from {
                 return Err(missing());
             }
-            (place, length) = ((part.next_sequence, open), length + bytes);
+            place = (part.next_sequence, open);
+            length = length + bytes;
         }
         // An array has a comma between two records, and brackets.
         let marks = if self.form == Form::Json { end - first + 1 } else { 0 };
@@ -164,7 +168,8 @@ impl RecordReader {
             let piece = Piece { bytes: front.as_bytes().to_vec(), held, ..Piece::default() };
             let joining = Joining { piece, next: self.next, sent: self.sent, left_out: 0 };
             let lineage = self.streams.lineage(self.info.log);
-            let (form, limits) = (self.form, self.limits);
+            let form = self.form;
+            let limits = self.limits;
             let place = (self.next.sequence, self.open.take());
             let read = self.streams.read_on(&self.info, place, joining, move |joining, record| {
                 let (sequence, last_lsn, time_ms, content) = record;
@@ -198,13 +203,15 @@ impl RecordReader {
                         write_numbered(&mut piece.bytes, (sequence, time_ms), content, is_base64);
                     }
                 }
-                (piece.counted, piece.last_ms) = (counted, time_ms);
+                piece.counted = counted;
+                piece.last_ms = time_ms;
                 *sent = 0;
                 *next = Offset::new(lineage, sequence + 1, last_lsn);
                 until(piece.bytes.len() >= bytes || next.sequence >= end)
             });
             let (Joining { mut piece, next, sent, left_out }, part, open) = read.await?;
-            (self.next, self.sent) = (next, sent);
+            self.next = next;
+            self.sent = sent;
             if left_out == 0 {
                 // The rest of a record is read again.
                 self.open = open.filter(|_| sent == 0 && !piece.is_limited);
@@ -222,8 +229,10 @@ impl RecordReader {
                     piece.too_long = Some(left_out);
                 }
             }
-            (piece.next, piece.end) = (next, part);
-            (self.is_behind, self.has_all) = (!part.is_at_end, self.has_all || part.is_at_end);
+            piece.next = next;
+            piece.end = part;
+            self.is_behind = !part.is_at_end;
+            self.has_all = self.has_all || part.is_at_end;
             return Ok(piece);
         }
     }

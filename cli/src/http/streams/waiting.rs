@@ -51,7 +51,8 @@ impl RecordReader {
         let bytes = if self.is_behind { bytes } else { SHORT_BYTES };
         if self.has_all {
             let coming = {
-                let (info, at) = (&self.info, self.next.sequence);
+                let info = &self.info;
+                let at = self.next.sequence;
                 let key = (info.log, info.id, at, end, self.form, self.limits, name);
                 let shared = Arc::clone(&self.memory.shared);
                 let mut shared = shared.lock();
@@ -69,7 +70,9 @@ impl RecordReader {
             };
             let Ok(found) = timeout_at(until, coming).await else { return Ok(None) };
             if let Some(piece) = found {
-                (self.next, self.open, self.is_behind) = (piece.next, None, !piece.end.is_at_end);
+                self.next = piece.next;
+                self.open = None;
+                self.is_behind = !piece.end.is_at_end;
                 return Ok(Some(piece));
             }
         }
@@ -84,12 +87,16 @@ impl RecordReader {
         (front, end, bytes): (&'static str, u64, usize),
         write: impl Fn(&mut Piece) + Send + 'static,
     ) -> Shared<Coming> {
-        let (streams, info) = (&self.streams, &self.info);
+        let streams = &self.streams;
+        let info = &self.info;
         // The reader keeps it, so that the stream is watched without a gap.
         let watch = self.watch.get_or_insert_with(|| Arc::new(streams.watch(info)));
-        let (watch, mut task) = (Arc::clone(watch), JoinSet::new());
+        let watch = Arc::clone(watch);
+        let mut task = JoinSet::new();
         let mut reader = RecordReader::new(streams, info, &self.memory, self.next);
-        (reader.form, reader.limits, reader.open) = (self.form, self.limits, self.open.take());
+        reader.form = self.form;
+        reader.limits = self.limits;
+        reader.open = self.open.take();
         reader.limits.record_bytes.get_or_insert(SHARED_BYTES_MAX);
         task.spawn(async move {
             loop {

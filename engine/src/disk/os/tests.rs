@@ -69,7 +69,8 @@ fn pipes_are_refused_and_linked_files_not_recycled() {
 #[test]
 fn a_moved_directory_stays_the_same_log() {
     let scratch = Scratch::new("moved");
-    let (path, moved) = (scratch.0.join("log"), scratch.0.join("moved"));
+    let path = scratch.0.join("log");
+    let moved = scratch.0.join("moved");
     let disk = OsDisk::open(&path, true, BackendChoice::Blocking).unwrap();
     disk.create("file", 4096).unwrap();
     std::fs::rename(&path, &moved).unwrap();
@@ -90,12 +91,15 @@ fn a_moved_directory_stays_the_same_log() {
 #[test]
 fn a_directory_without_its_name_is_not_in_place() {
     let scratch = Scratch::new("place");
-    let (parent, link) = (scratch.0.join("parent"), scratch.0.join("link"));
-    let (path, other) = (parent.join("log"), scratch.0.join("other"));
+    let parent = scratch.0.join("parent");
+    let link = scratch.0.join("link");
+    let path = parent.join("log");
+    let other = scratch.0.join("other");
     std::fs::create_dir_all(&path).unwrap();
     std::os::unix::fs::symlink(&path, &link).unwrap();
     let open = |path: &Path| OsDisk::open(path, false, BackendChoice::Blocking).unwrap();
-    let (disk, linked) = (open(&path), open(&link));
+    let disk = open(&path);
+    let linked = open(&link);
     assert!(disk.is_in_place() && linked.is_in_place());
     std::fs::rename(&parent, &other).unwrap();
     assert!(!disk.is_in_place(), "a parent was renamed");
@@ -117,7 +121,8 @@ fn a_directory_without_its_name_is_not_in_place() {
 fn a_file_without_its_name_is_noticed() {
     let scratch = Scratch::new("nameless");
     let disk = OsDisk::open(&scratch.0, true, BackendChoice::Blocking).unwrap();
-    let (path, moved) = (scratch.0.join("file"), scratch.0.join("moved"));
+    let path = scratch.0.join("file");
+    let moved = scratch.0.join("moved");
     let file = disk.create("file", 4096).unwrap();
     assert!(disk.has_file("file", &*file));
     std::fs::rename(&path, &moved).unwrap();

@@ -58,7 +58,8 @@ impl SimDisk {
     }
 
     fn file(&self, state: &mut State, inode: Arc<Inode>, access: Access) -> Arc<dyn DiskFile> {
-        let (shared, generation) = (Arc::clone(&self.shared), self.generation());
+        let shared = Arc::clone(&self.shared);
+        let generation = self.generation();
         Arc::new(SimFile { shared, generation, inode, access, handle: state.number() })
     }
 

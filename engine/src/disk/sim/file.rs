@@ -352,7 +352,8 @@ impl SimQueue {
 
     /// Waits for the waker, the timeout or a power cut.
     fn idle(&self, state: &mut MutexGuard<'_, State>, timeout: Option<Duration>) {
-        let (changed, raised) = (&self.shared.changed, &self.waker.raised);
+        let changed = &self.shared.changed;
+        let raised = &self.waker.raised;
         let is_idle = |state: &mut State| {
             !raised.load(Ordering::Relaxed) && state.check(self.generation).is_ok()
         };
@@ -383,7 +384,8 @@ impl WriteQueue for SimQueue {
         state.trace.number(write.offset);
         state.trace.bytes(&write.bytes);
         inode.image().write(number, &write.bytes, range.start, Durability::InFlight);
-        let (inode, Write { id, bytes, .. }) = (Arc::clone(inode), write);
+        let inode = Arc::clone(inode);
+        let Write { id, bytes, .. } = write;
         self.in_flight.push(InFlight { id, inode, write: number, range, bytes, hung: false });
         step.result()
     }

@@ -86,7 +86,9 @@ impl Image {
     }
 
     pub(super) fn durable(bytes: Vec<u8>) -> Image {
-        let (unsynced, bad, broken) = (BTreeMap::new(), BTreeMap::new(), BTreeSet::new());
+        let unsynced = BTreeMap::new();
+        let bad = BTreeMap::new();
+        let broken = BTreeSet::new();
         Image { len: bytes.len(), durable: bytes, unsynced, bad, broken, stale: None }
     }
 
@@ -229,7 +231,8 @@ impl Image {
             }
         }
         bytes.truncate(outcome.len(self.durable.len(), self.len));
-        let (bad, broken) = (self.bad.clone(), self.broken.clone());
+        let bad = self.bad.clone();
+        let broken = self.broken.clone();
         Image { bad, broken, ..Image::durable(bytes) }
     }
 
@@ -271,7 +274,8 @@ impl Image {
 
     /// Flips a bit on the medium and in every version.
     pub(super) fn flip_bit(&mut self, bit: usize) {
-        let (at, mask) = (bit / 8, 1 << (bit % 8));
+        let at = bit / 8;
+        let mask = 1 << (bit % 8);
         assert!(at < self.len, "the file is shorter");
         if let Some(byte) = self.durable.get_mut(at) {
             *byte ^= mask;

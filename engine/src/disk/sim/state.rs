@@ -291,7 +291,8 @@ impl State {
     fn after_cut(&self, outcome: &mut Outcome) -> State {
         let mut state = self.clone();
         state.restart(outcome);
-        (state.generation, state.hung) = (0, Vec::new());
+        state.generation = 0;
+        state.hung = Vec::new();
         state
     }
 }

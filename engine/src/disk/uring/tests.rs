@@ -20,7 +20,8 @@ fn a_write_that_is_submitted_late_completes_once() {
     for id in 0..2 {
         let mut buffer = Appendable::alone(4096);
         buffer.push(&[7; 4096]);
-        let (file, bytes) = (Arc::clone(&file), buffer.freeze());
+        let file = Arc::clone(&file);
+        let bytes = buffer.freeze();
         queue.submit(Write { id, file, offset: id * 4096, bytes }).unwrap();
     }
     queue.ring.submitter().register_enable_rings().unwrap();

@@ -142,7 +142,8 @@ fn damaged_frames_are_refused() {
     }
     // 100 MiB of zeros, as a short frame.
     let bomb = Compressor::new(1).unwrap().compress(&vec![0; 100 << 20]).unwrap();
-    let (bytes, checksum) = (to_u32(bomb.len()), checksum(&bomb));
+    let bytes = to_u32(bomb.len());
+    let checksum = checksum(&bomb);
     let forged = Frame { plain_bytes: 100 << 20, bytes, checksum, ..frame };
     assert_eq!(forged.unpack(&bomb), Err(Fault::Body));
     for seed in 0..2000 {

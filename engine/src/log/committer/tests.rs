@@ -23,14 +23,16 @@ fn a_panic_poisons_the_log_for_all_waiters() {
         log.append(b"all is well").expect("nothing fails");
         let mut buffer = Appendable::alone(512);
         buffer.pad_to(512);
-        let (base_lsn, end_lsn) = (Lsn::new(2), Lsn::new(900));
+        let base_lsn = Lsn::new(2);
+        let end_lsn = Lsn::new(900);
         let bytes = buffer.freeze();
         // The next batch does not continue this one, so publishing it panics.
         log.shared.tail_cache.push(CachedBatch { base_lsn, end_lsn, bytes });
         let log = Arc::new(log);
         let (send, receive) = mpsc::channel();
         for _ in 0..4 {
-            let (log, send) = (Arc::clone(&log), send.clone());
+            let log = Arc::clone(&log);
+            let send = send.clone();
             std::thread::spawn(move || {
                 let appended = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
                     log.append(b"the writer panics")

@@ -79,13 +79,15 @@ impl Scheduler for Bounded {
                 self.levels.pop();
             }
             let level = self.levels.last_mut()?;
-            (level.chosen, level.spends) = (level.left.pop()?, level.costs);
+            level.chosen = level.left.pop()?;
+            level.spends = level.costs;
         }
         if self.schedules == self.schedules_max {
             return None;
         }
         self.schedules += 1;
-        (self.step, self.spent) = (0, 0);
+        self.step = 0;
+        self.spent = 0;
         Some(Schedule::new(0))
     }
 

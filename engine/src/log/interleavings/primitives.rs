@@ -160,7 +160,8 @@ fn no_signal_is_lost() {
         let signal: Arc<Signal> = Arc::default();
         let work: Arc<AtomicU32> = Arc::default();
         let raisers = [(); 2].map(|()| {
-            let (signal, work) = (Arc::clone(&signal), Arc::clone(&work));
+            let signal = Arc::clone(&signal);
+            let work = Arc::clone(&work);
             thread::spawn(move || {
                 work.fetch_add(1, Ordering::SeqCst);
                 signal.raise();

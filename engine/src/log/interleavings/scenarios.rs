@@ -52,7 +52,8 @@ impl TestLog {
         let disk = SimDisk::new(1);
         let opened = open::open_on(Arc::new(disk.clone()), config, true);
         let (log, _) = opened.expect("an empty disk is opened");
-        let (acknowledged, threads) = (Mutex::default(), Mutex::default());
+        let acknowledged = Mutex::default();
+        let threads = Mutex::default();
         Arc::new(TestLog { disk, log: Arc::new(log), acknowledged, threads })
     }
 
@@ -87,7 +88,8 @@ impl TestLog {
 
     /// Waits until everything is durable, without a sync.
     fn wait_until_durable(&self) {
-        let (end, shared) = (self.log.end_lsn(), &self.log.shared);
+        let end = self.log.end_lsn();
+        let shared = &self.log.shared;
         shared.progress.wait(None, || (shared.progress.durable_lsn() >= end).then_some(()));
     }
 
@@ -141,7 +143,8 @@ fn append_and_tickets() {
         drop(test.submit());
     });
     test.spawn(|test| {
-        let (first, second) = (test.submit(), test.submit());
+        let first = test.submit();
+        let second = test.submit();
         test.acknowledged(block_on(second).expect("nothing fails"));
         test.acknowledged(first.wait().expect("nothing fails"));
     });
@@ -335,7 +338,8 @@ fn truncation_among_others() {
         assert!(truncated.given_up.start == Lsn::new(2) && truncated.given_up.end <= Lsn::new(4));
     });
     test.join_all();
-    let (end, records) = (test.log.end_lsn(), test.log.iter(..).expect("from the first"));
+    let end = test.log.end_lsn();
+    let records = test.log.iter(..).expect("from the first");
     assert!((2..=4).contains(&end.get()));
     assert_eq!(records.filter(Result::is_ok).count() as u64, end.get() - 1);
     test.end();

@@ -183,7 +183,8 @@ pub(super) fn superblock(disk: &dyn Disk) -> Result<Superblock, RepairError> {
         epoch = epoch.max(newest.map_err(|error| IoFailure::new("read", &name, error))?);
     }
     epoch = epoch.max(epoch_beside_segments(disk, first.log_id)?);
-    let (log_id, block_bytes) = (Some(first.log_id), first.block_bytes);
+    let log_id = Some(first.log_id);
+    let block_bytes = first.block_bytes;
     let config = Config { log_id, block_bytes, ..Config::default() };
     // The earlier leaders are unknown. With a new lineage, other replicas do not take this for the
     // same log.
@@ -250,7 +251,8 @@ fn newest_epoch(disk: &dyn Disk, header: &SegmentHeader) -> io::Result<Epoch> {
     let file: Source = Arc::new(LenientFile::new(file, KEEP_BLOCK_BYTES));
     let chain = Chain::at_segment(header, Cut::default());
     let mut window = Window::new(file, true);
-    let (mut newest, mut offset) = (header.epoch, u64::from(header.block_bytes));
+    let mut newest = header.epoch;
+    let mut offset = u64::from(header.block_bytes);
     while let Some(batch) = window.recognize(&chain, offset, chain.data_end)? {
         newest = newest.max(batch.epoch);
         offset = batch.offset + u64::from(header.block_bytes);

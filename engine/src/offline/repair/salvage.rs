@@ -126,7 +126,8 @@ impl Salvage {
 
 impl Reading {
     fn next(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
-        let (segment, offset) = (self.segment, self.offset);
+        let segment = self.segment;
+        let offset = self.offset;
         let failed = |error| ReadError::Io(IoFailure::new("read", &file_name(segment), error));
         let damaged = |fault| Corruption { segment, offset, lsn: Lsn::NONE, fault };
         let batch = self.window.whole_at(offset, |_| Ok(())).map_err(failed)?.map_err(damaged)?;

@@ -341,7 +341,8 @@ impl Survey<'_> {
     /// How far records were durable, according to headers after the last valid batch. If the tail
     /// is damaged, also the LSN at which the last of these batches starts.
     fn started_after(&self, end: &Chain, window: &mut Window) -> io::Result<Lsn> {
-        let (mut lsn, mut offset) = (Lsn::NONE, end.offset);
+        let mut lsn = Lsn::NONE;
+        let mut offset = end.offset;
         while self.searches_the_tail
             && let Some(header) = window.recognize(end, offset, end.data_end)?
         {
@@ -386,7 +387,8 @@ impl Survey<'_> {
         segment_bytes: u64,
     ) -> io::Result<SegmentHeader> {
         let Superblock { log_id, block_bytes, first_lsn: lsn, .. } = *self.superblock;
-        let (segment, epoch) = (number - 1, Epoch::new(1));
+        let segment = number - 1;
+        let epoch = Epoch::new(1);
         let front = LogPosition { segment, lsn, epoch, ..LogPosition::START };
         let front = Chain::behind(front, 0, log_id, block_bytes);
         let chain = before.map_or(&front, |before| &before.end);
@@ -468,7 +470,8 @@ impl Walk {
     }
 
     fn push_lost(&mut self, lost: Lost) {
-        let (from, base_lsn) = (self.chain.offset, self.chain.lsn);
+        let from = self.chain.offset;
+        let base_lsn = self.chain.lsn;
         assert!(lost.end_offset > from && lost.end_lsn >= base_lsn, "a walk goes forward");
         self.pieces.push(Piece::Lost { from, base_lsn, lost });
         self.chain.offset = lost.end_offset;
@@ -479,7 +482,8 @@ impl Walk {
     /// Marks an empty range. The next segment accounts for the lost records, but readers expect a
     /// batch in each segment.
     fn push_empty(&mut self) {
-        let (lsn, offset) = (self.chain.lsn, self.chain.offset);
+        let lsn = self.chain.lsn;
+        let offset = self.chain.offset;
         let end_offset = offset + u64::from(self.chain.block_bytes);
         let link = self.chain.checksum.unwrap_or_default();
         self.push_lost(Lost { end_lsn: lsn, end_offset, link });

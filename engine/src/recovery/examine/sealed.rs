@@ -93,7 +93,8 @@ impl Examiner<'_> {
         bytes: u64,
         file: &dyn DiskFile,
     ) -> io::Result<(SegmentHeader, bool)> {
-        let (end, is_first) = (&self.found.end, self.found.segments.is_empty());
+        let end = &self.found.end;
+        let is_first = self.found.segments.is_empty();
         let block_bytes = u64::from(self.superblock.block_bytes);
         // An unreadable batch counts as a missing one.
         let block = read_blocks(file, block_bytes, to_usize(block_bytes)).unwrap_or_default();

@@ -13,7 +13,8 @@ use crate::{Config, Log};
 fn sealed_segments_behind_damage_are_not_searched() {
     let disk = SimDisk::new(1);
     let mut config = Config::with_segment_bytes(64 << 10);
-    (config.inflight_bytes_max, config.parity) = (320 << 10, false);
+    config.inflight_bytes_max = 320 << 10;
+    config.parity = false;
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
     while log.stats().segments < 40 {
         log.append(&[7; 9000]).unwrap();
@@ -48,7 +49,8 @@ fn sealed_segments_behind_damage_are_not_searched() {
 fn what_stands_in_a_segment_without_a_header_is_found() {
     let disk = SimDisk::new(1);
     let mut config = Config::with_segment_bytes(8 << 20);
-    (config.record_bytes_max, config.inflight_bytes_max) = (3 << 20, 8 << 20);
+    config.record_bytes_max = 3 << 20;
+    config.inflight_bytes_max = 8 << 20;
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
     for _ in 0..3 {
         log.append(&vec![7; 3 << 20]).unwrap();

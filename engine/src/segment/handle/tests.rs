@@ -42,7 +42,8 @@ fn a_slow_open_hides_nothing() {
     let (_, trailer) = footer(&header, &Extent::empty(&header), &Index::default());
     let segment = Arc::new(Segment::sealed(TableEntry { header, trailer, digest: None }));
     let opening = segment.handles.lock();
-    let (asked, (answers, answered)) = (Arc::clone(&segment), std::sync::mpsc::channel());
+    let asked = Arc::clone(&segment);
+    let (answers, answered) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
         let known = (asked.extent().end_lsn, asked.is_sealed(), asked.digest());
         answers.send((known, asked.is_protected(false), asked.table_entry().is_some()))

@@ -67,7 +67,8 @@ impl SlabEncoder {
     /// The parity units, after all data units were added.
     pub(super) fn finish(&mut self) -> impl Iterator<Item = &[u8]> {
         assert_eq!(self.added_units, self.data_units, "slabs come whole");
-        let (chunk_units, parity_units) = (self.chunk_units, self.parity_units);
+        let chunk_units = self.chunk_units;
+        let parity_units = self.parity_units;
         let mut cells = ShardsRefMut::new(2 * chunk_units, UNIT_CELLS, &mut self.cells);
         self.engine.fft(&mut cells, 0, chunk_units, parity_units.min(chunk_units), 0);
         let units = self.cells.chunks_exact(UNIT_CELLS).take(chunk_units);

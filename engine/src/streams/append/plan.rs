@@ -172,7 +172,8 @@ impl<'a> Plan<'a> {
             return Err(StreamError::Unexpected { name, expected, next_sequence });
         }
         let stream_id = found.map(|found| found.id).map_err(|settings| {
-            let (stream, time_ms) = (stream.to_owned(), now_ms);
+            let stream = stream.to_owned();
+            let time_ms = now_ms;
             self.add_operation(Operation::Create { stream, time_ms, settings, branch })
         });
         let (before, after): (Vec<_>, Vec<_>) =
@@ -197,7 +198,8 @@ impl<'a> Plan<'a> {
             });
         }
         if let Some(mark) = &append.mark {
-            let (stream, mark) = (stream.to_owned(), mark.to_string());
+            let stream = stream.to_owned();
+            let mark = mark.to_string();
             self.add_operation(Operation::Mark { stream, mark });
         }
         for change in after {
@@ -225,8 +227,10 @@ impl<'a> Plan<'a> {
                 return Ok(());
             }
             Change::Produce(Request { producer, epoch, number }) => {
-                let (producer, records) = (producer.to_string(), count.into());
-                let (epoch, number) = (*epoch, *number);
+                let producer = producer.to_string();
+                let records = count.into();
+                let epoch = *epoch;
+                let number = *number;
                 let stream = name();
                 let produce =
                     Operation::Produce { stream, producer, epoch, number, records, time_ms };
@@ -239,7 +243,8 @@ impl<'a> Plan<'a> {
             }
             Change::Trim { first_sequence, first_lsn } => {
                 let (_, found) = table.find(stream.unwrap_or_default())?;
-                let (sequence, range) = (*first_sequence, found.sequences());
+                let sequence = *first_sequence;
+                let range = found.sequences();
                 if sequence > range.end {
                     return Err(StreamError::OutOfRange { name: name(), sequence, range });
                 }
@@ -250,13 +255,15 @@ impl<'a> Plan<'a> {
                 let of_append = (count.into(), self.committed.0);
                 table.check_commit(stream, (consumer, *next, time_ms), of_append)?;
                 let time_ms = self.keep_idle(table, stream, consumer);
-                let (consumer, stream) = (consumer.to_string(), stream.map(str::to_owned));
+                let consumer = consumer.to_string();
+                let stream = stream.map(str::to_owned);
                 Operation::Commit { consumer, stream, next: *next, time_ms }
             }
             Change::Advance(consumer, next) => {
                 let position = table.position(stream, consumer).unwrap_or(0);
                 if *next < position {
-                    let (consumer, next) = (consumer.to_string(), *next);
+                    let consumer = consumer.to_string();
+                    let next = *next;
                     return Err(StreamError::Behind { consumer, next, position });
                 }
                 let commit = Change::Commit(consumer.clone(), Some(*next));
@@ -266,7 +273,8 @@ impl<'a> Plan<'a> {
                 let end = table.find(stream.unwrap_or_default())?.1.next_sequence;
                 let position = table.position(stream, consumer).unwrap_or(0);
                 if position != range.start {
-                    let (name, consumer) = (name(), consumer.to_string());
+                    let name = name();
+                    let consumer = consumer.to_string();
                     let expected = range.start;
                     return Err(StreamError::Position { name, consumer, expected, position });
                 }
@@ -297,7 +305,8 @@ impl<'a> Plan<'a> {
         let idle = positions.map(|all| idle_beside(all, consumer, now_ms));
         let (idle, time_ms) = idle.unwrap_or((Vec::new(), now_ms));
         for (consumer, next) in idle {
-            let (stream, next) = (stream.map(str::to_owned), Some(next));
+            let stream = stream.map(str::to_owned);
+            let next = Some(next);
             self.add_operation(Operation::Commit { consumer, stream, next, time_ms });
         }
         self.committed = (committed + 1, time_ms);
@@ -409,7 +418,8 @@ fn branch_at(table: &StreamTable, point: &BranchPoint<'_>) -> Result<Branch, Str
     table.check_branch(source)?;
     let at_end = sequence == range.end;
     let last_lsn = if at_end { source.last_lsn } else { point.last_lsn.unwrap_or(Lsn::NONE) };
-    let (source_id, copied_bytes) = (source.id, point.copied_bytes);
+    let source_id = source.id;
+    let copied_bytes = point.copied_bytes;
     Ok(Branch { source_id, next_sequence: sequence, last_lsn, copied_bytes })
 }
 
@@ -420,7 +430,8 @@ pub(in crate::streams) fn check_json<R: AsRef<[u8]>>(
 ) -> Result<(), StreamError> {
     for (record, text) in records.iter().enumerate() {
         serde_json::from_slice::<IgnoredAny>(text.as_ref()).map_err(|error| {
-            let (name, reason) = (name.to_owned(), error.to_string());
+            let name = name.to_owned();
+            let reason = error.to_string();
             StreamError::NotJson { name, record, reason }
         })?;
     }
@@ -437,14 +448,17 @@ fn repeated(
     if appends.iter().all(|append| append.request().is_none()) {
         return Ok(None);
     }
-    let (mut places, mut is_new, mut newest) = (Vec::new(), false, None);
+    let mut places = Vec::new();
+    let mut is_new = false;
+    let mut newest = None;
     for append in appends {
         let is_produce = |change: &&Change| matches!(change, Change::Produce(_));
         let requests = append.changes.iter().filter(is_produce).count();
         // Otherwise the numbers of some records would be unknown after a retry.
         if requests > 1 || (requests == 0 && !append.records.is_empty()) {
             let reason = "if one part of an append has it, each part with records needs it, once";
-            let (name, reason) = ("by_producer".to_owned(), reason.to_owned());
+            let name = "by_producer".to_owned();
+            let reason = reason.to_owned();
             return Err(StreamError::Setting { name, reason });
         }
         let stream = append.stream_name().unwrap_or_default();
@@ -465,7 +479,8 @@ fn repeated(
                 let is_newest = |found: &&Stream| found.next_sequence == known.end;
                 let last_lsn =
                     found.ok().filter(is_newest).map_or(Lsn::NONE, |found| found.last_lsn);
-                let (sequences, number) = (known.first..known.end, known.number);
+                let sequences = known.first..known.end;
+                let number = known.number;
                 places.push(StreamPlace { sequences, last_lsn, request: Some(number) });
                 newest = Some((request, number));
             }
@@ -475,7 +490,8 @@ fn repeated(
     match newest {
         // The requests were parts of different appends.
         Some((request, known)) if is_new => {
-            let (producer, number) = (request.producer.to_string(), request.number);
+            let producer = request.producer.to_string();
+            let number = request.number;
             Err(StreamError::Number { producer, number, expected: known + 1 })
         }
         Some(_) => Ok(Some(places)),

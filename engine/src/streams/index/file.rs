@@ -122,7 +122,8 @@ impl IndexFile {
             entry.stream_id > stream_id || entry.stream_id == stream_id && key.is_before(entry)
         };
         // The first block that begins after the record.
-        let (mut low, mut high) = (0, blocks);
+        let mut low = 0;
+        let mut high = blocks;
         while low < high {
             let middle = low + (high - low) / 2;
             if self.block(middle)?.first().is_some_and(is_after) {
@@ -154,7 +155,8 @@ fn write_blocks(
     mut entries: Peekable<impl Iterator<Item = io::Result<Entry>>>,
 ) -> io::Result<u64> {
     let mut blocks = Aligned::zeroed(BLOCKS_AT_ONCE * BLOCK_BYTES);
-    let (mut written, mut count) = (0, 0);
+    let mut written = 0;
+    let mut count = 0;
     while entries.peek().is_some() {
         let first = written;
         blocks.fill(0);
@@ -185,7 +187,8 @@ pub(in crate::streams) fn merge(
     files: &[Arc<IndexFile>],
     first_lsn: Lsn,
 ) -> io::Result<IndexFile> {
-    let (first, last) = (&files[0], &files[files.len() - 1]);
+    let first = &files[0];
+    let last = &files[files.len() - 1];
     let mut sources: Vec<_> = files.iter().map(|file| file.iter().peekable()).collect();
     // Whole segments are trimmed, so no batch has only some of its records.
     let is_kept = |entry: &io::Result<Entry>| {

@@ -44,18 +44,21 @@ fn write(index: &mut Index, disk: &SimDisk, due: usize) {
 /// X1.
 #[test]
 fn every_record_is_found() {
-    let (disk, mut index) = (SimDisk::new(1), Index::default());
+    let disk = SimDisk::new(1);
+    let mut index = Index::default();
     index.restart(Lsn::FIRST);
     // For each stream, the sequence number after its last record, and the batches with the first
     // numbers of their records.
     let mut streams: BTreeMap<u64, (u64, Vec<(u64, u64)>)> = BTreeMap::new();
-    let (mut lsn, mut random) = (1, 12_345_u64);
+    let mut lsn = 1;
+    let mut random = 12_345_u64;
     for _ in 0..3000 {
-        let (mut runs, mut at) = (Vec::new(), 0);
+        let mut runs = Vec::new();
+        let mut at = 0;
         for _ in 0..1 + lsn % 5 {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let (id, count) =
-                (1 + (random >> 33) % 40, 1 + u32::try_from((random >> 50) % 3).unwrap());
+            let id = 1 + (random >> 33) % 40;
+            let count = 1 + u32::try_from((random >> 50) % 3).unwrap();
             let (next, batches) = streams.entry(id).or_default();
             if batches.last().is_none_or(|(_, batch)| *batch != lsn) {
                 batches.push((*next, lsn));
@@ -105,18 +108,20 @@ fn every_record_is_found() {
 
 #[test]
 fn a_damaged_file_is_noticed() {
-    let (disk, mut index) = (SimDisk::new(1), Index::default());
+    let disk = SimDisk::new(1);
+    let mut index = Index::default();
     index.restart(Lsn::FIRST);
     for lsn in 1..500 {
         let run = StreamRun::Records { stream_id: Lsn::new(1), first_sequence: lsn }.over(0, 1);
         index.add(&header(lsn, 1), &[run], 0);
     }
     write(&mut index, &disk, 1);
-    let (name, find) = (disk.files().remove(0), |index: &Index| {
+    let name = disk.files().remove(0);
+    let find = |index: &Index| {
         index
             .find(Lsn::new(1), Key::Sequence(400), &(Lsn::FIRST..Lsn::MAX), 10)
             .map(|found| found.len())
-    });
+    };
     assert_eq!(find(&index).unwrap(), 10);
     disk.flip_bit(&name, 8 * (4 * 4096 + 9));
     find(&index).unwrap_err();

@@ -160,13 +160,15 @@ impl OneLog {
     /// Loses committed records too, and continues in a new line.
     fn cut_back(&mut self, end_lsn: Lsn) {
         let line = format!("{}0", self.line);
-        let (number, mut operations) = (self.number, std::mem::take(&mut self.operations));
+        let number = self.number;
+        let mut operations = std::mem::take(&mut self.operations);
         operations.truncate(usize::try_from(end_lsn.get()).unwrap() - 1);
         *self = OneLog { operations, ..OneLog::new(number) };
         for table in [&mut self.leader, &mut self.committed, &mut self.behind] {
             follow(table, &self.operations, end_lsn);
         }
-        (self.leader.line, self.line) = (Some(line.clone()), line);
+        self.leader.line = Some(line.clone());
+        self.line = line;
     }
 }
 
@@ -226,7 +228,8 @@ impl World {
         let newest = list.logs.last().map_or(1, |log| log.number);
         if self.has_fault(Fault::NamesGoBack) && newest > 2 && self.random.is(2) {
             list.logs.pop();
-            let (number, line) = (1, first.line.clone());
+            let number = 1;
+            let line = first.line.clone();
             let logs = KnownLogs { number, line, list: Arc::new(list) };
             self.log(1).push(Operation::Logs(logs));
             return;
@@ -367,7 +370,8 @@ impl World {
                 return Ok(());
             }
             for name in &names {
-                let (stream, settings) = ((*name).to_owned(), StreamSettings::default());
+                let stream = (*name).to_owned();
+                let settings = StreamSettings::default();
                 log.push(Operation::Create { stream, time_ms: 0, settings, branch: None });
             }
         }
@@ -384,7 +388,8 @@ impl World {
     }
 
     fn delete(&mut self) {
-        let (number, name) = (self.any_log(), self.random.of(&NAMES));
+        let number = self.any_log();
+        let name = self.random.of(&NAMES);
         // It may not exist.
         let _ = self.log(number).append(&[StreamAppend::to(name).deleting()]);
     }
@@ -406,7 +411,8 @@ impl World {
 
     fn catch_up(&mut self) {
         let number = self.any_log();
-        let (is_whole, log) = (self.random.is(2), self.logs.get_mut(&number).unwrap());
+        let is_whole = self.random.is(2);
+        let log = self.logs.get_mut(&number).unwrap();
         let end_lsn = log.committed.end_lsn();
         let next_lsn = log.behind.end_lsn().next().min(end_lsn);
         follow(&mut log.behind, &log.operations, if is_whole { end_lsn } else { next_lsn });
@@ -498,10 +504,12 @@ fn run(seed: u64, fault: Option<Fault>) -> Result<(usize, usize), String> {
 
 #[test]
 fn a_name_is_in_one_log() {
-    let (mut begun, mut logs) = (0, 0);
+    let mut begun = 0;
+    let mut logs = 0;
     for seed in 0..SEEDS {
         let of_run = run(seed, None).unwrap();
-        (begun, logs) = (begun + of_run.0, logs + of_run.1);
+        begun = begun + of_run.0;
+        logs = logs + of_run.1;
     }
     // Otherwise the runs prove nothing.
     assert!(begun > 2000 && logs > 1200, "{begun} streams in {logs} logs");

@@ -55,11 +55,16 @@ impl Stream {
     /// have created, it has none.
     fn inherit(&mut self, source: Option<&Stream>, branch: Branch) {
         let end = branch.next_sequence;
-        (self.first_sequence, self.next_sequence, self.last_lsn) = (end, end, branch.last_lsn);
-        let (mut bytes, mut parts) = (0, Vec::new());
+        self.first_sequence = end;
+        self.next_sequence = end;
+        self.last_lsn = branch.last_lsn;
+        let mut bytes = 0;
+        let mut parts = Vec::new();
         if let Some(source) = source.filter(|source| source.first_sequence < end) {
-            let (first, next) = (source.first_sequence, source.next_sequence);
-            (self.first_sequence, self.first_lsn) = (first, source.first_lsn);
+            let first = source.first_sequence;
+            let next = source.next_sequence;
+            self.first_sequence = first;
+            self.first_lsn = source.first_lsn;
             let share = u128::from(source.bytes) * u128::from(end - first);
             bytes = u64::try_from(share / u128::from(next.max(end) - first)).unwrap_or(u64::MAX);
             let mut begin = first;
@@ -119,7 +124,8 @@ impl StreamTable {
             self.change(lsn, name, |stream| {
                 let inherited = stream.more.take().and_then(|more| more.inherited);
                 let more = More { inherited, is_left_to_branches: true, ..More::default() };
-                (stream.consumers, stream.more) = (Positions::default(), Some(Box::new(more)));
+                stream.consumers = Positions::default();
+                stream.more = Some(Box::new(more));
             });
             return;
         }

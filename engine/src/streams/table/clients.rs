@@ -208,7 +208,9 @@ pub(super) fn check_request(
     request: &Request<'_>,
     now_ms: u64,
 ) -> Result<Option<Produced>, StreamError> {
-    let (producer, epoch, number) = (&*request.producer, request.epoch, request.number);
+    let producer = &*request.producer;
+    let epoch = request.epoch;
+    let number = request.number;
     let refuse = |expected: u64| {
         let producer = producer.to_owned();
         Err(StreamError::Number { producer, number, expected })

@@ -56,11 +56,14 @@ fn apply(table: &mut StreamTable, choice: u8) {
         (4, _) if lsn.get() % 3 == 1 => Operation::Expire { line: lsn.to_string() },
         (4, _) if lsn.get().is_multiple_of(5) => Operation::Renew { stream },
         (4, _) => {
-            let (producer, epoch, number) = (format!("p{}", choice % 2), 0, lsn.get());
+            let producer = format!("p{}", choice % 2);
+            let epoch = 0;
+            let number = lsn.get();
             Operation::Produce { stream, producer, epoch, number, records: 1, time_ms: 7 }
         }
         (5, _) => {
-            let (consumer, next) = (format!("c{}", lsn.get() % 3), Some(lsn.get() % 2));
+            let consumer = format!("c{}", lsn.get() % 3);
+            let next = Some(lsn.get() % 2);
             let stream = Some(stream).filter(|_| !choice.is_multiple_of(3));
             // The clock goes on by 20 days each time.
             let time_ms = lsn.get() * 20 * 24 * 3600 * 1000;
@@ -166,7 +169,8 @@ fn a_table_does_not_depend_on_how_records_are_grouped() {
 /// Older versions created streams with every name.
 #[test]
 fn a_stream_with_a_reserved_name_stays_usable() {
-    let (mut table, settings) = (StreamTable::new(Lsn::FIRST), StreamSettings::default());
+    let mut table = StreamTable::new(Lsn::FIRST);
+    let settings = StreamSettings::default();
     let stream = "__cairnlog/notes".to_owned();
     let create = Operation::Create { stream, time_ms: 0, settings: settings.clone(), branch: None };
     let append = [StreamAppend::to("__cairnlog/notes").creating(settings).record("a plum")];
@@ -180,7 +184,8 @@ fn a_stream_with_a_reserved_name_stays_usable() {
 fn deleted_streams_leave_memory() {
     let mut table = StreamTable::new(Lsn::FIRST);
     for n in 0..5000_u64 {
-        let (stream, settings) = (format!("{n}"), StreamSettings::default());
+        let stream = format!("{n}");
+        let settings = StreamSettings::default();
         let lsn = table.end_lsn();
         table.take_operation(
             lsn,

@@ -87,8 +87,10 @@ impl StreamTable {
                 if let Some(marks) = marks {
                     stream.change_more(|more| more.marks = *marks);
                 }
-                (stream.next_sequence, stream.bytes) = (next_sequence, bytes);
-                (stream.first_lsn, stream.last_lsn) = (first_lsn, last_lsn);
+                stream.next_sequence = next_sequence;
+                stream.bytes = bytes;
+                stream.first_lsn = first_lsn;
+                stream.last_lsn = last_lsn;
             }
             Undo::Created => {
                 let stream = self.streams.pop().expect("it was created");

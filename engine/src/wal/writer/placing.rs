@@ -74,7 +74,9 @@ impl Writer {
         let mut buffer = Appendable::alone(block);
         buffer.pad_to(block);
         header.encode(buffer.open_mut());
-        let (number, file, data_end) = (next.number, Arc::clone(&next.file), header.data_end());
+        let number = next.number;
+        let file = Arc::clone(&next.file);
+        let data_end = header.data_end();
         let start = ActiveSegment { number, file, offset: 0, data_end };
         let end = LogPosition { segment: number, offset: to_u64(block), ..self.end };
         self.segment = Some(ActiveSegment { offset: end.offset, ..start.clone() });
@@ -103,7 +105,8 @@ impl Writer {
         self.end = end;
         self.ready_bytes += bytes.len();
         self.feed.push(end, &bytes);
-        let (file, offset) = (Arc::clone(&start.file), start.offset);
+        let file = Arc::clone(&start.file);
+        let offset = start.offset;
         let write = Write { id: self.next_id, file, offset, bytes };
         self.next_id += 1;
         self.ready.push_back(Placed {

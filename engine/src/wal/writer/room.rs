@@ -72,7 +72,9 @@ impl Room {
     pub(super) fn note_durable(&mut self, placed: &Placed) {
         self.time_ms = placed.time_ms;
         if let Content::Segment(header, file) = &placed.content {
-            let (number, file, data_end) = (header.segment, Arc::clone(file), header.data_end());
+            let number = header.segment;
+            let file = Arc::clone(file);
+            let data_end = header.data_end();
             self.segment = Some(ActiveSegment { number, file, offset: 0, data_end });
         }
     }
@@ -154,7 +156,8 @@ impl Writer {
         let opened = self.give_up_open();
         let mut has_unheard = opened.as_ref().is_some_and(|(_, has_unheard)| *has_unheard);
         let mut commits: Vec<Arc<Commit>> = Vec::new();
-        let (mut next, mut is_in_doubt) = (None, false);
+        let mut next = None;
+        let mut is_in_doubt = false;
         self.segment = self.room.segment.clone();
         if let Some(segment) = &mut self.segment {
             segment.offset = self.durable.offset;
@@ -165,7 +168,8 @@ impl Writer {
             commits.extend(placed.commit);
             match placed.content {
                 Content::Segment(header, file) if next.is_none() => {
-                    let (number, bytes) = (header.segment, header.segment_bytes);
+                    let number = header.segment;
+                    let bytes = header.segment_bytes;
                     next = Some(PreparedSegment { number, file, bytes });
                     if let Some(segment) = self.segment.as_mut()
                         && was_written
@@ -187,7 +191,9 @@ impl Writer {
         }
         commits.extend(opened.map(|(commit, _)| commit));
         self.next_segment = next.or_else(|| self.next_segment.take());
-        (self.end, self.in_flight_bytes, self.ready_bytes) = (self.durable, 0, 0);
+        self.end = self.durable;
+        self.in_flight_bytes = 0;
+        self.ready_bytes = 0;
         // N1. A follower gets the same batches again, with the same times.
         self.time_ms = if self.leads { self.time_ms + 1 } else { self.room.time_ms };
         self.room.lacking = None;

@@ -65,7 +65,8 @@ fn write_header(writer: &mut Writer, durable: &mut Vec<Placed>) {
 #[test]
 fn acks_are_in_order() {
     let mut writer = writer();
-    let (mut all, mut durable) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut durable = Vec::new();
     push(&mut writer, 100);
     write_header(&mut writer, &mut durable);
     for _ in 0..2 {

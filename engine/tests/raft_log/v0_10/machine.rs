@@ -80,7 +80,8 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn install_snapshot(&mut self, meta: &Meta, snapshot: Vec<u8>) -> io::Result<()> {
         self.with(|applied| {
-            (applied.last, applied.membership) = (meta.last_log_id, meta.last_membership.clone());
+            applied.last = meta.last_log_id;
+            applied.membership = meta.last_membership.clone();
             applied.snapshot = Some((meta.clone(), snapshot));
         });
         Ok(())

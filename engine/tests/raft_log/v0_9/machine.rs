@@ -86,7 +86,8 @@ impl RaftStateMachine<Types> for Machine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
         self.with(|applied| {
-            (applied.last, applied.membership) = (meta.last_log_id, meta.last_membership.clone());
+            applied.last = meta.last_log_id;
+            applied.membership = meta.last_membership.clone();
             applied.snapshot = Some((meta.clone(), snapshot.into_inner()));
         });
         Ok(())

@@ -120,14 +120,19 @@ impl Builder<'_> {
     fn open(&self, folder: &Path) -> Result<Opened, RestoreError> {
         let (block_bytes, segment_bytes) = self.lengths()?;
         let mut config = Config::default();
-        (config.segment_bytes, config.block_bytes) = (segment_bytes, block_bytes);
+        config.segment_bytes = segment_bytes;
+        config.block_bytes = block_bytes;
         // These must fit into a segment. They limit only appends of records, of which there are
         // none here.
-        (config.record_bytes_max, config.batch_bytes_max) = (1, 8);
+        config.record_bytes_max = 1;
+        config.batch_bytes_max = 8;
         config.log_id = Some(self.manifest.log_id);
         // The next program that opens the log writes parity, and reserves what it wants.
-        (config.parity, config.scrub_bytes_per_second, config.fork_reserve_bytes) = (false, 0, 0);
-        (config.prewrites_segments, config.hot_bytes_max) = (false, 0);
+        config.parity = false;
+        config.scrub_bytes_per_second = 0;
+        config.fork_reserve_bytes = 0;
+        config.prewrites_segments = false;
+        config.hot_bytes_max = 0;
         let (replica, _) = Replica::open(folder, config).map_err(log_failed)?;
         if self.plan.epoch > replica.epoch() {
             let incarnation = replica.identity().incarnation;
@@ -149,7 +154,9 @@ impl Builder<'_> {
         opened: &Opened,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), RestoreError> {
-        let (replica, objects, end_lsn) = (&opened.replica, self.plan.objects, self.end_lsn);
+        let replica = &opened.replica;
+        let objects = self.plan.objects;
+        let end_lsn = self.end_lsn;
         // Also behind records that are marked as lost.
         let at = replica.end_place();
         if at.lsn >= end_lsn {
@@ -159,7 +166,8 @@ impl Builder<'_> {
         let first = objects.partition_point(is_before);
         let total_bytes = objects.iter().map(|object| object.bytes).sum();
         let mut done_bytes = objects[..first].iter().map(|object| object.bytes).sum();
-        let (mut tickets, mut begin) = (VecDeque::new(), Some(at));
+        let mut tickets = VecDeque::new();
+        let mut begin = Some(at);
         std::thread::scope(|scope| {
             let (sender, contents) = sync_channel(0);
             scope.spawn(move || {
@@ -222,7 +230,8 @@ impl Builder<'_> {
             Some(step) => prefix(&content[end..][step.range], self.end_lsn, block_bytes),
             None => Ok(Vec::new()),
         };
-        let (mut pieces, mut walk) = (Vec::new(), Walk::new(&content[..end], object.start));
+        let mut pieces = Vec::new();
+        let mut walk = Walk::new(&content[..end], object.start);
         while let Some(step) = walk.next().map_err(invalid)? {
             if step.range.end >= begin + PIECE_BYTES || step.range.end == end && end > begin {
                 pieces.push(&content[begin..step.range.end]);

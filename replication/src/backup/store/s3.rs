@@ -291,7 +291,8 @@ fn keys_of(text: &str, profile: &str) -> Option<AwsCredential> {
         let found = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
         found.map(|(_, value)| value.trim().to_owned())
     };
-    let (key_id, secret_key) = (value("aws_access_key_id")?, value("aws_secret_access_key")?);
+    let key_id = value("aws_access_key_id")?;
+    let secret_key = value("aws_secret_access_key")?;
     Some(AwsCredential { key_id, secret_key, token: value("aws_session_token") })
 }
 
@@ -304,7 +305,8 @@ mod tests {
         let text = "\u{feff}[default]\r\naws_access_key_id = a\r\naws_secret_access_key=b=\r\n\r\n\
                     [ other ]\nAWS_ACCESS_KEY_ID=c\naws_secret_access_key = d\naws_session_token = e\n";
         let keys = |id: &str, key: &str, token: Option<&str>| {
-            let (key_id, secret_key) = (id.to_owned(), key.to_owned());
+            let key_id = id.to_owned();
+            let secret_key = key.to_owned();
             Some(AwsCredential { key_id, secret_key, token: token.map(str::to_owned) })
         };
         assert_eq!(keys_of(text, "default"), keys("a", "b=", None));

@@ -86,7 +86,8 @@ async fn a_question_goes_to_the_new_leader() {
         let changes = async {
             tokio::time::sleep(Duration::from_millis(500)).await;
             fake.with(|world| world.leader = Some("c".to_owned()));
-            let (epoch, address) = (Epoch::new(2), "c".to_owned());
+            let epoch = Epoch::new(2);
+            let address = "c".to_owned();
             match is_told {
                 true => client.note_leader(LeaderChange { epoch, node: NodeId::FIRST, address }),
                 false => fake.with(|world| world.told = Some((epoch, address))),
@@ -153,7 +154,8 @@ async fn whoever_names_no_leader_is_asked_rarely() {
 async fn every_node_behind_a_name_has_its_turn() {
     let fake = Fake::new();
     fake.with(|world| {
-        (world.leader, world.hints) = (Some("c".to_owned()), false);
+        world.leader = Some("c".to_owned());
+        world.hints = false;
         world.named = ["c", "a", "b"].map(str::to_owned).to_vec();
     });
     let config = ClientConfig::new([NAME]);
@@ -710,7 +712,9 @@ async fn what_one_node_has_trimmed_comes_from_another() {
 /// A log whose record `lsn` has the time `times[lsn - 1]`.
 fn have_times(fake: &Fake, times: &[u64]) {
     let record = |(lsn, time_ms): (u64, &u64)| {
-        let (lsn, epoch, data) = (Lsn::new(lsn), Epoch::new(1), b"x".to_vec().into());
+        let lsn = Lsn::new(lsn);
+        let epoch = Epoch::new(1);
+        let data = b"x".to_vec().into();
         WireRecord { lsn, epoch, time_ms: *time_ms, data }
     };
     fake.with(|world| world.log = (1..).zip(times).map(record).collect());
@@ -814,7 +818,8 @@ async fn a_suspension_counts_for_no_deadline() {
 /// The nodes go away for an hour while appends are on their way, whose answers are lost.
 #[tokio::test(start_paused = true)]
 async fn a_program_can_wait_longer_than_the_limit() {
-    let (fake, waits) = (Fake::new(), Arc::new(AtomicBool::new(true)));
+    let fake = Fake::new();
+    let waits = Arc::new(AtomicBool::new(true));
     let still_waits = Arc::clone(&waits);
     // Shorter than the pause between two attempts.
     let config = ClientConfig::new(["a", "b", "c"])
@@ -823,7 +828,8 @@ async fn a_program_can_wait_longer_than_the_limit() {
     let client = Client::connect_by(config, Box::new(fake.clone())).await.expect("they are up");
     let mut appender = client.appender(AppendOptions::default()).await.expect("they are up");
     let options = AppendOptions::default();
-    let (one, up) = (records(&["one"]), fake.with(|world| world.up.clone()));
+    let one = records(&["one"]);
+    let up = fake.with(|world| world.up.clone());
     client.append(&records(&["first"]), options).await.expect("it is led");
     fake.with(|world| {
         world.takes = Duration::from_millis(600);

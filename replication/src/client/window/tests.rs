@@ -151,7 +151,8 @@ fn every_append_is_answered_once() {
             (state >> 33) % 12
         };
         let mut window = Window::new(seed % 2 == 0);
-        let (mut submitted, mut done) = (0, 0);
+        let mut submitted = 0;
+        let mut done = 0;
         let deadline = Instant::now();
         for _ in 0..40 {
             match roll() {

@@ -239,7 +239,8 @@ impl Shared {
     /// future. Fails if this node is shutting down, or still knows no voters after `VOTELESS_MAX`.
     async fn ask(&self, question: &Question) -> Result<Answer, StoreError> {
         let mut opened = self.voter.subscribe();
-        let (mut has_waited, asked) = (false, Instant::now());
+        let mut has_waited = false;
+        let asked = Instant::now();
         loop {
             let voter = opened.wait_for(Option::is_some).await.map(|voter| voter.clone());
             let Ok(Some(voter)) = voter else {
@@ -390,7 +391,8 @@ impl Shared {
     async fn maintain(&self, voter: &Voter) -> VoterEnd {
         let mut timing = Timing::new(Instant::now());
         let mut members = self.members.subscribe();
-        let (mut hand_over_at, mut candidacy) = (Instant::now(), Candidacy::default());
+        let mut hand_over_at = Instant::now();
+        let mut candidacy = Candidacy::default();
         while voter.raft.metrics().borrow().running_state.is_ok()
             && !voter.is_abandoned()
             && voter.machine.has_folder().await
@@ -510,9 +512,11 @@ impl Shared {
             voter.initialize(members).await;
             return false;
         }
-        let (voter_id, incarnation) = (voter.voter_id, format!("{incarnation:x}"));
+        let voter_id = voter.voter_id;
+        let incarnation = format!("{incarnation:x}");
         let question = Question::Sit { seat: voter_id, incarnation, lineage: voter.lineage() };
-        let (electors, mut voteless) = (self.voter_config.electors(members), 1);
+        let electors = self.voter_config.electors(members);
+        let mut voteless = 1;
         for other in electors.iter().filter(|other| **other != node) {
             let answer = self.exchange.ask(*other, &question, 5 * self.request_max()).await;
             match answer {

@@ -101,7 +101,8 @@ mod tests {
 
     #[test]
     fn message_bytes_stay() {
-        let (vote, log) = (Vote::new_committed(2, 11), Some(at(3)));
+        let vote = Vote::new_committed(2, 11);
+        let log = Some(at(3));
         let append =
             AppendEntriesRequest { vote, prev_log_id: log, entries: entries(), leader_commit: log };
         let meta = SnapshotMeta { last_log_id: log, ..SnapshotMeta::default() };

@@ -194,7 +194,9 @@ pub(super) fn open(voter_config: &VoterConfig) -> Result<Opened, OpenFailure> {
     let other = |_: io::Error| OpenFailure::Other;
     let voter_id = VoterId::find(&voter_config.folder, voter_config.incarnation).map_err(other)?;
     let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
-    (config.parity, config.scrub_bytes_per_second, config.hot_bytes_max) = (false, 0, 64 << 10);
+    config.parity = false;
+    config.scrub_bytes_per_second = 0;
+    config.hot_bytes_max = 64 << 10;
     let log = RaftLog::open(voter_id.folder.join("log"), config);
     let machine = Machine::open(&voter_id.folder);
     let log = log.map_err(|error| fault_of_log(&error));
@@ -279,7 +281,10 @@ mod opening_tests {
         let scratch = tempfile::tempdir().unwrap();
         let folder = scratch.path().join("control");
         let node = NodeId::FIRST;
-        let (incarnation, nodes, witness, round_trip) = (5, [node].into(), None, Duration::ZERO);
+        let incarnation = 5;
+        let nodes = [node].into();
+        let witness = None;
+        let round_trip = Duration::ZERO;
         let voter_config =
             VoterConfig { node, incarnation, nodes, witness, round_trip, folder: folder.clone() };
         assert_eq!(open(&voter_config).unwrap().0, 5);

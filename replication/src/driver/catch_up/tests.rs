@@ -24,7 +24,8 @@ fn start_thread(disk: &SimDisk) -> (Arc<Storage>, Sender<Lookup>, UnboundedRecei
         replica.log().append(&[7; 1000]).expect("it leads");
     }
     let storage = Arc::new(Storage::new(replica));
-    let ((requests, received), (sender, events)) = (mpsc::channel(), unbounded_channel());
+    let (requests, received) = mpsc::channel();
+    let (sender, events) = unbounded_channel();
     spawn_catch_up(Arc::clone(&storage), PathBuf::new(), received, sender).expect("it starts");
     (storage, requests, events)
 }

@@ -11,7 +11,9 @@ use crate::protocol::{ElectionTask, EpochGrant, Message, RoleKind};
 impl NodeLoop {
     /// Campaigns or steps down, if it is time to.
     pub(super) fn run_election(&mut self) {
-        let (now_ms, node, failover) = (self.now_ms, &mut self.node, &mut self.failover);
+        let now_ms = self.now_ms;
+        let node = &mut self.node;
+        let failover = &mut self.failover;
         let mut register = self.outputs.register.as_mut();
         if let Some(register) = &mut register {
             failover.yields = register.note_node(node, now_ms);

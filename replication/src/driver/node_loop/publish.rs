@@ -50,7 +50,8 @@ impl NodeLoop {
             self.status_due_ms = now_ms + STATUS_INTERVAL_MS;
             self.note_followers();
         }
-        let (own, commit_lsn) = ((self.own, self.durable), self.node.commit_lsn());
+        let own = (self.own, self.durable);
+        let commit_lsn = self.node.commit_lsn();
         let progress = self.status_source.ack_progress(&self.node, own, commit_lsn, now_ms);
         self.ack_progress.send_if_modified(|published| {
             let changed = *published != progress;

@@ -35,7 +35,8 @@ impl NodeLoop {
 
     /// Refuses a stream: at once, or later if the log cannot take records now.
     pub(super) fn refuse(&mut self, peer: NodeId, stream: u64) {
-        let (now_ms, message) = (self.now_ms, Message::Unready { stream });
+        let now_ms = self.now_ms;
+        let message = Message::Unready { stream };
         self.check_refused(now_ms);
         match self.links.get(&peer) {
             Some((connection, _)) if self.watcher.refused().is_some() => {
@@ -154,7 +155,9 @@ mod tests {
 
     #[test]
     fn the_pause_grows() {
-        let (mut pause, mut now_ms, mut pauses) = (RefusalPause::default(), 0, Vec::new());
+        let mut pause = RefusalPause::default();
+        let mut now_ms = 0;
+        let mut pauses = Vec::new();
         for stream in 0..80 {
             pause.handle_refusal(now_ms, end(5), refusal(stream));
             let due = (now_ms..).step_by(100).find(|at| pause.poll(*at, true).is_some());

@@ -116,7 +116,8 @@ fn a_suspension_puts_no_follower_out_of_service() {
 
 #[test]
 fn a_follower_with_progress_is_still_behind() {
-    let (end, theirs) = (place(3, 8192, 90), place(1, 4096, 5));
+    let end = place(3, 8192, 90);
+    let theirs = place(1, 4096, 5);
     let node = leading(end, theirs);
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
     snapshot.ack_progress(&node, (node_id(1), end), theirs.lsn, 0);
@@ -155,7 +156,8 @@ fn a_disconnected_follower_keeps_its_records() {
 
 #[test]
 fn a_follower_that_needs_trimmed_records_is_reported() {
-    let (end, theirs) = (place(3, 8192, 90), place(1, 4096, 5));
+    let end = place(3, 8192, 90);
+    let theirs = place(1, 4096, 5);
     let node = leading(end, theirs);
     assert_eq!((node.needed_by(node_id(2)), node.needed_by(node_id(3))), (Some((1, 4096)), None));
     assert_eq!(node.needed_segment(), 0, "node 3 may need all of it");
@@ -176,7 +178,8 @@ fn a_follower_that_needs_trimmed_records_is_reported() {
 #[test]
 fn acks_degrade_to_local_without_a_quorum() {
     const AFTER_MS: u64 = 500;
-    let (end, theirs) = (place(1, 8192, 9), place(1, 4096, 5));
+    let end = place(1, 8192, 9);
+    let theirs = place(1, 4096, 5);
     let node = leading(end, theirs);
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, Some(AFTER_MS));
     let mut degraded = |durable: u64, commit: u64, now_ms| {

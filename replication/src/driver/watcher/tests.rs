@@ -87,7 +87,8 @@ fn a_new_cluster_is_reported_once() {
     let mut watcher = Watcher::new(&settings, LogPosition::START, 0);
     let mut is = NodeStatus { is_made: false, ..status(RoleKind::Learner) };
     assert_eq!(after(&mut watcher, &is, 0), [""; 0]);
-    (is.is_made, is.role) = (true, RoleKind::Follower);
+    is.is_made = true;
+    is.role = RoleKind::Follower;
     is.members = vec![node_id(1), node_id(2)];
     assert_eq!(after(&mut watcher, &is, 10), ["cluster_founded members=1,2"]);
     assert_eq!(after(&mut watcher, &is, 20), [""; 0]);
@@ -101,9 +102,12 @@ fn roles_and_promises_are_reported() {
     let mut watcher = watcher();
     let mut is = NodeStatus { epoch: Epoch::new(1), promised_to: 2, ..status(RoleKind::Follower) };
     after(&mut watcher, &is, 0);
-    (is.epoch, is.promised_to) = (Epoch::new(2), 3);
+    is.epoch = Epoch::new(2);
+    is.promised_to = 3;
     assert_eq!(after(&mut watcher, &is, 10), ["promised node=3 epoch=2"]);
-    (is.role, is.epoch, is.promised_to) = (RoleKind::Candidate, Epoch::new(3), 1);
+    is.role = RoleKind::Candidate;
+    is.epoch = Epoch::new(3);
+    is.promised_to = 1;
     assert_eq!(
         after(&mut watcher, &is, 20),
         ["stands epoch=3"],
@@ -180,7 +184,9 @@ fn changes_of_followers_are_reported() {
 #[test]
 fn a_flapping_link_is_logged_seldom() {
     let mut watcher = watcher();
-    let (mut is, mut lines, mut counted) = (status(RoleKind::Follower), Vec::new(), 0);
+    let mut is = status(RoleKind::Follower);
+    let mut lines = Vec::new();
+    let mut counted = 0;
     // Two changes each 100 ms, for 100 s.
     for step in 0..1000 {
         for connected in [vec![node_id(2)], Vec::new()] {

@@ -207,7 +207,9 @@ impl Placed {
         write: Option<(Ticket, Option<Admitted>)>,
         streams: Option<Result<Vec<StreamPlace>, StreamError>>,
     ) -> Placed {
-        let (came, permits, answer) = (Instant::now(), 0, None);
+        let came = Instant::now();
+        let permits = 0;
+        let answer = None;
         Placed { came, write, permits, written, streams, unless_refused, answer }
     }
 

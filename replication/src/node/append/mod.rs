@@ -107,7 +107,8 @@ impl Log {
             }
         };
         let (sender, answer) = oneshot::channel();
-        let (is_new, is_refused) = (placed.write.is_some(), matches!(placed.streams, Some(Err(_))));
+        let is_new = placed.write.is_some();
+        let is_refused = matches!(placed.streams, Some(Err(_)));
         if is_new {
             room.forget();
         }
@@ -153,7 +154,8 @@ impl Log {
                 // A duplicate, of which the first record is known.
                 let first_lsn = placed.written.lsns.start;
                 let (lsns, places) = Box::pin(self.first_answer(appends, first_lsn)).await?;
-                (placed.written.lsns, placed.streams) = (lsns, Some(Ok(places)));
+                placed.written.lsns = lsns;
+                placed.streams = Some(Ok(places));
             } else if append.ack >= Ack::Quorum && !self.handle.ack_progress().borrow().degraded {
                 // Another node may lead, with other streams.
                 self.confirm().await?;
@@ -170,7 +172,8 @@ impl Log {
         append: Append<'_>,
     ) -> Result<Option<Option<Placed>>, Failure> {
         let Append { ack, sequence, content, .. } = append;
-        let (log, refuse) = (self.storage.replica().log(), |error| self.refusal(&error));
+        let log = self.storage.replica().log();
+        let refuse = |error| self.refusal(&error);
         let placed = |lsns, since, write, streams| {
             Ok(Some(Some(Placed::new(Written { ack, epoch, lsns }, since, write, streams))))
         };

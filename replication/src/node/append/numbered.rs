@@ -39,7 +39,8 @@ pub(in crate::node) struct Admitting {
 impl LogEnd {
     /// Another epoch is led, or none. The table of the previous one is dropped.
     pub(in crate::node) fn begin(&mut self, epoch: Option<Epoch>) {
-        (self.epoch, self.admitting) = (epoch.unwrap_or(Epoch::NONE), None);
+        self.epoch = epoch.unwrap_or(Epoch::NONE);
+        self.admitting = None;
     }
 
     /// The table now contains everything before this epoch.

@@ -55,7 +55,8 @@ pub(in crate::node) struct Known {
 pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
     let Some(url) = log.site.config.backup.clone() else { return Ok(()) };
     log.backup.lock().since_ms = now_ms();
-    let (weak, interval) = (Arc::downgrade(log), log.site.config.backup_interval);
+    let weak = Arc::downgrade(log);
+    let interval = log.site.config.backup_interval;
     let thread = std::thread::Builder::new().name("cairnlog-backup".to_owned());
     thread.spawn(move || run(&weak, &url, interval)).map(drop)
 }
@@ -64,7 +65,9 @@ fn run(weak: &Weak<Log>, url: &BackupUrl, interval: Duration) {
     // Without it the copies take time from appends on a busy machine.
     let _ = setpriority_process(None, NICE);
     let mut source = ServerSource { log: Weak::clone(weak), reading: Reading::default() };
-    let (mut copier, mut due, mut led) = (None::<Copier>, Instant::now(), false);
+    let mut copier = None::<Copier>;
+    let mut due = Instant::now();
+    let mut led = false;
     loop {
         sleep(interval.min(STEP_MAX));
         let Some(log) = running(weak) else { return };
@@ -74,7 +77,8 @@ fn run(weak: &Weak<Log>, url: &BackupUrl, interval: Duration) {
         }
         led = leads;
         let place = BackupPlace::new(log.storage.identity().lineage_id, url);
-        let (directory, number) = (log.site.config.directory.clone(), log.site.endpoint.log());
+        let directory = log.site.config.directory.clone();
+        let number = log.site.endpoint.log();
         let packs = log.site.config.engine.pack;
         let is_told = log.site.peers.know_backup(&place.mark());
         drop(log);

@@ -145,7 +145,8 @@ mod tests {
         let mut config = ServerConfig::new("");
         let refused = |config: &ServerConfig, members: usize, number: usize, counts: bool| {
             let members = (1..=members).map(node).collect();
-            let (connected, foreign) = (vec![node(97), node(99)], vec![node(97)]);
+            let connected = vec![node(97), node(99)];
+            let foreign = vec![node(97)];
             let seen = NodeStatus { members, connected, foreign, ..NodeStatus::default() };
             refusal(config, &seen, MembershipChange { node: node(number), counts })
                 .unwrap_or_default()

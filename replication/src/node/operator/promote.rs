@@ -48,7 +48,8 @@ impl Log {
 
     /// The expected result of a promotion, as far as this node knows.
     fn predict(&self) -> serde_json::Value {
-        let (status, seen) = (self.status(), self.handle.status());
+        let status = self.status();
+        let seen = self.handle.status();
         let connected = seen.connected.iter().filter(|node| seen.members.contains(node)).count();
         let nodes = seen.members.len().max(1);
         let needed = vote_quorum(nodes);

@@ -155,7 +155,8 @@ impl Site {
 
 impl Log {
     pub(in crate::node) fn status(&self) -> Status {
-        let (seen, stats) = (self.handle.status(), self.storage.replica().log().stats());
+        let seen = self.handle.status();
+        let stats = self.storage.replica().log().stats();
         let works = self.storage.check().is_ok() && seen.at.is_some_and(|at| at.elapsed() < STUCK);
         let latencies = self.latencies.quantiles();
         let certificates = self.site.certificates();
@@ -290,7 +291,8 @@ impl Log {
 
     /// The text for a node whose log refuses records.
     fn refuses_records(&self, seen: &NodeStatus) -> Option<String> {
-        let (reason, directory) = (seen.refused.as_ref()?, self.site.config.directory.display());
+        let reason = seen.refused.as_ref()?;
+        let directory = self.site.config.directory.display();
         Some(format!(
             "this node refuses records: {reason}. Correct this, for example by making room on the disk of {directory}: \
              the node then continues without a restart"
@@ -324,7 +326,8 @@ impl Log {
 
     /// The text for a node whose cluster has no members yet.
     fn memberless(&self) -> String {
-        let (foreign, unreachable) = (self.site.peers.foreign(), self.site.unreachable());
+        let foreign = self.site.peers.foreign();
+        let unreachable = self.site.unreachable();
         if !foreign.is_empty() {
             return format!(
                 "the log of {} is another one. To join, move this directory elsewhere, and start again",

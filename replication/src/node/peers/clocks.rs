@@ -66,7 +66,8 @@ impl Known {
         let has_jumped = self.others.is_empty() && differs(agreed, self.agreed);
         self.jumped_ms = has_jumped.then(|| self.jumped_ms.unwrap_or(running_ms));
         if self.jumped_ms.is_none_or(|jumped_ms| running_ms >= jumped_ms + JUMP_MS) {
-            (self.agreed, self.jumped_ms) = (agreed, None);
+            self.agreed = agreed;
+            self.jumped_ms = None;
         }
     }
 
@@ -77,7 +78,8 @@ impl Known {
         if all.len() > 1 && !differs(all[0], all[all.len() - 1]) {
             self.trusted = Some(self.own);
         }
-        let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
+        let low = all[(all.len() - 1) / 2];
+        let high = all[all.len() / 2];
         let most = match self.trusted {
             Some(trusted) if differs(low, high) => {
                 if trusted.abs_diff(low) <= trusted.abs_diff(high) { low } else { high }
@@ -104,7 +106,8 @@ fn differs(one: i64, other: i64) -> bool {
 
 impl Clocks {
     pub(in crate::node) fn new() -> Arc<Clocks> {
-        let (running, known) = (Clock::start(), Mutex::new(Known::default()));
+        let running = Clock::start();
+        let known = Mutex::new(Known::default());
         let clocks = Clocks { running, agreed: AtomicI64::new(0), known };
         let own = clocks.distance(system_ms());
         (clocks.known.lock().agreed, clocks.known.lock().own) = (own, own);
@@ -121,7 +124,8 @@ impl Clocks {
 
     /// The date for records of this moment.
     pub(crate) fn now_ms(&self) -> u64 {
-        let (system_ms, agreed) = (system_ms(), self.agreed.load(Ordering::Relaxed));
+        let system_ms = system_ms();
+        let agreed = self.agreed.load(Ordering::Relaxed);
         if differs(self.distance(system_ms), agreed) {
             self.running.now_ms().saturating_add_signed(agreed)
         } else {
@@ -142,7 +146,8 @@ impl Clocks {
     }
 
     fn update(&self) {
-        let (own, mut known) = (self.distance(system_ms()), self.known.lock());
+        let own = self.distance(system_ms());
+        let mut known = self.known.lock();
         known.update(own, self.running.now_ms());
         self.agreed.store(known.agreed, Ordering::Relaxed);
     }

@@ -114,7 +114,8 @@ async fn serve_and_replace(site: &Arc<Site>, connection: PeerConnection) -> bool
         tokio::spawn(async move { peers.serve(connection).await })
     };
     let age = || lifetime(site.config.connection_lifetime / 2);
-    let (mut serving, mut until_next) = (serve(connection), age());
+    let mut serving = serve(connection);
+    let mut until_next = age();
     let mut failed_calls = FailedCalls::default();
     loop {
         if let Ok(served) = tokio::time::timeout(until_next, &mut serving).await {

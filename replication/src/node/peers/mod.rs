@@ -370,7 +370,8 @@ impl Peers {
         identity: Identity,
         taken_by: SocketAddr,
     ) {
-        let (peer, address) = (connection.peer(), connection.address());
+        let peer = connection.peer();
+        let address = connection.address();
         connection.refuse_number(taken_by);
         if state.refused.insert(peer, (identity, address)) != Some((identity, address)) {
             let event = Event::new(EventKind::NodeIdTaken).node(peer);
@@ -502,7 +503,8 @@ impl PeerHandler {
     fn connected(&self, connection: &PeerConnection, number: u64) {
         match self {
             PeerHandler::Node(handle, _) => {
-                let (peer, link) = (connection.peer(), Box::new(connection.clone()));
+                let peer = connection.peer();
+                let link = Box::new(connection.clone());
                 handle.tell(handle::Event::Connected { peer, number, link });
             }
             // The bootstrap may have ended meanwhile. The same holds below.

@@ -106,7 +106,8 @@ impl Cursor {
             streams.follow()?;
         }
         let mut open = self.open.take().map_or_else(|| self.place.open(log), Ok)?;
-        let (mut is_first, mut last) = (true, None);
+        let mut is_first = true;
+        let mut last = None;
         loop {
             let next = match open.next(&mut last) {
                 Ok(Some(next)) => next,
@@ -122,7 +123,8 @@ impl Cursor {
                 // The next read returns the error.
                 Err(_) => return Ok(Reached::Enough),
             };
-            let (sequence, lsn) = (next.0, next.1.lsn);
+            let sequence = next.0;
+            let lsn = next.1.lsn;
             let taken = take(sequence, next.1);
             if taken == Take::Not {
                 return Ok(Reached::Enough);

@@ -76,8 +76,10 @@ impl Drop for StreamWatch {
 
 impl StreamWatches {
     pub(crate) fn spawn(node: &Arc<Node>) -> Arc<StreamWatches> {
-        let (node, has_readers) = (Arc::downgrade(node), watch::channel(false).0);
-        let (watched, begun) = (Mutex::default(), Notify::new());
+        let node = Arc::downgrade(node);
+        let has_readers = watch::channel(false).0;
+        let watched = Mutex::default();
+        let begun = Notify::new();
         let watches = Arc::new(StreamWatches { node, watched, begun, has_readers });
         tokio::spawn(run(Arc::downgrade(&watches)));
         watches
@@ -95,7 +97,8 @@ impl StreamWatches {
         let newest = watched.ids.entry(info.name.clone()).or_insert(info.id);
         *newest = info.id.max(*newest);
         let changed = Arc::clone(watched.by_id.entry(info.id).or_default());
-        let (id, name) = (info.id, info.name.clone());
+        let id = info.id;
+        let name = info.name.clone();
         StreamWatch { watches: Arc::clone(self), id, name, changed }
     }
 

@@ -347,7 +347,9 @@ mod tests {
             };
             let look = |stream: &str, limit| {
                 let (from, end) = streams[stream];
-                let (to, stream, id) = (end.min(from + limit), stream.to_owned(), "1".to_owned());
+                let to = end.min(from + limit);
+                let stream = stream.to_owned();
+                let id = "1".to_owned();
                 let claim = Claim { stream, id, from, first: from, to, ..Claim::default() };
                 Ok::<_, ()>(Some(claim).filter(|claim| claim.to > from))
             };

@@ -138,10 +138,13 @@ impl Log {
             let text = format!("the version of node {node} would forget positions: upgrade it");
             return Err(failure(Outcome::Final, Reason::Busy, text).into());
         }
-        let (wanted, ends, mut turn) = (Arc::new(wanted), Instant::now() + wait, None);
+        let wanted = Arc::new(wanted);
+        let ends = Instant::now() + wait;
+        let mut turn = None;
         let mut progress = self.handle.ack_progress();
         loop {
-            let (seen_lsn, options) = (self.committed_lsn(), Arc::clone(&wanted));
+            let seen_lsn = self.committed_lsn();
+            let options = Arc::clone(&wanted);
             let found = self.with_claims(move |claims, streams, now_ms| {
                 let ClaimOptions { consumer, prefix, is_stream, .. } = &*options;
                 ReplicaStreams::check_consumer(consumer)?;
@@ -231,7 +234,8 @@ fn claim_of(
 ) -> Result<Option<Claim>, StreamError> {
     let Ok(info) = streams.info(stream).0 else { return Ok(None) };
     let known = info.consumers.iter().find(|known| known.name == consumer);
-    let (from, first) = (known.map_or(0, |known| known.next), info.next_of(consumer));
+    let from = known.map_or(0, |known| known.next);
+    let first = info.next_of(consumer);
     let mut claim = Claim {
         id: streams.claim_id(info.id),
         stream: info.name,
@@ -241,13 +245,15 @@ fn claim_of(
         first,
         ..Claim::default()
     };
-    let (mut records, mut bytes) = (streams.read(stream, first)?, 0);
+    let mut records = streams.read(stream, first)?;
+    let mut bytes = 0;
     while claim.to - claim.first < limit {
         let record = match records.next_record() {
             // A repair gave up the next records: a claim ends before them, or begins behind them.
             Err(StreamError::OutOfRange { .. }) if claim.to > claim.first => break,
             Err(StreamError::OutOfRange { range, .. }) if range.start > claim.to => {
-                (claim.first, claim.to) = (range.start, range.start);
+                claim.first = range.start;
+                claim.to = range.start;
                 records = streams.read(stream, range.start)?;
                 continue;
             }
@@ -258,7 +264,8 @@ fn claim_of(
         if claim.to > claim.first && bytes > BYTES_MAX {
             break;
         }
-        (claim.to, claim.last_lsn) = (record.sequence + 1, record.record.lsn);
+        claim.to = record.sequence + 1;
+        claim.last_lsn = record.record.lsn;
     }
     Ok(Some(claim).filter(|claim| claim.to > claim.first))
 }

@@ -21,7 +21,8 @@ struct Log {
 impl Log {
     fn new() -> Log {
         let table = ProducerTable::new(Limits::default(), Lsn::FIRST);
-        let (durable, pending) = (Vec::new(), VecDeque::new());
+        let durable = Vec::new();
+        let pending = VecDeque::new();
         let numbering = Numbering::new(table);
         Log { numbering, durable, pending, known_durable: 0, refused: None, end: 1 }
     }
@@ -91,7 +92,8 @@ impl Log {
 
 #[test]
 fn each_record_once() {
-    let (mut duplicates, mut refusals) = (0, 0);
+    let mut duplicates = 0;
+    let mut refusals = 0;
     for seed in 0..400 {
         let mut random = Random::new(seed);
         let mut log = Log::new();

@@ -76,7 +76,8 @@ fn it_equals_a_search_of_the_log() {
     let mut seen = [0_u32; 7];
     for seed in 0..300 {
         let mut random = Random::new(seed);
-        let (mut table, mut naive) = (ProducerTable::new(SMALL, Lsn::FIRST), Naive::default());
+        let mut table = ProducerTable::new(SMALL, Lsn::FIRST);
+        let mut naive = Naive::default();
         let mut lsn = 1;
         for _ in 0..120 {
             let id = u128::from(random.below(6));
@@ -91,7 +92,8 @@ fn it_equals_a_search_of_the_log() {
             table.apply(run);
             assert_eq!(table.end_lsn().get(), lsn);
             for _ in 0..20 {
-                let (id, count) = (u128::from(random.below(6)), 1 + random.below(5));
+                let id = u128::from(random.below(6));
+                let count = 1 + random.below(5);
                 let next = table.last(id).map_or(0, |(next, _)| next);
                 let first = (next + 2).saturating_sub(random.below(20));
                 let verdict = table.check(id, first, count);
@@ -199,7 +201,9 @@ fn a_table_can_be_cut_back() {
     let limits = Limits { producers: 50, stretches_each: 50, stretches: 5000 };
     for seed in 0..200 {
         let mut random = Random::new(seed);
-        let (mut whole, mut next, mut lsn) = (ProducerTable::new(limits, Lsn::FIRST), [0; 5], 1);
+        let mut whole = ProducerTable::new(limits, Lsn::FIRST);
+        let mut next = [0; 5];
+        let mut lsn = 1;
         let mut tables = vec![whole.clone()];
         for _ in 0..40 {
             let producer = usize::try_from(random.below(5)).expect("small");
@@ -207,7 +211,8 @@ fn a_table_can_be_cut_back() {
             // Apply single records, because the cut may be anywhere.
             for _ in 0..=random.below(4) {
                 whole.apply(run(id, next[producer], lsn, lsn + 1));
-                (next[producer], lsn) = (next[producer] + 1, lsn + 1);
+                next[producer] = next[producer] + 1;
+                lsn = lsn + 1;
                 tables.push(whole.clone());
             }
         }

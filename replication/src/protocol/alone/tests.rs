@@ -89,9 +89,11 @@ fn rejoining_does_not_need_the_newest_commits() {
     let (mut node, mine) = leader_of(&[(1, LEADERS)], Some(2));
     node.handle_message(BEGAN_MS, node_id(2), hello(12), &mine);
     takes_all(&mut node, 2, mine.end, &mine);
-    let (mut end, both) = (mine.end, [(node_id(1), LEADERS), (node_id(2), 12)].into());
+    let mut end = mine.end;
+    let both = [(node_id(1), LEADERS), (node_id(2), 12)].into();
     let mut goes_on = |node: &mut Node, now_ms| {
-        (end.lsn, end.offset) = (end.lsn.next(), end.offset + 512);
+        end.lsn = end.lsn.next();
+        end.offset = end.offset + 512;
         node.handle_durable(end, &mine);
         node.handle_timeout(now_ms);
         actions(node);

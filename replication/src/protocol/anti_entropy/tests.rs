@@ -99,7 +99,8 @@ fn one_range_at_a_time() {
         tasks(anti_entropy)
     };
     let told = |to, number| {
-        let (at, to_offset) = (place(512), 1024);
+        let at = place(512);
+        let to_offset = 1024;
         RepairTask::Mend(Job::Tell(node(to), Asked { number, at, to: to_offset, skip: 0 }))
     };
     assert_eq!(ask(&mut anti_entropy, 2, 1), [told(2, 1)]);

@@ -24,7 +24,8 @@ fn place(offset: u64) -> LogPosition {
 fn with_log(number: u64, end: u64) -> Summary {
     let start = EpochStart { lineage_id: 2, incarnation: 9, nonce: 9 };
     let begun = EpochBoundary { epoch: Epoch::new(3), start, after: (0, 0) };
-    let (promised, epochs) = (own_promise(), vec![begun]);
+    let promised = own_promise();
+    let epochs = vec![begun];
     Summary { promised, epochs, end: place(end), ..Summary::empty(number.into()) }
 }
 

@@ -235,7 +235,8 @@ fn a_silent_new_leader_is_missed() {
     failover.check_node(0, || 0, &node);
     assert_eq!(failover.poll_timeout(&node), PATIENCE_MS);
     let heartbeat = |epoch| {
-        let (promised, acked) = (promise(epoch), Vec::new());
+        let promised = promise(epoch);
+        let acked = Vec::new();
         Message::Heartbeat { promised, commit_lsn: Lsn::NONE, sequence: 1, acked }
     };
     // What the node heard before its promise does not count.
@@ -272,7 +273,8 @@ fn the_most_complete_log_campaigns_first() {
         let due_ms = failover.poll_timeout(&node);
         assert_eq!(due_ms, PATIENCE_MS + 3 * INTERVAL_MS);
         if is_heard {
-            let (promised, acked) = (promise(4), Vec::new());
+            let promised = promise(4);
+            let acked = Vec::new();
             let heartbeat =
                 Message::Heartbeat { promised, commit_lsn: Lsn::NONE, sequence: 1, acked };
             node.handle_message(due_ms - 1, node_id(1), heartbeat, &mine);

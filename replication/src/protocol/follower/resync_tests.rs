@@ -140,7 +140,8 @@ fn follows(epoch: u64, theirs: &Summary, durable: LogPosition) -> Vec<Action> {
     let mine = with_data_loss(epoch, place(1, 1024));
     let mut third = new_node(3, &mine);
     third.handle_message(0, node(1), hello(theirs), &mine);
-    let (promised, commit_lsn) = (promise(epoch, 1), Lsn::NONE);
+    let promised = promise(epoch, 1);
+    let commit_lsn = Lsn::NONE;
     let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence: 1, acked: Vec::new() };
     third.handle_message(0, node(1), heartbeat, &mine);
     actions(&mut third);
@@ -192,7 +193,8 @@ fn data_loss_ends_at_a_heartbeat() {
     let mut third = new_node(3, &mine);
     third.handle_message(0, node(1), hello(&summary(1, 2, place(2, 3072))), &mine);
     assert_eq!(actions(&mut third), [], "it knows no leader");
-    let (promised, commit_lsn) = (promise(2, 1), Lsn::NONE);
+    let promised = promise(2, 1);
+    let commit_lsn = Lsn::NONE;
     let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence: 1, acked: Vec::new() };
     third.handle_message(0, node(1), heartbeat, &mine);
     assert!(actions(&mut third).contains(&Action::Run(Operation::Refilled)));

@@ -162,7 +162,8 @@ fn a_slow_disk_stays_slow_while_it_creates_a_segment() {
         lag
     };
     let looks = || (1550..9000).step_by(50);
-    let (durable, committed) = (Lsn::new(6), Lsn::new(6));
+    let durable = Lsn::new(6);
+    let committed = Lsn::new(6);
     let mut lag = slow_until_1500();
     lag.is_waited_for = true;
     let slow = looks().filter(|at| lag.measure(*at, durable, committed) == Some(1000));

@@ -186,7 +186,9 @@ fn reported_lease(
         third.handle_message(started_ms, node(peer), hello, mine);
     }
     if let Some(heard_ms) = heard_ms {
-        let (promised, commit_lsn, acked) = (mine.promised, Lsn::NONE, Vec::new());
+        let promised = mine.promised;
+        let commit_lsn = Lsn::NONE;
+        let acked = Vec::new();
         let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence: 1, acked };
         third.handle_message(heard_ms, node(1), heartbeat, mine);
     }
@@ -212,10 +214,12 @@ fn a_vote_reports_the_last_lease() {
 /// promises.
 #[test]
 fn heartbeats_are_answered_after_a_durable_promise() {
-    let (mine, promised) = (summary(3, Promise::default()), promise(1, 1));
+    let mine = summary(3, Promise::default());
+    let promised = promise(1, 1);
     let mut third = one_of_five(3, Promise::default(), 0);
     let answers = |third: &mut Node, sequence| {
-        let (commit_lsn, acked) = (Lsn::NONE, Vec::new());
+        let commit_lsn = Lsn::NONE;
+        let acked = Vec::new();
         let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence, acked };
         third.handle_message(50 * sequence, node(1), heartbeat, &mine);
         let heard = Message::Heard { epoch: promised.epoch, sequence };

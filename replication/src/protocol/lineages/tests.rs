@@ -50,7 +50,8 @@ fn the_log_of_a_peer_shows_its_lineages() {
         let start = EpochStart { lineage_id, ..start(7) };
         EpochBoundary { epoch: Epoch::new(epoch), start, after: (0, 0) }
     };
-    let (mine, theirs) = (Summary::empty(LEADERS), Summary::empty(13));
+    let mine = Summary::empty(LEADERS);
+    let theirs = Summary::empty(13);
     let summary = Summary { lineage_id: 9, epochs: vec![begun(1, 2), begun(2, 9)], ..theirs };
     leader.handle_message(2000, node(3), Message::Hello { summary, asks: false }, &mine);
     assert_eq!(leader.lineage_conflict(), Some(Conflict::GivenUp));
@@ -63,7 +64,8 @@ fn a_new_superblock_gives_up_no_lineage() {
     let begun = EpochBoundary { epoch: Epoch::new(1), start, after: (0, 0) };
     let repaired = Summary { lineage_id: 9, epochs: vec![begun], ..Summary::empty(13) };
     assert_eq!(Lineages::of(&repaired).known, [(9, false)].into());
-    let (mut leader, mine) = (new_leader_of_three(), Summary::empty(LEADERS));
+    let mut leader = new_leader_of_three();
+    let mine = Summary::empty(LEADERS);
     let hello = Message::Hello { summary: repaired, asks: false };
     leader.handle_message(2000, node(3), hello, &mine);
     assert!(leader.leads() && leader.lineage_conflict().is_none());

@@ -58,7 +58,8 @@ fn campaigns(number: u64, promised: Promise, others: &[(u64, Promise)]) -> bool 
 
 #[test]
 fn the_last_chosen_node_campaigns() {
-    let (first, second) = (promise(4, 1), promise(5, 2));
+    let first = promise(4, 1);
+    let second = promise(5, 2);
     assert!(campaigns(1, first, &[(2, first)]));
     assert!(!campaigns(1, first, &[]), "no vote quorum is connected");
     assert!(!campaigns(1, first, &[(2, second)]), "the other node was promoted later");

@@ -89,7 +89,8 @@ fn a_vote_follows_a_durable_promise() {
 
 #[test]
 fn an_epoch_is_promised_once() {
-    let (given, other) = (promise(4, 2), promise(4, 3));
+    let given = promise(4, 2);
+    let other = promise(4, 3);
     let mine = summary(1, given, LogPosition::START);
     let mut first = first(&mine);
     first.handle_message(0, node(3), Message::RequestVote(other), &mine);
@@ -234,10 +235,12 @@ fn a_stream_starts_after_the_truncation() {
 /// Streams of two leaders may have the same number, and a disk may be slow.
 #[test]
 fn truncations_for_older_streams_are_ignored() {
-    let (old, new) = (promise(4, 2), promise(5, 3));
+    let old = promise(4, 2);
+    let new = promise(5, 3);
     let mine = summary(1, old, place(4096, 3));
     let mut first = first(&mine);
-    let (old_at, new_at) = (place(2048, 2), place(512, 2));
+    let old_at = place(2048, 2);
+    let new_at = place(512, 2);
     let stream = Message::Stream { stream: 1, promised: old, at: old_at };
     first.handle_message(0, node(2), stream, &mine);
     let earlier = cut_number(&mut first);
@@ -291,7 +294,9 @@ fn receives_from_old_leader(message: Message, is_durable: bool) -> Vec<Action> {
 /// Invariants N1 and N2.
 #[test]
 fn nothing_of_an_earlier_epoch_is_accepted() {
-    let (promised, at, end) = (promise(4, 2), place(512, 4), place(1024, 4));
+    let promised = promise(4, 2);
+    let at = place(512, 4);
+    let end = place(1024, 4);
     let commit_lsn = end.lsn;
     let batches = Message::Batches { stream: 6, after: (1, 512), end, commit_lsn, bytes: vec![1] };
     for is_durable in [false, true] {
@@ -314,7 +319,8 @@ fn nothing_of_an_earlier_epoch_is_accepted() {
 fn nodes_of_other_logs_are_ignored() {
     let mine = summary(1, promise(4, 2), place(4096, 4));
     let strange = summary(2, promise(9, 2), place(512, 9));
-    let (log_id, lineage_id) = (strange.log_id, strange.lineage_id);
+    let log_id = strange.log_id;
+    let lineage_id = strange.lineage_id;
     for summary in [
         Summary { log_id: log_id + 1, ..strange.clone() },
         Summary { lineage_id: lineage_id + 1, ..strange.clone() },
@@ -323,13 +329,16 @@ fn nodes_of_other_logs_are_ignored() {
         first.handle_disconnected(node(2), &mine);
         first.handle_connected(node(2), &mine);
         actions(&mut first);
-        let (promised, commit_lsn, acked) = (summary.promised, Lsn::new(9), Vec::new());
+        let promised = summary.promised;
+        let commit_lsn = Lsn::new(9);
+        let acked = Vec::new();
         let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence: 1, acked };
         first.handle_message(1, node(2), heartbeat.clone(), &mine);
         assert_eq!(actions(&mut first), [], "it has not sent its summary");
         first.handle_message(1, node(2), Message::Hello { summary, asks: false }, &mine);
         assert_eq!(actions(&mut first), [Action::Notice(Notice::IsStrange(node(2)))]);
-        let (stream, at) = (1, LogPosition::START);
+        let stream = 1;
+        let at = LogPosition::START;
         for message in
             [heartbeat, Message::RequestVote(promised), Message::Stream { stream, promised, at }]
         {

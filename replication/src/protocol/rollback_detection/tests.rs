@@ -53,7 +53,8 @@ fn third_with_history(said: &Summary) -> Node {
     third.handle_message(0, node(1), hello(&summary(1, 1, place(512))), &mine);
     third.handle_message(0, node(2), hello(said), &mine);
     let acked = vec![(node(2), (1, 2048))];
-    let (promised, commit_lsn) = (promise(1, 1), Lsn::NONE);
+    let promised = promise(1, 1);
+    let commit_lsn = Lsn::NONE;
     let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence: 1, acked };
     third.handle_message(0, node(1), heartbeat, &mine);
     assert!(third.counts(node(2)));

@@ -423,7 +423,8 @@ fn a_candidate_installs_a_checkpoint_and_leads() {
     assert!(!starts_epoch(&mut node, 510), "records are still missing");
     let mut after = (4, 512 * 9);
     for (end, is_all) in [(place(5, 50, 3), false), (place(9, 90, 3), true)] {
-        let (commit_lsn, bytes) = (Lsn::new(70), vec![1]);
+        let commit_lsn = Lsn::new(70);
+        let bytes = vec![1];
         let pieces = Message::Batches { stream: 8, after, end, commit_lsn, bytes };
         let took = receive(&mut node, pieces, &mine);
         assert!(

@@ -169,10 +169,12 @@ pub(crate) async fn begin_submit(
     server: &Server,
     producer: u64,
 ) -> Result<(Admitted, Ticket), Failure> {
-    let (log, sequence) = (log(server), Sequence { producer_id: producer.into(), first: 0 });
+    let log = log(server);
+    let sequence = Sequence { producer_id: producer.into(), first: 0 };
     let records = [record(producer, 0)];
     let epoch = leads(server).await;
-    let (sequence, content) = (Some(sequence), Content::Records(&records, None));
+    let sequence = Some(sequence);
+    let content = Content::Records(&records, None);
     let append = Append { ack: Ack::Local.into(), sequence, content, bytes: RECORD_BYTES };
     let place = log.place(&log.storage.replica().log().in_order(), epoch, append).await?;
     log.handle.tell_appended();
@@ -223,7 +225,8 @@ async fn numbered_appends_wait_for_pending_refusals() {
 }
 
 fn append<'a>(streams: &'a [StreamAppend<'a>]) -> Append<'a> {
-    let (content, bytes) = (Content::Streams(streams), RECORD_BYTES);
+    let content = Content::Streams(streams);
+    let bytes = RECORD_BYTES;
     Append { ack: Ack::Local.into(), sequence: None, content, bytes }
 }
 
@@ -232,7 +235,8 @@ fn append<'a>(streams: &'a [StreamAppend<'a>]) -> Append<'a> {
 async fn a_retry_is_not_answered_for_refused_records() {
     let disk = SimDisk::new(1);
     let server = start_on(&disk);
-    let (epoch, log) = (leads(&server).await, log(&server));
+    let epoch = leads(&server).await;
+    let log = log(&server);
     let streams = [StreamAppend::to("a").creating(StreamSettings::default())];
     let created = log.append(&log.answers, append(&streams)).await;
     assert!(matches!(created, Response::AppendedToStreams { .. }), "{created:?}");

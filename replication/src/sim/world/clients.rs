@@ -126,7 +126,8 @@ impl World {
     /// Answers the clients.
     pub(super) fn answer(&mut self, id: NodeId) -> Result<(), Broken> {
         let Some(live) = self.live(id) else { return Ok(()) };
-        let (refused, answered) = (std::mem::take(&mut live.refused), live.take_answered());
+        let refused = std::mem::take(&mut live.refused);
+        let answered = live.take_answered();
         for Waiting { wanted, .. } in refused {
             self.refuse(&wanted);
         }
@@ -288,9 +289,11 @@ impl World {
     pub(super) fn read_as_client(&mut self) -> Result<(), Broken> {
         let later = self.now_ms + 1 + self.random.below(READ_MS_MAX);
         self.at(later, Event::Read);
-        let (ids, readers) = (self.ids(), [0, 1, 2]);
-        let (id, reader, at) =
-            (self.random.pick(&ids), self.random.pick(&readers), self.random.number());
+        let ids = self.ids();
+        let readers = [0, 1, 2];
+        let id = self.random.pick(&ids);
+        let reader = self.random.pick(&readers);
+        let at = self.random.number();
         let live = self.machines.get(&id).and_then(|machine| machine.live.as_ref());
         let Some(live) = live.filter(|live| live.paused_ms <= self.now_ms) else { return Ok(()) };
         let replica = live.storage.replica();

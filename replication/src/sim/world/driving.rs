@@ -119,9 +119,12 @@ impl World {
         settings: Settings,
         storage: &Arc<Storage>,
     ) -> (NodeLoop, Requests) {
-        let ((operations, disk), (lookups, catch_up)) = (channel(), channel());
-        let ((jobs, mender), (to_register, asked)) = (channel(), channel());
-        let ((notices, noticed), (events, received)) = (channel(), unbounded_channel());
+        let (operations, disk) = channel();
+        let (lookups, catch_up) = channel();
+        let (jobs, mender) = channel();
+        let (to_register, asked) = channel();
+        let (notices, noticed) = channel();
+        let (events, received) = unbounded_channel();
         let mut random = Random::new(self.random.number());
         let register = SimRegister { leader: settings.leader, asked: to_register };
         let register =
@@ -193,7 +196,8 @@ impl World {
         let jobs: Vec<_> = requests.jobs.try_iter().collect();
         let asked: Vec<_> = requests.asked.try_iter().collect();
         let notices: Vec<_> = requests.notices.try_iter().collect();
-        let (life, has_moved) = (live.life, requests.events.try_recv().is_ok());
+        let life = live.life;
+        let has_moved = requests.events.try_recv().is_ok();
         for (to, number, message) in sent {
             self.send(id, (to, number), &message)?;
         }
@@ -269,7 +273,8 @@ impl World {
     }
 
     fn schedule_disk(&mut self, id: NodeId) {
-        let (usual_ms, slow_ms) = (1 + self.random.below(8), 50 + self.random.below(SLOW_MS_MAX));
+        let usual_ms = 1 + self.random.below(8);
+        let slow_ms = 50 + self.random.below(SLOW_MS_MAX);
         let now_ms = self.now_ms;
         let Some(live) = self.live(id) else { return };
         let takes_ms = if live.slow_ms > now_ms { slow_ms } else { usual_ms };
@@ -314,8 +319,8 @@ impl World {
         {
             live.storage.read_ahead(asked.peer, CHUNK_BYTES);
         }
-        let (more, has_failed) =
-            (!live.lookups.is_empty(), matches!(found, Some(NodeEvent::Unread(..))));
+        let more = !live.lookups.is_empty();
+        let has_failed = matches!(found, Some(NodeEvent::Unread(..)));
         self.report.faults += u64::from(is_fault);
         self.log_line(id, || format!("has looked up {lookup:?}, fails: {has_failed}"));
         if let Lookup::SaveLineages(lineages) = lookup {
@@ -404,8 +409,10 @@ pub(super) fn config(kept: Kept) -> Config {
     config.feed_bytes_max = 32 << 10;
     config.scrub_bytes_per_second = 0;
     config.fork_reserve_bytes = 0;
-    (config.parity, config.pack) = (kept.has_parity, kept.packs);
-    (config.log_id, config.lineage_id) = (Some(LOG_ID), Some(LOG_ID));
+    config.parity = kept.has_parity;
+    config.pack = kept.packs;
+    config.log_id = Some(LOG_ID);
+    config.lineage_id = Some(LOG_ID);
     config
 }
 

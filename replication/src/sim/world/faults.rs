@@ -78,7 +78,8 @@ impl World {
                 }
             }
             21 => {
-                let (id, until_ms) = (self.pick_disk(id), self.now_ms + self.trouble_ms());
+                let id = self.pick_disk(id);
+                let until_ms = self.now_ms + self.trouble_ms();
                 if let Some(live) = self.live(id) {
                     live.slow_ms = until_ms;
                 }

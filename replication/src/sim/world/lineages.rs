@@ -104,7 +104,8 @@ impl World {
     /// An operator continues the log with this node.
     fn continue_alone(&mut self, id: NodeId) -> Result<(), Broken> {
         let failed = |error: String| Broken(format!("node {id} does not continue alone: {error}"));
-        let (lineage_id, incarnation) = (self.random.number().into(), self.random.number().into());
+        let lineage_id = self.random.number().into();
+        let incarnation = self.random.number().into();
         let new = NewLineage { lineage_id, incarnation };
         let replica = self.open(id)?.ok_or_else(|| failed("its disk is full".to_owned()))?;
         let machine = self.machines.get_mut(&id).expect("it is one of them");

@@ -83,7 +83,8 @@ impl World {
         let is_manual = self.register.is_none();
         let live = self.live(id).filter(|live| is_manual && live.node().leads());
         let Some(node) = live.map(|live| live.node()) else { return };
-        let (members, has_committed) = (node.settings.members.clone(), node.has_committed());
+        let members = node.settings.members.clone();
+        let has_committed = node.has_committed();
         self.past_members.extend(members.directories.values());
         if has_committed {
             self.recount_lost(&members);
@@ -121,10 +122,12 @@ impl World {
             Asked::Take { number, held, version } => {
                 let mut given = EpochGrant::Nothing;
                 if register.version == version {
-                    let (epoch, sets) = (held.epoch, held.sets.clone());
+                    let epoch = held.epoch;
+                    let sets = held.sets.clone();
                     self.report.changed += u64::from(sets.members.since == epoch);
                     self.past_members.extend(sets.iter().flat_map(|set| set.directories.values()));
-                    (register.version, register.held) = (version + 1, *held);
+                    register.version = version + 1;
+                    register.held = *held;
                     register.given.insert(epoch, id);
                     self.report.given += 1;
                     given = EpochGrant::Yours(epoch, sets);
@@ -147,14 +150,16 @@ impl World {
                 NodeEvent::Activated(epoch, active)
             }
         };
-        let (later, work) = (self.register_ms(), Work::Tell(Box::new(answer)));
+        let later = self.register_ms();
+        let work = Work::Tell(Box::new(answer));
         self.at(later, Event::Due { node: id, life, work });
     }
 
     /// New and readmitted directories count from an active epoch on. Then their nodes may lose them
     /// again.
     fn recount_lost(&mut self, members: &Members) {
-        let (machines, restored) = (&self.machines, &self.restored);
+        let machines = &self.machines;
+        let restored = &self.restored;
         // The others may not have noticed yet that a directory is an older copy.
         let is_unnoticed = |id: &NodeId| {
             restored.contains_key(id) && restored.get(id) == members.directories.get(id)

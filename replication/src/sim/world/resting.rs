@@ -52,7 +52,8 @@ impl World {
         self.check_identical()?;
         for (id, machine) in &self.machines {
             let live = machine.live.as_ref().expect("it is at rest");
-            let (replica, commit_lsn) = (live.storage.replica(), live.node().commit_lsn());
+            let replica = live.storage.replica();
+            let commit_lsn = live.node().commit_lsn();
             self.checker.handle_commit(*id, (replica, false), commit_lsn)?;
         }
         for id in self.ids() {
@@ -135,7 +136,8 @@ impl AppState {
     /// Restores the state of the newest checkpoint.
     pub(super) fn restored(replica: &Replica) -> Option<AppState> {
         let checkpoint = replica.log().newest_checkpoint().ok()??;
-        let (lsn, mut bytes) = (checkpoint.lsn(), Vec::new());
+        let lsn = checkpoint.lsn();
+        let mut bytes = Vec::new();
         let mut checkpoint = BufReader::new(checkpoint);
         skip_streams(&mut checkpoint).ok()?;
         checkpoint.read_to_end(&mut bytes).ok()?;
@@ -235,7 +237,8 @@ impl World {
     pub(super) fn check_leads_with_state(&mut self, id: NodeId) -> Result<(), Broken> {
         self.keep_state(id)?;
         let Some(live) = self.live(id) else { return Ok(()) };
-        let (lsn, end_lsn) = (live.state.lsn, live.storage.replica().log().durable_lsn());
+        let lsn = live.state.lsn;
+        let end_lsn = live.storage.replica().log().durable_lsn();
         if lsn > end_lsn {
             return Err(Broken(format!("node {id} leads up to {end_lsn} with the state at {lsn}")));
         }

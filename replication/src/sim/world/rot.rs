@@ -157,11 +157,13 @@ impl World {
             return;
         }
         let SealedDigest { segment, end_lsn, .. } = self.random.pick(&sealed);
-        let (kind, flips) = (self.random.below(8), 1 + self.random.below(6));
+        let kind = self.random.below(8);
+        let flips = 1 + self.random.below(6);
         let name = file_name(segment);
         let disk = self.machines[&id].disk.clone();
         let content = disk.read_file(&name);
-        let (bytes, is_packed) = (content.len() as u64, content.starts_with(b"CLpk"));
+        let bytes = content.len() as u64;
+        let is_packed = content.starts_with(b"CLpk");
         let (from, to) = match kind {
             _ if is_packed => (0, bytes),
             // Damage only one end. Without both, an open does not recognize the segment.

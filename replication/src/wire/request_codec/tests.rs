@@ -242,10 +242,11 @@ fn texts_are_cut() {
         })
     };
     // An odd byte in front, so that the limit falls inside of a letter of two bytes.
-    let (address, text) = ("a".to_owned() + &"ü".repeat(200), "a".to_owned() + &"ü".repeat(3000));
+    let address = "a".to_owned() + &"ü".repeat(200);
+    let text = "a".to_owned() + &"ü".repeat(3000);
     let frame = encode_response(&failure(&address, &text));
-    let (short_address, short_text) =
-        (&address[..ADDRESS_BYTES_MAX - 1], &text[..TEXT_BYTES_MAX - 1]);
+    let short_address = &address[..ADDRESS_BYTES_MAX - 1];
+    let short_text = &text[..TEXT_BYTES_MAX - 1];
     assert_eq!(decoded_response(body(&frame)), Ok(failure(short_address, short_text)));
     let exact = failure(&"b".repeat(ADDRESS_BYTES_MAX), &"c".repeat(TEXT_BYTES_MAX));
     assert_eq!(decoded_response(body(&encode_response(&exact))), Ok(exact));

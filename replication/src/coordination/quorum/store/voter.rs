@@ -98,7 +98,8 @@ impl Voter {
     pub(super) fn is_membership_committed(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
-        let (config, applied) = (&metrics.membership_config, &metrics.last_applied);
+        let config = &metrics.membership_config;
+        let applied = &metrics.last_applied;
         config.membership().get_joint_config().len() == 1 && config.log_id() <= applied
     }
 
