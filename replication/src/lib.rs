@@ -95,7 +95,7 @@ mod driver;
 #[cfg(feature = "server")]
 pub mod events;
 #[cfg(feature = "server")]
-mod frontend;
+pub mod frontend;
 #[cfg(feature = "server")]
 pub mod lineage;
 #[cfg(feature = "server")]
