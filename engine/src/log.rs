@@ -20,6 +20,7 @@ mod open;
 mod ordered_appender;
 mod owner;
 mod retention;
+pub(crate) mod scrub_state;
 pub(crate) mod shared;
 pub(crate) mod tasks;
 pub(crate) mod truncate;

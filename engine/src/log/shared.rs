@@ -9,7 +9,7 @@
 //! prepared, sealed and dropped.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+
 use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::OnceLock;
@@ -18,6 +18,7 @@ use std::time::Duration;
 use super::commit_thread::CommitWaker;
 use super::committer::check_open;
 use super::retention::{CheckpointTurn, DatedAhead, DroppedList, FollowerRetention};
+use super::scrub_state::Scrub;
 use super::tasks::Tasks;
 use super::watch::DiskWatch;
 use crate::directory::superblock::SuperblockStore;
@@ -36,7 +37,7 @@ use crate::wal::raw::ReceiveBuffer;
 use crate::wal::replication_buffer::ReplicationBuffer;
 use crate::wal::tail_cache::TailCache;
 use crate::wal::writer::{Placed, Writer};
-use crate::{AppendError, Config, Corruption, Epoch, Fault, IoFailure, LogPosition, Lsn};
+use crate::{AppendError, Config, Epoch, IoFailure, LogPosition, Lsn};
 
 /// Pause between two checks whether a lock is free or a thread has ended.
 pub(crate) const LOOK_PAUSE: Duration = Duration::from_micros(200);
@@ -95,6 +96,26 @@ impl State {
             last_write: Duration::ZERO,
             durable: Vec::new(),
         }
+    }
+
+    /// How often the log has refused records that it had accepted before.
+    pub(crate) fn refusal_count(&self) -> u64 {
+        self.refusals
+    }
+
+    /// The lowest LSN of the records refused since the last call, or `Lsn::MAX` if there are none.
+    pub(crate) fn take_lowest_refused_lsn(&mut self) -> Lsn {
+        std::mem::replace(&mut self.refused_lsn, Lsn::MAX)
+    }
+
+    /// Whether a thread hands writes to the disk at the moment.
+    pub(crate) fn has_driver(&self) -> bool {
+        self.driver != WritingThread::None
+    }
+
+    /// Whether any thread, this one included, has paused appends for a truncation.
+    pub(crate) fn has_paused_appends(&self) -> bool {
+        self.paused_by.is_some()
     }
 }
 
@@ -458,52 +479,5 @@ impl Signal {
     /// Lowers the signal; whether it was raised.
     pub(crate) fn take(&self) -> bool {
         self.raised.swap(false, Ordering::SeqCst)
-    }
-}
-
-/// State of the scrub of an open log.
-#[derive(Debug, Default)]
-pub(crate) struct Scrub {
-    pub(crate) signal: Signal,
-    /// Held while a segment is scrubbed. Two scrubs at once would write the same temporary file,
-    /// and one would rename what the other has not finished.
-    pub(crate) turn: Mutex<()>,
-    /// Number of repairs and truncations that wait for `turn`.
-    pub(crate) wanted: AtomicU64,
-    /// When the disk last answered the holder of `turn`, by `Disk::running_ms`.
-    pub(crate) answered_ms: AtomicU64,
-    /// The first damaged place of each segment that could not be repaired.
-    pub(crate) damage: Mutex<BTreeMap<u64, Corruption>>,
-    /// Why segments could not be packed, and when that was, by the clock that never jumps.
-    pub(crate) pack_errors: Mutex<BTreeMap<u64, (u64, io::Error)>>,
-    /// Number of segments that waited for being packed when the last one was.
-    pub(crate) waiting: AtomicU64,
-    /// Until then, a segment or a checkpoint needs the room of the reserve, which no new segment
-    /// may take.
-    pub(crate) reserve_taken_until_ms: AtomicU64,
-    /// The last segment of which parts were packed to see what that saves, and what it would save.
-    pub(crate) estimate: Mutex<Option<(u64, u64)>>,
-    /// A segment is being repaired with data from other replicas.
-    pub(crate) is_splicing: AtomicBool,
-}
-
-impl Scrub {
-    /// Drops the findings for this segment and later ones, because they were replaced.
-    pub(crate) fn forget_from(&self, segment: u64) {
-        self.damage.lock().split_off(&segment);
-    }
-
-    pub(crate) fn damage(&self) -> Vec<Corruption> {
-        self.damage.lock().values().cloned().collect()
-    }
-
-    /// The known damage of a segment.
-    pub(crate) fn fault_of(&self, segment: u64) -> Option<Fault> {
-        self.damage.lock().get(&segment).map(|corruption| corruption.fault)
-    }
-
-    /// Drops the findings for a segment, because it is whole or no longer part of the log.
-    pub(crate) fn forget(&self, segment: u64) {
-        self.damage.lock().remove(&segment);
     }
 }

@@ -111,6 +111,17 @@ impl Chain {
         Chain { cut, ..Chain::behind(front, beginning.time_ms, log_id, block_bytes) }
     }
 
+    /// The chain after the batch that ends at `end` and has the time `time_ms`. The caller sets
+    /// `data_end`.
+    pub(crate) fn after(end: LogPosition, time_ms: u64, log_id: u128, block_bytes: u32) -> Chain {
+        Chain::behind(end, time_ms, log_id, block_bytes)
+    }
+
+    /// The position at which the next batch starts.
+    pub(crate) fn position(&self) -> LogPosition {
+        self.place()
+    }
+
     /// The chain behind the batch that ends at a position and has this time. The caller sets
     /// `data_end`.
     pub(crate) fn behind(end: LogPosition, time_ms: u64, log_id: u128, block_bytes: u32) -> Chain {

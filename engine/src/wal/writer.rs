@@ -181,6 +181,25 @@ impl Writer {
         self.open.as_ref().map_or(self.end.lsn, |open| self.end.lsn.plus(open.records.into()))
     }
 
+    /// The end of the last batch that has a position. The open batch begins there.
+    pub(crate) fn assigned_end(&self) -> LogPosition {
+        self.end
+    }
+
+    /// The end of the last durable batch.
+    pub(crate) fn durable_end(&self) -> LogPosition {
+        self.durable
+    }
+
+    pub(crate) fn is_poisoned(&self) -> bool {
+        self.poison.is_some()
+    }
+
+    /// Sets the commit LSN that the next batches carry. Only a replica has one.
+    pub(crate) fn set_commit_lsn(&mut self, commit_lsn: Lsn) {
+        self.commit_lsn = Some(commit_lsn);
+    }
+
     /// Whether records may be appended.
     pub(crate) fn leads(&self) -> bool {
         self.leads
