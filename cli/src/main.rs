@@ -18,29 +18,35 @@ use std::process::ExitCode;
 
 use args::Command;
 use commands::{
-    append, backup, bench, config, demo, digest, doctor, inspect, leading, log, read, repair,
-    restore, rollback, serve, setup, status, stream, trim, unpack, verify, work,
+    append, backup, bench, cert, completions, config, demo, digest, doctor, inspect, leading, log,
+    man, read, repair, restore, rollback, serve, status, stream, token, trim, unpack, verify, work,
 };
 use exit::{Exit, Failure};
 
 fn main() -> ExitCode {
     let Err(failure) = run() else { return Exit::Done.into() };
-    match &failure.message {
-        // Its standard error is a log.
-        Some(message) if std::env::args_os().nth(1).is_some_and(|name| name == "serve") => {
+    if let Some(message) = &failure.message {
+        if first_argument_is("serve") {
+            // The standard error of a server is a log of events, each with its time and level.
             serve::log::print_failure(message);
+        } else {
+            output::print_message(message);
         }
-        Some(message) => output::print_message(message),
-        None => {}
     }
     failure.exit.into()
 }
 
+fn first_argument_is(name: &str) -> bool {
+    std::env::args_os().nth(1).is_some_and(|argument| argument == name)
+}
+
 fn run() -> Result<(), Failure> {
-    if std::env::args_os().nth(1).is_some_and(|name| name == work::supervisor::ARGUMENT) {
+    if first_argument_is(work::supervisor::ARGUMENT) {
         return work::supervisor::run();
     }
     let command = args::parse()?.command;
+
+    // `serve` reports unknown variables as events.
     if !matches!(command, Command::Serve(_)) {
         for warning in args::unknown_variables() {
             output::print_message(format_args!("warning: {warning}"));
@@ -50,6 +56,7 @@ fn run() -> Result<(), Failure> {
     if !matches!(command, Command::Work(_) | Command::Doctor(_)) {
         let _ = http::raise_open_files();
     }
+
     match &command {
         Command::Append(args) => append::run(args),
         Command::Read(args) => read::run(args),
@@ -74,11 +81,11 @@ fn run() -> Result<(), Failure> {
         Command::Promote(args) => leading::promote(args),
         Command::Handover(args) => leading::hand_over(args),
         Command::Member(args) => leading::change_members(args),
-        Command::Cert(command) => setup::make_certificates(command),
-        Command::Token(args) => setup::make_token(args),
+        Command::Cert(command) => cert::run(command),
+        Command::Token(args) => token::run(args),
         Command::Demo { input } => demo::run(input.as_deref()),
         Command::Config(args) => config::run(args),
-        Command::Completions { shell } => setup::print_completions(*shell),
-        Command::Man { out } => setup::write_manual(out),
+        Command::Completions { shell } => completions::run(*shell),
+        Command::Man { out } => man::run(out),
     }
 }

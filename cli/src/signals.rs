@@ -1,11 +1,73 @@
-//! How this process was started to treat signals.
+//! The signals that stop a command: which of them this process inherited as ignored, and how
+//! asynchronous code waits for them.
+
+use std::time::{Duration, Instant};
+
+use signal_hook::consts::SIGHUP;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::exit::{Context, Failure};
+
+/// Signals within this time count as one.
+const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
 /// Whether this process was started with the signal of this number ignored, as `nohup` and
-/// background jobs of scripts do. Only Linux tells.
+/// background jobs of scripts do. Always `false` on systems other than Linux.
 pub(crate) fn is_ignored(number: i32) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     // Signal 1 is the lowest bit.
-    ignored.is_some_and(|mask| mask >> (number - 1) & 1 == 1)
+    ignored_mask().is_some_and(|mask| (mask >> (number - 1)) & 1 == 1)
+}
+
+fn ignored_mask() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    u64::from_str_radix(mask.trim(), 16).ok()
+}
+
+/// Listens for SIGTERM, SIGINT, and SIGHUP, which a closed terminal sends.
+pub(crate) struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+    /// `None` if the process was started with SIGHUP ignored, as `nohup` does.
+    hangup: Option<Signal>,
+}
+
+impl Signals {
+    pub(crate) fn new() -> Result<Signals, Failure> {
+        let hangup = if is_ignored(SIGHUP) { None } else { Some(listen(SignalKind::hangup())?) };
+        let terminate = listen(SignalKind::terminate())?;
+        let interrupt = listen(SignalKind::interrupt())?;
+        Ok(Signals { terminate, interrupt, hangup })
+    }
+
+    /// Waits for the next signal.
+    pub(crate) async fn next(&mut self) {
+        let hangup = async {
+            match &mut self.hangup {
+                Some(hangup) => hangup.recv().await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            _ = self.terminate.recv() => {}
+            _ = self.interrupt.recv() => {}
+            _ = hangup => {}
+        }
+    }
+
+    /// Waits for a signal that is not a duplicate of the one that has just arrived. Duplicates are
+    /// common, because `timeout` and terminals signal both the process and its group.
+    pub(crate) async fn next_separate(&mut self) {
+        let window_end = Instant::now() + DUPLICATE_WINDOW;
+        loop {
+            self.next().await;
+            if Instant::now() > window_end {
+                break;
+            }
+        }
+    }
+}
+
+fn listen(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).context("cannot listen for signals")
 }

@@ -10,7 +10,8 @@ use cairnlog_replication::backup::{
 };
 use serde_json::{Value, json};
 
-use super::place::{create_for_owner_of, of_all_logs};
+use super::ownership::create_for_owner_of;
+use super::place::of_all_logs;
 use super::{connecting, facts};
 use crate::args::{
     Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs, Format,

@@ -29,9 +29,9 @@ use tokio::time::sleep;
 use tokio::{select, try_join};
 
 use super::connecting;
-use super::serve::Signals;
 use crate::exit::{Context, Failure};
 use crate::output::{self, print_message};
+use crate::signals::Signals;
 
 const NODES: usize = 3;
 /// Duration of the load before and after the kill.

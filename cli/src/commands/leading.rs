@@ -14,7 +14,7 @@ use cairnlog_replication::lineage::{self, LineageError};
 use cairnlog_replication::{ClientError, MembershipChange, Outcome};
 use serde_json::{Value, json};
 
-use super::place::create_for_owner_of;
+use super::ownership::create_for_owner_of;
 use super::server_logs::{LeftOut, note_left_out};
 use super::status::left_out;
 use super::{connecting, facts, status};

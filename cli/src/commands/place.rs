@@ -5,8 +5,8 @@
 
 use std::future::ready;
 use std::iter::once;
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, absolute};
+
+use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -16,15 +16,12 @@ use cairnlog_replication::{
     AppendOptions, Client, ClientError, ConsumerInfo, ErrorKind, Outcome, StreamAppend,
     StreamError, StreamInfo, StreamReadOptions,
 };
-use rustix::process::{Gid, Uid, geteuid};
-use rustix::thread::{
-    CapabilitiesSecureBits, capabilities_secure_bits, set_capabilities_secure_bits,
-    set_thread_res_gid, set_thread_res_uid,
-};
+
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::{sleep, timeout};
 
 use super::connecting::{self, REQUEST_MAX};
+use super::ownership::create_for_owner_of;
 use super::read::format::Shown;
 use super::server_logs;
 use crate::args::{Cluster, Place};
@@ -292,22 +289,4 @@ pub(super) fn open_log(directory: &Path, config: Config) -> Result<(Log, Recover
         ));
     }
     Ok((log, report))
-}
-
-/// If root runs the command, the files that it creates belong to the owner of the log's directory
-/// from now on, or of the nearest existing folder above. Otherwise the server could not read them,
-/// which runs as that user.
-///
-/// Root keeps its rights. Call this before other threads start: they inherit it.
-pub(super) fn create_for_owner_of(directory: &Path) {
-    let path = absolute(directory).unwrap_or_default();
-    let owner = path.ancestors().find_map(|path| path.metadata().ok());
-    let Some(owner) = owner.filter(|owner| geteuid().is_root() && owner.uid() != 0) else { return };
-    // Without this bit, the rights of root would go with its user id.
-    let keep = |bits| set_capabilities_secure_bits(bits | CapabilitiesSecureBits::NO_SETUID_FIXUP);
-    if capabilities_secure_bits().and_then(keep).is_ok() {
-        // Not every container allows it. The files then belong to root.
-        let _ = set_thread_res_gid(None, Some(Gid::from_raw(owner.gid())), None);
-        let _ = set_thread_res_uid(None, Some(Uid::from_raw(owner.uid())), None);
-    }
 }

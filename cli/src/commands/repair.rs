@@ -9,7 +9,7 @@ use cairnlog_engine::{LsnRange, RepairError, RepairReport, RepairStep, repair_co
 use cairnlog_replication::lineage::others_of;
 use serde_json::{Value, json};
 
-use super::place::create_for_owner_of;
+use super::ownership::create_for_owner_of;
 use super::server_logs::{LeftOut, note_left_out};
 use super::verify::verdict_as_json;
 use crate::args::RepairArgs;

@@ -14,7 +14,7 @@ use cairnlog_replication::backup::{
 use serde_json::{Value, json};
 
 use super::backup::{failed, open, text_of, with_logs};
-use super::place::create_for_owner_of;
+use super::ownership::create_for_owner_of;
 use super::stream::print_paused_expiry;
 use super::{facts, server_logs};
 use crate::args::{Format, RestoreArgs};

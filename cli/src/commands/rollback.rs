@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::doctor::free_bytes;
 use super::facts;
-use super::place::create_for_owner_of;
+use super::ownership::create_for_owner_of;
 use super::read::format::{Shown, Sink};
 use super::server_logs::{LeftOut, note_left_out};
 use super::stream::print_paused_expiry;

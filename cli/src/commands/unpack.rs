@@ -8,7 +8,8 @@ use indicatif::BinaryBytes;
 use serde_json::json;
 
 use super::doctor::free_bytes;
-use super::place::{create_for_owner_of, of_all_logs};
+use super::ownership::create_for_owner_of;
+use super::place::of_all_logs;
 use super::trim::segment_bytes;
 use crate::args::{Directory, Place, config_for};
 use crate::exit::Failure;

@@ -1,21 +1,20 @@
 //! Writes the events of the server to standard error, one per line.
 //!
-//! A thread of its own writes them, so a blocked terminal does not stop the server. If events are
-//! lost, an event says how many.
+//! A separate thread writes the events, so a blocked terminal does not stop the server. If events
+//! are lost, an event reports how many.
 //!
 //! Text: `TIME LEVEL NAME: WORDS: FIELD=VALUE …`. JSON: one object with `time`, `level`, `event`,
-//! `text`, and the fields. The last field is `node_id`, the node that writes: in many events `node`
-//! is another one.
+//! `text`, and the fields. The last field is `node_id`, the node that writes the line. In many
+//! events the field `node` is another node.
 //!
-//! The time is in UTC: `2026-01-31T23:59:59.999Z`. The journal of systemd adds a time of its own:
-//! ours stays, so that copied lines keep it.
+//! The time is in UTC: `2026-01-31T23:59:59.999Z`. It is written even though the journal of systemd
+//! adds a time of its own, so that copied lines keep their time.
 //!
 //! Invariants
-//!  L1. Every line of `serve` begins with its time, and names its node.
-//!                                             test `every_line_has_a_time_and_a_node` in
-//!                                             tests/server.rs
+//!  EVENTLOG-1. Every line of `serve` begins with its time, and contains the id of its node.
+//!              Test: `every_line_has_a_time_and_a_node` in tests/server.rs.
 //!
-//! Bounds: [`EVENTS_MAX`] waiting events.
+//! Bounds: [`QUEUED_EVENTS_MAX`] events wait for the thread.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -35,84 +34,107 @@ use crate::args::Format;
 
 /// Enough for any burst of events: a terminal is faster than a server that changes state all the
 /// time.
-const EVENTS_MAX: usize = 1024;
-/// Time limit for writing the remaining events at the end.
-const LAST_EVENTS_MAX: Duration = Duration::from_secs(1);
+const QUEUED_EVENTS_MAX: usize = 1024;
+/// The number of events that the web UI shows.
+const RECENT_EVENTS_MAX: usize = 100;
+/// Time limit for writing the remaining events when the server ends.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The thread that writes.
+/// The handle of the thread that writes events.
 pub(super) struct EventLog {
     format: Format,
-    least: Level,
-    pub(super) sender: EventSender,
-    ended: Receiver<()>,
+    /// The least severe level that is written.
+    level: Level,
     node: NodeId,
-    pub(super) recent: Recent,
+    sender: EventSender,
+    recent_events: RecentEvents,
+    /// Receives no message, and is disconnected when the thread ends.
+    thread_ended: Receiver<()>,
 }
-
-/// The newest events, as JSON for the page.
-pub(super) type Recent = Arc<Mutex<VecDeque<serde_json::Value>>>;
-
-/// Events that the page shows.
-const RECENT_MAX: usize = 100;
 
 impl EventLog {
     /// Starts the thread.
-    pub(super) fn start(format: Format, least: Level, node: NodeId) -> io::Result<EventLog> {
-        let (sender, receiver) = queue(EVENTS_MAX, least);
-        let (ending, ended) = channel();
-        let thread = std::thread::Builder::new().name("cairnlog-log".to_owned());
-        let recent = Recent::default();
-        let kept = Arc::clone(&recent);
-        thread.spawn(move || {
-            let _ending = ending;
+    pub(super) fn start(format: Format, level: Level, node: NodeId) -> io::Result<EventLog> {
+        let (sender, receiver) = queue(QUEUED_EVENTS_MAX, level);
+        let (thread_alive, thread_ended) = channel();
+        let recent_events = RecentEvents::default();
+
+        let recent_events_of_thread = recent_events.clone();
+        std::thread::Builder::new().name("cairnlog-log".to_owned()).spawn(move || {
+            let _thread_alive = thread_alive;
             while let Some(entry) = receiver.recv() {
-                keep(&kept, &entry);
+                recent_events_of_thread.push(&entry);
                 let event = with_node(entry.event, node);
                 print(&line_of(&Entry { event, ..entry }, format));
             }
         })?;
-        Ok(EventLog { format, least, sender, ended, node, recent })
+        Ok(EventLog { format, level, node, sender, recent_events, thread_ended })
     }
 
-    /// Reports something about the command itself. Text has it at every `--log-level`, because
-    /// scripts read the addresses there.
+    pub(super) fn sender(&self) -> EventSender {
+        self.sender.clone()
+    }
+
+    pub(super) fn recent_events(&self) -> RecentEvents {
+        self.recent_events.clone()
+    }
+
+    /// Reports an event about the command itself. In the text format such an event is written at
+    /// every `--log-level`, because scripts read the addresses from it.
     pub(super) fn announce(&self, event: Event) {
-        if self.format == Format::Text && event.kind.level() > self.least {
-            print_now(with_node(event, self.node));
+        let is_filtered_out = event.kind.level() > self.level;
+        if self.format == Format::Text && is_filtered_out {
+            print_directly(with_node(event, self.node));
         } else {
             self.sender.send(event);
         }
     }
 
-    /// Writes the remaining events, and stops.
+    /// Writes the remaining events, and stops the thread.
     pub(super) fn end(self) {
         self.sender.close();
         // An error means that the thread has ended, or that the time is up.
-        let _ = self.ended.recv_timeout(LAST_EVENTS_MAX);
+        let _ = self.thread_ended.recv_timeout(DRAIN_TIMEOUT);
     }
 }
 
-fn keep(recent: &Recent, entry: &Entry) {
-    let event = &entry.event;
-    let mut recent = recent.lock();
-    if recent.len() == RECENT_MAX {
-        recent.pop_front();
+/// The newest events, as JSON for the web UI. Clones share the events.
+#[derive(Clone, Default)]
+pub(super) struct RecentEvents(Arc<Mutex<VecDeque<serde_json::Value>>>);
+
+impl RecentEvents {
+    /// Returns the events, oldest first.
+    pub(super) fn to_vec(&self) -> Vec<serde_json::Value> {
+        self.0.lock().iter().cloned().collect()
     }
-    let name = event.kind.name();
-    let level = event.kind.level().name();
-    let text = words_of(event);
-    let text = text.strip_prefix(&format!("{name}: ")).unwrap_or(&text);
-    recent
-        .push_back(json!({"time_ms": entry.time_ms, "level": level, "event": name, "text": text}));
+
+    fn push(&self, entry: &Entry) {
+        let name = entry.event.kind.name();
+        let level = entry.event.kind.level().name();
+        let description = describe(&entry.event);
+        let text = description.strip_prefix(&format!("{name}: ")).unwrap_or(&description);
+        let object = json!({"time_ms": entry.time_ms, "level": level, "event": name, "text": text});
+
+        let mut events = self.0.lock();
+        if events.len() == RECENT_EVENTS_MAX {
+            events.pop_front();
+        }
+        events.push_back(object);
+    }
 }
 
-/// Adds the node that writes the event.
+/// Writes why `serve` ends, if it fails before it has an [`EventLog`].
+pub(crate) fn print_failure(reason: &str) {
+    print_directly(Event::new(EventKind::Failed).text("reason", reason));
+}
+
+/// Adds the id of the node that writes the event.
 fn with_node(event: Event, node: NodeId) -> Event {
     event.number("node_id", node.get())
 }
 
-/// Writes an event as text, without the thread.
-fn print_now(event: Event) {
+/// Writes an event as text from the calling thread, bypassing the queue.
+fn print_directly(event: Event) {
     print(&line_of(&Entry { time_ms: now_ms(), event }, Format::Text));
 }
 
@@ -121,54 +143,12 @@ fn print(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 
-/// Writes why `serve` ends.
-pub(crate) fn print_failure(reason: &str) {
-    print_now(Event::new(EventKind::Failed).text("reason", reason));
-}
-
-/// The event without time and level. Events about the command itself are sentences, in which
-/// scripts find the addresses.
-fn words_of(event: &Event) -> String {
-    let field = |name: &str| {
-        let found = event.fields.iter().find(|(known, _)| *known == name);
-        match found.map(|(_, value)| value) {
-            Some(Value::Text(text)) => text.replace('\n', " "),
-            Some(value) => value.to_string(),
-            None => String::new(),
-        }
-    };
-    let name = event.kind.name();
-    match event.kind {
-        EventKind::Starting => {
-            let version = field("version");
-            let node = field("node");
-            let directory = field("directory");
-            format!("{name}: cairnlog {version}, node {node}, log in {directory}")
-        }
-        EventKind::Serving => {
-            let node = field("node");
-            let quic = field("quic");
-            let http = field("http");
-            format!("{name}: node {node}, QUIC {quic}, HTTP http://{http}")
-        }
-        EventKind::Warning | EventKind::Failed => {
-            let reason = format!("{name}: {}", field("reason"));
-            // Without a number if the settings could not be read.
-            match field("node_id") {
-                node if node.is_empty() => reason,
-                node => format!("{reason}: node_id={node}"),
-            }
-        }
-        _ => event.to_string(),
-    }
-}
-
 fn line_of(entry: &Entry, format: Format) -> String {
     let time = utc(entry.time_ms);
     let event = &entry.event;
     let level = event.kind.level().name();
     match format {
-        Format::Text => format!("{time} {level} {}", words_of(event)),
+        Format::Text => format!("{time} {level} {}", describe(event)),
         Format::Json => {
             let name = event.kind.name();
             let text = event.kind.text();
@@ -181,6 +161,42 @@ fn line_of(entry: &Entry, format: Format) -> String {
             }
             object.to_string()
         }
+    }
+}
+
+/// The event as text, without time and level. Events about the command itself are sentences, in
+/// which scripts find the addresses.
+fn describe(event: &Event) -> String {
+    let name = event.kind.name();
+    match event.kind {
+        EventKind::Starting => {
+            let version = field_text(event, "version");
+            let node = field_text(event, "node");
+            let directory = field_text(event, "directory");
+            format!("{name}: cairnlog {version}, node {node}, log in {directory}")
+        }
+        EventKind::Serving => {
+            let node = field_text(event, "node");
+            let quic = field_text(event, "quic");
+            let http = field_text(event, "http");
+            format!("{name}: node {node}, QUIC {quic}, HTTP http://{http}")
+        }
+        EventKind::Warning | EventKind::Failed => {
+            let reason = format!("{name}: {}", field_text(event, "reason"));
+            // The id of the node is unknown if the settings could not be read.
+            let node = field_text(event, "node_id");
+            if node.is_empty() { reason } else { format!("{reason}: node_id={node}") }
+        }
+        _ => event.to_string(),
+    }
+}
+
+/// The value of a field on one line. Empty if the event has no such field.
+fn field_text(event: &Event, name: &str) -> String {
+    match event.fields.iter().find(|(field, _)| *field == name) {
+        Some((_, Value::Text(text))) => text.replace('\n', " "),
+        Some((_, value)) => value.to_string(),
+        None => String::new(),
     }
 }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::commands::serve::Signals;
 use crate::exit::Failure;
+use crate::signals::Signals;
 
 /// A worker that has to stop waits this long for a response of the servers.
 const RESPONSE_MAX: Duration = Duration::from_secs(3);

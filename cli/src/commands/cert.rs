@@ -1,0 +1,44 @@
+//! `cert dev`: makes a CA and certificates, to try a cluster.
+
+use std::path::Path;
+
+use cairnlog_replication::{NodeId, development_hosts, make_development_certificates_for};
+
+use crate::args::CertCommand;
+use crate::exit::{Context, Failure};
+use crate::output::print_message;
+
+pub(crate) fn run(command: &CertCommand) -> Result<(), Failure> {
+    let CertCommand::Dev { out, nodes, hosts } = command;
+    let had_ca = out.join("ca").exists();
+    let new_nodes = make_development_certificates_for(out, *nodes, hosts).context(out.display())?;
+
+    let names: Vec<String> = new_nodes.iter().map(|node| format!("node-{node}")).collect();
+    print_message(format_args!(
+        "made certificates in {0}: {1}; for clients: {0}/client",
+        out.display(),
+        names.join(", ")
+    ));
+
+    // A renewal without `--host` keeps the hosts of the previous certificate.
+    if had_ca && hosts.is_empty() {
+        for node in new_nodes {
+            print_hosts(out, node)?;
+        }
+    }
+    Ok(())
+}
+
+/// Prints the host names for which the certificate of `node` is valid.
+fn print_hosts(directory: &Path, node: NodeId) -> Result<(), Failure> {
+    let hosts = development_hosts(directory, node).context(directory.display())?;
+    if hosts.is_empty() {
+        print_message(format_args!(
+            "node-{node}: https works only for localhost. If clients use another name, \
+             delete this certificate, and make it again with --host"
+        ));
+    } else {
+        print_message(format_args!("node-{node} keeps its hosts: {}", hosts.join(", ")));
+    }
+    Ok(())
+}

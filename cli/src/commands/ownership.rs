@@ -1,0 +1,36 @@
+//! Chooses the owner of the files that a command creates when root runs it.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, absolute};
+
+use rustix::process::{Gid, Uid, geteuid};
+use rustix::thread::{
+    CapabilitiesSecureBits, capabilities_secure_bits, set_capabilities_secure_bits,
+    set_thread_res_gid, set_thread_res_uid,
+};
+
+/// If root runs the command, the files that it creates from now on belong to the owner of `path`,
+/// or of its nearest existing ancestor. Otherwise the server, which runs as that user, could not
+/// read them.
+///
+/// Root keeps its capabilities. Call this before other threads start, because they inherit the
+/// user and the group from this thread.
+pub(super) fn create_for_owner_of(path: &Path) {
+    let path = absolute(path).unwrap_or_default();
+    let Some(metadata) = path.ancestors().find_map(|path| path.metadata().ok()) else { return };
+    if !geteuid().is_root() || metadata.uid() == 0 {
+        return;
+    }
+
+    // Not every container allows these calls. The files then belong to root.
+    if keep_capabilities().is_ok() {
+        let _ = set_thread_res_gid(None, Some(Gid::from_raw(metadata.gid())), None);
+        let _ = set_thread_res_uid(None, Some(Uid::from_raw(metadata.uid())), None);
+    }
+}
+
+/// Prevents the kernel from dropping the capabilities of root when the user id changes.
+fn keep_capabilities() -> rustix::io::Result<()> {
+    let bits = capabilities_secure_bits()?;
+    set_capabilities_secure_bits(bits | CapabilitiesSecureBits::NO_SETUID_FIXUP)
+}

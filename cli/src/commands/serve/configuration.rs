@@ -1,0 +1,121 @@
+//! Builds the configuration of a server from the arguments of `serve`.
+
+#[cfg(feature = "etcd")]
+use std::sync::Arc;
+use std::time::Duration;
+
+#[cfg(feature = "etcd")]
+use cairnlog_replication::coordination::EtcdStore;
+use cairnlog_replication::{Coordination, ServerConfig};
+
+use super::address::resolve_loopback;
+use crate::args::{self, ServeArgs, Switch, name_variables};
+#[cfg(feature = "etcd")]
+use crate::exit::Context;
+use crate::exit::Failure;
+
+/// Returns the configuration, if a server accepts it. Changes nothing on disk.
+pub(in crate::commands) fn from_args(args: &ServeArgs) -> Result<ServerConfig, Failure> {
+    let config = build(args).map_err(|failure| name_variables(failure, args))?;
+    config.check().map_err(|error| name_variables(error.to_string().into(), args))?;
+    Ok(config)
+}
+
+fn build(args: &ServeArgs) -> Result<ServerConfig, Failure> {
+    let mut config = ServerConfig::new(args.directory()?);
+    config.node = args.node_id;
+    let commit = env!("BUILD_COMMIT");
+    config.build_commit = if commit.is_empty() { None } else { Some(commit.to_owned()) };
+    config.peers = args.members()?;
+    // A server with certificates chooses its address when it starts, in `address::choose`.
+    if args.tls_dir.is_none() {
+        config.listen = resolve_loopback(args.listen())?;
+    }
+    config.witness = args.witness;
+    config.adopts = args.adopt;
+    config.coordination = match args.coordination() {
+        args::Coordination::Manual => Coordination::Manual,
+        args::Coordination::Quorum => Coordination::Quorum,
+        args::Coordination::Etcd => etcd_coordination(args)?,
+    };
+    config.tls_folder.clone_from(&args.tls_dir);
+    config.backup.clone_from(&args.backup_to);
+    config.engine = engine_config(args);
+    config.degrade_after = args.degrade_after_ms.map(Duration::from_millis);
+
+    set_if_given(
+        &mut config.backup_interval,
+        args.backup_interval_seconds.map(Duration::from_secs),
+    );
+    set_if_given(&mut config.heartbeat_interval, args.heartbeat_ms.map(Duration::from_millis));
+    set_if_given(&mut config.retain_for_followers_bytes, args.retain_for_followers_bytes);
+    set_if_given(&mut config.window_bytes, args.window_bytes);
+    set_if_given(&mut config.client_memory_bytes, args.client_memory_bytes);
+    set_if_given(&mut config.bandwidth_bytes_per_second, args.bandwidth_bytes_per_second);
+    set_if_given(&mut config.round_trip, args.round_trip_ms.map(Duration::from_millis));
+    set_if_given(&mut config.gso, args.gso.map(Switch::is_on));
+    Ok(config)
+}
+
+fn engine_config(args: &ServeArgs) -> cairnlog_engine::Config {
+    let mut config = args.limits.config();
+    config.undo_seconds = Some(args.undo_seconds);
+    config.pack = args.pack.is_on();
+    if !args.reuse_files.is_on() {
+        config.spare_segments_max = 0;
+    }
+    set_if_given(&mut config.scrub_bytes_per_second, args.scrub_bytes_per_second);
+    set_if_given(&mut config.scrub_interval_seconds, args.scrub_interval_seconds);
+    config
+}
+
+/// Overwrites the default in `setting` if the user has given the flag.
+fn set_if_given<T>(setting: &mut T, flag: Option<T>) {
+    if let Some(value) = flag {
+        *setting = value;
+    }
+}
+
+#[cfg(feature = "etcd")]
+fn etcd_coordination(args: &ServeArgs) -> Result<Coordination, Failure> {
+    if args.etcd_urls.is_empty() {
+        return Err("--coordination etcd needs the address of etcd: use --etcd URL".into());
+    }
+    let store = EtcdStore::new(&args.etcd_urls, &args.etcd_key, args.etcd_tls_dir.as_deref());
+    let store = match (&args.etcd_user, &args.etcd_password_file) {
+        (Some(name), Some(file)) => store.and_then(|store| store.with_user(name, file)),
+        (None, None) => store,
+        _ => return Err("--etcd-user and --etcd-password-file need each other: set both".into()),
+    };
+    Ok(Coordination::Register(Arc::new(store.context("--etcd")?)))
+}
+
+#[cfg(not(feature = "etcd"))]
+fn etcd_coordination(_: &ServeArgs) -> Result<Coordination, Failure> {
+    Err("--coordination etcd is not available: this binary was built without the feature `etcd`"
+        .into())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::{Args, Command};
+
+    #[test]
+    fn scrub_flags_set_the_config() {
+        let config = |flags: &[&str]| {
+            let arguments = [&["cairnlog", "serve", "--dir", "x"], flags].concat();
+            let Command::Serve(args) = Args::try_parse_from(arguments).unwrap().command else {
+                panic!("it is `serve`")
+            };
+            let engine = build(&args).unwrap().engine;
+            (engine.scrub_bytes_per_second, engine.scrub_interval_seconds)
+        };
+        assert_eq!(config(&[]), (64 << 20, 86400), "the defaults in --help");
+        let flags = ["--scrub-bytes-per-second", "1MiB", "--scrub-interval-seconds", "60"];
+        assert_eq!(config(&flags), (1 << 20, 60));
+        assert_eq!(config(&["--scrub-bytes-per-second", "0"]).0, 0);
+    }
+}

@@ -1,0 +1,72 @@
+//! Notifies systemd of the state of the server, for a service with `Type=notify`.
+//!
+//! A notification is a datagram to the socket in `NOTIFY_SOCKET`. Errors are ignored, because the
+//! server also works without systemd.
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::time::Duration;
+
+/// Time between two calls of [`extend_timeout`].
+pub(super) const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) fn notify_ready() {
+    notify("READY=1");
+}
+
+pub(super) fn notify_stopping() {
+    notify("STOPPING=1");
+}
+
+/// Extends the time limit for a start or a stop by a minute. Otherwise systemd kills a server that
+/// recovers a log for longer than `TimeoutStartSec`.
+pub(super) fn extend_timeout() {
+    notify("EXTEND_TIMEOUT_USEC=60000000");
+}
+
+fn notify(message: &str) {
+    if let Some(socket_name) = std::env::var_os("NOTIFY_SOCKET") {
+        let _ = send(&socket_name, message);
+    }
+}
+
+fn send(socket_name: &OsStr, message: &str) -> io::Result<usize> {
+    let socket = UnixDatagram::unbound()?;
+    socket.set_nonblocking(true)?;
+    socket.send_to_addr(message.as_bytes(), &address_of(socket_name)?)
+}
+
+/// The address of a path, or with a leading `@` of an abstract name (Linux only).
+fn address_of(socket_name: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(abstract_name) = socket_name.as_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt;
+        return SocketAddr::from_abstract_name(abstract_name);
+    }
+    SocketAddr::from_pathname(socket_name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_kinds_of_names_are_heard() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("notify");
+        let mut names = vec![path.into_os_string()];
+        if cfg!(target_os = "linux") {
+            names.push(format!("@cairnlog-test-{}", std::process::id()).into());
+        }
+        for name in names {
+            let heard = UnixDatagram::bind_addr(&address_of(&name).unwrap()).unwrap();
+            send(&name, "READY=1").unwrap();
+            let mut buffer = [0; 64];
+            let length = heard.recv(&mut buffer).unwrap();
+            assert_eq!(&buffer[..length], b"READY=1");
+        }
+        assert!(send(OsStr::new("/nonexistent/socket"), "READY=1").is_err());
+    }
+}

@@ -1,0 +1,92 @@
+//! `token`: adds an access token for HTTP to a token file, and prints its secret.
+//!
+//! Crash: the file is replaced atomically, so it has either the old or the new content.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use cairnlog_replication::events::now_ms;
+use chrono::{DateTime, SecondsFormat};
+
+use super::ownership::create_for_owner_of;
+use crate::args::{Moment, TokenArgs};
+use crate::exit::{Context, Failure};
+use crate::http::tokens::{Token, Tokens};
+use crate::output;
+
+/// The token file contains names of streams, so only its owner may read it.
+const FILE_MODE: u32 = 0o600;
+
+pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
+    check_arguments(args)?;
+    let path = &args.file;
+    let old_text = read_file_without_token(path, &args.name)?;
+
+    let mut token = Token {
+        name: args.name.clone(),
+        expires: args.expires.and_then(to_rfc3339),
+        read: args.read.clone(),
+        append: args.append.clone(),
+        manage: args.manage.clone(),
+        ..Token::default()
+    };
+    let secret = token.make()?;
+
+    // The entry is appended as text, so that the rest of the file keeps its comments.
+    let entry = Tokens { tokens: vec![token] }.to_text();
+    let separator = if old_text.is_empty() || old_text.ends_with("\n\n") { "" } else { "\n" };
+    let text = format!("{old_text}{separator}{entry}");
+    Tokens::parse(&text).context(format_args!("{}: a token cannot be added", path.display()))?;
+
+    // The server that reads the file may run as another user.
+    create_for_owner_of(path);
+    replace_file(path, &text).context(path.display())?;
+    output::print(&format!("{secret}\n"))
+}
+
+fn check_arguments(args: &TokenArgs) -> Result<(), Failure> {
+    if args.read.is_empty() && args.append.is_empty() && args.manage.is_empty() {
+        return Err("a token needs a right: use --read, --append or --manage".into());
+    }
+    if let Some(time) = args.expires
+        && time.ms() <= now_ms()
+    {
+        return Err(format!("--expires: {time} is over: give a later time, with its date").into());
+    }
+    Ok(())
+}
+
+/// Returns the text of the token file, which is empty if the file does not exist. Fails if the
+/// file is not valid, or already has a token called `name`.
+fn read_file_without_token(path: &Path, name: &str) -> Result<String, Failure> {
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
+        result => result.context(path.display())?,
+    };
+    let existing = Tokens::read(path)?;
+    if existing.tokens.iter().any(|token| token.name == name) {
+        let advice = "choose another name, or delete its entry";
+        return Err(format!("{} has a token {name:?}: {advice}", path.display()).into());
+    }
+    Ok(text)
+}
+
+/// Returns `None` if the time is beyond the range of the calendar.
+fn to_rfc3339(time: Moment) -> Option<String> {
+    let ms = i64::try_from(time.ms()).ok()?;
+    let time = DateTime::from_timestamp_millis(ms)?;
+    Some(time.to_rfc3339_opts(SecondsFormat::Secs, true))
+}
+
+fn replace_file(path: &Path, text: &str) -> io::Result<()> {
+    let temporary = path.with_extension("unfinished");
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(FILE_MODE);
+
+    let mut file = options.open(&temporary)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&temporary, path)
+}
