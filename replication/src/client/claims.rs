@@ -21,10 +21,43 @@ const TURN_MAX: Duration = Duration::from_millis(200);
 /// How long a worker waits for the answer of one log, if there are others.
 const SILENT_MAX: Duration = Duration::from_secs(2);
 
-/// A claim, and the client of the log that has given it.
-pub(crate) struct Claimed<'a> {
-    pub(crate) claim: Claim,
-    log: &'a Client,
+/// A log from which a worker can claim records. A client sends the request to the leader; a node
+/// that leads serves it in its own process.
+pub(crate) trait ClaimSource: Sync {
+    /// What the worker gets.
+    type Claim: Send;
+
+    /// The client of the log. Its settings limit the waits.
+    fn client(&self) -> &Client;
+
+    /// Requests a claim once. The leader waits up to `wait` for records.
+    fn request_claim(
+        &self,
+        wanted: &ClaimOptions,
+        wait: Duration,
+    ) -> impl Future<Output = Result<Option<Self::Claim>, ClientError>> + Send;
+}
+
+impl ClaimSource for Client {
+    type Claim = Claim;
+
+    fn client(&self) -> &Client {
+        self
+    }
+
+    async fn request_claim(
+        &self,
+        wanted: &ClaimOptions,
+        wait: Duration,
+    ) -> Result<Option<Claim>, ClientError> {
+        self.claim_here(wanted, wait).await
+    }
+}
+
+/// A claim, and the log that has given it.
+pub(crate) struct Claimed<'a, S: ClaimSource> {
+    pub(crate) claim: S::Claim,
+    log: &'a S,
 }
 
 impl Client {
@@ -78,23 +111,22 @@ impl Client {
     ///
     /// # Errors
     /// All logs have refused the request, or one has failed in the last round and may have work.
-    pub(crate) async fn claim_from<'a>(
-        logs: &'a [Client],
+    pub(crate) async fn claim_from<'a, S: ClaimSource>(
+        logs: &'a [S],
         wanted: &ClaimOptions,
         wait: Duration,
-    ) -> Result<Option<Claimed<'a>>, ClientError> {
+    ) -> Result<Option<Claimed<'a, S>>, ClientError> {
         let started = Instant::now();
         loop {
             let left = wait.saturating_sub(started.elapsed());
             let mut failure = None;
             let mut refusals = 0;
             for log in logs {
+                let config = &log.client().cluster.config;
                 let asked = match logs.len() {
                     // The response has to come before the deadline.
-                    1 => {
-                        Ok(log.claim_here(wanted, left.min(log.cluster.config.deadline / 2)).await)
-                    }
-                    _ => timeout(SILENT_MAX, log.claim_here(wanted, left.min(TURN_MAX))).await,
+                    1 => Ok(log.request_claim(wanted, left.min(config.deadline / 2)).await),
+                    _ => timeout(SILENT_MAX, log.request_claim(wanted, left.min(TURN_MAX))).await,
                 };
                 let error = match asked {
                     Ok(Ok(Some(claim))) => return Ok(Some(Claimed { claim, log })),
@@ -106,13 +138,13 @@ impl Client {
                         error
                     }
                     Err(_) => {
-                        let number = log.cluster.config.log;
+                        let number = config.log;
                         let text = format!("log {number} does not answer, and may have work");
                         ClientError::retryable(text)
                     }
                 };
                 failure = Some(error);
-                sleep(log.cluster.config.backoff_min).await;
+                sleep(config.backoff_min).await;
             }
             if left.is_zero() || refusals == logs.len() {
                 return failure.map_or(Ok(None), Err);

@@ -31,7 +31,6 @@ pub(crate) mod logs;
 pub(crate) mod net;
 mod older_leaders;
 pub(crate) mod options;
-pub(crate) mod prefix;
 mod producers;
 pub(crate) mod reader;
 mod retry;

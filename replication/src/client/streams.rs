@@ -25,11 +25,13 @@ use super::reader::{ReadLane, Record};
 use crate::protocol::node_id::NodeId;
 use crate::setters::setters;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
+use crate::wire::prefix::{Located, PrefixRequest, Scan, Scanned};
 use crate::wire::request::{RECORDS_MAX, Request, Response, Sequence};
 use crate::wire::request_codec::encode_request;
 use crate::wire::streams::{
     Committed, LISTED_MAX, StreamPart, StreamRead, StreamReadBegins, StreamRequest, StreamStart,
 };
+use crate::wire::timed::{TimedAppended, request_time};
 use crate::{Epoch, Lsn, LsnRange};
 
 /// A stream moves from log to log only if it is deleted and created again.
@@ -52,6 +54,8 @@ pub struct AppendedToStreams {
     /// The log that has the streams, for programs in the process of a node. 0: log 1.
     #[doc(hidden)]
     pub log: u32,
+    /// When the records were appended, in milliseconds since 1970, if the leader has reported it.
+    pub(crate) time_ms: Option<u64>,
 }
 
 impl Client {
@@ -137,7 +141,8 @@ impl Client {
         send_as_client(&self.cluster.producers, 1, append).await
     }
 
-    /// Appends under this number. `is_in_doubt`: it may have been stored already.
+    /// Forwards an append of a front end to the leader, under this number, and requests the time of
+    /// its records. `is_in_doubt`: the append may have been stored already.
     pub(crate) async fn append_as(
         &self,
         appends: &[StreamAppend<'_>],
@@ -145,8 +150,12 @@ impl Client {
         sequence: Option<Sequence>,
         is_in_doubt: bool,
     ) -> Result<AppendedToStreams, ClientError> {
-        let encode = |sequence| encode(ack, sequence, appends);
-        let answer = send(&self.cluster, encode, sequence, appended, is_in_doubt).await;
+        let encode = |sequence| {
+            let mut frame = encode(ack, sequence, appends)?;
+            request_time(&mut frame);
+            Ok(frame)
+        };
+        let answer = send(&self.cluster, encode, sequence, appended_with_time, is_in_doubt).await;
         self.corrected(appends, answer).await
     }
 
@@ -166,6 +175,12 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Has the leader search its log for the records below a prefix.
+    pub(crate) async fn scan_at_leader(&self, scan: Scan) -> Result<Scanned<Located>, ClientError> {
+        let request = Request::Streams(json(&PrefixRequest::ScanPrefix(scan)));
+        self.cluster.ask_leader((&request, true), decode_json).await
     }
 
     /// Describes a stream, and notes that it is used.
@@ -327,7 +342,19 @@ fn appended(response: Response) -> Converted<AppendedToStreams> {
     let Response::AppendedToStreams { lsns, epoch, ack, replicas, places } = response else {
         return Err(ClientError::unknown("the answer is none to an append to streams"));
     };
-    Ok((AppendedToStreams { places, lsns, epoch, ack: ack.into(), replicas, log: 0 }, epoch))
+    let ack = ack.into();
+    Ok((AppendedToStreams { places, lsns, epoch, ack, replicas, log: 0, time_ms: None }, epoch))
+}
+
+/// Converts the response to a timed append. A leader that is older, or that does not know the time,
+/// sends the plain response.
+fn appended_with_time(response: Response) -> Converted<AppendedToStreams> {
+    let Response::Json(text) = response else { return appended(response) };
+    let timed: TimedAppended = serde_json::from_str(&text)
+        .map_err(|error| ClientError::unknown(format!("the response is malformed: {error}")))?;
+    let time_ms = Some(timed.time_ms);
+    let (plain, epoch) = appended(timed.into_plain())?;
+    Ok((AppendedToStreams { time_ms, ..plain }, epoch))
 }
 
 /// The result of an append, from the answer of a node.

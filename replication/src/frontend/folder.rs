@@ -27,7 +27,7 @@ use crate::client::error::{ClientError, ErrorKind};
 use crate::client::handle::Client;
 use crate::client::logs::numbers_below;
 use crate::client::options::ReadOptions;
-use crate::client::prefix::{Located, Scan, Scanned};
+use crate::wire::prefix::{Located, Scan, Scanned};
 use crate::wire::request::Visibility;
 
 /// Pause after a look without records: a busy log does not keep each reader busy.

@@ -15,7 +15,6 @@ use tokio::time::timeout;
 
 use super::memory::{Client, Holds, PART_BYTES, RequestBudget};
 use super::{Process, appending, copying, reading};
-use crate::client::prefix::PrefixRequest;
 use crate::driver::handle;
 use crate::events::{Event, EventKind};
 use crate::node::peers::dial::lifetime;
@@ -26,9 +25,11 @@ use crate::transport::{
     Accepted, ClientConnection, Lane, LaneReceiver, LaneSender, TransportError,
 };
 use crate::wire::claims::ClaimRequest;
+use crate::wire::prefix::PrefixRequest;
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
 use crate::wire::request_codec::{decode_request, encode_response};
 use crate::wire::streams::{Committed, LogChange, StreamRequest};
+use crate::wire::timed::take_time_request;
 
 /// Maximum wait of a new lane for memory. Later lanes of the same connection wait behind it.
 const LANE_WAIT: Duration = Duration::from_secs(2);
@@ -153,11 +154,12 @@ async fn serve_lane(
     if timeout(FIRST_REQUEST_MAX, receiver.next_length()).await.is_err() {
         return Ok(());
     }
-    let (frame, held) = match receive(client, &mut receiver).await? {
+    let (mut frame, held) = match receive(client, &mut receiver).await? {
         Ok(Some(first)) => first,
         Ok(None) => return Ok(()),
         Err(busy) => return answer_once(&mut sender, &Response::Failed(busy)).await,
     };
+    take_time_request(&mut frame);
     let request = decode_request(&frame).map_err(TransportError::Frame)?;
     drop(frame);
     let Some(log) = process.node.log() else {

@@ -5,6 +5,8 @@
 
 pub(crate) mod claims;
 pub mod frame;
+pub(crate) mod prefix;
 pub mod request;
 pub mod request_codec;
 pub mod streams;
+pub(crate) mod timed;

@@ -11,9 +11,11 @@ use crate::client::net::Lane;
 use crate::client::options::Ack;
 use crate::client::retry::{self, Route};
 use crate::transport::STREAMS_VERSION;
+use crate::wire::frame::LENGTH_BYTES;
 use crate::wire::request::{Outcome, Request, Response};
 use crate::wire::request_codec::{decode_response, encode_request, newer_feature};
 use crate::wire::streams::StreamRefusal;
+use crate::wire::timed::{TIMED_VERSION, requests_time, take_time_request};
 
 impl Cluster {
     /// Sends one request on its own lane and returns the answer.
@@ -57,9 +59,12 @@ impl Cluster {
         &self,
         mut lane: Lane,
         address: &str,
-        frame: Vec<u8>,
+        mut frame: Vec<u8>,
         deadline: Instant,
     ) -> Result<Response, ClientError> {
+        if requests_time(&frame) && !self.supports(address, TIMED_VERSION) {
+            take_time_request(&mut frame[LENGTH_BYTES..]);
+        }
         self.check_version(address, &frame)?;
         // A broken lane is noticed when the answer is read.
         let _ = lane.frames.send(frame);
@@ -114,6 +119,11 @@ impl Cluster {
             }
             paused?;
         }
+    }
+
+    /// Whether the server at this address is connected, and has at least this protocol version.
+    fn supports(&self, address: &str, version: u8) -> bool {
+        self.known.lock().links.get(address).is_some_and(|link| link.version() >= version)
     }
 
     /// Checks that a server knows this request. An older one would close the connection.

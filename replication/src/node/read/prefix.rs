@@ -9,9 +9,9 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::streams::FolderRecord;
 
 use super::look::Stopped;
-use crate::client::prefix::{Located, Scan, Scanned};
 use crate::node::Log;
 use crate::protocol::lineages::{end_of_common, lineage_digest};
+use crate::wire::prefix::{Located, Scan, Scanned};
 
 /// Most records that a leader locates for another node at once.
 const LOCATED_MAX: usize = 1000;

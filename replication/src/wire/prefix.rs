@@ -5,11 +5,6 @@
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
-use super::error::ClientError;
-use super::handle::Client;
-use super::streams::{decode_json, json};
-use crate::wire::request::Request;
-
 /// A request about a prefix. It can be repeated. Leaders before version 9 refuse it as invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -63,14 +58,6 @@ pub(crate) struct Located {
     pub(crate) stream: String,
     pub(crate) sequence: u64,
     pub(crate) lsn: Lsn,
-}
-
-impl Client {
-    /// Has the leader search its log for the records below a prefix.
-    pub(crate) async fn scan_at_leader(&self, scan: Scan) -> Result<Scanned<Located>, ClientError> {
-        let request = Request::Streams(json(&PrefixRequest::ScanPrefix(scan)));
-        self.cluster.ask_leader((&request, true), decode_json).await
-    }
 }
 
 #[cfg(test)]

@@ -1,0 +1,169 @@
+//! An append to streams whose response includes the time of the records. A node sends it when it
+//! forwards an append of a front end to the leader.
+//!
+//! The enums `Request` and `Response` are released and exhaustive, so this request is not a variant
+//! of its own. Its frame is that of `Request::AppendToStreams` with the kind [`TIMED_KIND`], and the
+//! response is a [`TimedAppended`] in a `Response::Json`. A leader that does not know the time
+//! responds as to the plain request.
+
+use std::ops::Range;
+
+use cairnlog_engine::streams::StreamPlace;
+use cairnlog_engine::{Epoch, Lsn, LsnRange};
+use serde::{Deserialize, Serialize};
+
+use super::frame::LENGTH_BYTES;
+use super::request::{Ack, Response};
+use crate::protocol::node_id::NodeId;
+
+/// The first protocol version that supports the timed request. Older servers close the connection.
+pub(crate) const TIMED_VERSION: u8 = 9;
+/// The kind of `Request::AppendToStreams`.
+const PLAIN_KIND: u32 = 42;
+const TIMED_KIND: u32 = 44;
+
+/// Turns the frame of an append to streams, with its length, into the timed request.
+pub(crate) fn request_time(frame: &mut [u8]) {
+    replace_kind(&mut frame[LENGTH_BYTES..], PLAIN_KIND, TIMED_KIND);
+}
+
+/// Whether a frame, with its length, is the timed request.
+pub(crate) fn requests_time(frame: &[u8]) -> bool {
+    frame[LENGTH_BYTES..].starts_with(&TIMED_KIND.to_le_bytes())
+}
+
+/// Turns the timed request, without its length, into the plain one. Returns false for any other
+/// frame, and leaves that frame unchanged.
+pub(crate) fn take_time_request(frame: &mut [u8]) -> bool {
+    replace_kind(frame, TIMED_KIND, PLAIN_KIND)
+}
+
+fn replace_kind(frame: &mut [u8], old_kind: u32, new_kind: u32) -> bool {
+    match frame.first_chunk_mut() {
+        Some(kind) if *kind == old_kind.to_le_bytes() => {
+            *kind = new_kind.to_le_bytes();
+            true
+        }
+        _ => false,
+    }
+}
+
+/// The fields of `Response::AppendedToStreams`, and the time of the records.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TimedAppended {
+    lsns: LsnRange,
+    epoch: u64,
+    #[serde(with = "AckName")]
+    ack: Ack,
+    replicas: Vec<u64>,
+    parts: Vec<TimedPart>,
+    /// When the records were appended, in milliseconds since 1970.
+    pub(crate) time_ms: u64,
+}
+
+/// The fields of a [`StreamPlace`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct TimedPart {
+    sequences: Range<u64>,
+    last_lsn: Lsn,
+    request: Option<u64>,
+}
+
+/// The names of the ack levels in JSON.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Ack", rename_all = "snake_case")]
+enum AckName {
+    Buffered,
+    Local,
+    Quorum,
+    All,
+}
+
+impl TimedAppended {
+    /// Adds the time to the response of a successful append to streams. Any other response is
+    /// returned unchanged.
+    pub(crate) fn add_time(response: Response, time_ms: u64) -> Response {
+        let Response::AppendedToStreams { lsns, epoch, ack, replicas, places } = response else {
+            return response;
+        };
+        let parts = places.into_iter().map(|place| TimedPart {
+            sequences: place.sequences,
+            last_lsn: place.last_lsn,
+            request: place.request,
+        });
+        let timed = TimedAppended {
+            lsns,
+            epoch: epoch.get(),
+            ack,
+            replicas: replicas.into_iter().map(NodeId::get).collect(),
+            parts: parts.collect(),
+            time_ms,
+        };
+        Response::Json(serde_json::to_string(&timed).expect("it has only texts and numbers"))
+    }
+
+    /// The response that the plain request would have got.
+    pub(crate) fn into_plain(self) -> Response {
+        let places = self
+            .parts
+            .into_iter()
+            .map(|part| StreamPlace::new(part.sequences, part.last_lsn, part.request));
+        Response::AppendedToStreams {
+            lsns: self.lsns,
+            epoch: Epoch::new(self.epoch),
+            ack: self.ack,
+            replicas: self.replicas.into_iter().filter_map(NodeId::new).collect(),
+            places: places.collect(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden_tests::assert_kept;
+    use crate::wire::request::Request;
+    use crate::wire::request_codec::{decode_request, encode_request, encode_response};
+
+    fn request() -> Request {
+        Request::AppendToStreams { ack: Ack::Quorum, sequence: None, parts: Vec::new() }
+    }
+
+    fn response() -> Response {
+        Response::AppendedToStreams {
+            lsns: Lsn::new(1)..Lsn::new(3),
+            epoch: Epoch::new(4),
+            ack: Ack::Quorum,
+            replicas: vec![NodeId::FIRST],
+            places: vec![StreamPlace::new(5..7, Lsn::new(2), Some(8))],
+        }
+    }
+
+    #[test]
+    fn timed_bytes_stay() {
+        let mut frame = encode_request(&request());
+        request_time(&mut frame);
+        let timed = TimedAppended::add_time(response(), 9);
+        let Response::Json(text) = timed else { panic!("{timed:?}") };
+        assert_kept("timed", [("TimedAppend", frame), ("TimedAppended", text.into_bytes())]);
+    }
+
+    #[test]
+    fn a_timed_request_becomes_the_plain_one() {
+        let mut frame = encode_request(&request());
+        assert!(!take_time_request(&mut frame[LENGTH_BYTES..]));
+        request_time(&mut frame);
+        assert!(requests_time(&frame));
+        assert!(take_time_request(&mut frame[LENGTH_BYTES..]));
+        assert_eq!(decode_request(&frame[LENGTH_BYTES..]), Ok(request()));
+        assert!(!take_time_request(&mut [44]), "the frame is shorter than a kind");
+    }
+
+    #[test]
+    fn a_timed_response_has_all_fields_of_the_plain_one() {
+        let Response::Json(text) = TimedAppended::add_time(response(), 9) else { panic!() };
+        let timed: TimedAppended = serde_json::from_str(&text).unwrap();
+        assert_eq!(timed.time_ms, 9);
+        assert_eq!(encode_response(&timed.into_plain()), encode_response(&response()));
+    }
+}
