@@ -169,9 +169,14 @@ fn the_workers_of_the_manual_work() {
 fn every_refusal_is_explained() {
     let page = page("HTTP.md");
     let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
-    let files = [sources.to_owned(), format!("{sources}/s2"), format!("{sources}/streams")]
-        .into_iter()
-        .flat_map(|folder| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
+    let files = [
+        sources.to_owned(),
+        format!("{sources}/s2"),
+        format!("{sources}/common"),
+        format!("{sources}/durable"),
+    ]
+    .into_iter()
+    .flat_map(|folder| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
     let sources = files.filter(|path| path.extension().is_some_and(|end| end == "rs"));
     let sources: String = sources.map(|path| fs::read_to_string(path).unwrap()).collect();
     let refusals = (400..600).filter_map(|code| {

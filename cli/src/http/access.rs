@@ -16,7 +16,7 @@ use std::sync::{Arc, Weak};
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, REFERER};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, Version};
 
-use super::streams::Refusal;
+use super::common::Refusal;
 use super::tokens::{Token, TokenFile};
 
 const WAY_OUT: &str = "start the server with --token-file, and send a token";

@@ -54,9 +54,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 
 use super::access::{Caller, needs_length};
+use super::common::{CanEnd, EVENTS};
 use super::request_body;
 use super::s2;
-use super::streams::{CanEnd, EVENTS};
 
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// The kernel takes only so many bytes ahead of the client, so that this process sees a slow one

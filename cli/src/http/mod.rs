@@ -4,7 +4,9 @@
 //! what.
 
 mod access;
+mod common;
 mod connections;
+mod durable;
 mod exposition;
 mod history;
 mod metrics;
@@ -13,7 +15,6 @@ mod request_body;
 mod router;
 mod s2;
 mod site;
-mod streams;
 pub(crate) mod tokens;
 
 pub(crate) use connections::raise_open_files;

@@ -9,8 +9,8 @@ use cairnlog_replication::{NodeStreams, StreamUse};
 use serde_json::{Value, json};
 
 use super::access::{Right, Rights};
+use super::common::{Refusal, json_answer, pairs};
 use super::site::Site;
-use super::streams::{Refusal, json_answer, pairs};
 
 /// The addresses of the cluster's state, and of the consumers of a stream. They are for the page
 /// alone, and may change with it.

@@ -30,12 +30,13 @@ use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate, SizeAbove};
 
 use super::access::{Caller, Right, authorize, is_local_origin};
+use super::common::{self, Call, Memory, Refusal};
 use super::connections::{Answering, Connections, Limits};
+use super::durable;
 use super::history::History;
 use super::page;
 use super::router::{self, Observed};
 use super::s2;
-use super::streams::{self, Call, Memory, Refusal};
 use super::tokens::{self, TokenFile};
 
 /// Answers on their way are finished within this time when the server stops.
@@ -190,7 +191,7 @@ impl Site {
             return Refusal::new(StatusCode::BAD_REQUEST, text).into_response();
         }
         let path = request.uri().path();
-        let is_stream = path.starts_with(streams::PREFIX);
+        let is_stream = path.starts_with(durable::PREFIX);
         let is_s2 = s2::owns(path);
         if !is_stream && !is_s2 && !page::API.contains(&path) {
             return match page::file(path) {
@@ -221,7 +222,7 @@ impl Site {
                     let call = Call { streams, rights, bodies, answers, scheme, name };
                     match is_s2 {
                         true => Box::pin(s2::answer(call, request)).await,
-                        false => streams::answer(call, request).await,
+                        false => durable::answer(call, request).await,
                     }
                 }
                 Ok((rights, streams)) => {
@@ -281,7 +282,7 @@ fn add_headers(response: &mut HeaderMap, allowed_origin: Option<HeaderValue>) {
 }
 
 fn preflight(request: &HeaderMap) -> Response<Body> {
-    let mut response = streams::empty(StatusCode::NO_CONTENT);
+    let mut response = common::empty(StatusCode::NO_CONTENT);
     let headers = response.headers_mut();
     let methods = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
     headers.insert("access-control-allow-methods", methods);

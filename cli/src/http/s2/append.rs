@@ -21,7 +21,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Answer, BATCH_BYTES_MAX, Call, Format, RECORDS_MAX, body_of, json_answer, position};
 use crate::http::access::Right;
-use crate::http::streams::{MESSAGES_MAX, NUMBERED_BYTES, Refusal};
+use crate::http::common::{MESSAGES_MAX, NUMBERED_BYTES, Refusal};
 
 /// Looking up the times of tails takes no longer: the client would send its stored append again.
 const TIMES_MAX: Duration = Duration::from_secs(2);

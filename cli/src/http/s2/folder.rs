@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::read::{FRONT, PING, WAIT_MAX, in_event, wants_events};
 use super::{Answer, BATCH_BYTES_MAX, Call, Fields, Format, RECORDS_MAX, json_answer};
 use crate::http::access::{Right, Rights};
-use crate::http::streams::{Memory, Refusal, events_of, header, write_numbered};
+use crate::http::common::{Memory, Refusal, events_of, header, write_numbered};
 
 struct Reader {
     records: FolderReader,

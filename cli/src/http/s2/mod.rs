@@ -30,7 +30,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::read::refusal_event;
 use super::access::Right;
-use super::streams::{Call, Gathered, Refusal, decode, gather, header, pairs};
+use super::common::{Call, Gathered, Refusal, decode, gather, header, pairs};
 
 const STREAMS: &str = "/v1/streams";
 /// Routes of S2 for accounts, which this server has not.
@@ -226,7 +226,7 @@ pub(super) fn refuse(refusal: Refusal) -> Response<Body> {
 }
 
 fn json_answer(status: StatusCode, json: impl Into<Body>) -> Answer {
-    Ok(super::streams::json_answer(status, json))
+    Ok(super::common::json_answer(status, json))
 }
 
 /// The body of a request as JSON, whatever its content type says, with the memory that it holds.

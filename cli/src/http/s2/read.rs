@@ -35,7 +35,7 @@ use super::{
     tail_of, tail_time,
 };
 use crate::http::access::{Right, Rights};
-use crate::http::streams::{
+use crate::http::common::{
     ATTEMPTS_MAX, Form, Limits, NUMBERED_BYTES, Offset, Piece, RecordReader, Refusal, SHORT_BYTES,
     empty, events_of, header, quiet_max,
 };

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{Answer, Call, Fields, body_of, json_answer, look};
 use crate::http::access::Right;
-use crate::http::streams::{ATTEMPTS_MAX, Refusal, empty};
+use crate::http::common::{ATTEMPTS_MAX, Refusal, empty};
 
 const LIST_MAX: usize = 1000;
 /// The longest name of a new stream, without its folder.

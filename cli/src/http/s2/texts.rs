@@ -2,7 +2,7 @@
 //! may be long. The parser and the log would quote any other text in their errors, at up to 7 times
 //! its length.
 
-use crate::http::streams::Refusal;
+use crate::http::common::Refusal;
 
 /// Longest text that is not the body of a record. The longest name has 1,024 bytes, and JSON may
 /// write each of them in 6.

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::read::FRONT;
 use super::{Answer, Call, Format, body_of, json_answer};
 use crate::http::access::Right;
-use crate::http::streams::{Refusal, until, write_numbered};
+use crate::http::common::{Refusal, until, write_numbered};
 
 /// The body of a request.
 #[derive(Debug, Default, Deserialize)]

@@ -24,7 +24,7 @@ const WAIT: Duration = Duration::from_secs(10);
 pub(crate) struct Memory {
     free: Arc<Semaphore>,
     /// What its users have in common besides.
-    pub(super) shared: Arc<Mutex<Extensions>>,
+    pub(in crate::http) shared: Arc<Mutex<Extensions>>,
 }
 
 /// Returns its part of the memory when it is dropped.
@@ -39,7 +39,7 @@ impl Default for Memory {
 
 impl Memory {
     /// Waits until there is memory.
-    pub(super) async fn hold(&self, bytes: usize) -> Result<Held, Refusal> {
+    pub(in crate::http) async fn hold(&self, bytes: usize) -> Result<Held, Refusal> {
         if bytes <= SHORT_BYTES {
             return Ok(Held::default());
         }
@@ -68,12 +68,12 @@ impl Memory {
 
 impl Held {
     /// Bytes that hold this memory until they are dropped.
-    pub(super) fn with(self, bytes: Vec<u8>) -> Bytes {
+    pub(in crate::http) fn with(self, bytes: Vec<u8>) -> Bytes {
         Bytes::from_owner(Sent { bytes, _held: self })
     }
 
     /// Adds more memory to this part.
-    pub(super) fn add(&mut self, more: Held) {
+    pub(in crate::http) fn add(&mut self, more: Held) {
         match (&mut self.0, more.0) {
             (Some(all), Some(more)) => all.merge(more),
             (all, more) => *all = all.take().or(more),

@@ -37,10 +37,7 @@ use super::offset::Offset;
 use super::records::{Form, Piece, RecordReader};
 use super::{Call, read};
 use crate::http::access::{Right, Rights};
-
-/// Marks an answer that can end after each part: the client knows how to go on.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::http) struct CanEnd;
+use crate::http::common::{CanEnd, quiet_max};
 
 /// A long poll without records ends after this time.
 const POLL_MAX: Duration = Duration::from_secs(20);
@@ -49,8 +46,6 @@ const POLL_MAX: Duration = Duration::from_secs(20);
 const FIRST_POLL_MAX: Duration = Duration::from_millis(800);
 /// Events end after this time, or up to a sixth earlier, so that not all readers come back at once.
 const EVENTS_MAX: Duration = Duration::from_secs(60);
-/// Without records, events have a comment after this time. A reader that is gone is noticed then.
-const QUIET_MAX: Duration = Duration::from_secs(15);
 /// Bytes of records in one event.
 const EVENT_BYTES: usize = 64 << 10;
 /// Cursors count intervals of this length, since 2024-10-09.
@@ -184,12 +179,6 @@ pub(super) async fn events(
         headers.insert("stream-sse-data-encoding", HeaderValue::from_static("base64"));
     }
     Ok(response)
-}
-
-/// A reader that waits uses its stream again after this time, which keeps it from expiring.
-pub(in crate::http) fn quiet_max(info: &StreamInfo) -> Duration {
-    let idle = info.settings.expire_idle_seconds.map(|seconds| Duration::from_secs(seconds) / 2);
-    idle.map_or(QUIET_MAX, |idle| idle.min(QUIET_MAX))
 }
 
 struct EventReader {

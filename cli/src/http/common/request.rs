@@ -36,7 +36,7 @@ fn number(name: &str, text: &str) -> Result<u64, Refusal> {
     })
 }
 
-pub(super) fn numbered_header(
+pub(in crate::http) fn numbered_header(
     headers: &HeaderMap,
     name: &'static str,
 ) -> Result<Option<u64>, Refusal> {
@@ -44,12 +44,12 @@ pub(super) fn numbered_header(
 }
 
 /// Whether the request closes the stream. Other values than `true` count as none.
-pub(super) fn closes(headers: &HeaderMap) -> bool {
+pub(in crate::http) fn closes(headers: &HeaderMap) -> bool {
     headers.get("stream-closed").is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
 /// What the append waits for: `Cairnlog-Ack`.
-pub(super) fn ack(headers: &HeaderMap) -> Result<Ack, Refusal> {
+pub(in crate::http) fn ack(headers: &HeaderMap) -> Result<Ack, Refusal> {
     let Some(text) = header(headers, "cairnlog-ack")? else { return Ok(Ack::default()) };
     let all = [Ack::Buffered, Ack::Local, Ack::Quorum, Ack::All];
     let named = all.into_iter().find(|ack| text.eq_ignore_ascii_case(ack.name()));
@@ -59,7 +59,7 @@ pub(super) fn ack(headers: &HeaderMap) -> Result<Ack, Refusal> {
 }
 
 /// The producer of a request, its epoch, and the number of the request.
-pub(super) fn producer(headers: &HeaderMap) -> Result<Option<(&str, u64, u64)>, Refusal> {
+pub(in crate::http) fn producer(headers: &HeaderMap) -> Result<Option<(&str, u64, u64)>, Refusal> {
     let id = header(headers, "producer-id")?;
     let epoch = numbered_header(headers, "producer-epoch")?;
     match (id, epoch, numbered_header(headers, "producer-seq")?) {
@@ -71,7 +71,7 @@ pub(super) fn producer(headers: &HeaderMap) -> Result<Option<(&str, u64, u64)>, 
 }
 
 /// The settings for a new stream.
-pub(super) fn settings(headers: &HeaderMap) -> Result<StreamSettings, Refusal> {
+pub(in crate::http) fn settings(headers: &HeaderMap) -> Result<StreamSettings, Refusal> {
     let mut settings = StreamSettings::default();
     if let Some(content_type) = header(headers, "content-type")? {
         settings = settings.content_type(content_type);
@@ -97,21 +97,21 @@ pub(super) fn settings(headers: &HeaderMap) -> Result<StreamSettings, Refusal> {
 
 /// How a read waits for new records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Live {
+pub(in crate::http) enum Live {
     LongPoll,
     Events,
 }
 
 /// The query of a read.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Query {
-    pub(super) start: Option<Start>,
-    pub(super) live: Option<Live>,
-    pub(super) cursor: Option<u64>,
+pub(in crate::http) struct Query {
+    pub(in crate::http) start: Option<Start>,
+    pub(in crate::http) live: Option<Live>,
+    pub(in crate::http) cursor: Option<u64>,
 }
 
 impl Query {
-    pub(super) fn parse(uri: &Uri) -> Result<Query, Refusal> {
+    pub(in crate::http) fn parse(uri: &Uri) -> Result<Query, Refusal> {
         let mut query = Query::default();
         let mut offsets = 0;
         for (name, text) in pairs(uri) {

@@ -20,7 +20,7 @@ pub(in crate::http) struct Offset {
 
 /// Where a read begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Start {
+pub(in crate::http) enum Start {
     /// The oldest record.
     Beginning,
     /// Behind the newest record.
@@ -43,13 +43,13 @@ impl Offset {
     }
 
     /// The end of a stream.
-    pub(super) fn end_of(streams: &NodeStreams, info: &StreamInfo) -> Offset {
+    pub(in crate::http) fn end_of(streams: &NodeStreams, info: &StreamInfo) -> Offset {
         Offset::new(streams.lineage(info.log), info.sequences.end, info.last_lsn)
     }
 
     /// The same place, as this server tells it. `None` if the stream no longer has the record
     /// before it.
-    pub(super) async fn find(
+    pub(in crate::http) async fn find(
         self,
         streams: &NodeStreams,
         info: &StreamInfo,
@@ -90,7 +90,7 @@ impl fmt::Display for Offset {
 }
 
 impl Start {
-    pub(super) fn parse(text: &str) -> Option<Start> {
+    pub(in crate::http) fn parse(text: &str) -> Option<Start> {
         match text {
             "-1" => Some(Start::Beginning),
             "now" => Some(Start::Now),

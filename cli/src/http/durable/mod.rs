@@ -4,51 +4,22 @@
 //! reads them for both, and `waiting` once for many readers. `request` reads headers and queries,
 //! `condition` compares ETags, `answer` writes headers and refusals.
 
-mod answer;
 mod append;
-mod body;
 mod condition;
 mod create;
 mod live;
-mod memory;
-mod offset;
 mod read;
-mod records;
-mod request;
-mod waiting;
-
-use std::ops::ControlFlow;
 
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, Request, Response, StatusCode};
-use cairnlog_replication::{NodeStreams, StreamAppend};
+use cairnlog_replication::StreamAppend;
 
-pub(super) use self::answer::{EVENTS, Refusal, empty, events_of, json_answer};
-pub(super) use self::body::{Gathered, MESSAGES_MAX, gather};
-pub(super) use self::live::{CanEnd, quiet_max};
-pub(super) use self::memory::{Memory, SHORT_BYTES};
-pub(super) use self::offset::Offset;
-pub(super) use self::records::{Form, Limits, NUMBERED_BYTES, Piece, RecordReader, write_numbered};
-pub(super) use self::request::{decode, header, pairs};
-use super::access::{Right, Rights};
+use super::access::Right;
+use super::common::{ATTEMPTS_MAX, Call, Refusal, decode, empty, until};
+use super::common::{answer, body, memory, offset, records, request};
 
 /// The path of a stream is this, and its name.
 pub(super) const PREFIX: &str = "/v1/stream/";
-
-/// A request that has stored nothing is tried this often, if others change its stream.
-pub(super) const ATTEMPTS_MAX: usize = 8;
-
-/// A request, without its body.
-pub(super) struct Call<'a> {
-    pub(super) streams: &'a NodeStreams,
-    pub(super) rights: &'a Rights,
-    pub(super) bodies: &'a Memory,
-    pub(super) answers: &'a Memory,
-    /// `http` or `https`.
-    pub(super) scheme: &'static str,
-    /// The stream, of a request about one.
-    pub(super) name: String,
-}
 
 /// Answers a request.
 pub(super) async fn answer(mut call: Call<'_>, request: Request<Body>) -> Response<Body> {
@@ -93,9 +64,4 @@ async fn delete(call: &Call<'_>, headers: &HeaderMap) -> Result<Response<Body>, 
     }
     call.streams.append(&[delete], Default::default()).await?;
     Ok(empty(StatusCode::NO_CONTENT))
-}
-
-/// Whether a piece of an answer takes more records.
-pub(super) fn until(is_full: bool) -> ControlFlow<()> {
-    if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }

@@ -58,19 +58,19 @@ pub(in crate::http) struct RecordReader {
     /// Where the next piece begins.
     pub(in crate::http) next: Offset,
     /// So many bytes of the next record were in earlier pieces.
-    pub(super) sent: usize,
+    pub(in crate::http) sent: usize,
     /// Takes long records in parts while memory is scarce.
-    pub(super) takes_parts: bool,
+    pub(in crate::http) takes_parts: bool,
     pub(in crate::http) memory: Memory,
-    pub(super) open: Option<StreamRecords>,
-    pub(super) watch: Option<Arc<StreamWatch>>,
+    pub(in crate::http) open: Option<StreamRecords>,
+    pub(in crate::http) watch: Option<Arc<StreamWatch>>,
     pub(in crate::http) limits: Limits,
     /// The longest record so far that was too long for a piece.
     longest: usize,
     /// It has been at the end of the stream.
     pub(in crate::http) has_all: bool,
     /// The last piece did not reach the end, so the next one may be longer.
-    pub(super) is_behind: bool,
+    pub(in crate::http) is_behind: bool,
 }
 
 /// Some records, joined.
@@ -131,7 +131,7 @@ impl RecordReader {
     }
 
     /// Length of the records before the number `end` as one answer.
-    pub(super) async fn length(&self, end: u64) -> Result<usize, Refusal> {
+    pub(in crate::http) async fn length(&self, end: u64) -> Result<usize, Refusal> {
         let first = self.next.sequence;
         let mut length = 0;
         let mut place = (first, None);
@@ -239,7 +239,7 @@ impl RecordReader {
 }
 
 /// The node has fewer records than the stream.
-pub(super) fn missing() -> Refusal {
+pub(in crate::http) fn missing() -> Refusal {
     Refusal::later("this node does not have the records yet")
 }
 

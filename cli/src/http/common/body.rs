@@ -191,7 +191,7 @@ async fn next_part<R: AsyncBufRead + Unpin>(
 }
 
 /// The records in a body. A JSON array has one for each element.
-pub(super) fn records(is_json: bool, body: &Bytes) -> Result<Vec<&[u8]>, Refusal> {
+pub(in crate::http) fn records(is_json: bool, body: &Bytes) -> Result<Vec<&[u8]>, Refusal> {
     if !is_json {
         return Ok(if body.is_empty() { Vec::new() } else { vec![body] });
     }

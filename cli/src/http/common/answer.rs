@@ -14,13 +14,13 @@ use super::offset::Offset;
 
 /// The content type of events.
 pub(in crate::http) const EVENTS: &str = "text/event-stream";
-pub(super) const NEXT_OFFSET: HeaderName = HeaderName::from_static("stream-next-offset");
-pub(super) const CLOSED: HeaderName = HeaderName::from_static("stream-closed");
-pub(super) const UP_TO_DATE: HeaderName = HeaderName::from_static("stream-up-to-date");
-pub(super) const CURSOR: HeaderName = HeaderName::from_static("stream-cursor");
-pub(super) const PRODUCER_EPOCH: HeaderName = HeaderName::from_static("producer-epoch");
-pub(super) const PRODUCER_SEQ: HeaderName = HeaderName::from_static("producer-seq");
-pub(super) const TRUE: HeaderValue = HeaderValue::from_static("true");
+pub(in crate::http) const NEXT_OFFSET: HeaderName = HeaderName::from_static("stream-next-offset");
+pub(in crate::http) const CLOSED: HeaderName = HeaderName::from_static("stream-closed");
+pub(in crate::http) const UP_TO_DATE: HeaderName = HeaderName::from_static("stream-up-to-date");
+pub(in crate::http) const CURSOR: HeaderName = HeaderName::from_static("stream-cursor");
+pub(in crate::http) const PRODUCER_EPOCH: HeaderName = HeaderName::from_static("producer-epoch");
+pub(in crate::http) const PRODUCER_SEQ: HeaderName = HeaderName::from_static("producer-seq");
+pub(in crate::http) const TRUE: HeaderValue = HeaderValue::from_static("true");
 
 /// What repeating does not cure. Clients repeat 429 and everything from 500 on without end, and
 /// take 403 and 409 for errors of their numbers.
@@ -31,7 +31,7 @@ const LASTING: StatusCode = StatusCode::UNPROCESSABLE_ENTITY;
 const KEPT_BYTES: usize = 1024;
 
 /// Text as the value of a header. It comes from a stream that was checked, or has only digits.
-pub(super) fn value(text: impl ToString) -> HeaderValue {
+pub(in crate::http) fn value(text: impl ToString) -> HeaderValue {
     HeaderValue::from_str(&text.to_string()).unwrap_or(HeaderValue::from_static(""))
 }
 
@@ -67,7 +67,7 @@ pub(in crate::http) fn json_answer(status: StatusCode, json: impl Into<Body>) ->
 }
 
 /// An answer without a body that tells the end of the stream.
-pub(super) fn at(status: StatusCode, next: Offset, is_closed: bool) -> Response<Body> {
+pub(in crate::http) fn at(status: StatusCode, next: Offset, is_closed: bool) -> Response<Body> {
     let mut response = empty(status);
     response.headers_mut().insert(NEXT_OFFSET, value(next));
     if is_closed {
@@ -80,7 +80,7 @@ pub(super) fn at(status: StatusCode, next: Offset, is_closed: bool) -> Response<
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(in crate::http) status: StatusCode,
-    pub(super) text: String,
+    pub(in crate::http) text: String,
     headers: Vec<(HeaderName, HeaderValue)>,
     /// The answer for clients of S2, if it is not the code of the status with the sentence.
     told: Value,
@@ -114,12 +114,12 @@ impl Refusal {
         }
     }
 
-    pub(super) fn bad(text: impl Into<String>) -> Refusal {
+    pub(in crate::http) fn bad(text: impl Into<String>) -> Refusal {
         Refusal::new(StatusCode::BAD_REQUEST, text)
     }
 
     /// A condition of the request does not hold.
-    pub(super) fn unmet(stream: &str) -> Refusal {
+    pub(in crate::http) fn unmet(stream: &str) -> Refusal {
         let text = format!(
             "the stream {stream:?} is not as the condition of the request says: look at it, then decide again"
         );
