@@ -16,7 +16,7 @@ const ENGINE: &str = "setters sync lsn epoch stats disk format config error dire
     wal record segment epoch_history recovery log read consumer state_log replica streams scrub
     offline raft_log sim";
 const REPLICATION: &str =
-    "setters layout protocol wire transport coordination events driver producers status
+    "setters layout protocol wire transport coordination events driver producers admission status
     lineage backup client node server frontend sim";
 
 fn root() -> PathBuf {

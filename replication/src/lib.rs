@@ -77,6 +77,8 @@
 //! - `sim`: a simulated cluster, for tests.
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "server")]
+mod admission;
 #[doc(hidden)]
 mod compat;
 #[cfg(test)]

@@ -41,13 +41,13 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::work::QUESTIONS_MAX;
+use crate::admission::{Append, Content};
 use crate::client::error::ClientError;
 use crate::client::handle::Client;
 use crate::client::options::Ack;
 use crate::client::streams::{AppendedToStreams, StreamReadOptions, appended_of};
 use crate::driver::handle::Event;
-use crate::node::append::answers::Answers;
-use crate::node::append::{Append, Content};
+use crate::node::append::Responder;
 use crate::node::leader::DEADLINE;
 pub use crate::node::read::Cursor as StreamRecords;
 use crate::node::read::look::Stopped;
@@ -90,7 +90,7 @@ struct Inner {
     answered: tokio::sync::Mutex<Option<Answered>>,
     watches: Arc<StreamWatches>,
     /// One for each runtime with callers, so that one wake-up of its thread answers many appends.
-    answers: Mutex<HashMap<runtime::Id, Answers>>,
+    answers: Mutex<HashMap<runtime::Id, Responder>>,
     lineage: OnceLock<u32>,
     reads: Arc<Semaphore>,
     turns: Turns,
@@ -210,14 +210,14 @@ impl NodeStreams {
     }
 
     /// Answers the appends of this runtime.
-    fn answers(&self, log: &Arc<Log>) -> Answers {
+    fn answers(&self, log: &Arc<Log>) -> Responder {
         let runtime = Handle::current().id();
         let mut all = self.0.answers.lock();
-        if let Some(answers) = all.get(&runtime).filter(|answers| !answers.have_ended()) {
+        if let Some(answers) = all.get(&runtime).filter(|answers| !answers.has_ended()) {
             return answers.clone();
         }
-        all.retain(|_, answers| !answers.have_ended());
-        all.entry(runtime).or_insert_with(|| Answers::spawn(log)).clone()
+        all.retain(|_, answers| !answers.has_ended());
+        all.entry(runtime).or_insert_with(|| Responder::spawn(log)).clone()
     }
 
     async fn append_as(

@@ -49,8 +49,7 @@ use crate::events::{Event, EventKind};
 use crate::protocol::node_id::NodeId;
 use crate::transport::{Endpoint, TransportError};
 use crate::wire::request::{Failure, Outcome, Reason};
-use append::answers::Answers;
-use append::numbered::LogEnd;
+use append::Appends;
 use config::ServerConfig;
 use peers::{PeerHandler, Peers};
 
@@ -129,15 +128,7 @@ pub(crate) struct Log {
     pub(crate) site: Arc<Site>,
     pub(crate) storage: Arc<Storage>,
     pub(crate) handle: Handle,
-    /// Limits the bytes of pending appends, so that no task blocks inside the log.
-    room: Semaphore,
-    /// Answers the appends of clients.
-    pub(crate) answers: Answers,
-    /// Locked while an append checks the end of the log and adds its records. A panic under the
-    /// lock leaves it consistent: the records are in the log and in the table, or in neither.
-    end: Mutex<LogEnd>,
-    /// Notified when an append is settled, or the led epoch changes.
-    changed: Notify,
+    appends: Appends,
     /// The streams of the log; empty as long as it has none.
     streams: OnceLock<ReplicaStreams>,
     /// Notified when the log gets its first stream.
@@ -145,10 +136,6 @@ pub(crate) struct Log {
     /// What the workers of consumers have, while this node leads.
     working: Mutex<work::Working>,
     turns: work::Turns,
-    /// Limits scans of the whole log for a producer to one at a time.
-    look_backs: Arc<Semaphore>,
-    /// Of appends that this node has answered.
-    latencies: append::latencies::Latencies,
     /// What this node knows of the backup.
     backup: Mutex<operator::backup::Known>,
     /// Number of membership changes that were requested.
@@ -244,26 +231,21 @@ impl Site {
 impl Log {
     /// Returns also the task that answers appends.
     fn new(site: &Arc<Site>, storage: Arc<Storage>, handle: Handle) -> (Arc<Log>, JoinHandle<()>) {
-        let (answers, queue) = Answers::new();
+        let (appends, responder_task) = Appends::new(&site.config.engine);
         let log = Arc::new(Log {
-            room: Semaphore::new(site.config.engine.inflight_bytes_max / 2),
             site: Arc::clone(site),
             storage,
             handle,
-            answers,
-            end: Mutex::default(),
-            changed: Notify::new(),
+            appends,
             streams: OnceLock::new(),
             streams_on: Notify::new(),
             working: Mutex::default(),
             turns: work::Turns::default(),
-            look_backs: Arc::new(Semaphore::new(1)),
-            latencies: append::latencies::Latencies::default(),
             backup: Mutex::default(),
             changes: AtomicU64::new(0),
             promoted: AtomicU64::new(0),
         });
-        let answering = tokio::spawn(append::answers::answer(Arc::downgrade(&log), queue, true));
+        let answering = tokio::spawn(responder_task.run(Arc::downgrade(&log)));
         (log, answering)
     }
 

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError};
 
-use super::append::{Append, Content};
 use super::read::look::Stopped;
 use super::{Log, failure};
+use crate::admission::{Append, Content, Rejection};
 use crate::client::error::ClientError;
 use crate::driver::node_status::list_of;
 use crate::protocol::node_id::NodeId;
@@ -51,16 +51,7 @@ impl Log {
 
     /// The failure for an error that is not the fault of the request.
     pub(crate) fn not_done(&self, error: &StreamError) -> Failure {
-        match error {
-            StreamError::Append(error) => self.refusal(error),
-            StreamError::Read(_) | StreamError::Change(_) => {
-                failure(Outcome::Retryable, Reason::Storage, error.to_string())
-            }
-            // It gets the newest list soon.
-            StreamError::OldList => failure(Outcome::Retryable, Reason::Busy, error.to_string()),
-            // An operator has to act.
-            _ => failure(Outcome::Final, Reason::Storage, error.to_string()),
-        }
+        self.failure_of(&Rejection::of_stream_table(error.clone()))
     }
 
     /// The committed list of logs, as this log has it.
@@ -92,7 +83,7 @@ impl Log {
         let ack = Ack::Quorum;
         let content = Content::Streams(&content);
         let append = Append { ack, sequence: None, content, bytes: LIST_BYTES };
-        match self.append(&self.answers, append).await {
+        match self.append(self.responder(), append).await {
             Response::Failed(failure) => Err(failure),
             Response::StreamRefused(text) => Err(failure(Outcome::Final, Reason::Invalid, text)),
             _ => Ok(()),

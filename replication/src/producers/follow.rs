@@ -1,19 +1,29 @@
-//! The table of producers of a replica: as its newest checkpoint holds it, and brought up to date
-//! from the log.
+//! Reads the table of producers of a replica from its checkpoints and its log.
 
 use std::io::{BufReader, Read};
 use std::sync::Arc;
 
-use cairnlog_engine::format::batch::producer_runs;
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::CheckpointReader;
+use cairnlog_engine::errors::{AppendError, IoFailure, ReadError};
+use cairnlog_engine::format::batch::{BatchHeader, producer_runs};
+use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::skip_streams;
-use cairnlog_engine::{CheckpointReader, IoFailure, Lsn, ReadError, Replica};
 
-use super::{Limits, ProducerTable, Run, decode};
+use super::codec::decode;
+use super::table::{Limits, ProducerTable, Run};
+use crate::driver::storage::{StorageError, is_final};
 
-/// Longest table.
+/// The longest table that is read from a checkpoint.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
 
-/// Applies the records of a log up to an LSN.
+/// The table with which a node starts: that of its newest checkpoint, or an empty one.
+pub(crate) fn initial_table(replica: &Replica) -> Result<ProducerTable, ReadError> {
+    let stored = stored_table(replica)?;
+    Ok(stored.unwrap_or_else(|| ProducerTable::new(Limits::default(), Lsn::FIRST)))
+}
+
+/// Applies the records of the log up to an LSN.
 pub(crate) fn follow(
     table: &mut ProducerTable,
     replica: &Replica,
@@ -21,47 +31,49 @@ pub(crate) fn follow(
 ) -> Result<(), ReadError> {
     let first_lsn = replica.log().first_lsn();
     if table.end_lsn() < first_lsn.min(end_lsn) {
-        // A snapshot was installed, or records were trimmed before the table contained them. Then
-        // the checkpoint has them, or the table starts again with the oldest record.
-        let restored = stored_table(replica)?.filter(|table| table.end_lsn() >= first_lsn);
-        *table = restored.unwrap_or_else(|| ProducerTable::new(Limits::default(), first_lsn));
+        // The log lacks the next records: a snapshot was installed, or they were trimmed.
+        *table = match stored_table(replica)? {
+            Some(stored) if stored.end_lsn() >= first_lsn => stored,
+            _ => ProducerTable::new(Limits::default(), first_lsn),
+        };
     }
     apply_records(table, replica, end_lsn)
 }
 
-fn apply_records(
-    table: &mut ProducerTable,
+/// The table of the whole log of a new leader, from the table of its committed records. Waits for
+/// the disk.
+///
+/// `None` if the committed table is ahead of the log. A leader has all committed records, so that
+/// table came from a node that reported wrong data, and idempotent appends must stay refused.
+pub(crate) fn table_for_leader(
+    committed: &ProducerTable,
     replica: &Replica,
-    end_lsn: Lsn,
-) -> Result<(), ReadError> {
-    replica.log().each_batch(table.end_lsn()..end_lsn, |found| {
-        match found {
-            Ok((header, batch)) => {
-                for run in producer_runs(header, batch).iter().filter(|run| run.record_count > 0) {
-                    let first = header.base_lsn.plus(run.first_record.into());
-                    let lsns = first..first.plus(run.record_count.into());
-                    let producer_id = run.producer_id;
-                    let first_sequence = run.first_sequence;
-                    // Overlapping runs are damage; no writer creates them.
-                    if lsns.start >= table.end_lsn() {
-                        table.apply(Run { producer_id, first_sequence, lsns });
-                    }
-                }
-                table.advance(header.end_lsn());
-            }
-            // An operator has accepted the loss of these records.
-            Err(lost) => table.advance(lost.end),
-        }
-        Ok(())
-    })
+) -> Result<Option<ProducerTable>, StorageError> {
+    settle_writes(replica)?;
+    let mut table = committed.clone();
+    follow(&mut table, replica, replica.log().durable_lsn())?;
+    Ok((table.end_lsn() <= replica.log().end_lsn()).then_some(table))
 }
 
-/// The table of the records below an LSN that is before the newest checkpoint. Producers whose
-/// older records that checkpoint no longer remembers are forgotten, unless the log has records of
-/// them below the LSN. `None` without a checkpoint that has a table.
+/// Waits until the appends of earlier epochs are durable or refused.
 ///
 /// # Errors
-/// As for [`stored_table`], and if a segment cannot be read.
+/// The log has failed or is closed. Refused records are no error: they are not in the log.
+pub(crate) fn settle_writes(replica: &Replica) -> Result<(), AppendError> {
+    match replica.log().sync() {
+        Err(error) if is_final(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// The table of the records below an LSN that is before the newest checkpoint. `None` without a
+/// checkpoint that has a table.
+///
+/// If the checkpoint no longer remembers a producer's older records, the producer counts as
+/// forgotten, unless the log has records of it below the LSN.
+///
+/// # Errors
+/// The checkpoint or a segment cannot be read.
 pub(crate) fn table_at(replica: &Replica, lsn: Lsn) -> Result<Option<ProducerTable>, ReadError> {
     let Some(newest) = stored_table(replica)? else { return Ok(None) };
     let mut table = newest.cut_back(replica.log().first_lsn());
@@ -69,11 +81,10 @@ pub(crate) fn table_at(replica: &Replica, lsn: Lsn) -> Result<Option<ProducerTab
     Ok(Some(table))
 }
 
-/// The table in the replica's newest checkpoint; `None` without a checkpoint that holds a table of
-/// this log.
+/// The table in the newest checkpoint; `None` without a checkpoint that has a table of this log.
 ///
 /// # Errors
-/// The checkpoint exists, but cannot be read. Without its table, a repeated append could be stored
+/// The checkpoint exists, but cannot be read. Without its table, a retried append could be stored
 /// twice.
 pub(crate) fn stored_table(replica: &Replica) -> Result<Option<ProducerTable>, ReadError> {
     let Some(checkpoint) = replica.log().newest_checkpoint()? else { return Ok(None) };
@@ -102,25 +113,65 @@ pub(crate) fn replayed_table(
     Ok(Some(table))
 }
 
+fn apply_records(
+    table: &mut ProducerTable,
+    replica: &Replica,
+    end_lsn: Lsn,
+) -> Result<(), ReadError> {
+    replica.log().each_batch(table.end_lsn()..end_lsn, |batch| {
+        match batch {
+            Ok((header, bytes)) => apply_batch(table, header, bytes),
+            // An operator has accepted the loss of these records.
+            Err(lost_lsns) => table.advance(lost_lsns.end),
+        }
+        Ok(())
+    })
+}
+
+fn apply_batch(table: &mut ProducerTable, header: &BatchHeader, bytes: &[u8]) {
+    for run in producer_runs(header, bytes) {
+        let first_lsn = header.base_lsn.plus(run.first_record.into());
+        // Empty and overlapping runs are damage: no writer creates them.
+        if run.record_count == 0 || first_lsn < table.end_lsn() {
+            continue;
+        }
+        table.apply(Run {
+            producer_id: run.producer_id,
+            first_sequence: run.first_sequence,
+            lsns: first_lsn..first_lsn.plus(run.record_count.into()),
+        });
+    }
+    table.advance(header.end_lsn());
+}
+
+/// The table in a checkpoint, if it has one that belongs to the log as it is now.
 fn table_in(
     replica: &Replica,
     checkpoint: CheckpointReader,
 ) -> Result<Option<ProducerTable>, ReadError> {
-    let log = replica.log();
-    let lsn = checkpoint.lsn();
-    let mut bytes = Vec::new();
-    let mut checkpoint = BufReader::new(checkpoint);
-    // The table of streams comes first, if there are any.
-    let read = skip_streams(&mut checkpoint)
-        .and_then(|()| checkpoint.take(TABLE_BYTES_MAX).read_to_end(&mut bytes));
-    read.map_err(|error| {
-        let operation = "read";
-        let target = "the checkpoint of producers".to_owned();
-        ReadError::Io(IoFailure { operation, target, source: Arc::new(error) })
+    let checkpoint_lsn = checkpoint.lsn();
+    let bytes = read_table_bytes(checkpoint).map_err(|error| {
+        ReadError::Io(IoFailure {
+            operation: "read",
+            target: "the checkpoint of producers".to_owned(),
+            source: Arc::new(error),
+        })
     })?;
     let Ok(table) = decode(&bytes, Limits::default()) else { return Ok(None) };
-    // After the installation of a checkpoint, the log may still end before it.
-    let is_of_log = lsn <= log.durable_lsn() || lsn == replica.state_lsn();
-    // Beside a table of streams, it may have some more records.
-    Ok((table.end_lsn() >= lsn && is_of_log).then_some(table))
+
+    // After the installation of a snapshot, the log may still end before its checkpoint.
+    let belongs_to_log =
+        checkpoint_lsn <= replica.log().durable_lsn() || checkpoint_lsn == replica.state_lsn();
+    // The table may be ahead of the checkpoint, whose LSN is that of the table of streams.
+    let is_complete = table.end_lsn() >= checkpoint_lsn;
+    Ok((belongs_to_log && is_complete).then_some(table))
+}
+
+fn read_table_bytes(checkpoint: CheckpointReader) -> std::io::Result<Vec<u8>> {
+    let mut checkpoint = BufReader::new(checkpoint);
+    // The table of streams comes first, if there is one.
+    skip_streams(&mut checkpoint)?;
+    let mut bytes = Vec::new();
+    checkpoint.take(TABLE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(bytes)
 }

@@ -1,15 +1,26 @@
-//! Recognizes repeated appends by their producer and sequence numbers.
+//! Recognizes retried appends by their producer and sequence numbers.
 //!
-//! - `table`: which records each producer has appended, as a function of the log up to an LSN. The
-//!   same on every node. Also its encoding in a checkpoint.
-//! - `numbering`: the table of a leader, and the appends that are not durable yet.
-//! - `follow`: reads the table from a replica's checkpoint, and applies the records of its log. The
-//!   other modules do no I/O.
+//! | module | owns |
+//! | --- | --- |
+//! | `table` | which records each producer has appended: a function of the log up to an LSN |
+//! | `history` | the newest records of one producer |
+//! | `forgotten` | the producers that the table has dropped |
+//! | `codec` | the table as bytes in a checkpoint |
+//! | `numbering` | the table of a leader, with the appends that are not durable yet |
+//! | `follow` | reads the table from a checkpoint and the log; the only module with I/O |
 
+mod codec;
 mod follow;
+mod forgotten;
+mod history;
 mod numbering;
 mod table;
 
-pub(crate) use follow::{follow, replayed_table, stored_table, table_at};
+pub use crate::layout::Malformed;
+pub use codec::{decode, encode};
+pub(crate) use follow::{
+    follow, initial_table, replayed_table, settle_writes, stored_table, table_at, table_for_leader,
+};
+pub use history::Verdict;
 pub(crate) use numbering::{Admitted, Numbering};
-pub use table::{Limits, Malformed, ProducerTable, Run, Verdict, decode, encode};
+pub use table::{Limits, ProducerTable, Run};

@@ -1,72 +1,40 @@
 //! Records which producer appended which records, up to an LSN.
 //!
-//! [`ProducerTable`] is a function of the runs in a log. It does not know what is durable or
-//! committed: the caller decides up to where it applies runs. Two nodes that applied the same runs
-//! have equal tables.
+//! [`ProducerTable`] is a function of the runs in a log: two nodes that applied the same runs have
+//! equal tables. It does not know what is durable or committed. The caller decides up to where it
+//! applies runs.
 //!
-//! For each producer, the table contains its newest records as stretches. In a stretch, both
-//! sequences and LSNs are consecutive. The sequences continue from one stretch to the next, so the
-//! start of a stretch is the end of the previous one. A log that was written without such a table
-//! may have gaps or repeated sequences. Then everything before the newest run is forgotten.
+//! A log that was written without such a table may have gaps or repetitions in the sequence numbers
+//! of a producer. Then the table forgets everything before the newest run of that producer.
 //!
-//! - T1. Runs are applied once each, in the order of their LSNs. Asserted in `apply`.
-//! - T2. For remembered records, the result is the same as that of a search through the whole log.
-//!   Test: `it_equals_a_search_of_the_log`.
-//! - T3. A producer with at most `APPENDS_IN_FLIGHT_MAX` unanswered appends can find all of them
-//!   again, because each takes at most one stretch. Test: `a_full_window_is_remembered`.
-//! - T4. A producer is forgotten only if there are too many producers, not if others have too many
-//!   stretches. So a producer with a single append can repeat it after a change of leader. Test:
-//!   `a_producer_with_one_append_is_remembered`.
+//! Invariants
+//!  PRODUCERS-1. Runs are applied once each, in the order of their LSNs. Asserted in `apply`.
+//!  PRODUCERS-2. For remembered records, a check gives the same result as a search through the
+//!      whole log. Test: `it_equals_a_search_of_the_log`.
+//!  PRODUCERS-3. A producer with at most `APPENDS_IN_FLIGHT_MAX` appends in flight finds all of
+//!      them again, because each takes at most one stretch. Test: `a_full_window_is_remembered`.
+//!  PRODUCERS-4. A producer is forgotten only if there are too many producers, not if others have
+//!      too many stretches. So a producer with a single append can retry it after a change of
+//!      leader. Test: `a_producer_with_one_append_is_remembered`.
 //!
-//! Limits: [`Limits`]. The least recently used producers are forgotten first.
-//!
-//! # Forgotten producers
-//!
-//! The producers that a table has forgotten, as a Bloom filter (Bloom, "Space/time trade-offs in
-//! hash coding with allowable errors", 1970).
-//!
-//! If a producer is not in the filter, it is new, and the log need not be searched for its records.
-//! Like the table, the filter is a function of the log.
-//!
-//! - F1. The filter contains every producer that was added. Test: `every_added_producer_is_found`.
-//!
-//! The filter takes [`FILTER_BYTES`], and nothing while it is empty. With 100,000 forgotten
-//! producers, one in a hundred new producers is taken for a forgotten one; with a million, nearly
-//! all are.
-//!
-//! # Encoding
-//!
-//! The encoding of the table of producers in a checkpoint.
-//!
-//! Format: magic (8 bytes), the LSN up to which runs were applied (8), whether producers were
-//! forgotten (4), and if so their filter ([`FILTER_BYTES`]), then the number of producers (4). The
-//! producers follow, least recently used first: id (16), the sequence after the last record (8),
-//! the LSN after it (8), number of stretches (4), and for each stretch the first sequence (8) and
-//! LSN (8). Numbers are little-endian. The checkpoint has a checksum, so the table has none.
-//! Version 1 had no filter.
-//!
-//! - E1. A table decodes to itself, and encodes to the same bytes. Tests:
-//!   `a_table_decodes_to_itself`, `any_bytes`.
-//! - E2. Decoding never panics, and allocates at most a small multiple of the input. Test:
-//!   `any_bytes`.
+//! Bounds: [`Limits`]. The least recently used producers are forgotten first.
 
-pub use crate::layout::Malformed;
-
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
 
 use cairnlog_engine::{Lsn, LsnRange};
 
-use crate::layout::{Decoder, Layout, UpTo, layout, put, put_count};
+use super::forgotten::Forgotten;
+use super::history::{History, Stretch, Truncated, Verdict};
 use crate::wire::request::APPENDS_IN_FLIGHT_MAX;
 
 /// The maximum size of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Number of producers.
+    /// The number of producers.
     pub producers: usize,
-    /// Stretches of one producer.
+    /// The stretches of one producer. A stretch is a series of its records with consecutive LSNs.
     pub stretches_each: usize,
-    /// Stretches of all producers, 16 bytes each.
+    /// The stretches of all producers, 16 bytes each.
     pub stretches: usize,
 }
 
@@ -77,111 +45,30 @@ impl Default for Limits {
     }
 }
 
-/// Records of one producer with consecutive sequences and LSNs.
+/// Records of one producer with consecutive sequence numbers and LSNs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
-    /// Id of the producer.
+    /// The id of the producer.
     pub producer_id: u128,
-    /// Sequence of the first record.
+    /// The sequence number of the first record.
     pub first_sequence: u64,
     /// The LSNs; not empty.
     pub lsns: LsnRange,
 }
 
-/// The result of checking an append.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// The records follow the producer's last one. Or they are the first of a producer that the
-    /// table does not contain, which may have been forgotten.
-    New,
-    /// The log contains the records at these LSNs.
-    Duplicate(LsnRange),
-    /// The log contains the records, but not at consecutive LSNs: they were split differently.
-    Scattered,
-    /// The log contains only the records before this sequence.
-    Partial(u64),
-    /// Records are missing: this sequence would be the next.
-    Gap(u64),
-    /// The log contained the records, but their LSNs were forgotten.
-    Forgotten,
-    /// The table does not contain the producer, but may have forgotten it. These are not its first
-    /// records.
-    Unknown,
-}
-
-/// The records of all producers, up to an LSN.
+/// The newest records of all producers, up to an LSN.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerTable {
     limits: Limits,
     end_lsn: Lsn,
-    producers: HashMap<u128, Remembered>,
-    /// The producers by the LSN after their last record.
+    producers: HashMap<u128, History>,
+    /// All producers, by the LSN after their last record.
     by_age: BTreeMap<Lsn, u128>,
     /// The producers with more than one stretch, by the same LSN.
-    long: BTreeMap<Lsn, u128>,
+    with_several_stretches: BTreeMap<Lsn, u128>,
+    /// The number of stretches of all producers.
     stretches: usize,
     forgotten: Forgotten,
-}
-
-/// The newest records of one producer.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Remembered {
-    pub(super) stretches: VecDeque<Stretch>,
-    /// The sequence after the last record.
-    pub(super) next_sequence: u64,
-    pub(super) end_lsn: Lsn,
-}
-
-layout! {
-    /// The start of a stretch. It ends where the next one starts.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-    pub(super) struct Stretch {
-        pub(super) first_sequence: u64,
-        pub(super) lsn: Lsn,
-    }
-}
-
-impl Remembered {
-    fn check(&self, first_sequence: u64, count: u64) -> Verdict {
-        if first_sequence >= self.next_sequence {
-            let is_next = first_sequence == self.next_sequence;
-            return if is_next { Verdict::New } else { Verdict::Gap(self.next_sequence) };
-        }
-        let end_sequence = first_sequence.saturating_add(count);
-        if end_sequence > self.next_sequence {
-            return Verdict::Partial(self.next_sequence);
-        }
-        let after = self.stretches.partition_point(|s| s.first_sequence <= first_sequence);
-        let Some(at) = after.checked_sub(1) else { return Verdict::Forgotten };
-        let stretch = self.stretches[at];
-        let stretch_end =
-            self.stretches.get(after).map_or(self.next_sequence, |s| s.first_sequence);
-        if end_sequence > stretch_end {
-            return Verdict::Scattered;
-        }
-        let first = stretch.lsn.plus(first_sequence - stretch.first_sequence);
-        Verdict::Duplicate(first..first.plus(count))
-    }
-
-    /// The state before the records from `end_lsn` on were applied. If it was forgotten: the
-    /// sequence at which the forgotten records end.
-    fn cut_back(&self, end_lsn: Lsn) -> Result<Remembered, u64> {
-        let mut left = self.clone();
-        while left.end_lsn > end_lsn {
-            let last = left.stretches.back().copied().ok_or(left.next_sequence)?;
-            if last.lsn < end_lsn {
-                left.next_sequence = last.first_sequence + end_lsn.since(last.lsn);
-                left.end_lsn = end_lsn;
-                break;
-            }
-            left.stretches.pop_back();
-            left.next_sequence = last.first_sequence;
-            if let Some(before) = left.stretches.back() {
-                left.end_lsn = before.lsn.plus(last.first_sequence - before.first_sequence);
-            }
-        }
-        Ok(left)
-    }
 }
 
 impl ProducerTable {
@@ -189,16 +76,21 @@ impl ProducerTable {
     #[must_use]
     pub fn new(limits: Limits, first_lsn: Lsn) -> ProducerTable {
         assert!(limits.producers > 0 && limits.stretches >= limits.stretches_each);
-        assert!(limits.stretches_each > 0, "every producer needs one");
+        assert!(limits.stretches_each > 0, "every producer needs a stretch");
         ProducerTable {
             limits,
             end_lsn: first_lsn,
             producers: HashMap::new(),
             by_age: BTreeMap::new(),
-            long: BTreeMap::new(),
+            with_several_stretches: BTreeMap::new(),
             stretches: 0,
             forgotten: Forgotten::default(),
         }
+    }
+
+    /// An empty table, to be filled with [`ProducerTable::restore`].
+    pub(super) fn with_forgotten(limits: Limits, forgotten: Forgotten) -> ProducerTable {
+        ProducerTable { forgotten, ..ProducerTable::new(limits, Lsn::FIRST) }
     }
 
     /// All runs below this LSN were applied.
@@ -207,7 +99,7 @@ impl ProducerTable {
         self.end_lsn
     }
 
-    /// Number of producers in the table.
+    /// The number of producers in the table.
     #[must_use]
     pub fn len(&self) -> usize {
         self.producers.len()
@@ -219,26 +111,30 @@ impl ProducerTable {
         self.producers.is_empty()
     }
 
+    pub(super) fn contains(&self, producer_id: u128) -> bool {
+        self.producers.contains_key(&producer_id)
+    }
+
     /// Whether the log may contain records of a producer that the table has forgotten.
     pub(crate) fn may_have_forgotten(&self, producer_id: u128) -> bool {
-        !self.knows(producer_id) && self.forgotten.may_have(producer_id)
+        !self.contains(producer_id) && self.forgotten.may_contain(producer_id)
     }
 
-    /// The sequence after a producer's last record, and the LSN of that record.
+    /// The sequence number after a producer's last record, and the LSN of that record.
     #[must_use]
     pub fn last(&self, producer_id: u128) -> Option<(u64, LsnRange)> {
-        let remembered = self.producers.get(&producer_id)?;
-        let last = Lsn::new(remembered.end_lsn.get() - 1);
-        Some((remembered.next_sequence, last..remembered.end_lsn))
+        let history = self.producers.get(&producer_id)?;
+        let last_lsn = Lsn::new(history.end_lsn.get() - 1);
+        Some((history.next_sequence, last_lsn..history.end_lsn))
     }
 
-    /// Checks an append of `count` records from this sequence on.
+    /// Checks an append of `count` records from this sequence number on.
     #[must_use]
     pub fn check(&self, producer_id: u128, first_sequence: u64, count: u64) -> Verdict {
         match self.producers.get(&producer_id) {
-            Some(remembered) => remembered.check(first_sequence, count),
+            Some(history) => history.check(first_sequence, count),
             None if first_sequence == 0 => Verdict::New,
-            None if !self.forgotten.may_have(producer_id) => Verdict::Gap(0),
+            None if !self.forgotten.may_contain(producer_id) => Verdict::Gap(0),
             None => Verdict::Unknown,
         }
     }
@@ -251,274 +147,107 @@ impl ProducerTable {
     /// Applies the next run of the log.
     pub fn apply(&mut self, run: Run) {
         let Run { producer_id, first_sequence, lsns } = run;
-        assert!(self.end_lsn <= lsns.start && lsns.start < lsns.end, "T1: {lsns:?}");
+        assert!(self.end_lsn <= lsns.start && lsns.start < lsns.end, "PRODUCERS-1: {lsns:?}");
         self.end_lsn = lsns.end;
         let count = lsns.end.since(lsns.start);
-        // No record can follow the last possible sequence. Servers refuse such appends.
+        // No record can follow the last possible sequence number. Servers refuse such appends.
         let Some(next_sequence) = first_sequence.checked_add(count) else { return };
-        let remembered = self.producers.entry(producer_id).or_default();
-        if !remembered.stretches.is_empty() {
-            self.by_age.remove(&remembered.end_lsn);
-            self.long.remove(&remembered.end_lsn);
+
+        let history = self.producers.entry(producer_id).or_default();
+        if !history.stretches.is_empty() {
+            self.by_age.remove(&history.end_lsn);
+            self.with_several_stretches.remove(&history.end_lsn);
         }
-        if remembered.next_sequence != first_sequence {
-            self.stretches -= remembered.stretches.len();
-            remembered.stretches.clear();
+
+        if history.next_sequence != first_sequence {
+            // A gap or a repetition: the earlier numbers mean nothing any more.
+            self.stretches -= history.stretches.len();
+            history.stretches.clear();
         }
-        if remembered.stretches.is_empty() || remembered.end_lsn != lsns.start {
-            remembered.stretches.push_back(Stretch { first_sequence, lsn: lsns.start });
+        if history.stretches.is_empty() || history.end_lsn != lsns.start {
+            history.stretches.push_back(Stretch { first_sequence, lsn: lsns.start });
             self.stretches += 1;
         }
-        if remembered.stretches.len() > self.limits.stretches_each {
-            remembered.stretches.pop_front();
+        if history.stretches.len() > self.limits.stretches_each {
+            history.stretches.pop_front();
             self.stretches -= 1;
         }
-        remembered.next_sequence = next_sequence;
-        remembered.end_lsn = lsns.end;
+        history.next_sequence = next_sequence;
+        history.end_lsn = lsns.end;
+
         self.by_age.insert(lsns.end, producer_id);
-        if remembered.stretches.len() > 1 {
-            self.long.insert(lsns.end, producer_id);
+        if history.stretches.len() > 1 {
+            self.with_several_stretches.insert(lsns.end, producer_id);
         }
-        self.forget();
+        self.enforce_limits();
     }
 
     /// The table of the log truncated at an earlier LSN, as far as its records are remembered.
     pub(crate) fn cut_back(&self, end_lsn: Lsn) -> ProducerTable {
-        let mut table = ProducerTable::new(self.limits, Lsn::FIRST);
-        table.forgotten = self.forgotten.clone();
+        let mut table = ProducerTable::with_forgotten(self.limits, self.forgotten.clone());
         let mut kept = Vec::new();
-        for (producer_id, remembered) in self.remembered() {
-            match remembered.cut_back(end_lsn) {
-                Ok(remembered) => kept.push((producer_id, remembered)),
-                // All its records are after the truncation.
-                Err(0) => {}
-                Err(_) => table.forgotten.put(producer_id),
+        for (producer_id, history) in self.histories() {
+            match history.truncated(end_lsn) {
+                Truncated::Kept(history) => kept.push((producer_id, history)),
+                Truncated::Nothing => {}
+                Truncated::Forgotten => table.forgotten.insert(producer_id),
             }
         }
-        kept.sort_unstable_by_key(|(_, remembered)| remembered.end_lsn);
-        for (producer_id, remembered) in kept {
-            table.restore(producer_id, remembered);
+        kept.sort_unstable_by_key(|(_, history)| history.end_lsn);
+        for (producer_id, history) in kept {
+            table.restore(producer_id, history);
         }
         table.advance(end_lsn);
         table
     }
 
-    /// Enforces the limits: forgets the least recently used producers, then the older half of the
-    /// stretches of those with several.
-    fn forget(&mut self) {
-        let Limits { producers, stretches, .. } = self.limits;
-        while self.producers.len() > producers {
-            let (end_lsn, oldest_id) =
-                self.by_age.pop_first().expect("every producer is listed by its age");
-            self.long.remove(&end_lsn);
-            let oldest =
-                self.producers.remove(&oldest_id).expect("listed producers are in the table");
-            self.stretches -= oldest.stretches.len();
-            self.forgotten.put(oldest_id);
-        }
-        while self.stretches > stretches {
-            let Some(oldest) = self.long.first_entry() else { break };
-            let remembered =
-                self.producers.get_mut(oldest.get()).expect("listed producers are in the table");
-            let half = remembered.stretches.len() / 2;
-            remembered.stretches.drain(..half);
-            self.stretches -= half;
-            if remembered.stretches.len() == 1 {
-                oldest.remove();
-            }
-        }
-    }
-
     /// All producers, least recently used first.
-    pub(super) fn remembered(&self) -> impl Iterator<Item = (u128, &Remembered)> {
+    pub(super) fn histories(&self) -> impl Iterator<Item = (u128, &History)> {
         self.by_age.values().map(|id| (*id, &self.producers[id]))
-    }
-
-    /// Restores the validated entry of a producer. Entries must be restored in the order of their
-    /// age.
-    pub(super) fn restore(&mut self, producer_id: u128, remembered: Remembered) {
-        self.stretches += remembered.stretches.len();
-        self.end_lsn = remembered.end_lsn;
-        self.by_age.insert(remembered.end_lsn, producer_id);
-        if remembered.stretches.len() > 1 {
-            self.long.insert(remembered.end_lsn, producer_id);
-        }
-        let before = self.producers.insert(producer_id, remembered);
-        assert!(before.is_none(), "a producer has one entry");
-        self.forget();
     }
 
     pub(super) fn forgotten(&self) -> &Forgotten {
         &self.forgotten
     }
 
-    pub(super) fn set_forgotten(&mut self, forgotten: Forgotten) {
-        self.forgotten = forgotten;
+    /// Adds a producer whose history is valid, and ends later than those of all others.
+    pub(super) fn restore(&mut self, producer_id: u128, history: History) {
+        self.stretches += history.stretches.len();
+        self.end_lsn = history.end_lsn;
+        self.by_age.insert(history.end_lsn, producer_id);
+        if history.stretches.len() > 1 {
+            self.with_several_stretches.insert(history.end_lsn, producer_id);
+        }
+        let replaced = self.producers.insert(producer_id, history);
+        assert!(replaced.is_none(), "a producer has one entry");
+        self.enforce_limits();
     }
 
-    /// Whether the table contains a producer.
-    pub(super) fn knows(&self, producer_id: u128) -> bool {
-        self.producers.contains_key(&producer_id)
-    }
-}
-
-/// Size of a filter that is not empty.
-pub(super) const FILTER_BYTES: usize = 1 << 17;
-/// Number of bits that a producer sets.
-const PLACES: usize = 4;
-
-/// A set of forgotten producers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Forgotten(Vec<u8>);
-
-impl Forgotten {
-    /// A filter that contains every producer, for tables that did not record which ones they
-    /// forgot.
-    pub(super) fn anybody() -> Forgotten {
-        Forgotten(vec![0xff; FILTER_BYTES])
-    }
-
-    /// Restores a filter from its [`bytes`](Self::bytes), which must be [`FILTER_BYTES`] long.
-    pub(super) fn from_bytes(bytes: &[u8]) -> Forgotten {
-        assert_eq!(bytes.len(), FILTER_BYTES, "the caller checks the length");
-        Forgotten(bytes.to_vec())
-    }
-
-    /// The content; no bytes while the filter is empty.
-    pub(super) fn bytes(&self) -> &[u8] {
-        &self.0
-    }
-
-    pub(super) fn put(&mut self, producer_id: u128) {
-        self.0.resize(FILTER_BYTES, 0);
-        for (byte, bit) in places(producer_id) {
-            self.0[byte] |= bit;
+    /// Forgets the least recently used producers while there are too many. While there are too many
+    /// stretches, forgets the older half of those of the least recently used producer.
+    fn enforce_limits(&mut self) {
+        while self.producers.len() > self.limits.producers {
+            let (end_lsn, oldest_id) =
+                self.by_age.pop_first().expect("every producer is listed by its age");
+            self.with_several_stretches.remove(&end_lsn);
+            let oldest =
+                self.producers.remove(&oldest_id).expect("listed producers are in the table");
+            self.stretches -= oldest.stretches.len();
+            self.forgotten.insert(oldest_id);
+        }
+        while self.stretches > self.limits.stretches {
+            let Some(oldest) = self.with_several_stretches.first_entry() else { break };
+            let history =
+                self.producers.get_mut(oldest.get()).expect("listed producers are in the table");
+            let half = history.stretches.len() / 2;
+            history.stretches.drain(..half);
+            self.stretches -= half;
+            if history.stretches.len() == 1 {
+                oldest.remove();
+            }
         }
     }
-
-    pub(super) fn may_have(&self, producer_id: u128) -> bool {
-        !self.0.is_empty() && places(producer_id).all(|(byte, bit)| self.0[byte] & bit != 0)
-    }
 }
-
-/// The bits of a producer, each as the index of a byte and a mask. Ids may be small numbers, so
-/// they are hashed first.
-fn places(producer_id: u128) -> impl Iterator<Item = (usize, u8)> {
-    // The fraction of the golden ratio, an odd number without a pattern.
-    let spread = producer_id.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
-    let spread = (spread ^ (spread >> 64)).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
-    (0..PLACES).map(move |place| {
-        let bits = (spread >> (128 - 24 * (place + 1))) as usize;
-        (bits / 8 % FILTER_BYTES, 1 << (bits % 8))
-    })
-}
-
-/// The last byte is the version.
-const MAGIC: [u8; 8] = *b"CLprod\0\x02";
-const MAGIC_1: [u8; 8] = *b"CLprod\0\x01";
-
-/// Encodes a table.
-#[must_use]
-pub fn encode(table: &ProducerTable) -> Vec<u8> {
-    let mut bytes = MAGIC.to_vec();
-    let forgotten = table.forgotten().bytes();
-    put(&(table.end_lsn(), u32::from(!forgotten.is_empty())), &mut bytes);
-    bytes.extend_from_slice(forgotten);
-    put_count(table.len(), &mut bytes);
-    for (producer_id, remembered) in table.remembered() {
-        put(&(producer_id, remembered.next_sequence, remembered.end_lsn), &mut bytes);
-        put_count(remembered.stretches.len(), &mut bytes);
-        remembered.stretches.iter().for_each(|stretch| put(stretch, &mut bytes));
-    }
-    bytes
-}
-
-/// Decodes a table. If it exceeds `limits`, the oldest entries are forgotten.
-///
-/// # Errors
-/// [`Malformed`].
-pub fn decode(bytes: &[u8], limits: Limits) -> Result<ProducerTable, Malformed> {
-    let mut from = Decoder::new(bytes);
-    let magic = from.bytes(MAGIC.len())?;
-    if magic != MAGIC && magic != MAGIC_1 {
-        return Err(Malformed::Field);
-    }
-    let (end_lsn, has_forgotten) = from.take()?;
-    let forgotten = match has_forgotten {
-        0_u32 => Forgotten::default(),
-        1 if magic == MAGIC_1 => Forgotten::anybody(),
-        1 => Forgotten::from_bytes(from.bytes(FILTER_BYTES)?),
-        _ => return Err(Malformed::Field),
-    };
-    let mut table = ProducerTable::new(limits, Lsn::FIRST);
-    table.set_forgotten(forgotten);
-    let mut newest_lsn = Lsn::FIRST;
-    for _ in 0..from.take::<u32>()? {
-        let producer_id = from.take()?;
-        let mut remembered = take_remembered(&mut from)?;
-        if remembered.end_lsn <= newest_lsn || table.knows(producer_id) {
-            return Err(Malformed::Field);
-        }
-        newest_lsn = remembered.end_lsn;
-        let excess = remembered.stretches.len().saturating_sub(limits.stretches_each);
-        remembered.stretches.drain(..excess);
-        table.restore(producer_id, remembered);
-    }
-    from.end()?;
-    if newest_lsn > end_lsn {
-        return Err(Malformed::Field);
-    }
-    table.advance(end_lsn);
-    Ok(table)
-}
-
-/// Decodes and validates the entry of one producer.
-fn take_remembered(from: &mut Decoder<'_>) -> Result<Remembered, Malformed> {
-    let (next_sequence, end_lsn) = from.take()?;
-    let stretches: Vec<Stretch> = UpTo::<{ usize::MAX }>::take(from)?;
-    let (Some(first), Some(last)) = (stretches.first(), stretches.last()) else {
-        return Err(Malformed::Field);
-    };
-    // The next stretch continues the sequences, with records of other producers in between. Without
-    // those, both would be one stretch.
-    let continues = |pair: &[Stretch]| {
-        distance(pair[0], pair[1]).is_some_and(|(records, lsns)| 0 < records && records < lsns)
-    };
-    // The last stretch must end where the producer's records end.
-    let end = Stretch { first_sequence: next_sequence, lsn: end_lsn };
-    let ends = distance(*last, end).is_some_and(|(records, lsns)| 0 < records && records == lsns);
-    if first.lsn < Lsn::FIRST || !ends || !stretches.windows(2).all(continues) {
-        return Err(Malformed::Field);
-    }
-    Ok(Remembered { stretches: stretches.into(), next_sequence, end_lsn })
-}
-
-/// How far sequences and LSNs are apart. `None` if they go back.
-fn distance(from: Stretch, to: Stretch) -> Option<(u64, u64)> {
-    let records = to.first_sequence.checked_sub(from.first_sequence)?;
-    Some((records, to.lsn.get().checked_sub(from.lsn.get())?))
-}
-
-#[cfg(test)]
-mod codec_tests;
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod forgotten_tests {
-    use super::*;
-
-    #[test]
-    fn every_added_producer_is_found() {
-        let ids =
-            |number: u128| [number, number << 64, number << 100, number.wrapping_mul(3 << 90)];
-        let mut forgotten = Forgotten::default();
-        assert!(!forgotten.may_have(0));
-        (1..20_000).flat_map(ids).for_each(|id| forgotten.put(id));
-        assert!((1..20_000).flat_map(ids).all(|id| forgotten.may_have(id)), "F1");
-        let wrong = (20_000..60_000).flat_map(ids).filter(|id| forgotten.may_have(*id)).count();
-        assert!(wrong < 4 * 40_000 / 50, "{wrong}");
-        assert!(Forgotten::anybody().may_have(7));
-    }
-}

@@ -1,17 +1,18 @@
-//! Appends of one lane of a client. They are accepted and answered in order.
+//! Serves a lane for appends. They are admitted in order, and get their responses in order.
 //!
-//! Owns the queue between accepting and answering. `append` gives the records their place in the
-//! log, `answers` waits for the ack level, and `group` decides which appends are written together.
+//! One task receives the appends and submits them to the log, in groups (`group`). A second task
+//! sends the responses, so that many appends can be in flight.
 //!
 //! Invariants
-//!  A1. After a refused append, the lane accepts no more appends (`append_all`, test
-//!      `grouped_appends_are_answered_one_by_one` in tests/producers.rs).
-//!  A2. No task here blocks the thread of the event loop on the disk (test
-//!      `d19_a_server_on_a_hung_disk_goes_on` of the command line).
-//!  A3. Abandoned appends hold no memory that others need (test `abandoned_appends_hold_no_memory`
-//!      in tests/reading.rs).
+//!  LANE-1. After a refused append, the lane accepts no more appends, because they would take the
+//!      LSNs of the refused one. Test: `grouped_appends_are_answered_one_by_one`.
+//!  LANE-2. No task here blocks the thread of the event loop on the disk. Test:
+//!      `d19_a_server_on_a_hung_disk_goes_on` of the command line.
+//!  LANE-3. Abandoned appends hold no memory that others need. Test:
+//!      `abandoned_appends_hold_no_memory`.
 //!
-//! Bounds: [`ANSWERS_MAX`] for pending answers, `memory` for the frames and answers of all clients.
+//! Bounds: [`PENDING_GROUPS_MAX`] for each lane, and `memory` for the requests and responses of all
+//! clients.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,249 +25,288 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 use super::group::Group;
 use super::memory::{Client, Holds, RequestBudget};
 use super::session::receive;
-use crate::node::append::answers::unanswered;
-use crate::node::append::{Append, Content};
+use crate::admission::{Append, Content};
+use crate::node::append::{SubmittedAppend, no_response};
 use crate::node::{Log, failure};
 use crate::transport::{LaneReceiver, LaneSender, TransportError};
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
 use crate::wire::request_codec::{decode_request, encode_response};
 use crate::wire::streams::StreamPart;
 
-/// Groups of one lane that were accepted and not answered.
-const ANSWERS_MAX: usize = 4096;
+/// The most groups of one lane that wait for their responses.
+const PENDING_GROUPS_MAX: usize = 4096;
 
-/// Answers that are sent together.
-const ANSWERS_AT_ONCE: usize = 64;
+/// The most responses that are collected before they are sent.
+const RESPONSES_AT_ONCE: usize = 64;
 
-/// A refused group, or an accepted one that waits for its answer, with the number of records of
-/// each append.
-type PendingAnswer = Result<(Vec<usize>, oneshot::Receiver<Response>), Failure>;
+/// A request of the lane, with the memory of its frame.
+struct Received {
+    /// `None` if the request is not an append.
+    group: Option<Group>,
+    budget: RequestBudget,
+}
 
-/// Serves a lane for appends, starting with its first request.
+/// The response that is due to a group or a request.
+enum PendingResponse {
+    Refused(Failure),
+    Submitted {
+        response: oneshot::Receiver<Response>,
+        /// For each append of the group, the number of its records.
+        record_counts: Vec<usize>,
+    },
+}
+
+/// An entry of the queue between the two tasks. Its memory is freed after the response.
+struct QueuedResponse {
+    pending: PendingResponse,
+    _budget: RequestBudget,
+}
+
+/// Serves a lane for appends, starting with its first request and the memory of that.
 pub(super) async fn serve(
     log: &Arc<Log>,
     client: &Arc<Client>,
-    (first, held): (Request, RequestBudget),
+    request: Request,
+    budget: RequestBudget,
     sender: LaneSender,
     mut receiver: LaneReceiver,
 ) -> Result<(), TransportError> {
-    let (waiting, answers) = channel(ANSWERS_MAX);
-    let answering = tokio::spawn(answer_all(Arc::clone(client), sender, answers));
+    let (queue, queue_receiver) = channel(PENDING_GROUPS_MAX);
+    let responding = tokio::spawn(send_responses(Arc::clone(client), sender, queue_receiver));
     let mut ending = log.site.ending.subscribe();
     let limits = &log.site.config.engine;
-    let mut next = Some((Group::of(first, limits), held));
-    let mut refused: Option<Failure> = None;
-    let in_order = log.storage.replica().log().in_order();
-    while let Some((group, mut held)) = next {
-        let mut behind = None;
-        let all = match group {
+    let mut lane = Lane { log, appender: log.new_lane(), refusal: None };
+
+    let mut next = Some(Received { group: Group::of(request, limits), budget });
+    while let Some(Received { group, mut budget }) = next.take() {
+        let responses = match group {
             Some(mut group) => {
-                held.keep_records(group.record_count());
-                behind = gather(client, (&mut group, &mut held), limits, &mut receiver)?;
-                let all = append_all(log, &in_order, group, &mut refused).await;
-                held.keep_for_answers();
-                all
+                budget.keep_records(group.record_count());
+                next = extend_group(&mut group, &mut budget, client, limits, &mut receiver)?;
+                let responses = lane.submit(group).await;
+                budget.keep_for_answers();
+                responses
             }
             None => {
                 let text = "a lane for appends takes no other requests";
-                refuse(&mut refused, failure(Outcome::Final, Reason::Invalid, text))
+                vec![lane.refuse(failure(Outcome::Final, Reason::Invalid, text))]
             }
         };
-        let last = all.len().saturating_sub(1);
-        for (index, taken) in all.into_iter().enumerate() {
-            let held =
-                if index == last { std::mem::take(&mut held) } else { RequestBudget::default() };
-            if waiting.send((taken, held)).await.is_err() {
+
+        let count = responses.len();
+        for (index, pending) in responses.into_iter().enumerate() {
+            // The memory of the group stays reserved until its last response.
+            let is_last = index + 1 == count;
+            let _budget =
+                if is_last { std::mem::take(&mut budget) } else { RequestBudget::default() };
+            if queue.send(QueuedResponse { pending, _budget }).await.is_err() {
                 // The client has disconnected.
                 return Ok(());
             }
         }
-        if behind.is_some() {
-            next = behind;
-            continue;
-        }
-        let come = tokio::select! {
-            _ = ending.wait_for(|ending| *ending) => Ok(None),
-            come = receive(client, &mut receiver) => come?,
-        };
-        next = match come {
-            Ok(Some((frame, held))) => Some((decode(&frame, limits)?, held)),
-            Ok(None) => None,
-            Err(busy) => {
-                // Fails only if the client has disconnected.
-                let _ = waiting.send((Err(busy), RequestBudget::default())).await;
-                None
+
+        if next.is_none() {
+            let received = tokio::select! {
+                _ = ending.wait_for(|ending| *ending) => Ok(None),
+                received = receive(client, &mut receiver) => received?,
+            };
+            match received {
+                Ok(Some((frame, budget))) => next = Some(decode(&frame, budget, limits)?),
+                Ok(None) => {}
+                Err(out_of_memory) => {
+                    let pending = PendingResponse::Refused(out_of_memory);
+                    let _budget = RequestBudget::default();
+                    // This fails only if the client has disconnected.
+                    let _ = queue.send(QueuedResponse { pending, _budget }).await;
+                }
             }
-        };
+        }
     }
+
     // This discards the bytes of refused appends, which fill the window of the connection.
     drop(receiver);
-    drop(waiting);
-    // It ends with the last answer. A panic in it was reported.
-    let _ = answering.await;
+    drop(queue);
+    // The task ends after the last response. A panic in it has been reported.
+    let _ = responding.await;
     Ok(())
 }
 
-/// Decodes an append; `None` for other requests.
-fn decode(frame: &[u8], limits: &Config) -> Result<Option<Group>, TransportError> {
-    Ok(Group::of(decode_request(frame).map_err(TransportError::Frame)?, limits))
+fn decode(
+    frame: &[u8],
+    budget: RequestBudget,
+    limits: &Config,
+) -> Result<Received, TransportError> {
+    let request = decode_request(frame).map_err(TransportError::Frame)?;
+    Ok(Received { group: Group::of(request, limits), budget })
 }
 
-/// A request that is not part of the group, perhaps an append, with the memory of its frame.
-type NextRequest = (Option<Group>, RequestBudget);
-
-/// Adds the following appends to the group if they have arrived, fit, and find memory. Returns the
-/// first request that does not belong to it.
-fn gather(
+/// Adds the appends that have already arrived to a group, as long as they fit and get memory.
+/// Returns the request that was received but could not join, if there is one.
+fn extend_group(
+    group: &mut Group,
+    group_budget: &mut RequestBudget,
     client: &Client,
-    (group, held): (&mut Group, &mut RequestBudget),
     limits: &Config,
     receiver: &mut LaneReceiver,
-) -> Result<Option<NextRequest>, TransportError> {
+) -> Result<Option<Received>, TransportError> {
     while let Some(length) = receiver.come_length()? {
-        let Some(more) = client.try_request_budget(length) else { break };
+        let Some(budget) = client.try_request_budget(length) else { break };
         let Some(frame) = receiver.take_come()? else { break };
-        let Some(behind) = decode(&frame, limits)? else { return Ok(Some((None, more))) };
-        if let Some(behind) = group.join(behind, limits) {
-            return Ok(Some((Some(behind), more)));
+        let received = decode(&frame, budget, limits)?;
+        let Some(append) = received.group else { return Ok(Some(received)) };
+        if let Some(left_over) = group.join(append, limits) {
+            return Ok(Some(Received { group: Some(left_over), budget: received.budget }));
         }
-        held.join(more);
+        group_budget.join(received.budget);
     }
     Ok(None)
 }
 
-/// Refuses an append, and remembers the failure for the following ones, so that they are not stored
-/// in its place.
-fn refuse(refused: &mut Option<Failure>, failure: Failure) -> Vec<PendingAnswer> {
-    let behind = Failure { outcome: Outcome::Retryable, ..failure.clone() };
-    refused.get_or_insert(behind);
-    vec![Err(failure)]
+/// Submits the appends of one lane in order.
+struct Lane<'a> {
+    log: &'a Arc<Log>,
+    appender: OrderedAppender,
+    /// Once an append is refused: the failure for all later ones.
+    refusal: Option<Failure>,
 }
 
-/// Appends a group, or after a refusal each of its appends. Nothing is appended after a refused
-/// one.
-async fn append_all(
-    log: &Arc<Log>,
-    in_order: &OrderedAppender,
-    group: Group,
-    refused: &mut Option<Failure>,
-) -> Vec<PendingAnswer> {
-    let mut all = Vec::new();
-    let mut groups = VecDeque::from([group]);
-    while let Some(group) = groups.pop_front() {
-        let taken = match refused.clone() {
-            Some(failure) => Err(failure),
-            None => append_group(log, in_order, &group).await,
-        };
-        let appends = group.counts.len();
-        match taken {
-            Ok((answer, is_refused)) => {
-                if is_refused {
-                    let text = "an append to streams before this one was refused";
-                    let behind = failure(Outcome::Retryable, Reason::Invalid, text);
-                    refused.get_or_insert(behind);
+impl Lane<'_> {
+    /// Submits a group. If the log refuses it, submits its appends one by one, up to the one that
+    /// is refused.
+    async fn submit(&mut self, group: Group) -> Vec<PendingResponse> {
+        let mut responses = Vec::new();
+        let mut groups = VecDeque::from([group]);
+        while let Some(group) = groups.pop_front() {
+            let result = match &self.refusal {
+                Some(failure) => Err(failure.clone()),
+                None => submit_group(self.log, &self.appender, &group).await,
+            };
+            let append_count = group.record_counts.len();
+            match result {
+                Ok(SubmittedAppend { response, is_refused }) => {
+                    if is_refused {
+                        let text = "an append to streams before this one was refused";
+                        self.refusal = Some(failure(Outcome::Retryable, Reason::Invalid, text));
+                    }
+                    let record_counts = group.record_counts;
+                    responses.push(PendingResponse::Submitted { response, record_counts });
                 }
-                all.push(Ok((group.counts, answer)));
+                // The log may have all of these appends, so none may be submitted again.
+                Err(failure) if failure.outcome == Outcome::Unknown => {
+                    for _ in 0..append_count {
+                        responses.push(self.refuse(failure.clone()));
+                    }
+                }
+                Err(_) if append_count > 1 => groups.extend(group.split()),
+                Err(failure) => responses.push(self.refuse(failure)),
             }
-            // All of them may be in the log.
-            Err(failure) if failure.outcome == Outcome::Unknown => {
-                let each = (0..appends).flat_map(|_| refuse(refused, failure.clone()));
-                all.extend(each);
-            }
-            Err(_) if appends > 1 => groups.extend(group.split()),
-            Err(failure) => all.extend(refuse(refused, failure)),
         }
+        responses
     }
-    all
-}
 
-/// Appends the records of a group.
-async fn append_group<'a>(
-    log: &Arc<Log>,
-    lane: &OrderedAppender,
-    group: &'a Group,
-) -> Result<(oneshot::Receiver<Response>, bool), Failure> {
-    let invalid = |text: String| failure(Outcome::Final, Reason::Invalid, text);
-    let append = |part: &'a StreamPart| {
-        let described = StreamAppend::described(&part.description).map_err(invalid)?;
-        if described.sets_logs() {
-            return Err(invalid("only `log add` and `log set` change the list of logs".to_owned()));
+    /// Refuses an append and all later ones. The later ones store nothing, and may be retried.
+    fn refuse(&mut self, failure: Failure) -> PendingResponse {
+        if self.refusal.is_none() {
+            self.refusal = Some(Failure { outcome: Outcome::Retryable, ..failure.clone() });
         }
-        Ok(described.records(&part.records))
-    };
-    let parts = group.parts.iter().map(append).collect::<Result<Vec<_>, Failure>>()?;
-    let content = match parts.is_empty() {
-        true => Content::Records(&group.records, group.expected_lsn),
-        false => Content::Streams(&parts),
-    };
-    let Group { ack, sequence, bytes, .. } = *group;
-    log.submit(&log.answers, lane, Append { ack, sequence, content, bytes }).await
+        PendingResponse::Refused(failure)
+    }
 }
 
-/// Answers appends in their order.
-async fn answer_all(
+async fn submit_group(
+    log: &Arc<Log>,
+    appender: &OrderedAppender,
+    group: &Group,
+) -> Result<SubmittedAppend, Failure> {
+    let parts = group.parts.iter().map(parse_part).collect::<Result<Vec<_>, Failure>>()?;
+    let content = if parts.is_empty() {
+        Content::Records { records: &group.records, expected_lsn: group.expected_lsn }
+    } else {
+        Content::Streams(&parts)
+    };
+    let append = Append { ack: group.ack, sequence: group.sequence, content, bytes: group.bytes };
+    log.submit(log.responder(), appender, append).await
+}
+
+fn parse_part(part: &StreamPart) -> Result<StreamAppend<'_>, Failure> {
+    let append = StreamAppend::described(&part.description)
+        .map_err(|text| failure(Outcome::Final, Reason::Invalid, text))?;
+    if append.sets_logs() {
+        let text = "only `log add` and `log set` change the list of logs";
+        return Err(failure(Outcome::Final, Reason::Invalid, text));
+    }
+    Ok(append.records(&part.records))
+}
+
+/// Sends the responses of a lane in order. Those that are ready at the same time go together.
+async fn send_responses(
     client: Arc<Client>,
     mut sender: LaneSender,
-    mut waiting: Receiver<(PendingAnswer, RequestBudget)>,
+    mut queue: Receiver<QueuedResponse>,
 ) -> Result<(), TransportError> {
-    // Answers that are ready are sent together.
-    let mut answers = Vec::new();
+    let mut frames = Vec::new();
     loop {
-        let next = match waiting.try_recv() {
-            Ok(next) => Some(next),
+        let queued = match queue.try_recv() {
+            Ok(queued) => Some(queued),
             Err(_) => {
-                send(&client, &mut sender, &mut answers).await?;
-                waiting.recv().await
+                flush(&client, &mut sender, &mut frames).await?;
+                queue.recv().await
             }
         };
-        let Some((next, _held)) = next else { return sender.finish().await };
-        let responses = match next {
-            Err(failure) => vec![Response::Failed(failure)],
-            Ok((counts, mut answer)) => {
-                let answered = match answer.try_recv() {
+        let Some(QueuedResponse { pending, _budget }) = queued else {
+            return sender.finish().await;
+        };
+
+        let responses = match pending {
+            PendingResponse::Refused(failure) => vec![Response::Failed(failure)],
+            PendingResponse::Submitted { mut response, record_counts } => {
+                let received = match response.try_recv() {
                     Err(TryRecvError::Empty) => {
-                        send(&client, &mut sender, &mut answers).await?;
+                        flush(&client, &mut sender, &mut frames).await?;
                         tokio::select! {
                             biased;
-                            answered = answer => answered.ok(),
+                            received = response => received.ok(),
                             // The append holds memory that others need, and a quorum may take long.
-                            gone = sender.stopped() => return Err(gone),
+                            disconnected = sender.stopped() => return Err(disconnected),
                         }
                     }
-                    answered => answered.ok(),
+                    received => received.ok(),
                 };
-                each(answered.unwrap_or_else(|| Response::Failed(unanswered())), &counts)
+                let response = received.unwrap_or_else(|| Response::Failed(no_response()));
+                split_response(response, &record_counts)
             }
         };
-        answers.extend(responses.iter().map(encode_response));
-        if answers.len() >= ANSWERS_AT_ONCE {
-            send(&client, &mut sender, &mut answers).await?;
+
+        frames.extend(responses.iter().map(encode_response));
+        if frames.len() >= RESPONSES_AT_ONCE {
+            flush(&client, &mut sender, &mut frames).await?;
         }
     }
 }
 
-/// Sends answers. The appends behind them hold memory until the client reads these.
-async fn send(
+/// Sends the collected responses. Later appends hold their memory until the client reads these.
+async fn flush(
     client: &Client,
     sender: &mut LaneSender,
-    answers: &mut Vec<Vec<u8>>,
+    frames: &mut Vec<Vec<u8>>,
 ) -> Result<(), TransportError> {
-    if answers.is_empty() {
+    if frames.is_empty() {
         return Ok(());
     }
-    client.unless_idle(Holds::Appends, sender.send_all(std::mem::take(answers))).await
+    client.unless_idle(Holds::Appends, sender.send_all(std::mem::take(frames))).await
 }
 
-/// The answers of all appends of a group, which have so many records.
-fn each(response: Response, counts: &[usize]) -> Vec<Response> {
-    let Response::Appended { lsns, epoch, ack, replicas } = response else {
-        return vec![response; counts.len()];
+/// Turns the response to a group into one response for each of its appends.
+fn split_response(response: Response, record_counts: &[usize]) -> Vec<Response> {
+    let Response::Appended { lsns: group_lsns, epoch, ack, replicas } = response else {
+        return vec![response; record_counts.len()];
     };
-    let mut start = lsns.start;
-    let each = counts.iter().map(|count| {
-        let lsns = start..start.plus(u64::try_from(*count).unwrap_or(u64::MAX));
-        start = lsns.end;
-        Response::Appended { lsns, epoch, ack, replicas: replicas.clone() }
-    });
-    each.collect()
+    let mut responses = Vec::with_capacity(record_counts.len());
+    let mut first_lsn = group_lsns.start;
+    for count in record_counts {
+        let lsns = first_lsn..first_lsn.plus(*count as u64);
+        first_lsn = lsns.end;
+        responses.push(Response::Appended { lsns, epoch, ack, replicas: replicas.clone() });
+    }
+    responses
 }

@@ -1,14 +1,14 @@
 //! Groups of appends that are written together.
 //!
-//! Owns [`Group`]: appends of one lane that had arrived when the server read the first of them. A
-//! group needs one permit, one lock and one ticket, which are most of the cost of a short append.
-//! Each append still has an answer of its own.
+//! A [`Group`] has the appends of one lane that had arrived when the server read the first of them.
+//! It needs one permit, one lock and one ticket, which are most of the cost of a short append. Each
+//! append still gets a response of its own.
 //!
 //! Invariants
-//!  U1. A group has the same effect as its appends one by one: records and producer numbers follow
-//!      each other (test `only_consecutive_appends_are_grouped`).
-//!  U2. A refusal concerns one append. After a refused group, each append is tried alone (test
-//!      `grouped_appends_are_answered_one_by_one` in tests/producers.rs).
+//!  GROUP-1. A group has the same effect as its appends one by one: records and sequence numbers
+//!      follow each other. Test: `only_consecutive_appends_are_grouped`.
+//!  GROUP-2. A refusal concerns one append. If a group is refused, each of its appends is tried
+//!      alone. Test: `grouped_appends_are_answered_one_by_one`.
 //!
 //! Bounds: [`GROUP_BYTES_MAX`], or one longer append.
 
@@ -21,107 +21,129 @@ use crate::wire::streams::StreamPart;
 /// nothing from a group.
 const GROUP_BYTES_MAX: usize = 32 << 10;
 /// Maximum overhead of a record, in the log and here.
-const RECORD_OVERHEAD: usize = 8;
+const RECORD_OVERHEAD_BYTES: usize = 8;
 
-/// See the module.
+/// Consecutive appends to the log, or a single append to streams.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) ack: Ack,
     pub(super) expected_lsn: Option<Lsn>,
-    /// The number of the first record.
+    /// The producer, and the sequence number of the first record.
     pub(super) sequence: Option<Sequence>,
-    /// The records of all appends.
+    /// The records of all appends to the log.
     pub(super) records: Vec<Vec<u8>>,
-    /// An append to streams instead. It is a group of its own.
+    /// The parts of an append to streams. If there are any, `records` is empty.
     pub(super) parts: Vec<StreamPart>,
-    /// Number of records of each append.
-    pub(super) counts: Vec<usize>,
-    /// Size of the records with their overhead.
+    /// For each append, the number of its records. An append to streams counts as one.
+    pub(super) record_counts: Vec<usize>,
+    /// The size of the records with their overhead.
     pub(super) bytes: usize,
-    /// Whether other appends may join: the log must not refuse this one.
+    /// False for an append that the log might refuse, which must stay alone.
     may_join: bool,
 }
 
 impl Group {
     /// A group of one append; `None` for other requests.
     pub(super) fn of(request: Request, limits: &Config) -> Option<Group> {
-        let (ack, expected_lsn, sequence, records) = match request {
+        match request {
             Request::Append { ack, expected_lsn, sequence, records } => {
-                (ack, expected_lsn, sequence, records)
+                let are_within_limit =
+                    records.iter().all(|record| record.len() <= limits.record_bytes_max);
+                let may_join = expected_lsn.is_none() && !records.is_empty() && are_within_limit;
+                Some(Group { may_join, ..Group::to_log(ack, expected_lsn, sequence, records) })
             }
             Request::AppendToStreams { ack, sequence, parts } => {
-                return Some(Group::to_streams(ack, sequence, parts));
+                Some(Group::to_streams(ack, sequence, parts))
             }
-            _ => return None,
-        };
-        let is_short = |record: &Vec<u8>| record.len() <= limits.record_bytes_max;
-        let may_join =
-            expected_lsn.is_none() && !records.is_empty() && records.iter().all(is_short);
-        Some(Group::single(ack, expected_lsn, sequence, records, may_join))
+            _ => None,
+        }
     }
 
-    fn to_streams(ack: Ack, sequence: Option<Sequence>, parts: Vec<StreamPart>) -> Group {
-        let records = parts.iter().flat_map(|part| &part.records);
-        let bytes: usize = records.map(|record| record.len() + RECORD_OVERHEAD).sum();
-        let described: usize = parts.iter().map(|part| part.description.len()).sum();
-        let empty = Group::single(ack, None, sequence, Vec::new(), false);
-        Group { bytes: bytes + described, counts: vec![1], parts, ..empty }
-    }
-
-    /// Number of records.
-    pub(super) fn record_count(&self) -> usize {
-        self.records.len() + self.parts.iter().map(|part| part.records.len()).sum::<usize>()
-    }
-
-    fn single(
+    /// A single append to the log, which no other may join.
+    fn to_log(
         ack: Ack,
         expected_lsn: Option<Lsn>,
         sequence: Option<Sequence>,
         records: Vec<Vec<u8>>,
-        may_join: bool,
     ) -> Group {
-        let bytes = records.iter().map(|record| record.len() + RECORD_OVERHEAD).sum();
-        let counts = vec![records.len()];
-        Group { ack, expected_lsn, sequence, records, parts: Vec::new(), counts, bytes, may_join }
+        Group {
+            ack,
+            expected_lsn,
+            sequence,
+            record_counts: vec![records.len()],
+            bytes: bytes_of(&records),
+            records,
+            parts: Vec::new(),
+            may_join: false,
+        }
     }
 
-    /// Adds another append, or returns it if it does not fit.
-    #[must_use]
-    pub(super) fn join(&mut self, other: Group, limits: &Config) -> Option<Group> {
-        let bytes = self.bytes + other.bytes;
-        let fits = bytes <= GROUP_BYTES_MAX.min(limits.batch_bytes_max);
-        let follows = self.ack == other.ack && self.sequence_behind() == Some(other.sequence);
-        if !(self.may_join && other.may_join && fits && follows) {
-            return Some(other);
+    fn to_streams(ack: Ack, sequence: Option<Sequence>, parts: Vec<StreamPart>) -> Group {
+        Group {
+            ack,
+            expected_lsn: None,
+            sequence,
+            record_counts: vec![1],
+            bytes: parts.iter().map(|part| part.description.len() + bytes_of(&part.records)).sum(),
+            records: Vec::new(),
+            parts,
+            may_join: false,
         }
-        self.records.extend(other.records);
-        self.counts.extend(other.counts);
+    }
+
+    /// The number of records in all appends.
+    pub(super) fn record_count(&self) -> usize {
+        self.records.len() + self.parts.iter().map(|part| part.records.len()).sum::<usize>()
+    }
+
+    /// Adds the next append, or returns it if it cannot join.
+    #[must_use]
+    pub(super) fn join(&mut self, next: Group, limits: &Config) -> Option<Group> {
+        let bytes = self.bytes + next.bytes;
+        let can_join = self.may_join
+            && next.may_join
+            && bytes <= GROUP_BYTES_MAX.min(limits.batch_bytes_max)
+            && self.ack == next.ack
+            && self.is_continued_by(next.sequence);
+        if !can_join {
+            return Some(next);
+        }
+        self.records.extend(next.records);
+        self.record_counts.extend(next.record_counts);
         self.bytes = bytes;
         None
     }
 
-    /// The sequence that the next append must have; `None` if none can follow.
-    fn sequence_behind(&self) -> Option<Option<Sequence>> {
-        let Some(Sequence { producer_id, first }) = self.sequence else { return Some(None) };
-        let first = first.checked_add(u64::try_from(self.records.len()).ok()?)?;
-        Some(Some(Sequence { producer_id, first }))
+    /// Whether an append has the same producer and the next sequence number, or both have none.
+    fn is_continued_by(&self, next: Option<Sequence>) -> bool {
+        match (self.sequence, next) {
+            (None, None) => true,
+            (Some(own), Some(next)) => {
+                own.producer_id == next.producer_id
+                    && own.first.checked_add(self.records.len() as u64) == Some(next.first)
+            }
+            _ => false,
+        }
     }
 
     /// Splits the group into its appends.
     pub(super) fn split(self) -> Vec<Group> {
-        let Group { ack, expected_lsn, mut sequence, records, counts, .. } = self;
-        let mut records = records.into_iter();
-        let alone = counts.into_iter().map(|count| {
-            let own = sequence;
+        let mut sequence = self.sequence;
+        let mut remaining_records = self.records.into_iter();
+        let mut appends = Vec::with_capacity(self.record_counts.len());
+        for count in self.record_counts {
+            let records = remaining_records.by_ref().take(count).collect();
+            appends.push(Group::to_log(self.ack, self.expected_lsn, sequence, records));
             if let Some(sequence) = &mut sequence {
-                sequence.first =
-                    sequence.first.saturating_add(u64::try_from(count).unwrap_or(u64::MAX));
+                sequence.first = sequence.first.saturating_add(count as u64);
             }
-            let records = records.by_ref().take(count).collect();
-            Group::single(ack, expected_lsn, own, records, false)
-        });
-        alone.collect()
+        }
+        appends
     }
+}
+
+fn bytes_of(records: &[Vec<u8>]) -> usize {
+    records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum()
 }
 
 #[cfg(test)]
@@ -142,7 +164,7 @@ mod tests {
         Group::of(request, &limits()).expect("an append")
     }
 
-    /// U1.
+    /// GROUP-1.
     #[test]
     fn only_consecutive_appends_are_grouped() {
         let joins = |mut group: Group, other: Group| group.join(other, &limits()).is_none();
@@ -165,7 +187,7 @@ mod tests {
         assert!(!joins(append(None, &[1]), other), "perhaps refused");
     }
 
-    /// U2: an append that the log would refuse stays alone.
+    /// GROUP-2: an append that the log would refuse stays alone.
     #[test]
     fn appends_that_may_be_refused_stay_alone() {
         let joins = |mut group: Group, other: Group| group.join(other, &limits()).is_none();

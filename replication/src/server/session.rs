@@ -170,7 +170,7 @@ async fn serve_lane(
     };
     let response = match request {
         request @ (Request::Append { .. } | Request::AppendToStreams { .. }) => {
-            return appending::serve(log, client, (request, held), sender, receiver).await;
+            return appending::serve(log, client, request, held, sender, receiver).await;
         }
         Request::Read { from, to, count, min_lsn, visibility, follows } => {
             let wanted = reading::ReadRequest { from, to, count, min_lsn, visibility, follows };

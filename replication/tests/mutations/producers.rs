@@ -6,9 +6,9 @@ pub(super) const PRODUCERS: &[Mutation] = &[
     Mutation {
         what: "records behind a gap are accepted",
         edits: &[(
-            "producers/table.rs",
-            "if is_next { Verdict::New } else { Verdict::Gap(self.next_sequence) }",
-            "if is_next || true { Verdict::New } else { Verdict::Gap(self.next_sequence) }",
+            "producers/history.rs",
+            "if first_sequence == self.next_sequence {",
+            "if first_sequence >= self.next_sequence {",
         )],
         test: "unit::it_equals_a_search_of_the_log",
     },
@@ -16,8 +16,8 @@ pub(super) const PRODUCERS: &[Mutation] = &[
         what: "a duplicate is answered with the LSNs of other records",
         edits: &[(
             "producers/table.rs",
-            "if remembered.stretches.is_empty() || remembered.end_lsn != lsns.start {",
-            "if remembered.stretches.is_empty() {",
+            "if history.stretches.is_empty() || history.end_lsn != lsns.start {",
+            "if history.stretches.is_empty() {",
         )],
         test: "unit::it_equals_a_search_of_the_log",
     },
@@ -25,7 +25,7 @@ pub(super) const PRODUCERS: &[Mutation] = &[
         what: "records that were stored twice are found at their first place",
         edits: &[(
             "producers/table.rs",
-            "            self.stretches -= remembered.stretches.len();\n            remembered.stretches.clear();\n",
+            "            self.stretches -= history.stretches.len();\n            history.stretches.clear();\n",
             "",
         )],
         test: "unit::it_equals_a_search_of_the_log",
@@ -48,14 +48,18 @@ pub(super) const PRODUCERS: &[Mutation] = &[
         what: "the table remembers one append less than may be in flight",
         edits: &[(
             "producers/table.rs",
-            "if remembered.stretches.len() > self.limits.stretches_each {",
-            "if remembered.stretches.len() >= self.limits.stretches_each {",
+            "if history.stretches.len() > self.limits.stretches_each {",
+            "if history.stretches.len() >= self.limits.stretches_each {",
         )],
         test: "unit::a_full_window_is_remembered",
     },
     Mutation {
         what: "runs in a checkpoint may overlap",
-        edits: &[("producers/table.rs", "0 < records && records < lsns", "0 < records")],
+        edits: &[(
+            "producers/codec.rs",
+            "distance.records < distance.lsns",
+            "distance.records > 0",
+        )],
         test: "unit::any_bytes",
     },
     Mutation {
@@ -67,7 +71,7 @@ pub(super) const PRODUCERS: &[Mutation] = &[
         what: "an append behind a pending one is taken for a gap",
         edits: &[(
             "producers/numbering.rs",
-            "        ahead.next_sequence = run.first_sequence.saturating_add(count);\n",
+            "        in_flight.next_sequence = run.first_sequence.saturating_add(count);\n",
             "        let _ = count;\n",
         )],
         test: "unit::pending_appends_are_no_duplicates",

@@ -1,48 +1,54 @@
-//! The answer to an append to streams that the log has already. It is that of the first attempt.
+//! Reconstructs the response to an append to streams for its retry.
 //!
-//! Invariant D1. Each part gets its place at the commit of the append, whatever came later.
-//!     test `a_retry_gets_the_tails_of_its_commit` in tests/node_streams/responses.rs
+//! The table of producers knows only the LSN of the first record. The rest is read from the log.
+//!
+//! Invariant DUPLICATES-1. Each part gets the position that it had after the first attempt,
+//! whatever was appended since. Test: `a_retry_gets_the_tails_of_its_commit`.
 
 use std::sync::Arc;
 
-use cairnlog_engine::streams::{StreamAppend, StreamPlace};
-use cairnlog_engine::{Lsn, LsnRange};
+use cairnlog_engine::streams::StreamPlace;
+use cairnlog_engine::{Epoch, Lsn};
 
+use crate::admission::{AckTarget, Append, PendingAppend};
 use crate::node::Log;
 use crate::wire::request::Failure;
 
 impl Log {
-    /// The LSNs of a stored append whose first record has this LSN, and the places of its parts.
-    pub(in crate::node) async fn first_answer(
+    /// The response to the first attempt of an append to streams, whose records start at
+    /// `first_lsn`.
+    pub(super) async fn first_attempt(
         self: &Arc<Self>,
-        appends: &[StreamAppend<'_>],
+        append: &Append<'_>,
+        epoch: Epoch,
         first_lsn: Lsn,
-    ) -> Result<(LsnRange, Vec<StreamPlace>), Failure> {
-        let count = |append: &StreamAppend<'_>| {
-            u32::try_from(append.record_bytes().len()).unwrap_or(u32::MAX)
-        };
-        let counts: Vec<u32> = appends.iter().map(count).collect();
-        let found = self.with_streams(move |streams| streams.places_at(first_lsn, &counts));
-        let (lsns, mut places) = found.await?;
-        for (append, place) in appends.iter().zip(&mut places) {
-            if let Some(stream) = append.stream_name()
-                && append.record_bytes().is_empty()
+    ) -> Result<PendingAppend, Failure> {
+        let counts = append.content.records_per_part();
+        let lookup = self.with_streams(move |streams| streams.places_at(first_lsn, &counts));
+        let (lsns, mut positions) = lookup.await?;
+
+        // A part without records has left no position in the log.
+        for (part, position) in append.content.parts().iter().zip(&mut positions) {
+            if let Some(stream) = part.stream_name()
+                && part.record_bytes().is_empty()
             {
                 let tail = self.tail_before(stream, lsns.end).await?;
-                *place = tail.unwrap_or_else(|| append.proven_place());
+                *position = tail.unwrap_or_else(|| part.proven_place());
             }
         }
-        Ok((lsns, places))
+
+        let target = AckTarget { ack: append.ack, epoch, lsns };
+        Ok(PendingAppend::duplicate_in_streams(target, positions))
     }
 
-    /// The end of a stream when the log ended before `lsn`. `None` if the stream was deleted or
-    /// trimmed since.
+    /// The tail that a stream had when the log ended before `lsn`. `None` if the stream was deleted
+    /// or trimmed since.
     async fn tail_before(
         self: &Arc<Self>,
         stream: &str,
         lsn: Lsn,
     ) -> Result<Option<StreamPlace>, Failure> {
-        // The table of a new leader may not have the append yet.
+        // The table of a new leader may not contain the append yet.
         let (_, streams) = self.led_streams().await?;
         if !streams.has(stream) {
             return Ok(None);
@@ -54,7 +60,7 @@ impl Log {
         if let Some(tail) = search().await? {
             return Ok(Some(tail));
         }
-        // The search finds committed records only.
+        // The search finds only committed records, so repeat it when all are committed.
         self.commit_point().await?;
         Ok(search().await?)
     }

@@ -1,69 +1,103 @@
-//! How long the appends of this leader took lately, from their arrival to their answer.
+//! A histogram of the latency of recent appends, from their arrival to their response.
 //!
-//! Bounds: two spans of [`SPAN`]. A result is at most a fifth too high.
+//! It covers the current window and the one before, so 5 to 10 s. A quantile is the upper bound of
+//! its bucket, which is at most a fifth too high.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-const SPAN: Duration = Duration::from_secs(5);
-/// Four classes for each doubling of the microseconds.
-const CLASSES: usize = 128;
-const CLASSES_IN_DOUBLE: f64 = 4.0;
+const WINDOW: Duration = Duration::from_secs(5);
+const BUCKETS: usize = 128;
+/// The buckets divide each doubling of the microseconds into this many steps.
+const BUCKETS_PER_DOUBLING: f64 = 4.0;
 
-type Counts = [u32; CLASSES];
-
-/// See the module documentation.
+/// The latencies of the appends that this node has acknowledged as the leader.
 #[derive(Debug)]
-pub(in crate::node) struct Latencies(Mutex<(Instant, Counts, Counts)>);
+pub(super) struct Latencies(Mutex<Windows>);
+
+/// The median and the 99th percentile.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Quantiles {
+    pub(crate) p50_ms: f64,
+    pub(crate) p99_ms: f64,
+}
+
+/// The number of appends in each bucket.
+#[derive(Debug)]
+struct Windows {
+    current_since: Instant,
+    current: [u32; BUCKETS],
+    previous: [u32; BUCKETS],
+}
 
 impl Default for Latencies {
     fn default() -> Latencies {
-        Latencies(Mutex::new((Instant::now(), [0; CLASSES], [0; CLASSES])))
+        Latencies(Mutex::new(Windows {
+            current_since: Instant::now(),
+            current: [0; BUCKETS],
+            previous: [0; BUCKETS],
+        }))
     }
 }
 
 impl Latencies {
-    /// Notes that an append is answered that came at this time.
-    pub(in crate::node) fn note(&self, came: Instant) {
+    /// Counts an append that gets its response now.
+    pub(super) fn record(&self, arrived: Instant) {
         let now = Instant::now();
-        let us = now.duration_since(came).as_secs_f64() * 1e6;
-        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is small")]
-        let class = (us.max(1.0).log2() * CLASSES_IN_DOUBLE) as usize;
-        let mut counts = self.0.lock();
-        rotate(&mut counts, now);
-        let count = &mut counts.1[class.min(CLASSES - 1)];
-        *count = count.saturating_add(1);
+        let bucket = bucket_of(now.duration_since(arrived));
+        let mut windows = self.0.lock();
+        windows.rotate(now);
+        windows.current[bucket] = windows.current[bucket].saturating_add(1);
     }
 
-    /// The time in milliseconds that half of the appends did not exceed, and 99 of 100. `None`
-    /// without appends.
-    pub(in crate::node) fn quantiles(&self) -> Option<(f64, f64)> {
-        let mut counts = self.0.lock();
-        rotate(&mut counts, Instant::now());
-        let all = |class: usize| u64::from(counts.1[class]) + u64::from(counts.2[class]);
-        let count: u64 = (0..CLASSES).map(all).sum();
-        let quantile = |percent: u64| {
-            let mut seen = 0;
-            let class = (0..CLASSES).find(|class| {
-                seen += all(*class);
-                seen > 0 && seen * 100 >= count * percent
-            })?;
-            // Classes are few, so this is exact.
-            Some(((class + 1) as f64 / CLASSES_IN_DOUBLE).exp2() / 1000.0)
-        };
-        (count > 0).then_some(())?;
-        Some((quantile(50)?, quantile(99)?))
+    /// `None` if there were no recent appends.
+    pub(super) fn quantiles(&self) -> Option<Quantiles> {
+        let mut windows = self.0.lock();
+        windows.rotate(Instant::now());
+        Some(Quantiles { p50_ms: windows.percentile_ms(50)?, p99_ms: windows.percentile_ms(99)? })
     }
 }
 
-fn rotate(counts: &mut (Instant, Counts, Counts), now: Instant) {
-    let age = now.duration_since(counts.0);
-    if age >= SPAN {
-        let last = std::mem::replace(&mut counts.1, [0; CLASSES]);
-        counts.2 = if age < 2 * SPAN { last } else { [0; CLASSES] };
-        counts.0 = now;
+impl Windows {
+    /// Starts the next window if the current one is over.
+    fn rotate(&mut self, now: Instant) {
+        let age = now.duration_since(self.current_since);
+        if age < WINDOW {
+            return;
+        }
+        self.previous = if age < 2 * WINDOW { self.current } else { [0; BUCKETS] };
+        self.current = [0; BUCKETS];
+        self.current_since = now;
     }
+
+    fn count(&self, bucket: usize) -> u64 {
+        u64::from(self.current[bucket]) + u64::from(self.previous[bucket])
+    }
+
+    fn percentile_ms(&self, percent: u64) -> Option<f64> {
+        let total: u64 = (0..BUCKETS).map(|bucket| self.count(bucket)).sum();
+        let mut count_so_far = 0;
+        for bucket in 0..BUCKETS {
+            count_so_far += self.count(bucket);
+            if count_so_far > 0 && count_so_far * 100 >= total * percent {
+                return Some(upper_bound_ms(bucket));
+            }
+        }
+        None
+    }
+}
+
+fn bucket_of(latency: Duration) -> usize {
+    let microseconds = (latency.as_secs_f64() * 1e6).max(1.0);
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it is small")]
+    let bucket = (microseconds.log2() * BUCKETS_PER_DOUBLING) as usize;
+    bucket.min(BUCKETS - 1)
+}
+
+fn upper_bound_ms(bucket: usize) -> f64 {
+    let microseconds = ((bucket + 1) as f64 / BUCKETS_PER_DOUBLING).exp2();
+    microseconds / 1000.0
 }
 
 #[cfg(test)]
@@ -75,9 +109,10 @@ mod tests {
         let latencies = Latencies::default();
         assert_eq!(latencies.quantiles(), None);
         for ms in 1..=100 {
-            latencies.note(Instant::now().checked_sub(Duration::from_millis(ms)).unwrap());
+            latencies.record(Instant::now().checked_sub(Duration::from_millis(ms)).unwrap());
         }
-        let (p50, p99) = latencies.quantiles().unwrap();
-        assert!((50.0..62.0).contains(&p50) && (99.0..123.0).contains(&p99), "{p50} {p99}");
+        let quantiles = latencies.quantiles().unwrap();
+        assert!((50.0..62.0).contains(&quantiles.p50_ms), "{quantiles:?}");
+        assert!((99.0..123.0).contains(&quantiles.p99_ms), "{quantiles:?}");
     }
 }

@@ -1,332 +1,380 @@
-//! Appends: records of the log and of streams get their place here, whichever way they came.
+//! Drives the admission of appends in a server, for all front ends alike.
 //!
-//! `producers` tells new records from duplicates (`numbering`), and has the first answers
-//! (`table`). `numbered` keeps both. `answers` waits for the ack level.
+//! The decisions are those of the state machines in `crate::admission`. This module does the
+//! waiting: for memory, for the tables of a new leader, for the disk, and for a quorum.
 //!
-//! Invariants
-//!  N1. One lock covers the check of an append, its LSNs, and its entry in the table, so two
-//!      callers cannot both append it (test `a_retry_gets_the_original_lsn` in tests/producers.rs).
-//!  N2. After the log has refused records, no numbered append gets LSNs before the result of all
-//!      pending ones is known. All of them use clones of one ordered handle of the log, which is
-//!      replaced when all are settled (test `a_full_disk_stores_no_refused_records` of the server).
-//!  N3. An accepted append stays in the table also if the epoch has ended meanwhile. A retry finds
-//!      it until the next epoch has its own table.
-//!  N4. One number of a producer stands for a whole append to streams. It is looked up before any
-//!      condition, so a retry gets the first answer (test `a_retry_gets_the_first_answer` in
-//!      tests/streams.rs).
-//!  N5. A refusal, or the answer to a repeated append to streams, is given when what it rests on is
-//!      committed. If the log has refused records meanwhile, the client has to ask again (test
-//!      `a_retry_is_not_answered_for_refused_records`).
+//! | module | does |
+//! | --- | --- |
+//! | `responder` | sends the responses when the appends have reached their ack levels |
+//! | `duplicates` | reads from the log what the first attempt of an append to streams did |
+//! | `next_sequence` | finds the sequence number at which a producer continues |
+//! | `latencies` | measures how long appends take |
 //!
-//! Bounds: `Log::room` for bytes that are not durable.
+//! Invariant APPEND-1. The led epoch is checked under the lock of the admitter. So no append of an
+//! earlier epoch is admitted after `tables` has announced the next one. Test:
+//! `a_new_table_contains_pending_appends`.
+//!
+//! Bounds: writes in flight take at most half of `inflight_bytes_max`. An append waits at most
+//! [`WAIT_MAX`] for the tables or for an earlier attempt; then its client must retry.
 
-pub(crate) mod answers;
 mod duplicates;
-pub(super) mod latencies;
-pub(super) mod numbered;
+mod latencies;
+mod next_sequence;
+mod responder;
+#[cfg(test)]
+pub(super) mod tests;
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamPlace, StreamSubmission};
-use cairnlog_engine::{AppendError, Epoch, Lsn, LsnRange, OrderedAppender, Ticket};
-use tokio::sync::oneshot;
+use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::{Config, Epoch, OrderedAppender};
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::time::timeout_at;
 
+use self::latencies::Latencies;
+pub(crate) use self::latencies::Quantiles;
+use self::responder::ResponseSender;
+pub(crate) use self::responder::{Responder, ResponderTask, no_response};
 use super::{Log, failure};
-use crate::producers::{Run, Verdict};
-use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, Sequence};
-use answers::{Answers, Placed, Written, unanswered};
-use numbered::{Admitting, refused};
+use crate::admission::{
+    AckTarget, Admission, Admitter, Append, Content, EndedWrite, LeaderLog, PendingAppend,
+    ReachedLevel, Rejection, must_confirm_leadership,
+};
+use crate::producers::ProducerTable;
+use crate::wire::request::{Ack, Failure, Outcome, Reason, Response};
 
-/// What is appended, all or nothing.
-#[derive(Clone, Copy)]
-pub(crate) enum Content<'a> {
-    /// Records of the log itself, perhaps only if the next one has this LSN.
-    Records(&'a [Vec<u8>], Option<Lsn>),
-    /// One number of a producer stands for all of them.
-    Streams(&'a [StreamAppend<'a>]),
+/// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The state of a log for its appends.
+pub(super) struct Appends {
+    /// A panic under this lock leaves the admitter consistent: records are in the log and in the
+    /// table of producers, or in neither.
+    admitter: Mutex<Admitter>,
+    /// Notified when a write has ended, the led epoch has changed, or a table has become ready.
+    changed: Notify,
+    /// Why the tables make no progress, if the last attempt to update them has failed.
+    table_error: Mutex<Option<String>>,
+    /// One permit for each byte that may be in flight, so that no task blocks inside the log.
+    budget: Semaphore,
+    budget_bytes: u32,
+    /// Serves the callers in the runtime of the node.
+    responder: Responder,
+    /// Allows one search of the whole log for a producer at a time.
+    producer_search: Arc<Semaphore>,
+    latencies: Latencies,
 }
 
-/// An append as it was received.
-#[derive(Clone, Copy)]
-pub(crate) struct Append<'a> {
-    pub(crate) ack: Ack,
-    pub(crate) sequence: Option<Sequence>,
-    pub(crate) content: Content<'a>,
-    /// The memory that the log needs for it.
-    pub(crate) bytes: usize,
+/// An append that waits for its ack level.
+pub(crate) struct SubmittedAppend {
+    pub(crate) response: oneshot::Receiver<Response>,
+    /// Whether the response will be the refusal of a stream.
+    pub(crate) is_refused: bool,
 }
 
-/// The LSNs of an append, and for streams the places of its parts, or why one refuses. Without a
-/// ticket, the log has it, or a stream refuses it, which is final when these records are committed.
-/// `None` if the log has no room at the moment.
-type Submitted = Option<(LsnRange, Option<Ticket>, Option<Result<Vec<StreamPlace>, StreamError>>)>;
-
-impl Log {
-    /// Appends, and waits for the ack level. `answers`: of the caller's runtime.
-    pub(crate) async fn append(
-        self: &Arc<Self>,
-        answers: &Answers,
-        append: Append<'_>,
-    ) -> Response {
-        let lane = self.storage.replica().log().in_order();
-        match self.submit(answers, &lane, append).await {
-            Ok((answer, _)) => answer.await.unwrap_or_else(|_| Response::Failed(unanswered())),
-            Err(failure) => Response::Failed(failure),
-        }
+impl Appends {
+    /// Also returns the task that sends the responses. Run it in the runtime of the node.
+    pub(super) fn new(config: &Config) -> (Appends, ResponderTask) {
+        let (responder, task) = Responder::in_node_runtime();
+        let budget_bytes = config.inflight_bytes_max / 2;
+        let appends = Appends {
+            admitter: Mutex::default(),
+            changed: Notify::new(),
+            table_error: Mutex::default(),
+            budget: Semaphore::new(budget_bytes),
+            budget_bytes: u32::try_from(budget_bytes).unwrap_or(u32::MAX),
+            responder,
+            producer_search: Arc::new(Semaphore::new(1)),
+            latencies: Latencies::default(),
+        };
+        (appends, task)
     }
 
-    /// Gives an append its place in the log. `lane` refuses it if an earlier append of the same
-    /// lane was refused. Returns its answer, and whether a stream refuses it.
+    /// This node leads another epoch, or none.
+    pub(super) fn handle_epoch(&self, epoch: Option<Epoch>) {
+        self.admitter.lock().handle_epoch(epoch);
+        self.notify_change();
+    }
+
+    /// The table of producers has reached the end of the log in the led epoch.
+    pub(super) fn handle_producer_table(&self, table: ProducerTable, log: &cairnlog_engine::Log) {
+        self.admitter.lock().handle_producer_table(table, log);
+        self.notify_change();
+    }
+
+    /// Wakes the callers of [`Log::wait_until`].
+    pub(super) fn notify_change(&self) {
+        self.changed.notify_waiters();
+    }
+
+    /// Keeps clients from appending while the guard lives, so that the node can append records of
+    /// its own without breaking the condition of an expected LSN.
+    pub(super) fn pause(&self) -> MutexGuard<'_, impl Sized> {
+        self.admitter.lock()
+    }
+
+    pub(super) fn set_table_error(&self, error: Option<String>) {
+        *self.table_error.lock() = error;
+    }
+
+    /// Whether the last attempt to update the tables has failed.
+    pub(super) fn has_table_error(&self) -> bool {
+        self.table_error.lock().is_some()
+    }
+
+    /// The latency of recent appends; `None` if there were none.
+    pub(super) fn latency(&self) -> Option<Quantiles> {
+        self.latencies.quantiles()
+    }
+
+    /// The permits for an append of this size. A longer append than the budget takes all of them.
+    fn permits_for(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes).unwrap_or(u32::MAX).min(self.budget_bytes)
+    }
+
+    fn handle_ended_write(&self, write: &EndedWrite) {
+        if write.is_idempotent() {
+            self.admitter.lock().handle_ended_write(write);
+            self.notify_change();
+        }
+        self.budget.add_permits(self.permits_for(write.bytes()) as usize);
+    }
+
+    /// The failure of a request that has waited for [`WAIT_MAX`].
+    fn timeout_failure(&self) -> Failure {
+        let text = "this node does not know yet which records it has";
+        match &*self.table_error.lock() {
+            None => failure(Outcome::Retryable, Reason::Busy, text),
+            Some(error) => failure(Outcome::Retryable, Reason::Storage, format!("{text}: {error}")),
+        }
+    }
+}
+
+impl Log {
+    /// The responder for callers in the runtime of the node.
+    pub(crate) fn responder(&self) -> &Responder {
+        &self.appends.responder
+    }
+
+    /// A handle that keeps the order of the appends of one client, for [`Log::submit`].
+    pub(crate) fn new_lane(&self) -> OrderedAppender {
+        self.storage.replica().log().in_order()
+    }
+
+    /// Appends, and waits for the ack level. `responder` runs in the caller's runtime.
+    pub(crate) async fn append(
+        self: &Arc<Self>,
+        responder: &Responder,
+        append: Append<'_>,
+    ) -> Response {
+        let submitted = match self.submit(responder, &self.new_lane(), append).await {
+            Ok(submitted) => submitted,
+            Err(failure) => return Response::Failed(failure),
+        };
+        submitted.response.await.unwrap_or_else(|_| Response::Failed(no_response()))
+    }
+
+    /// Admits an append without waiting for its ack level. Fails if the log has refused records
+    /// since `lane` was created.
     pub(crate) async fn submit(
         self: &Arc<Self>,
-        answers: &Answers,
+        responder: &Responder,
         lane: &OrderedAppender,
         append: Append<'_>,
-    ) -> Result<(oneshot::Receiver<Response>, bool), Failure> {
-        let came = Instant::now();
-        // Without room, because an older log may not answer for a long time.
-        let elsewhere = self.begin_streams(append.content).await?;
-        let bytes = append.bytes.min(self.site.config.engine.inflight_bytes_max / 2);
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        let room = self.room.acquire_many(permits).await.map_err(|_| self.not_leading())?;
+    ) -> Result<SubmittedAppend, Failure> {
+        let arrived = Instant::now();
+        // This comes before the budget, because another log may not respond for a long time.
+        let in_another_log = self.begin_streams(append.content).await?;
+        let permits = self.appends.budget.acquire_many(self.appends.permits_for(append.bytes));
+        let permits = permits.await.map_err(|_| self.not_leading())?;
         let epoch = self.led().ok_or_else(|| self.not_leading())?;
-        let placed = match elsewhere {
-            None => self.place(lane, epoch, append).await,
-            Some(error) => {
-                let end_lsn = self.committed_lsn();
-                let written = Written { ack: Ack::Quorum, epoch, lsns: end_lsn..end_lsn };
-                Ok(Placed::new(written, None, None, Some(Err(error))))
+
+        let admitted = match in_another_log {
+            Some(error) => Ok(PendingAppend::for_another_log(epoch, self.committed_lsn(), error)),
+            None => self.admit(lane, epoch, append).await,
+        };
+        let pending = match admitted {
+            Ok(pending) => pending,
+            Err(AdmitError::Failed(failure)) => return Err(failure),
+            Err(AdmitError::Rejected(rejection)) => {
+                drop(permits);
+                return Err(self.confirm_rejection(rejection, epoch, append.ack).await);
             }
         };
-        let placed = match placed {
-            Ok(placed) => placed,
-            Err(failure) => {
-                drop(room);
-                return Err(self.confirm_refusal(epoch, append.ack, failure).await);
-            }
-        };
-        let (sender, answer) = oneshot::channel();
-        let is_new = placed.write.is_some();
-        let is_refused = matches!(placed.streams, Some(Err(_)));
-        if is_new {
-            room.forget();
+
+        let has_write = pending.has_write();
+        let is_refused = pending.refusal().is_some();
+        if has_write {
+            // `Appends::handle_ended_write` returns them.
+            permits.forget();
         }
-        answers.add(self, Placed { came, permits, answer: Some(sender), ..placed });
-        if is_new && self.storage.replica().epoch() != epoch {
+        let (sender, response) = oneshot::channel();
+        responder.add(self, pending, ResponseSender { arrived, sender });
+
+        // The event loop may have started another epoch since the check in `try_admit`. Then the
+        // records belong to that one, and the progress of `epoch` says nothing about them.
+        if has_write && self.storage.replica().epoch() != epoch {
             let text = "the epoch ended while the records were appended: they may be stored or not";
             return Err(failure(Outcome::Unknown, Reason::NotLeading(None), text));
         }
-        Ok((answer, is_refused))
+        Ok(SubmittedAppend { response, is_refused })
     }
 
-    /// Appends records unless they are duplicates. Waits for room, and until the table of a new
-    /// leader is complete.
-    pub(crate) async fn place(
+    /// Runs the admitter until it has decided, and does what its decision requires.
+    async fn admit(
         self: &Arc<Self>,
         lane: &OrderedAppender,
         epoch: Epoch,
         mut append: Append<'_>,
-    ) -> Result<Placed, Failure> {
+    ) -> Result<PendingAppend, AdmitError> {
         let prepared;
-        if let Content::Streams(appends) = append.content
+        if let Content::Streams(parts) = append.content
             && self.has_streams()
-            && appends.iter().any(StreamAppend::needs_preparation)
+            && parts.iter().any(StreamAppend::needs_preparation)
         {
-            prepared = self.prepare(appends).await?;
+            prepared = self.prepare(parts).await?;
             append.content = Content::Streams(&prepared);
         }
-        let mut placed = loop {
-            if let Some(placed) = self.wait_until(|| self.try_place(lane, epoch, append)).await? {
-                break placed;
-            }
-            self.storage.wait_for_room().await.map_err(|error| self.refusal(&error))?;
-        };
-        if let Some(Err(error)) = &mut placed.streams {
-            *error = self.refusal_of(error.clone()).await?;
-            if matches!(error, StreamError::InLog { .. }) {
-                // The caller sends the append there, so it must never be stored here.
-                placed.written.ack = placed.written.ack.max(Ack::Quorum);
+
+        let mut deadline = Instant::now() + WAIT_MAX;
+        loop {
+            // Created before the attempt, so that no change is missed.
+            let changed = self.appends.changed.notified();
+            match self.try_admit(lane, epoch, &append)? {
+                Admission::Appended(pending) | Admission::Duplicate(pending) => return Ok(pending),
+                Admission::DuplicateInStreams { first_lsn } => {
+                    // Boxed, because every append would carry the memory of this future.
+                    return Ok(Box::pin(self.first_attempt(&append, epoch, first_lsn)).await?);
+                }
+                Admission::Unchanged(pending) => {
+                    return Ok(self.confirm_unchanged(pending, append.ack).await?);
+                }
+                Admission::WaitForTables | Admission::WaitForWrites => {
+                    if timeout_at(deadline.into(), changed).await.is_err() {
+                        return Err(self.appends.timeout_failure().into());
+                    }
+                }
+                Admission::WaitForCapacity => {
+                    self.storage.wait_for_room().await.map_err(Rejection::from)?;
+                    deadline = Instant::now() + WAIT_MAX;
+                }
             }
         }
-        if let (Content::Streams(appends), None) = (append.content, &placed.write) {
-            if placed.streams.is_none() {
-                // A duplicate, of which the first record is known.
-                let first_lsn = placed.written.lsns.start;
-                let (lsns, places) = Box::pin(self.first_answer(appends, first_lsn)).await?;
-                placed.written.lsns = lsns;
-                placed.streams = Some(Ok(places));
-            } else if append.ack >= Ack::Quorum && !self.handle.ack_progress().borrow().degraded {
-                // Another node may lead, with other streams.
-                self.confirm().await?;
-            }
-        }
-        Ok(placed)
     }
 
-    /// `None` if the append must wait for a change, and `Some(None)` if it must wait for room.
-    fn try_place(
+    fn try_admit(
         &self,
         lane: &OrderedAppender,
         epoch: Epoch,
-        append: Append<'_>,
-    ) -> Result<Option<Option<Placed>>, Failure> {
-        let Append { ack, sequence, content, .. } = append;
-        let log = self.storage.replica().log();
-        let refuse = |error| self.refusal(&error);
-        let placed = |lsns, since, write, streams| {
-            Ok(Some(Some(Placed::new(Written { ack, epoch, lsns }, since, write, streams))))
-        };
-        let mut end = self.end.lock();
+        append: &Append<'_>,
+    ) -> Result<Admission, Rejection> {
+        let mut admitter = self.appends.admitter.lock();
         if self.led() != Some(epoch) {
-            return Err(self.not_leading());
+            return Err(Rejection::NotLeading);
         }
-        let (is_to_streams, numbers) = match content {
-            Content::Records(records, _) => (false, records.len() as u64),
-            Content::Streams(_) => (true, 1),
-        };
-        if numbers == 0 {
-            return Err(refuse(AppendError::Empty));
-        }
-        // Records without numbers need no table.
-        let mut admitting = None;
-        if sequence.is_some() || is_to_streams {
-            let Some(ready) = end.admitting(epoch) else { return Ok(None) };
-            if let Some(Sequence { producer_id, first }) = sequence {
-                if first.checked_add(numbers).is_none() {
-                    let text = "the numbers of these records exceed the maximum";
-                    return Err(failure(Outcome::Final, Reason::Invalid, text));
-                }
-                match ready.numbering.check(producer_id, first, numbers) {
-                    None => return Ok(None),
-                    Some(Verdict::New) => {}
-                    Some(Verdict::Duplicate(lsns)) => return placed(lsns, None, None, None),
-                    Some(other) => return Err(refused(&other)),
-                }
-            }
-            lane.check().map_err(refuse)?;
-            if ready.in_order.check().is_err() {
-                if ready.numbering.is_settled() {
-                    ready.in_order = log.in_order();
-                } else if is_to_streams {
-                    return Ok(None);
-                }
-            }
-            admitting = Some(ready);
-        }
-        let number = sequence.map(|Sequence { producer_id, first }| (producer_id, first));
-        let in_order = admitting.as_ref().map(|ready| ready.in_order.clone());
-        let submitted = match content {
-            Content::Records(records, expected_lsn) => self.submit_records(
-                in_order.as_ref().unwrap_or(lane),
-                number,
-                records,
-                expected_lsn,
-            ),
-            Content::Streams(appends) => match self.submit_to_streams(epoch, number, appends)? {
-                None => return Ok(None),
-                Some(submitted) => Ok(submitted),
-            },
-        };
-        let Some((lsns, ticket, streams)) = submitted? else { return Ok(Some(None)) };
-        let admit = |((producer_id, first_sequence), ready): (_, &mut Admitting)| {
-            let end = if is_to_streams { lsns.start.next() } else { lsns.end };
-            ready.numbering.admit(Run { producer_id, first_sequence, lsns: lsns.start..end })
-        };
-        let write = ticket.map(|ticket| (ticket, number.zip(admitting).map(admit)));
-        placed(lsns, in_order.filter(|_| write.is_none()), write, streams)
+        let replica = self.storage.replica();
+        admitter.admit(&LeaderLog { epoch, replica, streams: self.streams.get(), lane }, append)
     }
 
-    fn submit_records(
-        &self,
-        lane: &OrderedAppender,
-        number: Option<(u128, u64)>,
-        records: &[Vec<u8>],
-        expected_lsn: Option<Lsn>,
-    ) -> Result<Submitted, Failure> {
-        let end_lsn = self.storage.replica().log().end_lsn();
-        if expected_lsn.is_some_and(|expected| expected != end_lsn) {
-            let text = format!("the next record has LSN {end_lsn}");
-            return Err(failure(Outcome::Final, Reason::Unexpected(end_lsn), text));
+    /// Makes sure that neither another log nor another leader would accept an append that has left
+    /// this log unchanged.
+    async fn confirm_unchanged(
+        self: &Arc<Self>,
+        mut pending: PendingAppend,
+        ack: Ack,
+    ) -> Result<PendingAppend, Failure> {
+        if let Some(error) = pending.refusal().cloned() {
+            // The stream may have expired just now, which adds a record of its own.
+            self.handle.tell_appended();
+            pending.replace_refusal(self.refusal_of(error).await?);
         }
-        let submitted = match number {
-            Some((producer_id, first)) => lane.try_submit_batch_as(producer_id, first, records),
-            None => lane.try_submit_batch(records),
-        };
-        let ticket = submitted.map_err(|error| self.refusal(&error))?;
-        Ok(ticket.map(|ticket| (ticket.lsns_if_durable(), Some(ticket), None)))
+        if must_confirm_leadership(ack, &self.handle.ack_progress().borrow()) {
+            self.confirm().await?;
+        }
+        Ok(pending)
     }
 
-    /// `None` if the append must wait until the table of streams is complete.
-    fn submit_to_streams(
-        &self,
-        epoch: Epoch,
-        number: Option<(u128, u64)>,
-        appends: &[StreamAppend<'_>],
-    ) -> Result<Option<Submitted>, Failure> {
-        if !self.has_streams() {
-            let name = appends.iter().find_map(StreamAppend::stream_name).unwrap_or_default();
-            let end_lsn = self.storage.replica().log().end_lsn();
-            let unknown = StreamError::Unknown(name.to_owned());
-            return Ok(Some(Some((end_lsn..end_lsn, None, Some(Err(unknown))))));
+    /// The failure for a rejection, after making sure that no other leader would accept the append.
+    async fn confirm_rejection(&self, rejection: Rejection, epoch: Epoch, ack: Ack) -> Failure {
+        if !rejection.depends_on_log() {
+            return self.failure_of(&rejection);
         }
-        let streams = self.streams.get().filter(|streams| streams.led() == epoch);
-        let Some(streams) = streams else { return Ok(None) };
-        Ok(Some(match streams.submit(epoch, appends, number) {
-            Ok(StreamSubmission::New(ticket, places)) => {
-                Some((ticket.lsns_if_durable(), Some(ticket), Some(Ok(places))))
-            }
-            Ok(StreamSubmission::Repeated(places, lsn)) => Some((lsn..lsn, None, Some(Ok(places)))),
-            Ok(StreamSubmission::Refused(error, lsn)) => {
-                // The stream may have expired just now, which is a record of its own.
-                self.handle.tell_appended();
-                Some((lsn..lsn, None, Some(Err(error))))
-            }
-            Ok(StreamSubmission::NoRoom) => None,
-            Err(error) => return Err(self.not_done(&error)),
-        }))
-    }
-
-    /// Checks a refusal that depends on the content of the log: another node may lead with a
-    /// different log. Without a quorum, or below `quorum`, the content of this log decides.
-    async fn confirm_refusal(&self, epoch: Epoch, ack: Ack, failure: Failure) -> Failure {
-        let is_of_the_log = matches!(
-            failure.reason,
-            Reason::Unexpected(_) | Reason::UnknownProducer | Reason::Gap(_)
-        );
-        if !is_of_the_log || ack < Ack::Quorum {
-            return failure;
-        }
-        if self.handle.ack_progress().borrow().degraded {
-            // Other nodes may have the missing records, so this one cannot say which number comes
-            // next.
-            let is_gap = matches!(failure.reason, Reason::Gap(_));
-            let reason = if is_gap { Reason::UnknownProducer } else { failure.reason };
-            return Failure { reason, ..failure };
+        let progress = self.handle.ack_progress().borrow().clone();
+        if !must_confirm_leadership(ack, &progress) {
+            return self.failure_of(&rejection.unconfirmed(ack, &progress));
         }
         match self.confirm().await {
             Err(unconfirmed) => unconfirmed,
             Ok(()) if self.led() != Some(epoch) => self.not_leading(),
-            Ok(()) => failure,
+            Ok(()) => self.failure_of(&rejection),
         }
     }
 
-    /// The failure for records that the log refused.
-    pub(super) fn refusal(&self, error: &AppendError) -> Failure {
-        self.storage.note_refused(error);
-        let (outcome, reason) = match error {
-            AppendError::NotLeading => return self.not_leading(),
-            AppendError::Empty
-            | AppendError::ReservedProducer { .. }
-            | AppendError::RecordTooLarge { .. }
-            | AppendError::BatchTooLarge { .. } => (Outcome::Final, Reason::Invalid),
-            AppendError::Closed => (Outcome::Unknown, Reason::ShuttingDown),
-            // A full disk has stored nothing. After a failed write that is unknown.
-            AppendError::Poisoned(_) | AppendError::InDoubt(_) => {
-                (Outcome::Unknown, Reason::Storage)
+    /// The failure for a client. A full disk is also reported to the event loop, which may hand the
+    /// leadership over.
+    pub(super) fn failure_of(&self, rejection: &Rejection) -> Failure {
+        match rejection {
+            Rejection::NotLeading => self.not_leading(),
+            Rejection::Log(error) => {
+                self.storage.note_refused(error);
+                rejection.to_failure()
             }
-            _ => (Outcome::Retryable, Reason::Storage),
-        };
-        failure(outcome, reason, error.to_string())
+            _ => rejection.to_failure(),
+        }
+    }
+
+    /// Waits until records have reached their ack level, or are durable on a leader in degraded
+    /// mode. Fails if the epoch ends first.
+    pub(super) async fn wait_for_level(&self, target: &AckTarget) -> Result<ReachedLevel, Failure> {
+        let mut progress = self.handle.ack_progress();
+        loop {
+            let checked = target.check(&progress.borrow_and_update(), self.site.config.node);
+            if let Some(level) = checked.map_err(|rejection| rejection.to_failure())? {
+                return Ok(level);
+            }
+            progress.changed().await.map_err(|_| no_response())?;
+        }
+    }
+
+    /// Repeats `attempt` after each change of the tables, the writes or the epoch, until it has a
+    /// result. Fails after [`WAIT_MAX`].
+    pub(super) async fn wait_until<T>(
+        &self,
+        mut attempt: impl FnMut() -> Result<Option<T>, Failure>,
+    ) -> Result<T, Failure> {
+        let deadline = Instant::now() + WAIT_MAX;
+        loop {
+            // Created before the attempt, so that no change is missed.
+            let changed = self.appends.changed.notified();
+            if let Some(result) = attempt()? {
+                return Ok(result);
+            }
+            if timeout_at(deadline.into(), changed).await.is_err() {
+                return Err(self.appends.timeout_failure());
+            }
+        }
+    }
+}
+
+/// Why [`Log::admit`] has failed.
+#[derive(Debug)]
+enum AdmitError {
+    /// The admitter has rejected the append. That may need a confirmation.
+    Rejected(Rejection),
+    /// A step before or after the admitter has failed.
+    Failed(Failure),
+}
+
+impl From<Rejection> for AdmitError {
+    fn from(rejection: Rejection) -> AdmitError {
+        AdmitError::Rejected(rejection)
+    }
+}
+
+impl From<Failure> for AdmitError {
+    fn from(failure: Failure) -> AdmitError {
+        AdmitError::Failed(failure)
     }
 }

@@ -158,7 +158,7 @@ impl Log {
         let seen = self.handle.status();
         let stats = self.storage.replica().log().stats();
         let works = self.storage.check().is_ok() && seen.at.is_some_and(|at| at.elapsed() < STUCK);
-        let latencies = self.latencies.quantiles();
+        let latencies = self.appends.latency();
         let certificates = self.site.certificates();
         let not_ready = match refused_certificate(&certificates) {
             Some(reason) if works => Some(reason),
@@ -196,8 +196,8 @@ impl Log {
             dates_ahead_ms: self.dates_ahead_ms(),
             log_bytes: stats.segment_bytes,
             record_bytes_max: self.site.record_bytes_max(),
-            append_p50_ms: latencies.map(|(p50, _)| p50),
-            append_p99_ms: latencies.map(|(_, p99)| p99),
+            append_p50_ms: latencies.map(|latency| latency.p50_ms),
+            append_p99_ms: latencies.map(|latency| latency.p99_ms),
             damaged_segments: self.storage.replica().damaged_segments(),
             mismatches: seen.mismatches.iter().map(mismatch).collect(),
             missing_lsn: seen.missing_lsn.map(Lsn::get),
@@ -286,7 +286,7 @@ impl Log {
     /// Whether requests to streams have to wait, after a start. If the list cannot be read, the log
     /// itself still works.
     fn reads_streams(&self) -> bool {
-        self.has_streams() && self.streams.get().is_none() && self.end.lock().stuck.is_none()
+        self.has_streams() && self.streams.get().is_none() && !self.appends.has_table_error()
     }
 
     /// The text for a node whose log refuses records.

@@ -11,8 +11,8 @@ use std::time::Duration;
 use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
 use cairnlog_engine::{Epoch, Lsn};
 
+use crate::admission::AckTarget;
 use crate::client::error::ClientError;
-use crate::node::append::answers::Written;
 use crate::node::{Log, failure};
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Response};
 use crate::wire::streams::{Committed, LISTED_MAX, StreamRefusal, StreamRequest};
@@ -198,8 +198,8 @@ impl Log {
             Ok(look(streams))
         });
         let (found, lsn) = looked.await?;
-        let written = Written { ack: Ack::Quorum, epoch, lsns: lsn..lsn };
-        if let Response::Failed(failure) = self.wait_for_level(&written).await {
+        let target = AckTarget::records_before(lsn, Ack::Quorum, epoch);
+        if let Err(failure) = self.wait_for_level(&target).await {
             return Err(Failure { outcome: Outcome::Retryable, ..failure });
         }
         if !self.handle.ack_progress().borrow().degraded {

@@ -85,7 +85,7 @@ impl Log {
             (lsn < run.lsns.end).then_some(lsn)
         };
         let places: Vec<Lsn> = runs.filter_map(place).collect();
-        assert!(places.len() <= 1, "D3: {sequence} of {producer_id} is at {places:?}");
+        assert!(places.len() <= 1, "NUMBERING-2: {sequence} of {producer_id} is at {places:?}");
         places.first().copied()
     }
 }
@@ -109,7 +109,10 @@ fn each_record_once() {
                         duplicates += 1;
                         let places = (first..first + count).map(|s| log.place(producer_id, s));
                         let lsns = lsns.start.get()..lsns.end.get();
-                        assert!(places.eq(lsns.map(|lsn| Some(Lsn::new(lsn)))), "D4, seed {seed}");
+                        assert!(
+                            places.eq(lsns.map(|lsn| Some(Lsn::new(lsn)))),
+                            "NUMBERING-3, seed {seed}"
+                        );
                     }
                 }
                 5..=8 => log.settle(&mut random),
@@ -128,7 +131,10 @@ fn each_record_once() {
             assert!(log.numbering.is_settled_for(producer_id));
             let next = log.numbering.table().last(producer_id).map_or(0, |(next, _)| next);
             for sequence in 0..next {
-                assert!(log.place(producer_id, sequence).is_some(), "D3: {sequence} is missing");
+                assert!(
+                    log.place(producer_id, sequence).is_some(),
+                    "NUMBERING-2: {sequence} is missing"
+                );
             }
             assert_eq!(log.place(producer_id, next), None);
         }

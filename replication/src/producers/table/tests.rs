@@ -131,7 +131,7 @@ fn a_full_window_is_remembered() {
     assert_eq!(table.last(1), Some((6 * window, lsns(8 * window - 1, 8 * window))));
 }
 
-/// T4. The other producers have many stretches, and keep appending.
+/// PRODUCERS-4. The other producers have many stretches, and keep appending.
 #[test]
 fn a_producer_with_one_append_is_remembered() {
     let limits = Limits { producers: 100, stretches_each: 40, stretches: 1000 };

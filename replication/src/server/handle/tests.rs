@@ -5,17 +5,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
-use cairnlog_engine::{Config, Epoch, Replica, Ticket};
+use cairnlog_engine::{Config, Epoch, Replica};
 
 use super::*;
+use crate::admission::{Append, Content};
 use crate::node::Log;
-use crate::node::append::{Append, Content};
-use crate::producers::Admitted;
-use crate::wire::request::{Failure, Outcome, Reason, Response, Sequence};
+use crate::wire::request::Response;
 use crate::{Ack, AppendOptions, Client, ClientConfig};
 
 /// Only a few records of this size fit in a segment.
-const RECORD_BYTES: usize = 6000;
+pub(crate) const RECORD_BYTES: usize = 6000;
 
 /// A single node with a small log.
 pub(crate) fn start_on(disk: &SimDisk) -> Server {
@@ -37,7 +36,7 @@ pub(crate) fn log(server: &Server) -> &Arc<Log> {
     server.process.node.log().expect("the log is open")
 }
 
-fn record(producer: u64, number: u64) -> Vec<u8> {
+pub(crate) fn record(producer: u64, number: u64) -> Vec<u8> {
     let mut record = vec![0; RECORD_BYTES];
     record[..8].copy_from_slice(&producer.to_le_bytes());
     record[8..16].copy_from_slice(&number.to_le_bytes());
@@ -98,7 +97,7 @@ async fn the_newest_list_of_logs_includes_one_in_flight() {
         let change = [StreamAppend::set_logs(1, &list)];
         let ack = crate::wire::request::Ack::Buffered;
         let append = Append { ack, sequence: None, content: Content::Streams(&change), bytes: 100 };
-        let response = log.append(&log.answers, append).await;
+        let response = log.append(log.responder(), append).await;
         assert!(matches!(response, Response::AppendedToStreams { .. }), "{response:?}");
         let (newest, _) = log.newest_logs().await.expect("it leads");
         assert_eq!(newest.version, version);
@@ -154,7 +153,7 @@ async fn a_full_disk_stores_no_refused_records() {
 }
 
 /// Waits until the node leads.
-async fn leads(server: &Server) -> Epoch {
+pub(crate) async fn leads(server: &Server) -> Epoch {
     let mut progress = log(server).handle.ack_progress();
     let led = progress
         .wait_for(|progress| progress.led.is_some())
@@ -162,123 +161,6 @@ async fn leads(server: &Server) -> Epoch {
         .expect("the event loop runs")
         .led;
     led.expect("the node leads")
-}
-
-/// Submits the first record of a producer on a lane of its own, with [`Log::place`].
-pub(crate) async fn begin_submit(
-    server: &Server,
-    producer: u64,
-) -> Result<(Admitted, Ticket), Failure> {
-    let log = log(server);
-    let sequence = Sequence { producer_id: producer.into(), first: 0 };
-    let records = [record(producer, 0)];
-    let epoch = leads(server).await;
-    let sequence = Some(sequence);
-    let content = Content::Records(&records, None);
-    let append = Append { ack: Ack::Local.into(), sequence, content, bytes: RECORD_BYTES };
-    let place = log.place(&log.storage.replica().log().in_order(), epoch, append).await?;
-    log.handle.tell_appended();
-    let (ticket, admitted) = place.write.expect("the record is new");
-    Ok((admitted.expect("it has a number"), ticket))
-}
-
-/// Submits as `begin_submit` does, and waits for the result. Also returns whether the record is
-/// durable.
-async fn submit(server: &Server, producer: u64) -> Result<(Admitted, bool), Failure> {
-    let (admitted, ticket) = begin_submit(server, producer).await?;
-    Ok((admitted, ticket.await.is_ok()))
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn numbered_appends_wait_for_pending_refusals() {
-    let disk = SimDisk::new(1);
-    let server = start_on(&disk);
-    // Before the disk is full: a new epoch needs space.
-    leads(&server).await;
-    disk.set_free_bytes(Some(0));
-    let mut producer = 0;
-    // Fills the existing segments.
-    let refused = loop {
-        producer += 1;
-        let (admitted, is_kept) = submit(&server, producer).await.expect("the record is submitted");
-        let epoch = log(&server).storage.replica().epoch();
-        if !is_kept {
-            break (epoch, admitted);
-        }
-        log(&server).settle(epoch, admitted, true);
-    };
-    disk.set_free_bytes(None);
-    let other = submit(&server, 1 << 20).await.map(drop).expect_err(
-        "no LSN is given out before the refusal is \
-                                                                     known",
-    );
-    assert_eq!((other.outcome, other.reason), (Outcome::Retryable, Reason::Storage));
-    let again = tokio::time::timeout(Duration::from_millis(100), submit(&server, producer));
-    assert!(again.await.is_err(), "its result is not known yet");
-    log(&server).settle(refused.0, refused.1, false);
-    for producer in [1 << 20, producer] {
-        let (admitted, is_kept) = submit(&server, producer).await.expect("the log has room");
-        assert!(is_kept);
-        log(&server).settle(refused.0, admitted, true);
-    }
-    server.shutdown().await.expect("a clean shutdown");
-}
-
-fn append<'a>(streams: &'a [StreamAppend<'a>]) -> Append<'a> {
-    let content = Content::Streams(streams);
-    let bytes = RECORD_BYTES;
-    Append { ack: Ack::Local.into(), sequence: None, content, bytes }
-}
-
-/// The first attempt may be refused later, and other records get its LSNs.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_retry_is_not_answered_for_refused_records() {
-    let disk = SimDisk::new(1);
-    let server = start_on(&disk);
-    let epoch = leads(&server).await;
-    let log = log(&server);
-    let streams = [StreamAppend::to("a").creating(StreamSettings::default())];
-    let created = log.append(&log.answers, append(&streams)).await;
-    assert!(matches!(created, Response::AppendedToStreams { .. }), "{created:?}");
-    let numbered = [StreamAppend::to("a").record(b"once").by_producer("shop", 0, 0)];
-    let first = log.append(&log.answers, append(&numbered)).await;
-    assert!(matches!(first, Response::AppendedToStreams { .. }), "{first:?}");
-    let retry = || async {
-        let lane = log.storage.replica().log().in_order();
-        let placed = log.place(&lane, epoch, append(&numbered)).await;
-        let mut placed = placed.expect("the log has room");
-        assert!(placed.write.is_none(), "the log has it");
-        let (sender, answer) = oneshot::channel();
-        placed.answer = Some(sender);
-        (placed, answer)
-    };
-    let (repeated, answer) = retry().await;
-    log.answers.add(log, repeated);
-    let answer = answer.await.expect("an answer");
-    assert!(matches!(answer, Response::AppendedToStreams { .. }), "{answer:?}");
-    let (repeated, answer) = retry().await;
-    disk.set_free_bytes(Some(0));
-    // Fills the existing segments, and then the room that is left to operations.
-    for producer in 1.. {
-        let Ok((admitted, is_kept)) = submit(&server, producer).await else { break };
-        log.settle(epoch, admitted, is_kept);
-    }
-    for bytes in 1 << 30.. {
-        let settings = StreamSettings::default().retain_bytes(bytes);
-        let setting = [StreamAppend::to("a").setting(settings)];
-        let answer = log.append(&log.answers, append(&setting)).await;
-        if matches!(answer, Response::Failed(_)) {
-            break;
-        }
-    }
-    disk.set_free_bytes(None);
-    log.answers.add(log, repeated);
-    let answer = answer.await.expect("an answer");
-    assert!(
-        matches!(&answer, Response::Failed(failure) if failure.outcome == Outcome::Retryable),
-        "{answer:?}"
-    );
-    server.shutdown().await.expect("a clean shutdown");
 }
 
 /// The server ends, so that it neither leads nor counts, and the reason names the directory.

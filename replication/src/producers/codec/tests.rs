@@ -1,7 +1,7 @@
 //! Tests the encoding with valid, truncated, changed and random bytes.
 
 use super::*;
-use crate::producers::table::{Run, Verdict};
+use crate::producers::{Run, Verdict};
 use crate::sim::random::Random;
 
 /// A random table with several producers.
@@ -34,7 +34,7 @@ fn a_table_decodes_to_itself() {
         let less = Limits { producers: 2, stretches_each: 2, stretches: 3 };
         let less = decode(&bytes, less).expect("it was encoded");
         assert!(less.len() <= 2);
-        for (producer_id, _) in less.remembered() {
+        for (producer_id, _) in less.histories() {
             let (next, last) = table.last(producer_id).expect("it was there");
             assert_eq!(less.check(producer_id, next - 1, 1), Verdict::Duplicate(last));
         }
@@ -67,9 +67,9 @@ fn version_1_is_read() {
 fn attack(bytes: &[u8]) -> bool {
     let Ok(table) = decode(bytes, Limits::default()) else { return false };
     if bytes.starts_with(&MAGIC) {
-        assert_eq!(encode(&table), bytes, "E1");
+        assert_eq!(encode(&table), bytes, "PRODUCER-CODEC-1");
     }
-    for (producer_id, remembered) in table.remembered() {
+    for (producer_id, remembered) in table.histories() {
         for (before, next) in remembered.stretches.iter().zip(remembered.stretches.iter().skip(1)) {
             let count = next.first_sequence - before.first_sequence;
             let place = table.check(producer_id, before.first_sequence, count);

@@ -1,0 +1,234 @@
+//! Holds admitted appends until their responses may be sent.
+//!
+//! An append with new records first waits for their write, unless its level is `buffered`. Then
+//! every append waits for its ack level.
+//!
+//! Invariants
+//!  ACKNOWLEDGER-1. Above `buffered`, an append is acknowledged only after its own write has
+//!      succeeded. The progress of the log is not enough: the LSNs of refused records are assigned
+//!      again. Test: `a_full_disk_stores_no_refused_records`.
+//!  ACKNOWLEDGER-2. For the same reason, a response that depends on earlier records in flight fails
+//!      if the log has refused records since the admission. Test:
+//!      `a_retry_is_not_answered_for_refused_records`.
+//!  ACKNOWLEDGER-3. Each queue of a level is sorted by epoch and LSN, so only its first append has
+//!      to be checked. `Acknowledger::wait_for_level` inserts accordingly.
+//!
+//! Bounds: the driver limits the bytes of writes in flight. Appends whose callers are gone are
+//! dropped before the queue of a level grows.
+
+use std::collections::VecDeque;
+
+use cairnlog_engine::streams::StreamPlace;
+use cairnlog_engine::{AppendError, Epoch, Lsn, LsnRange, OrderedAppender, Ticket};
+
+use super::append::{Basis, Effect, PendingAppend, Write};
+use super::level::{AckTarget, ReachedLevel};
+use super::rejection::Rejection;
+use crate::driver::node_status::AckProgress;
+use crate::producers::Admitted;
+use crate::protocol::node_id::NodeId;
+use crate::wire::request::Ack;
+
+/// The number of ack levels.
+const LEVELS: usize = Ack::All as usize + 1;
+
+/// The receiver of the response to an append.
+pub(crate) trait Caller {
+    /// Whether the caller has stopped waiting.
+    fn is_gone(&self) -> bool;
+}
+
+/// The response to an append, and its receiver.
+pub(crate) struct Reply<C> {
+    pub(crate) caller: C,
+    pub(crate) result: Result<Acknowledgement, Rejection>,
+}
+
+/// The promise that the log has an append.
+#[derive(Debug)]
+pub(crate) struct Acknowledgement {
+    pub(crate) lsns: LsnRange,
+    pub(crate) epoch: Epoch,
+    pub(crate) level: ReachedLevel,
+    /// For an append to streams, the position of each part in its stream.
+    pub(crate) positions: Option<Vec<StreamPlace>>,
+}
+
+/// The result of the write of one append, for
+/// [`Admitter::handle_ended_write`](super::Admitter::handle_ended_write).
+#[derive(Debug)]
+pub(crate) struct EndedWrite {
+    pub(super) epoch: Epoch,
+    pub(super) admitted: Option<Admitted>,
+    pub(super) is_durable: bool,
+    bytes: usize,
+}
+
+impl EndedWrite {
+    /// Whether the append has a producer. The admitter ignores other writes.
+    pub(crate) fn is_idempotent(&self) -> bool {
+        self.admitted.is_some()
+    }
+
+    /// The bytes that are no longer in flight.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+/// The appends that wait for their responses.
+///
+/// After [`Acknowledger::add`], and whenever the log has made progress, the driver calls
+/// [`Acknowledger::handle_write_result`] for each write that has ended, and then
+/// [`Acknowledger::poll_response`] until that returns `None`.
+pub(crate) struct Acknowledger<C> {
+    /// This node.
+    leader: NodeId,
+    /// The writes in flight, in the order in which they were added.
+    writes: VecDeque<WriteInFlight<C>>,
+    /// The appends whose writes have failed.
+    failed: VecDeque<Reply<C>>,
+    /// The appends that wait for their level, indexed by [`Ack`].
+    levels: [VecDeque<Waiter<C>>; LEVELS],
+}
+
+struct WriteInFlight<C> {
+    write: Write,
+    epoch: Epoch,
+    /// `None` at the level `buffered`, whose response does not wait for the write.
+    waiter: Option<Waiter<C>>,
+}
+
+/// A caller, with the response that it will get.
+struct Waiter<C> {
+    caller: C,
+    target: AckTarget,
+    effect: Effect,
+    /// From [`Basis::RecordsInFlight`].
+    earlier_records: Option<OrderedAppender>,
+}
+
+impl<C: Caller> Acknowledger<C> {
+    pub(crate) fn new(leader: NodeId) -> Acknowledger<C> {
+        Acknowledger {
+            leader,
+            writes: VecDeque::new(),
+            failed: VecDeque::new(),
+            levels: Default::default(),
+        }
+    }
+
+    /// Queues an admitted append. Its response goes to `caller`.
+    pub(crate) fn add(&mut self, append: PendingAppend, caller: C) {
+        let PendingAppend { target, effect, basis } = append;
+        let epoch = target.epoch;
+        let mut waiter = Waiter { caller, target, effect, earlier_records: None };
+        match basis {
+            Basis::Write(write) if waiter.target.ack == Ack::Buffered => {
+                self.writes.push_back(WriteInFlight { write, epoch, waiter: None });
+                self.wait_for_level(waiter);
+            }
+            Basis::Write(write) => {
+                self.writes.push_back(WriteInFlight { write, epoch, waiter: Some(waiter) });
+            }
+            Basis::DurableRecords => self.wait_for_level(waiter),
+            Basis::RecordsInFlight(appender) => {
+                waiter.earlier_records = Some(appender);
+                self.wait_for_level(waiter);
+            }
+        }
+    }
+
+    /// The ticket of the oldest write in flight.
+    pub(crate) fn oldest_write(&mut self) -> Option<&mut Ticket> {
+        self.writes.front_mut().map(|oldest| &mut oldest.write.ticket)
+    }
+
+    /// Accepts the result of [`Acknowledger::oldest_write`].
+    pub(crate) fn handle_write_result(&mut self, result: Result<Lsn, AppendError>) -> EndedWrite {
+        let WriteInFlight { write, epoch, waiter } =
+            self.writes.pop_front().expect("the result belongs to the oldest write");
+        let is_durable = result.is_ok();
+        if let Some(waiter) = waiter {
+            match result {
+                Ok(first_lsn) => {
+                    assert_eq!(first_lsn, waiter.target.lsns.start, "ACKNOWLEDGER-1");
+                    self.wait_for_level(waiter);
+                }
+                Err(error) => {
+                    let result = Err(Rejection::from(error));
+                    self.failed.push_back(Reply { caller: waiter.caller, result });
+                }
+            }
+        }
+        EndedWrite { epoch, admitted: write.admitted, is_durable, bytes: write.bytes }
+    }
+
+    /// The next response that may be sent. `progress` must have been read after the admission of
+    /// every queued append.
+    pub(crate) fn poll_response(&mut self, progress: &AckProgress) -> Option<Reply<C>> {
+        if let Some(reply) = self.poll_failed_write() {
+            return Some(reply);
+        }
+        for queue in &mut self.levels {
+            let Some(first) = queue.front() else { continue };
+            let level = match first.target.check(progress, self.leader) {
+                Ok(None) => continue,
+                Ok(Some(level)) => Ok(level),
+                Err(rejection) => Err(rejection),
+            };
+            let waiter = queue.pop_front().expect("the queue has a first append");
+            return Some(waiter.reply(level));
+        }
+        None
+    }
+
+    /// The next response to an append whose write has failed. These need no progress, so they can
+    /// be sent after the event loop has ended.
+    pub(crate) fn poll_failed_write(&mut self) -> Option<Reply<C>> {
+        self.failed.pop_front()
+    }
+
+    pub(crate) fn has_writes_in_flight(&self) -> bool {
+        !self.writes.is_empty()
+    }
+
+    /// Whether an append waits for its ack level.
+    pub(crate) fn needs_progress(&self) -> bool {
+        self.levels.iter().any(|queue| !queue.is_empty())
+    }
+
+    fn wait_for_level(&mut self, waiter: Waiter<C>) {
+        let queue = &mut self.levels[waiter.target.ack as usize];
+        if queue.len() == queue.capacity() {
+            queue.retain(|queued| !queued.caller.is_gone());
+        }
+        // A duplicate has older LSNs than the appends that arrived before it.
+        let index = queue.partition_point(|queued| queued.order() <= waiter.order());
+        queue.insert(index, waiter);
+    }
+}
+
+impl<C> Waiter<C> {
+    /// Appends reach their level in this order.
+    fn order(&self) -> (Epoch, Lsn) {
+        (self.target.epoch, self.target.lsns.end)
+    }
+
+    /// The response, now that the level is reached or never will be.
+    fn reply(self, level: Result<ReachedLevel, Rejection>) -> Reply<C> {
+        let Waiter { caller, target, effect, earlier_records } = self;
+        let result = level.and_then(|level| {
+            if let Some(appender) = earlier_records {
+                appender.check_refusals().map_err(Rejection::EarlierRecordsRefused)?;
+            }
+            let positions = match effect {
+                Effect::Records => None,
+                Effect::Streams(positions) => Some(positions),
+                Effect::Refusal(error) => return Err(Rejection::Stream(error)),
+            };
+            Ok(Acknowledgement { lsns: target.lsns, epoch: target.epoch, level, positions })
+        });
+        Reply { caller, result }
+    }
+}

@@ -1,0 +1,355 @@
+//! Admits appends to the log of a leader: detects duplicates, checks conditions, and assigns LSNs.
+//!
+//! The records go into the open batch of the log, which is in memory. The table of producers is in
+//! `producers`, and that of streams in the engine.
+//!
+//! Invariants
+//!  ADMITTER-1. The check for a duplicate, the LSNs and the entry in the table of producers are one
+//!      step, so two attempts cannot both append. [`Admitter::admit`] takes `&mut self` for that.
+//!  ADMITTER-2. An epoch admits idempotent appends only with a table of all earlier records.
+//!      Asserted in [`Admitter::handle_producer_table`].
+//!  ADMITTER-3. After the log has refused records, no idempotent append gets LSNs until the results
+//!      of all pending ones are known. Otherwise a producer could leave a gap. Asserted in
+//!      `Numbering::admit`. Test: `a_full_disk_stores_no_refused_records`.
+//!  ADMITTER-4. A duplicate is detected before any condition is checked, so a retry gets the
+//!      response of the first attempt. Test: `a_retry_gets_the_first_answer`.
+//!
+//! Threads: the server keeps the admitter under one lock.
+
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError, StreamSubmission};
+use cairnlog_engine::{AppendError, Epoch, Log, Lsn, LsnRange, OrderedAppender, Ticket};
+
+use super::acknowledger::EndedWrite;
+use super::append::{Append, Basis, Content, Effect, PendingAppend, Write};
+use super::level::AckTarget;
+use super::rejection::Rejection;
+use crate::producers::{Admitted, Numbering, ProducerTable, Run, Verdict};
+use crate::wire::request::Sequence;
+
+/// The log to which an append is admitted.
+pub(crate) struct LeaderLog<'a> {
+    /// The epoch that this node leads.
+    pub(crate) epoch: Epoch,
+    pub(crate) replica: &'a Replica,
+    /// `None` while the log has no streams, or their table is being read.
+    pub(crate) streams: Option<&'a ReplicaStreams>,
+    /// Keeps the order of the appends of one client: it fails once the log has refused records.
+    pub(crate) lane: &'a OrderedAppender,
+}
+
+/// The result of [`Admitter::admit`], and what the driver does with it.
+#[derive(Debug)]
+pub(crate) enum Admission {
+    /// The records have LSNs. Start their write, and pass the append to the acknowledger.
+    Appended(PendingAppend),
+    /// The log has the records from an earlier attempt. Pass the append to the acknowledger.
+    Duplicate(PendingAppend),
+    /// The log has this append to streams from an earlier attempt. Read its positions from the log,
+    /// and pass [`PendingAppend::duplicate_in_streams`] to the acknowledger.
+    DuplicateInStreams { first_lsn: Lsn },
+    /// A stream refuses the append, or the append changes nothing. Confirm the leadership if
+    /// necessary, and pass the append to the acknowledger.
+    Unchanged(PendingAppend),
+    /// The tables of this new leader do not reach the end of the log yet. Retry when they do.
+    WaitForTables,
+    /// The decision depends on writes in flight. Retry after [`Admitter::handle_ended_write`].
+    WaitForWrites,
+    /// The log has no capacity for more bytes in flight. Retry when it has.
+    WaitForCapacity,
+}
+
+/// What the log contains of one producer.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum ProducerState {
+    /// No record.
+    New,
+    /// The records before `next_sequence`. They are durable.
+    Known { next_sequence: u64, last_lsns: LsnRange },
+    /// Perhaps records that are too old for the table of producers.
+    MaybeForgotten,
+}
+
+/// The state that a leader needs to admit appends at the end of its log.
+#[derive(Debug, Default)]
+pub(crate) struct Admitter {
+    /// The epoch that this node leads, as far as the admitter was told.
+    epoch: Option<Epoch>,
+    /// `None` until the table of producers has reached the end of the log in that epoch.
+    producers: Option<Producers>,
+}
+
+/// The idempotent appends of one epoch.
+#[derive(Debug)]
+struct Producers {
+    numbering: Numbering,
+    /// Fails once the log has refused records. All idempotent appends are submitted through clones
+    /// of it, which gives ADMITTER-3.
+    appender: OrderedAppender,
+}
+
+/// What the sequence numbers of an append say about it.
+enum SequenceCheck {
+    New,
+    Duplicate(LsnRange),
+    /// The numbers may belong to a write in flight, which the log can still refuse.
+    Undecided,
+}
+
+impl Admitter {
+    /// This node leads another epoch, or none. Idempotent appends wait for the next table.
+    pub(crate) fn handle_epoch(&mut self, epoch: Option<Epoch>) {
+        self.epoch = epoch;
+        self.producers = None;
+    }
+
+    /// Accepts idempotent appends from now on. `table` covers all records of earlier epochs.
+    pub(crate) fn handle_producer_table(&mut self, table: ProducerTable, log: &Log) {
+        assert!(self.epoch.is_some(), "ADMITTER-2: only a leader has a table");
+        assert!(self.producers.is_none(), "ADMITTER-2: an epoch has one table");
+        let numbering = Numbering::new(table);
+        self.producers = Some(Producers { numbering, appender: log.in_order() });
+    }
+
+    /// Records whether the write of an idempotent append became durable or was refused.
+    pub(crate) fn handle_ended_write(&mut self, write: &EndedWrite) {
+        // The table of a later epoch was read from the log, and knows the result from there.
+        if let Some(admitted) = write.admitted
+            && let Some(producers) = self.producers_of(write.epoch)
+        {
+            producers.numbering.settle(admitted, write.is_durable);
+        }
+    }
+
+    /// What the log contains of a producer. `None` until the table is complete, and while the
+    /// producer has writes in flight.
+    pub(crate) fn producer_state(
+        &mut self,
+        epoch: Epoch,
+        producer_id: u128,
+    ) -> Option<ProducerState> {
+        let numbering = &self.producers_of(epoch)?.numbering;
+        if !numbering.is_settled_for(producer_id) {
+            return None;
+        }
+        let table = numbering.table();
+        Some(match table.last(producer_id) {
+            Some((next_sequence, last_lsns)) => ProducerState::Known { next_sequence, last_lsns },
+            None if table.may_have_forgotten(producer_id) => ProducerState::MaybeForgotten,
+            None => ProducerState::New,
+        })
+    }
+
+    /// Adds the records of an append to the log, unless they are duplicates or a condition fails.
+    ///
+    /// # Errors
+    /// Nothing was added. See [`Rejection::depends_on_log`] before you report the error.
+    pub(crate) fn admit(
+        &mut self,
+        log: &LeaderLog<'_>,
+        append: &Append<'_>,
+    ) -> Result<Admission, Rejection> {
+        match append.content {
+            Content::Records { records: [], .. } => Err(AppendError::Empty.into()),
+            Content::Records { records, expected_lsn } => match append.sequence {
+                None => admit_records(log, append, records, expected_lsn),
+                Some(sequence) => {
+                    self.admit_idempotent_records(log, append, sequence, records, expected_lsn)
+                }
+            },
+            Content::Streams(parts) => self.admit_to_streams(log, append, parts),
+        }
+    }
+
+    fn admit_idempotent_records(
+        &mut self,
+        log: &LeaderLog<'_>,
+        append: &Append<'_>,
+        sequence: Sequence,
+        records: &[Vec<u8>],
+        expected_lsn: Option<Lsn>,
+    ) -> Result<Admission, Rejection> {
+        let Some(producers) = self.producers_of(log.epoch) else {
+            return Ok(Admission::WaitForTables);
+        };
+        match producers.check(sequence, records.len() as u64)? {
+            SequenceCheck::New => {}
+            SequenceCheck::Undecided => return Ok(Admission::WaitForWrites),
+            SequenceCheck::Duplicate(lsns) => {
+                return Ok(Admission::Duplicate(PendingAppend {
+                    target: AckTarget { ack: append.ack, epoch: log.epoch, lsns },
+                    effect: Effect::Records,
+                    basis: Basis::DurableRecords,
+                }));
+            }
+        }
+
+        log.lane.check()?;
+        // An appender that cannot be renewed yet fails below, with the reason of the refusal.
+        producers.renew_appender(log.replica.log());
+        check_expected_lsn(log, expected_lsn)?;
+
+        // A clone, because an error such as a record that is too long ends the handle.
+        let appender = producers.appender.clone();
+        let ticket = appender.try_submit_batch_as(sequence.producer_id, sequence.first, records)?;
+        let Some(ticket) = ticket else { return Ok(Admission::WaitForCapacity) };
+        let admitted = producers.add(sequence, ticket.lsns_if_durable());
+        Ok(appended(log, append, ticket, Some(admitted), Effect::Records))
+    }
+
+    fn admit_to_streams(
+        &mut self,
+        log: &LeaderLog<'_>,
+        append: &Append<'_>,
+        parts: &[StreamAppend<'_>],
+    ) -> Result<Admission, Rejection> {
+        let Some(producers) = self.producers_of(log.epoch) else {
+            return Ok(Admission::WaitForTables);
+        };
+        if let Some(sequence) = append.sequence {
+            match producers.check(sequence, 1)? {
+                SequenceCheck::New => {}
+                SequenceCheck::Undecided => return Ok(Admission::WaitForWrites),
+                SequenceCheck::Duplicate(lsns) => {
+                    return Ok(Admission::DuplicateInStreams { first_lsn: lsns.start });
+                }
+            }
+        }
+
+        log.lane.check()?;
+        if !producers.renew_appender(log.replica.log()) {
+            return Ok(Admission::WaitForWrites);
+        }
+
+        let Some(submission) = submit_to_streams(log, append, parts)? else {
+            return Ok(Admission::WaitForTables);
+        };
+        let (effect, end_lsn) = match submission {
+            StreamSubmission::New(ticket, positions) => {
+                // The sequence number belongs to the first record alone.
+                let first_lsn = ticket.lsns_if_durable().start;
+                let admitted = append
+                    .sequence
+                    .map(|sequence| producers.add(sequence, first_lsn..first_lsn.next()));
+                return Ok(appended(log, append, ticket, admitted, Effect::Streams(positions)));
+            }
+            StreamSubmission::NoRoom => return Ok(Admission::WaitForCapacity),
+            StreamSubmission::Repeated(positions, end_lsn) => (Effect::Streams(positions), end_lsn),
+            StreamSubmission::Refused(error, end_lsn) => (Effect::Refusal(error), end_lsn),
+        };
+        Ok(Admission::Unchanged(PendingAppend {
+            target: AckTarget::records_before(end_lsn, append.ack, log.epoch),
+            effect,
+            basis: Basis::RecordsInFlight(producers.appender.clone()),
+        }))
+    }
+
+    fn producers_of(&mut self, epoch: Epoch) -> Option<&mut Producers> {
+        if self.epoch == Some(epoch) { self.producers.as_mut() } else { None }
+    }
+}
+
+impl Producers {
+    /// Checks an append that takes `count` sequence numbers.
+    fn check(&self, sequence: Sequence, count: u64) -> Result<SequenceCheck, Rejection> {
+        if sequence.first.checked_add(count).is_none() {
+            return Err(Rejection::Invalid("the numbers of these records exceed the maximum"));
+        }
+        let Some(verdict) = self.numbering.check(sequence.producer_id, sequence.first, count)
+        else {
+            return Ok(SequenceCheck::Undecided);
+        };
+        match verdict {
+            Verdict::New => Ok(SequenceCheck::New),
+            Verdict::Duplicate(lsns) => Ok(SequenceCheck::Duplicate(lsns)),
+            Verdict::Gap(next) => Err(Rejection::SequenceGap(next)),
+            Verdict::Unknown => Err(Rejection::UnknownProducer(
+                "this producer is unknown or was forgotten, and these are not its first records"
+                    .to_owned(),
+            )),
+            Verdict::Forgotten => Err(Rejection::UnknownProducer(
+                "these records were appended so long ago that their LSNs were forgotten".to_owned(),
+            )),
+            Verdict::Partial(next) => Err(Rejection::OverlapsEarlierAppend(format!(
+                "only the first of these records are in the log, those from number {next} on are \
+                 not"
+            ))),
+            Verdict::Scattered => Err(Rejection::OverlapsEarlierAppend(
+                "the records are in the log, but not next to each other".to_owned(),
+            )),
+        }
+    }
+
+    /// Replaces an appender that has failed, once no write is in flight. Returns whether the
+    /// appender accepts records.
+    fn renew_appender(&mut self, log: &Log) -> bool {
+        if self.appender.check().is_ok() {
+            return true;
+        }
+        if !self.numbering.is_settled() {
+            return false;
+        }
+        self.appender = log.in_order();
+        true
+    }
+
+    /// Enters a new append into the table. Its write is in flight.
+    fn add(&mut self, sequence: Sequence, lsns: LsnRange) -> Admitted {
+        let run = Run { producer_id: sequence.producer_id, first_sequence: sequence.first, lsns };
+        self.numbering.admit(run)
+    }
+}
+
+/// Admits records that are not idempotent. They need no table.
+fn admit_records(
+    log: &LeaderLog<'_>,
+    append: &Append<'_>,
+    records: &[Vec<u8>],
+    expected_lsn: Option<Lsn>,
+) -> Result<Admission, Rejection> {
+    check_expected_lsn(log, expected_lsn)?;
+    match log.lane.try_submit_batch(records)? {
+        Some(ticket) => Ok(appended(log, append, ticket, None, Effect::Records)),
+        None => Ok(Admission::WaitForCapacity),
+    }
+}
+
+fn check_expected_lsn(log: &LeaderLog<'_>, expected_lsn: Option<Lsn>) -> Result<(), Rejection> {
+    let Some(expected_lsn) = expected_lsn else { return Ok(()) };
+    let next_lsn = log.replica.log().end_lsn();
+    if next_lsn == expected_lsn { Ok(()) } else { Err(Rejection::UnexpectedLsn(next_lsn)) }
+}
+
+/// Lets the table of streams check the conditions and submit the records. `None` until that table
+/// has reached the end of the log in this epoch.
+fn submit_to_streams(
+    log: &LeaderLog<'_>,
+    append: &Append<'_>,
+    parts: &[StreamAppend<'_>],
+) -> Result<Option<StreamSubmission>, Rejection> {
+    if !ReplicaStreams::are_on(log.replica) {
+        let name = parts.iter().find_map(StreamAppend::stream_name).unwrap_or_default();
+        let error = StreamError::Unknown(name.to_owned());
+        return Ok(Some(StreamSubmission::Refused(error, log.replica.log().end_lsn())));
+    }
+    let Some(streams) = log.streams.filter(|streams| streams.led() == log.epoch) else {
+        return Ok(None);
+    };
+    let sequence = append.sequence.map(|sequence| (sequence.producer_id, sequence.first));
+    let submission = streams.submit(log.epoch, parts, sequence);
+    Ok(Some(submission.map_err(Rejection::of_stream_table)?))
+}
+
+fn appended(
+    log: &LeaderLog<'_>,
+    append: &Append<'_>,
+    ticket: Ticket,
+    admitted: Option<Admitted>,
+    effect: Effect,
+) -> Admission {
+    Admission::Appended(PendingAppend {
+        target: AckTarget { ack: append.ack, epoch: log.epoch, lsns: ticket.lsns_if_durable() },
+        effect,
+        basis: Basis::Write(Write { ticket, admitted, bytes: append.bytes }),
+    })
+}

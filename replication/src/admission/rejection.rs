@@ -1,0 +1,163 @@
+//! Why an append is not acknowledged, and what the client may conclude from that.
+//!
+//! Invariant REJECTION-1. A failure with the outcome `Retryable` or `Final` promises that this
+//! attempt has stored nothing. Every doubt gives `Unknown`. Test: `no_promise_is_broken`.
+
+use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::{AppendError, Lsn};
+
+use crate::driver::node_status::AckProgress;
+use crate::wire::request::{Ack, Failure, Outcome, Reason};
+
+/// Why a leader does not acknowledge an append.
+#[derive(Debug)]
+pub(crate) enum Rejection {
+    /// The request is wrong, whatever the log contains.
+    Invalid(&'static str),
+    /// This node does not lead the epoch in which the request arrived.
+    NotLeading,
+    /// The epoch ended after the admission. The next leader may have the records or not.
+    EpochEnded,
+    /// The first record would not get the expected LSN, but this one.
+    UnexpectedLsn(Lsn),
+    /// The log lacks earlier records of the producer, from this sequence number on.
+    SequenceGap(u64),
+    /// The log cannot tell whether it has the records.
+    UnknownProducer(String),
+    /// The log has some of the records, from an append that was split differently.
+    OverlapsEarlierAppend(String),
+    /// A condition of a stream does not hold.
+    Stream(StreamError),
+    /// The log has refused the records, or has failed.
+    Log(AppendError),
+    /// The log has refused earlier records, on which the response depended.
+    EarlierRecordsRefused(AppendError),
+    /// The table of streams cannot decide about the append.
+    StreamTable(StreamError),
+}
+
+impl From<AppendError> for Rejection {
+    fn from(error: AppendError) -> Rejection {
+        match error {
+            AppendError::NotLeading => Rejection::NotLeading,
+            error => Rejection::Log(error),
+        }
+    }
+}
+
+impl Rejection {
+    /// The rejection for an error of the streams that is not the fault of the request.
+    pub(crate) fn of_stream_table(error: StreamError) -> Rejection {
+        match error {
+            StreamError::Append(error) => error.into(),
+            error => Rejection::StreamTable(error),
+        }
+    }
+
+    /// Whether a leader with a longer log might accept the append. Such a rejection of the admitter
+    /// is subject to [`must_confirm_leadership`](super::must_confirm_leadership).
+    pub(crate) fn depends_on_log(&self) -> bool {
+        matches!(
+            self,
+            Rejection::UnexpectedLsn(_) | Rejection::SequenceGap(_) | Rejection::UnknownProducer(_)
+        )
+    }
+
+    /// The rejection to report if leadership is not confirmed.
+    ///
+    /// A gap tells a client at `quorum` that acknowledged records were lost. A leader in degraded
+    /// mode cannot know that, because other nodes may have the records.
+    pub(crate) fn unconfirmed(self, ack: Ack, progress: &AckProgress) -> Rejection {
+        match self {
+            Rejection::SequenceGap(next) if ack >= Ack::Quorum && progress.degraded => {
+                Rejection::UnknownProducer(gap_text(next))
+            }
+            rejection => rejection,
+        }
+    }
+
+    /// The failure for the client. A server adds the address of the leader to that of
+    /// [`Rejection::NotLeading`], and sends the error of [`Rejection::Stream`] with all its fields.
+    pub(crate) fn to_failure(&self) -> Failure {
+        Failure { outcome: self.outcome(), reason: self.reason(), text: self.text() }
+    }
+
+    /// Whether the records may be stored, and whether a retry can succeed.
+    pub(crate) fn outcome(&self) -> Outcome {
+        match self {
+            Rejection::EpochEnded
+            | Rejection::Log(
+                AppendError::Closed | AppendError::Poisoned(_) | AppendError::InDoubt(_),
+            ) => Outcome::Unknown,
+            Rejection::Log(error) if is_fault_of_request(error) => Outcome::Final,
+            // A full disk, for example, has stored nothing.
+            Rejection::Log(_)
+            | Rejection::NotLeading
+            | Rejection::EarlierRecordsRefused(_)
+            | Rejection::StreamTable(
+                StreamError::Read(_) | StreamError::Change(_) | StreamError::OldList,
+            ) => Outcome::Retryable,
+            // For other errors of the table, an operator has to act.
+            Rejection::StreamTable(_)
+            | Rejection::Invalid(_)
+            | Rejection::UnexpectedLsn(_)
+            | Rejection::SequenceGap(_)
+            | Rejection::UnknownProducer(_)
+            | Rejection::OverlapsEarlierAppend(_)
+            | Rejection::Stream(_) => Outcome::Final,
+        }
+    }
+
+    fn reason(&self) -> Reason {
+        match self {
+            Rejection::NotLeading | Rejection::EpochEnded => Reason::NotLeading(None),
+            Rejection::UnexpectedLsn(next_lsn) => Reason::Unexpected(*next_lsn),
+            Rejection::SequenceGap(next) => Reason::Gap(*next),
+            Rejection::UnknownProducer(_) => Reason::UnknownProducer,
+            Rejection::Invalid(_) | Rejection::OverlapsEarlierAppend(_) | Rejection::Stream(_) => {
+                Reason::Invalid
+            }
+            Rejection::Log(error) if is_fault_of_request(error) => Reason::Invalid,
+            Rejection::Log(AppendError::Closed) => Reason::ShuttingDown,
+            // The log gets the newest list of logs soon.
+            Rejection::StreamTable(StreamError::OldList) => Reason::Busy,
+            Rejection::Log(_) | Rejection::EarlierRecordsRefused(_) | Rejection::StreamTable(_) => {
+                Reason::Storage
+            }
+        }
+    }
+
+    fn text(&self) -> String {
+        match self {
+            Rejection::Invalid(text) => (*text).to_owned(),
+            Rejection::NotLeading => AppendError::NotLeading.to_string(),
+            Rejection::EpochEnded => "another epoch started before the records reached their ack \
+                                      level: they may be stored or not"
+                .to_owned(),
+            Rejection::UnexpectedLsn(next_lsn) => format!("the next record has LSN {next_lsn}"),
+            Rejection::SequenceGap(next) => gap_text(*next),
+            Rejection::UnknownProducer(text) | Rejection::OverlapsEarlierAppend(text) => {
+                text.clone()
+            }
+            Rejection::Stream(error) | Rejection::StreamTable(error) => error.to_string(),
+            Rejection::Log(error) | Rejection::EarlierRecordsRefused(error) => error.to_string(),
+        }
+    }
+}
+
+fn is_fault_of_request(error: &AppendError) -> bool {
+    matches!(
+        error,
+        AppendError::Empty
+            | AppendError::ReservedProducer { .. }
+            | AppendError::RecordTooLarge { .. }
+            | AppendError::BatchTooLarge { .. }
+    )
+}
+
+fn gap_text(next_sequence: u64) -> String {
+    format!(
+        "records of this producer are missing from number {next_sequence} on in this log: they \
+         were never sent, or were lost"
+    )
+}

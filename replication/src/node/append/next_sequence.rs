@@ -1,0 +1,70 @@
+//! Finds the sequence number at which a producer continues, for a client that has lost it.
+
+use std::sync::Arc;
+
+use crate::admission::{AckTarget, ProducerState};
+use crate::node::{Log, failure};
+use crate::wire::request::{Ack, Failure, Outcome, Reason};
+
+impl Log {
+    /// The next sequence number of a producer. Waits until all its records have reached `ack`.
+    pub(crate) async fn next_sequence(
+        self: &Arc<Self>,
+        producer_id: u128,
+        ack: Ack,
+    ) -> Result<u64, Failure> {
+        let epoch = self.led().ok_or_else(|| self.not_leading())?;
+        let state = self.wait_until(|| {
+            if self.led() != Some(epoch) {
+                return Err(self.not_leading());
+            }
+            Ok(self.appends.admitter.lock().producer_state(epoch, producer_id))
+        });
+
+        let next_sequence = match state.await? {
+            ProducerState::New => 0,
+            ProducerState::MaybeForgotten => {
+                self.check_never_appended(producer_id).await?;
+                0
+            }
+            ProducerState::Known { next_sequence, last_lsns } => {
+                let level = self.wait_for_level(&AckTarget { ack, epoch, lsns: last_lsns }).await?;
+                if level.ack < ack {
+                    // The client would regard these records as safe, and not send them again.
+                    let text = "too few nodes have the last records of this producer: try again";
+                    return Err(failure(Outcome::Retryable, Reason::Busy, text));
+                }
+                next_sequence
+            }
+        };
+
+        if ack >= Ack::Quorum {
+            // A newer leader may have later records of this producer. It would take new records
+            // with the same numbers for duplicates.
+            self.confirm().await?;
+        }
+        if self.led() == Some(epoch) { Ok(next_sequence) } else { Err(self.not_leading()) }
+    }
+
+    /// Searches the whole log for a producer that the table may have forgotten. A producer with
+    /// records must not start at 0 again.
+    async fn check_never_appended(self: &Arc<Self>, producer_id: u128) -> Result<(), Failure> {
+        let permit = Arc::clone(&self.appends.producer_search).acquire_owned().await;
+        let search = self.in_thread(move |log| {
+            // The thread owns the permit, because it continues if the client disconnects.
+            let _permit = permit;
+            log.storage.replica().log().next_sequence(producer_id)
+        });
+        match search.await? {
+            Ok(None) => Ok(()),
+            Ok(Some(next)) => {
+                let text = format!(
+                    "the log has records of this producer up to number {next}, but they are too \
+                     old to be remembered: use a new name for further records"
+                );
+                Err(failure(Outcome::Final, Reason::UnknownProducer, text))
+            }
+            Err(error) => Err(failure(Outcome::Retryable, Reason::Storage, error.to_string())),
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! Saves the tables in checkpoints: that of streams, if there is one, and then that of producers.
+//!
+//! A checkpoint is due after each [`CHECKPOINT_BYTES`] of the log, which a start reads again.
+//!
+//! Retention keeps the records from the older of two checkpoints on. For a quiet log to drop all
+//! segments but the newest, one checkpoint is therefore taken at or after the start of that
+//! segment, and a second one after it. The engine asks for either if retention waits for it.
+//!
+//! Invariant CHECKPOINTS-1. A checkpoint contains only committed records. See `Tables::save_both`.
+//!
+//! Bounds: the table of producers takes at most about 20 MiB. Checkpoints take at most
+//! 1/[`PAUSE_FACTOR`] of the time.
+
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::streams::{ReplicaStreams, SavedStreams};
+use cairnlog_engine::{CheckpointSchedule, Lsn};
+
+use super::Tables;
+use crate::driver::event_loop::Clock;
+use crate::node::Log;
+use crate::producers::{ProducerTable, encode};
+
+/// Bytes of the log between two checkpoints.
+const CHECKPOINT_BYTES: u64 = 16 << 20;
+/// The pause after a checkpoint is this many times as long as the checkpoint took.
+pub(super) const PAUSE_FACTOR: u64 = 20;
+/// The least pause before a checkpoint that only retention needs.
+pub(super) const RETENTION_PAUSE_MS: u64 = 1000;
+/// How long a checkpoint of the streams of a leader waits until their records are committed.
+const COMMIT_WAIT: Duration = Duration::from_secs(1);
+
+/// When the next checkpoint is due.
+pub(super) struct Checkpoints {
+    clock: Clock,
+    schedule: CheckpointSchedule,
+    /// The LSN of the last checkpoint, if that is the first one since the start of a segment.
+    first_in_segment: Option<Lsn>,
+    /// Whether retention waits for a checkpoint of all committed records.
+    is_requested: bool,
+}
+
+impl Default for Checkpoints {
+    fn default() -> Checkpoints {
+        Checkpoints {
+            clock: Clock::start(),
+            schedule: CheckpointSchedule::by_bytes(CHECKPOINT_BYTES, PAUSE_FACTOR),
+            first_in_segment: None,
+            is_requested: false,
+        }
+    }
+}
+
+/// The result of an attempt to take a checkpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// No further attempt is needed.
+    Done,
+    /// The tables could not be saved at this moment.
+    Postponed,
+    /// The disk has refused the checkpoint, for example because it is full.
+    Refused,
+}
+
+impl Tables {
+    /// Takes a checkpoint if one is due. Returns the time until the next one.
+    pub(super) fn checkpoint_if_due(&mut self, log: &Log) -> Duration {
+        let replica = log.storage.replica();
+        let durable = replica.durable_place();
+        let log_bytes = durable.segment * log.site.config.engine.segment_bytes + durable.offset;
+        let started_ms = self.checkpoints.clock.now_ms();
+
+        // The streams ask for checkpoints at an interval while dead segments wait for one.
+        let interval = log.streams.get().and_then(ReplicaStreams::drop_dead);
+        self.checkpoints.schedule.set_interval(interval);
+        self.checkpoints.is_requested = replica.log().needs_checkpoint();
+
+        if self.next_checkpoint_in(log_bytes) == Duration::ZERO {
+            let attempt = self.take_checkpoint(log);
+            let ended_ms = self.checkpoints.clock.now_ms();
+            let is_accepted = attempt != Attempt::Refused;
+            self.checkpoints.schedule.note(log_bytes, started_ms, ended_ms, is_accepted);
+        }
+        self.next_checkpoint_in(log_bytes)
+    }
+
+    /// Takes the last checkpoints, so that the next start reads little of the log.
+    pub(super) fn save_at_shutdown(&mut self, log: &Log) {
+        if self.apply_committed(log).is_err() {
+            return;
+        }
+        // After an error, the next start reads more of the log.
+        let _ = self.update_streams(log);
+        if !log.has_streams() {
+            save(log, None, self.producers_at_segment.as_ref());
+        }
+        self.save_both(log);
+    }
+
+    fn take_checkpoint(&mut self, log: &Log) -> Attempt {
+        let Some(at_segment) = self.producers_at_segment.take() else {
+            self.checkpoints.first_in_segment = None;
+            return self.save_both(log);
+        };
+        let attempt = if log.has_streams() {
+            // The table of streams has no copy at the start of the segment.
+            self.checkpoints.first_in_segment = self.producers.as_ref().map(ProducerTable::end_lsn);
+            self.save_both(log)
+        } else {
+            self.checkpoints.first_in_segment = Some(at_segment.end_lsn());
+            save(log, None, Some(&at_segment))
+        };
+        if attempt != Attempt::Done {
+            self.producers_at_segment = Some(at_segment);
+        }
+        attempt
+    }
+
+    /// Takes a checkpoint of both tables as they are now.
+    fn save_both(&mut self, log: &Log) -> Attempt {
+        let Some(streams) = log.streams.get() else {
+            if log.has_streams() {
+                // Their table cannot be read at the moment. A checkpoint without it would lose it.
+                return Attempt::Postponed;
+            }
+            return save(log, None, self.producers.as_ref());
+        };
+
+        // On a leader, the table of streams includes records that are not committed yet.
+        let snapshot = streams.begin_saving();
+        let deadline = Instant::now() + COMMIT_WAIT;
+        while log.committed_lsn() < snapshot.lsn() {
+            if log.led() != self.led || Instant::now() > deadline {
+                return Attempt::Postponed;
+            }
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        if !streams.may_save(&snapshot) || self.apply_committed(log).is_err() {
+            return Attempt::Postponed;
+        }
+        save(log, Some(&snapshot), self.producers.as_ref())
+    }
+
+    /// The time until the next checkpoint, for a log of this length. [`Duration::MAX`] if none is
+    /// needed.
+    fn next_checkpoint_in(&self, log_bytes: u64) -> Duration {
+        let Checkpoints { clock, schedule, first_in_segment, is_requested } = &self.checkpoints;
+        let now_ms = clock.now_ms();
+        let regular_ms = schedule.due_in_ms(log_bytes, now_ms);
+
+        let needs_first = self.producers_at_segment.is_some();
+        let needs_second = match (first_in_segment, &self.producers) {
+            (Some(first_lsn), Some(table)) => table.end_lsn() > *first_lsn,
+            _ => false,
+        };
+        let retention_ms = (needs_first || needs_second || *is_requested)
+            .then(|| schedule.pause_ms(RETENTION_PAUSE_MS, now_ms));
+
+        let earliest_ms = [regular_ms, retention_ms].into_iter().flatten().min();
+        earliest_ms.map_or(Duration::MAX, Duration::from_millis)
+    }
+}
+
+/// Writes a checkpoint, unless the tables are empty.
+fn save(
+    log: &Log,
+    streams: Option<&SavedStreams<'_>>,
+    producers: Option<&ProducerTable>,
+) -> Attempt {
+    let Some(producers) = producers else { return Attempt::Done };
+    let lsn = streams.map_or(Lsn::MAX, SavedStreams::lsn).min(producers.end_lsn());
+    if lsn <= Lsn::FIRST {
+        return Attempt::Done;
+    }
+    let encoded_producers = encode(producers);
+    let result = log.storage.replica().log().checkpoint_unless_taken(lsn, |out| {
+        if let Some(streams) = streams {
+            streams.write(out)?;
+        }
+        out.write_all(&encoded_producers)
+    });
+    match result {
+        Err(ChangeError::NotTaken(_)) => Attempt::Refused,
+        // After other errors, the next checkpoint replaces this one.
+        _ => Attempt::Done,
+    }
+}

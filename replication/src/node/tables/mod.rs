@@ -1,0 +1,224 @@
+//! Keeps the tables of a node up to date: that of producers, and that of streams.
+//!
+//! On every node, one task applies the committed records to both tables, so a truncation does not
+//! affect them. When the node starts to lead, the task brings a copy of the table of producers to
+//! the end of the log, and gives it to the admitter. The engine does the same for the table of
+//! streams (`ReplicaStreams`).
+//!
+//! `checkpoints` saves the tables. `upkeep` has the work that may read much of the log, and runs in
+//! a thread of its own so that the tables do not wait for it.
+//!
+//! Invariant TABLES-1. The table of a leader lacks no idempotent append. After
+//! `Appends::handle_epoch`, no append of an earlier epoch is admitted, and those in flight become
+//! durable or are refused before the log is read. Test: `a_new_table_contains_pending_appends`.
+//!
+//! Crash: the tables are read again from the newest checkpoint on. A node that installs a snapshot
+//! gets the tables of the leader as such a checkpoint.
+
+mod checkpoints;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_engine::Epoch;
+use cairnlog_engine::streams::{ReplicaStreams, StreamError};
+use tokio::sync::watch;
+
+use self::checkpoints::Checkpoints;
+use self::upkeep::Upkeep;
+use super::Log;
+use crate::driver::node_status::AckProgress;
+use crate::driver::storage::StorageError;
+use crate::events::{Event, EventKind};
+use crate::producers::{ProducerTable, follow, initial_table, settle_writes, table_for_leader};
+use crate::transport::{LOGS_VERSION, STREAMS_VERSION};
+
+/// The interval between two updates while the log grows. The new records are then still in memory.
+const UPDATE_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause after an error. Also the interval of updates in a quiet log with streams or retention.
+const SLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Updates the tables until the node ends.
+pub(super) async fn run(log: Arc<Log>) {
+    let mut progress = log.handle.ack_progress();
+    let mut epochs = log.handle.ack_progress();
+    let mut ending = log.site.ending.subscribe();
+    let mut tables = Tables::default();
+    let mut upkeep = Upkeep::default();
+    loop {
+        let update = log.in_thread(move |log| {
+            let result = tables.update(log);
+            (tables, result)
+        });
+        let Ok((updated_tables, result)) = update.await else { return };
+        tables = updated_tables;
+        upkeep.start_unless_running(&log);
+
+        let led = tables.led;
+        let next_update_in = result.ok();
+        let is_running = tokio::select! {
+            _ = ending.wait_for(|ending| *ending) => false,
+            is_running = wait_for_next_update(&mut progress, next_update_in) => is_running,
+            () = log.streams_on.notified() => true,
+            changed = epochs.wait_for(|progress| progress.led != led), if next_update_in.is_some() => {
+                changed.is_ok()
+            }
+        };
+        if !is_running {
+            // A panic in the thread has been reported.
+            let _ = log.in_thread(move |log| tables.save_at_shutdown(log)).await;
+            return;
+        }
+    }
+}
+
+/// Waits until the log has made progress, but at most for `due_in`, which is `None` after a failed
+/// update. Returns false if the event loop has ended.
+async fn wait_for_next_update(
+    progress: &mut watch::Receiver<AckProgress>,
+    due_in: Option<Duration>,
+) -> bool {
+    let Some(due_in) = due_in else {
+        tokio::time::sleep(SLOW_INTERVAL).await;
+        return true;
+    };
+    tokio::time::sleep(UPDATE_INTERVAL).await;
+    match tokio::time::timeout(due_in, progress.changed()).await {
+        Ok(changed) => changed.is_ok(),
+        Err(_elapsed) => true,
+    }
+}
+
+/// The state of the task. The table of streams is in [`Log`], because requests use it.
+#[derive(Default)]
+struct Tables {
+    /// The table of the committed records; `None` before the first update.
+    producers: Option<ProducerTable>,
+    /// A copy of it at the start of the newest segment, until a checkpoint contains that.
+    producers_at_segment: Option<ProducerTable>,
+    /// The epoch that this node leads, once the admitter has its table.
+    led: Option<Epoch>,
+    checkpoints: Checkpoints,
+}
+
+impl Tables {
+    /// Updates both tables, and takes a checkpoint if one is due. Returns when the next update is
+    /// due if the log does not change.
+    fn update(&mut self, log: &Log) -> Result<Duration, StorageError> {
+        let producers = self.update_producers(log);
+        // An error of the streams does not stop other appends.
+        let streams = self.update_streams(log);
+        log.appends.set_table_error(match (&producers, &streams) {
+            (Err(error), _) => Some(error.to_string()),
+            (Ok(()), Err(error)) => Some(error.to_string()),
+            (Ok(()), Ok(())) => None,
+        });
+        let checkpoint_due_in = self.checkpoint_if_due(log);
+        producers?;
+
+        let engine = &log.site.config.engine;
+        let has_retention = engine.retain_seconds.is_some() || engine.retain_bytes.is_some();
+        if log.has_streams() || has_retention {
+            // Records expire, and retention asks for checkpoints, also in a quiet log.
+            return Ok(checkpoint_due_in.min(SLOW_INTERVAL));
+        }
+        Ok(checkpoint_due_in)
+    }
+
+    fn update_producers(&mut self, log: &Log) -> Result<(), StorageError> {
+        self.apply_committed(log)?;
+        let led = log.led();
+        if led != self.led {
+            self.change_epoch(log, led)?;
+        }
+        Ok(())
+    }
+
+    /// Applies the committed records to the table of producers.
+    fn apply_committed(&mut self, log: &Log) -> Result<(), StorageError> {
+        let replica = log.storage.replica();
+        let table = match &mut self.producers {
+            Some(table) => table,
+            None => self.producers.insert(initial_table(replica)?),
+        };
+        let committed_lsn = log.committed_lsn();
+        let segment_lsn = replica.newest_segment_lsn();
+        if table.end_lsn() < segment_lsn && segment_lsn <= committed_lsn {
+            follow(table, replica, segment_lsn)?;
+            self.producers_at_segment = Some(table.clone());
+        }
+        Ok(follow(table, replica, committed_lsn)?)
+    }
+
+    /// Tells the admitter that this node leads another epoch, or none, and gives it its table.
+    fn change_epoch(&mut self, log: &Log, led: Option<Epoch>) -> Result<(), StorageError> {
+        log.appends.handle_epoch(led);
+        if led.is_some() {
+            let replica = log.storage.replica();
+            let committed = self.producers.as_ref().expect("`apply_committed` has set it");
+            if let Some(table) = table_for_leader(committed, replica)? {
+                log.appends.handle_producer_table(table, replica.log());
+            }
+        }
+        self.led = led;
+        Ok(())
+    }
+
+    /// Updates the table of streams, if the log has streams.
+    fn update_streams(&self, log: &Log) -> Result<(), StreamError> {
+        if !log.has_streams() {
+            return Ok(());
+        }
+        let streams = open_streams(log)?;
+        let has_several_logs = streams.logs().version > 0;
+        log.site.peers.require(if has_several_logs { LOGS_VERSION } else { STREAMS_VERSION });
+        streams.follow()?;
+        publish_list_of_logs(log, streams);
+
+        if let Some(epoch) = self.led
+            && streams.led() != epoch
+        {
+            settle_writes(log.storage.replica())?;
+            streams.lead(epoch)?;
+            let (is_expiring, _) = streams.expires();
+            if !is_expiring {
+                log.site.event_sink.emit(Event::new(EventKind::ExpiryPaused));
+            }
+            log.appends.notify_change();
+        }
+        Ok(())
+    }
+}
+
+/// The table of streams. The first call reads it from the log.
+fn open_streams(log: &Log) -> Result<&ReplicaStreams, StreamError> {
+    if let Some(streams) = log.streams.get() {
+        return Ok(streams);
+    }
+    let streams = ReplicaStreams::open(log.storage.replica())?;
+    if log.site.endpoint.log() > 1 || !log.site.directories().is_empty() {
+        streams.expect_logs();
+    }
+    let streams = log.streams.get_or_init(|| streams);
+    // Requests wait for the table on followers too.
+    log.appends.notify_change();
+    Ok(streams)
+}
+
+/// Tells the process which logs the cluster has, according to this log.
+fn publish_list_of_logs(log: &Log, streams: &ReplicaStreams) {
+    let list = streams.logs();
+    let (published_list, was_newest) = log.site.logs.borrow().clone();
+    let is_same_list = list == published_list;
+    // `has_newest_logs` may wait for the disk. Once it is true for a list, it stays true.
+    if list.version > 0 && is_same_list && was_newest {
+        return;
+    }
+    let is_newest = streams.has_newest_logs();
+    if !is_same_list || is_newest != was_newest {
+        log.site.logs.send_replace((list, is_newest));
+    }
+}

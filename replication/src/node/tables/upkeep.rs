@@ -1,0 +1,112 @@
+//! Work on the tables that may read much of the log: checkpoints at earlier LSNs, the expiry of
+//! streams, and their index.
+//!
+//! It runs in a blocking thread, one round at a time. Whatever fails is tried again in the next
+//! round.
+
+use std::sync::Arc;
+
+use cairnlog_engine::streams::StreamError;
+use cairnlog_engine::{CheckpointSchedule, Epoch, Lsn};
+use parking_lot::Mutex;
+use tokio::task::JoinHandle;
+
+use super::checkpoints::{PAUSE_FACTOR, RETENTION_PAUSE_MS};
+use crate::driver::event_loop::Clock;
+use crate::events::{Event, EventKind};
+use crate::node::Log;
+use crate::producers::{encode, replayed_table};
+
+/// Starts the rounds of upkeep.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    round: Option<JoinHandle<()>>,
+    earlier_checkpoints: Arc<Mutex<EarlierCheckpoints>>,
+}
+
+impl Upkeep {
+    pub(super) fn start_unless_running(&mut self, log: &Arc<Log>) {
+        if self.round.as_ref().is_some_and(|round| !round.is_finished()) {
+            return;
+        }
+        let log = Arc::clone(log);
+        let earlier_checkpoints = Arc::clone(&self.earlier_checkpoints);
+        self.round = Some(tokio::task::spawn_blocking(move || {
+            earlier_checkpoints.lock().take_if_needed(&log);
+            let _ = maintain_streams(&log);
+        }));
+    }
+}
+
+/// Takes the checkpoint at the start of the newest segment after the tables have passed that LSN,
+/// if retention waits for it.
+struct EarlierCheckpoints {
+    clock: Clock,
+    schedule: CheckpointSchedule,
+}
+
+impl Default for EarlierCheckpoints {
+    fn default() -> EarlierCheckpoints {
+        // The schedule only paces these checkpoints: no number of bytes makes one due.
+        let schedule = CheckpointSchedule::by_bytes(u64::MAX, PAUSE_FACTOR);
+        EarlierCheckpoints { clock: Clock::start(), schedule }
+    }
+}
+
+impl EarlierCheckpoints {
+    fn take_if_needed(&mut self, log: &Log) {
+        let started_ms = self.clock.now_ms();
+        if self.schedule.pause_ms(RETENTION_PAUSE_MS, started_ms) > 0 {
+            return;
+        }
+        let needed_lsn = match log.streams.get() {
+            Some(streams) => streams.needs_earlier_checkpoint(),
+            None => log.storage.replica().log().needs_earlier_checkpoint(),
+        };
+        let Some(lsn) = needed_lsn else { return };
+        // The log itself reports errors of the disk.
+        let is_taken = take_earlier_checkpoint(log, lsn).unwrap_or(false);
+        self.schedule.note(0, started_ms, self.clock.now_ms(), is_taken);
+    }
+}
+
+/// Rebuilds both tables as they were at an LSN, and takes a checkpoint of them. Returns false if
+/// they cannot be rebuilt.
+fn take_earlier_checkpoint(log: &Log, lsn: Lsn) -> Result<bool, StreamError> {
+    let replica = log.storage.replica();
+    let encoded_streams = match log.streams.get() {
+        Some(streams) => streams.table_at(lsn)?,
+        // Their table cannot be read at the moment. A checkpoint without it would lose it.
+        None if log.has_streams() => return Ok(false),
+        None => Vec::new(),
+    };
+    let Some(producers) = replayed_table(replica, lsn)? else { return Ok(false) };
+    let encoded_producers = encode(&producers);
+    replica.checkpoint_earlier(lsn, |out| {
+        out.write_all(&encoded_streams)?;
+        out.write_all(&encoded_producers)
+    })?;
+    Ok(true)
+}
+
+/// On a leader, removes the streams and records that have expired. On every node, updates the index
+/// of streams; after a restore, that reads the whole log.
+fn maintain_streams(log: &Log) -> Result<(), StreamError> {
+    let Some(streams) = log.streams.get() else { return Ok(()) };
+    let epoch = streams.led();
+    if epoch != Epoch::NONE {
+        for due in streams.due()? {
+            let _paused = log.appends.pause();
+            if log.led() != Some(epoch) {
+                break;
+            }
+            streams.submit_due(epoch, &due)?;
+            log.handle.tell_appended();
+        }
+    }
+    streams.keep_index()?;
+    for warning in streams.take_warnings() {
+        log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", warning));
+    }
+    Ok(())
+}
