@@ -13,7 +13,7 @@ use cairnlog_engine::format::layout::Same;
 pub(crate) use cairnlog_engine::format::layout::{Decoder, Layout, Sink, encode, put};
 pub(crate) use cairnlog_engine::layout;
 
-/// A text with its length. Longer ones than `MAX` bytes are cut.
+/// A text with its length. A text of more than `MAX` bytes is cut.
 #[derive(Debug)]
 pub(crate) struct Text<const MAX: usize>;
 
@@ -77,8 +77,11 @@ impl Layout<Bytes> for Checked {
 
     fn take(from: &mut Decoder<'_>) -> Result<Bytes, Malformed> {
         let value = Checked::take_slice(from)?;
-        let frame = from.owner.and_then(|owner| owner.downcast_ref::<Bytes>());
-        Ok(frame.map_or_else(|| Bytes::copy_from_slice(value), |frame| frame.slice_ref(value)))
+        // If the decoder reads from shared bytes, the value shares them instead of being copied.
+        match from.owner.and_then(|owner| owner.downcast_ref::<Bytes>()) {
+            Some(frame) => Ok(frame.slice_ref(value)),
+            None => Ok(Bytes::copy_from_slice(value)),
+        }
     }
 }
 
@@ -121,17 +124,18 @@ impl Layout<Vec<u8>> for CheckedRest {
     }
 }
 
-/// At most `MAX` items, which `C` lays out. The keys of sets and maps ascend. More items become a
-/// frame that is refused.
+/// At most `MAX` items, each in the layout `C`. The keys of sets and maps ascend. Encoding more
+/// items gives a frame that the receiver refuses.
 #[derive(Debug)]
 pub(crate) struct UpTo<const MAX: usize, C = Same>(PhantomData<C>);
 
-/// Appends a number of items. One that does not fit is over every limit, so the frame is refused.
+/// Encodes a count. A count that does not fit exceeds every limit, so the frame is refused.
 pub(crate) fn put_count(count: usize, out: &mut impl Sink) {
     put(&u32::try_from(count).unwrap_or(u32::MAX), out);
 }
 
-/// Takes a number of items that follow, with at least so many bytes each.
+/// Decodes a count of at most `max` items, and checks that the input can hold that many items of at
+/// least `bytes_each` bytes.
 pub(crate) fn take_count(
     from: &mut Decoder<'_>,
     max: usize,
@@ -147,7 +151,9 @@ fn put_all<'a, T: 'a, C: Layout<T>>(
     out: &mut impl Sink,
 ) {
     put_count(items.len(), out);
-    items.for_each(|item| C::put(item, out));
+    for item in items {
+        C::put(item, out);
+    }
 }
 
 impl<T, C: Layout<T>, const MAX: usize> Layout<Vec<T>> for UpTo<MAX, C> {
@@ -176,8 +182,8 @@ impl<T: Layout + Ord, const MAX: usize> Layout<BTreeSet<T>> for UpTo<MAX> {
 
     fn take(from: &mut Decoder<'_>) -> Result<BTreeSet<T>, Malformed> {
         let items: Vec<T> = UpTo::<MAX>::take(from)?;
-        let ascends = items.is_sorted_by(|a, b| a < b);
-        if ascends { Ok(items.into_iter().collect()) } else { Err(Malformed::Field) }
+        let is_ascending = items.is_sorted_by(|a, b| a < b);
+        if is_ascending { Ok(items.into_iter().collect()) } else { Err(Malformed::Field) }
     }
 }
 
@@ -194,8 +200,8 @@ impl<K: Layout + Ord, V: Layout, const MAX: usize> Layout<BTreeMap<K, V>> for Up
 
     fn take(from: &mut Decoder<'_>) -> Result<BTreeMap<K, V>, Malformed> {
         let items: Vec<(K, V)> = UpTo::<MAX>::take(from)?;
-        let ascends = items.is_sorted_by(|(a, _), (b, _)| a < b);
-        if ascends { Ok(items.into_iter().collect()) } else { Err(Malformed::Field) }
+        let is_ascending = items.is_sorted_by(|(a, _), (b, _)| a < b);
+        if is_ascending { Ok(items.into_iter().collect()) } else { Err(Malformed::Field) }
     }
 }
 

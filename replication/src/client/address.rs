@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 /// The default port of a server.
-const PORT: u16 = 7400;
+const DEFAULT_PORT: u16 = 7400;
 
 /// Checks that an address has the form `host:port`.
 ///
@@ -14,11 +14,11 @@ pub(super) fn check(address: &str) -> Result<(), String> {
         return Ok(());
     }
     let Some((_, rest)) = address.split_once("://") else {
-        let advice = advice(address);
+        let advice = suggest_address(address);
         return Err(format!("`{address}` is not of the form host:port: write {advice}"));
     };
-    let place = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    Err(format!("`{address}` is a URL: write {}", advice(place)))
+    let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
+    Err(format!("`{address}` is a URL: write {}", suggest_address(authority)))
 }
 
 fn is_valid(address: &str) -> bool {
@@ -26,21 +26,27 @@ fn is_valid(address: &str) -> bool {
         return address.port() > 0;
     }
     let Some((host, port)) = address.rsplit_once(':') else { return false };
-    // The resolver also takes IPv6 addresses without brackets, and with an interface:
+    // The resolver also accepts IPv6 addresses without brackets, and with an interface:
     // `fe80::1%eth0`.
     let ip = host.trim_matches(['[', ']']).split('%').next().unwrap_or_default();
     let is_host = !host.is_empty() && (!host.contains(':') || ip.parse::<Ipv6Addr>().is_ok());
     is_host && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-/// The valid address that was probably meant.
-fn advice(place: &str) -> String {
-    let with_port = match place.parse::<IpAddr>() {
-        Ok(ip) => SocketAddr::new(ip, PORT).to_string(),
-        Err(_) => format!("{place}:{PORT}"),
+/// The valid address that the user probably meant, or an example, for an error message.
+fn suggest_address(input: &str) -> String {
+    if is_valid(input) {
+        return format!("`{input}`");
+    }
+    let with_port = match input.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, DEFAULT_PORT).to_string(),
+        Err(_) => format!("{input}:{DEFAULT_PORT}"),
     };
-    let meant = [place.to_owned(), with_port].into_iter().find(|address| is_valid(address));
-    meant.map_or_else(|| format!("for example 127.0.0.1:{PORT}"), |address| format!("`{address}`"))
+    if is_valid(&with_port) {
+        format!("`{with_port}`")
+    } else {
+        format!("for example 127.0.0.1:{DEFAULT_PORT}")
+    }
 }
 
 #[cfg(test)]

@@ -1,17 +1,13 @@
 //! A single append: its limits and retries. `appender` has pipelines of appends.
 //!
 //! Invariants
-//!  S1. An append with an unknown outcome is retried only with a sequence number. tests
-//!      `an_unknown_append_is_not_repeated`, `a_sequence_makes_a_repeat_safe`
-//!  S2. A producer that the client numbers for has one append at a time, and no further one after
-//!      an append in doubt.
-//!                                                             test
-//!                                                             `single_appends_share_few_producers`
-//!  S3. Numbers advance only with accepted appends.
-//!      test `numbers_count_on`
-//!  S4. The first append of a producer is repeated only if the servers have not forgotten the
-//!      producer.
-//!                                              test `a_first_append_in_doubt_is_not_stored_twice`
+//!  CLIENT-APPEND-1. An append with an unknown outcome is retried only with a sequence number.
+//!      Tests: `an_unknown_append_is_not_repeated`, `a_sequence_makes_a_repeat_safe`.
+//!  CLIENT-APPEND-2. A producer that the client owns has one append at a time, and no further one
+//!      after an append in doubt. Test: `single_appends_share_few_producers`.
+//!  CLIENT-APPEND-3. Sequence numbers advance only with accepted appends. Test: `numbers_count_on`.
+//!  CLIENT-APPEND-4. The first append of a producer is retried only if the servers have not
+//!      forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
 //!
 //! Bounds: those of a frame, and the deadline.
 
@@ -23,16 +19,12 @@ use super::cluster::Cluster;
 use super::error::ClientError;
 use super::options::{Ack, Numbering};
 use super::producers::Producers;
-use super::retry::may_repeat;
-use super::window::settle;
+use super::retry::Idempotence;
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{FRAME_BYTES_MAX, LENGTH_BYTES};
 use crate::wire::request::{Outcome, RECORDS_MAX, Reason, Response, Sequence};
-use crate::wire::request_codec::{append_frame_bytes, encode_append};
+use crate::wire::request_codec::{COUNT_BYTES, append_frame_bytes, encode_append};
 use crate::{Epoch, Lsn, LsnRange};
-
-/// Length of the record count in a frame.
-const COUNT_BYTES: usize = 4;
 
 /// The result of an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,29 +41,39 @@ pub struct Appended {
     pub replicas: Vec<NodeId>,
 }
 
-/// The result of an append, and the epoch of the leader.
-pub(super) type Converted<T> = Result<(T, Epoch), ClientError>;
+/// The result of an append, and the epoch of the leader that acknowledged it.
+pub(super) struct Acknowledged<T> {
+    pub(super) appended: T,
+    pub(super) epoch: Epoch,
+}
 
-pub(super) fn appended(response: Response) -> Converted<Appended> {
+/// Converts the response to an append into the result for the caller.
+pub(super) type DecodeAppended<T> = fn(Response) -> Result<Acknowledged<T>, ClientError>;
+
+pub(super) fn decode_appended(response: Response) -> Result<Acknowledged<Appended>, ClientError> {
     let Response::Appended { lsns, epoch, ack, replicas } = response else {
         return Err(ClientError::unknown("the answer is none to an append"));
     };
-    Ok((Appended { lsns, epoch, ack: ack.into(), replicas }, epoch))
+    let appended = Appended { lsns, epoch, ack: ack.into(), replicas };
+    Ok(Acknowledged { appended, epoch })
 }
 
 /// The fields of an append besides its records.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Front {
+pub(super) struct AppendHeader {
     pub(super) ack: Ack,
     pub(super) expected_lsn: Option<Lsn>,
     pub(super) sequence: Option<Sequence>,
 }
 
-impl Front {
-    /// The fields of the append that follows `records` records.
-    pub(super) fn after(self, records: usize) -> Front {
-        let expected_lsn = self.expected_lsn.map(|lsn| lsn.plus(records as u64));
-        Front { expected_lsn, sequence: self.sequence.map(|first| after(first, records)), ..self }
+impl AppendHeader {
+    /// The header of the append that follows an append of `records` records.
+    pub(super) fn after(self, records: usize) -> AppendHeader {
+        AppendHeader {
+            ack: self.ack,
+            expected_lsn: self.expected_lsn.map(|lsn| lsn.plus(records as u64)),
+            sequence: self.sequence.map(|sequence| advance(sequence, records)),
+        }
     }
 
     /// Encodes an append as a frame.
@@ -96,112 +98,139 @@ impl Front {
     }
 
     /// Offset of the sequence in the frame. Frames without one have the record count there.
-    pub(super) fn sequence_at(self) -> usize {
-        encode_append(self.ack.into(), self.expected_lsn, None, &[""; 0]).len() - COUNT_BYTES
+    pub(super) fn sequence_offset(self) -> usize {
+        let no_records: [&[u8]; 0] = [];
+        encode_append(self.ack.into(), self.expected_lsn, None, &no_records).len() - COUNT_BYTES
     }
 }
 
-fn after(sequence: Sequence, numbers: usize) -> Sequence {
-    Sequence { first: sequence.first.saturating_add(numbers as u64), ..sequence }
+fn advance(sequence: Sequence, count: usize) -> Sequence {
+    Sequence { first: sequence.first.saturating_add(count as u64), ..sequence }
 }
 
-/// Appends at the leader. `encode`: makes the frame, which takes so many `numbers` of a producer.
-pub(super) async fn append<T>(
+/// What decides whether an append can be retried, and what its errors mean.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AppendAttempt {
+    /// `None` if the append is not idempotent.
+    pub(super) sequence: Option<Sequence>,
+    /// Whether an earlier attempt may have been stored.
+    pub(super) is_in_doubt: bool,
+}
+
+/// Appends at the leader. `encode` creates the frame, which uses `sequence_count` sequence numbers
+/// of a producer.
+pub(super) async fn append_at_leader<T>(
     cluster: &Arc<Cluster>,
-    (numbering, numbers): (Numbering, usize),
+    numbering: Numbering,
+    sequence_count: usize,
     encode: impl Fn(Option<Sequence>) -> Result<Vec<u8>, ClientError>,
-    convert: fn(Response) -> Converted<T>,
+    decode: DecodeAppended<T>,
 ) -> Result<T, ClientError> {
-    let send = |sequence| send(cluster, &encode, sequence, convert, false);
+    let send = |sequence| {
+        let attempt = AppendAttempt { sequence, is_in_doubt: false };
+        send_to_leader(cluster, attempt, &encode, decode)
+    };
     match numbering {
         Numbering::Client => {
-            send_as_client(&cluster.producers, numbers, |sequence| send(Some(sequence))).await
+            with_own_producer(&cluster.producers, sequence_count, |sequence| send(Some(sequence)))
+                .await
         }
         Numbering::From(sequence) => send(Some(sequence)).await,
         Numbering::Nobody => send(None).await,
     }
 }
 
-/// Sends an append that takes so many numbers of a producer which no other call uses.
-pub(super) async fn send_as_client<T, F: Future<Output = Result<T, ClientError>>>(
+/// Calls `send` with a producer that no other call uses. The append uses `sequence_count` of the
+/// producer's sequence numbers.
+pub(super) async fn with_own_producer<T, F: Future<Output = Result<T, ClientError>>>(
     producers: &Producers,
-    numbers: usize,
+    sequence_count: usize,
     send: impl Fn(Sequence) -> F,
 ) -> Result<T, ClientError> {
     let mut sequence = producers.take()?;
     loop {
-        let sent = send(sequence).await;
-        match &sent {
-            Ok(_) => producers.put_back(after(sequence, numbers)),
+        let result = send(sequence).await;
+        match &result {
+            Ok(_) => producers.put_back(advance(sequence, sequence_count)),
             // The servers have forgotten the producer, or have lost its earlier records. This
             // append was refused and never stored, so it can be sent under a new producer.
             Err(ClientError::Final(why))
                 if matches!(why.reason, Some(Reason::UnknownProducer | Reason::Gap(_)))
                     && sequence.first > 0 =>
             {
-                sequence = Producers::new_one()?;
+                sequence = Producers::create()?;
                 continue;
             }
             Err(error) if error.outcome() != Outcome::Unknown => producers.put_back(sequence),
-            // The numbers may be used, so this producer is dropped.
+            // The sequence numbers may have been used, so this producer is dropped.
             Err(_) => {}
         }
-        return sent;
+        return result;
     }
 }
 
-/// Sends an append to the leader until it has an answer. `sequence`: its number, if it can be
-/// repeated. `is_in_doubt`: it may have been stored already.
-pub(super) async fn send<T>(
+/// Sends an append to the leader, and retries it until the deadline where that is safe.
+pub(super) async fn send_to_leader<T>(
     cluster: &Arc<Cluster>,
+    attempt: AppendAttempt,
     encode: impl Fn(Option<Sequence>) -> Result<Vec<u8>, ClientError>,
-    sequence: Option<Sequence>,
-    convert: fn(Response) -> Converted<T>,
-    mut is_in_doubt: bool,
+    decode: DecodeAppended<T>,
 ) -> Result<T, ClientError> {
+    let AppendAttempt { sequence, mut is_in_doubt } = attempt;
+    let idempotence = Idempotence::of_append(sequence);
+
     cluster.watch_leaders();
     let mut deadline = cluster.deadline();
-    let (mut route, mut followed) = cluster.route_to_leader();
+    let (mut route, mut known_epoch) = cluster.route_to_leader();
     loop {
         let target = route.target().to_owned();
         let mut is_sent = false;
-        let asked = async {
+        let request = async {
             if let Some(Sequence { producer_id, first: 0 }) = sequence
                 && is_in_doubt
             {
-                cluster.check_first(&target, producer_id, deadline).await?;
+                cluster.check_producer_not_forgotten(&target, producer_id, deadline).await?;
             }
             let frame = encode(sequence)?;
-            let lane = cluster.lane(&target, deadline).await?;
+            let lane = cluster.open_lane(&target, deadline).await?;
             is_sent = true;
-            cluster.ask_on(lane, &target, frame, deadline).await
+            cluster.request_on_lane(lane, &target, frame, deadline).await
         };
-        let answer = tokio::select! {
-            answer = asked => answer,
-            news = cluster.another_leads(&target, followed), if sequence.is_some() => {
-                followed = news.epoch;
-                let error = news.into_error();
-                Err(if is_sent { error } else { error.into_undone() })
+        let response = tokio::select! {
+            response = request => response,
+            change = cluster.wait_for_other_leader(&target, known_epoch), if sequence.is_some() => {
+                known_epoch = change.epoch;
+                let error = change.into_error();
+                Err(if is_sent { error } else { error.into_not_done() })
             }
         };
-        let error = match answer.and_then(convert) {
-            Ok((done, epoch)) => {
-                cluster.led(&target, epoch);
-                return Ok(done);
+
+        let error = match response.and_then(decode) {
+            Ok(Acknowledged { appended, epoch }) => {
+                cluster.note_leader(&target, epoch);
+                return Ok(appended);
             }
             Err(error) => error,
         };
-        if !may_repeat(&error, sequence.is_some()) {
-            // What belongs to a newer log is never stored here, neither by an earlier attempt.
-            let is_newer = |log: u32| log > cluster.config.log;
-            let is_final = matches!(&error, ClientError::Stream(StreamError::InLog { log, .. }) if is_newer(*log));
-            return Err(settle(error, is_in_doubt && !is_final));
+        if !idempotence.allows_retry(&error) {
+            // An append that belongs to a newer log is never stored here, by any attempt.
+            if is_in_doubt && !is_redirect_to_newer_log(&error, cluster.config.log) {
+                return Err(error.with_outcome(Outcome::Unknown));
+            }
+            return Err(error);
         }
+
         is_in_doubt |= error.outcome() == Outcome::Unknown;
         let paused = cluster.pause(&mut route, error, &mut deadline).await;
-        cluster.led_no_more(&target, &route);
-        paused.map_err(|error| settle(error, is_in_doubt))?;
+        cluster.note_leader_failed(&target, &route);
+        if let Err(error) = paused {
+            return Err(if is_in_doubt { error.with_outcome(Outcome::Unknown) } else { error });
+        }
     }
+}
+
+fn is_redirect_to_newer_log(error: &ClientError, own_log: u32) -> bool {
+    matches!(error, ClientError::Stream(StreamError::InLog { log, .. }) if *log > own_log)
 }
 
 #[cfg(test)]
@@ -211,19 +240,19 @@ mod tests {
     #[test]
     fn numbers_count_on() {
         let sequence = Some(Sequence { producer_id: 7, first: 10 });
-        let front = Front { ack: Ack::All, expected_lsn: Some(Lsn::new(4)), sequence };
+        let front = AppendHeader { ack: Ack::All, expected_lsn: Some(Lsn::new(4)), sequence };
         let next = front.after(3);
         assert_eq!(next.ack, Ack::All);
         assert_eq!(next.expected_lsn, Some(Lsn::new(7)));
         assert_eq!(next.sequence, Some(Sequence { producer_id: 7, first: 13 }));
-        let bare = Front { ack: Ack::All, expected_lsn: None, sequence: None };
+        let bare = AppendHeader { ack: Ack::All, expected_lsn: None, sequence: None };
         let next = bare.after(3);
         assert_eq!((next.expected_lsn, next.sequence), (None, None));
     }
 
     #[test]
     fn limits_are_held_before_anything_is_sent() {
-        let bare = Front { ack: Ack::All, expected_lsn: None, sequence: None };
+        let bare = AppendHeader { ack: Ack::All, expected_lsn: None, sequence: None };
         let refused = |records: &[Vec<u8>]| {
             let error = bare.encode(records).expect_err("over a limit");
             assert_eq!((error.outcome(), error.reason()), (Outcome::Final, Some(&Reason::Invalid)));

@@ -1,7 +1,8 @@
 //! Claims: one worker of a consumer processes records of a stream, while the others get other ones.
 //!
-//! Invariant Q1. A log that is down does not keep a worker from the records of the other logs.
-//!                     test `a_closed_log_does_not_stop_other_claims` in cli/tests/work/claims.rs
+//! Invariants
+//!  CLIENT-CLAIMS-1. A log that is down does not keep a worker from the records of the other logs.
+//!      Test: `a_closed_log_does_not_stop_other_claims` in `cli/tests/work/claims.rs`.
 
 use std::time::Duration;
 
@@ -10,16 +11,18 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::error::ClientError;
 use super::handle::Client;
-use super::streams::{StreamReadOptions, StreamRecord};
+use super::retry::Idempotence;
+use super::stream_reader::{StreamReadOptions, StreamRecord};
+use super::streams::json_request;
 use crate::Epoch;
 use crate::wire::claims::{CLAIMS_VERSION, ClaimRequest, ClaimsPage, HeldClaim};
-use crate::wire::request::{Request, Response};
+use crate::wire::request::Response;
 use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
 
-/// How long a worker waits for records of one log, if there are others.
-const TURN_MAX: Duration = Duration::from_millis(200);
-/// How long a worker waits for the answer of one log, if there are others.
-const SILENT_MAX: Duration = Duration::from_secs(2);
+/// How long a worker waits for records of one log, if there are other logs.
+const WAIT_PER_LOG_MAX: Duration = Duration::from_millis(200);
+/// How long a worker waits for the response of one log, if there are other logs.
+const RESPONSE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A log from which a worker can claim records. A client sends the request to the leader; a node
 /// that leads serves it in its own process.
@@ -50,7 +53,7 @@ impl ClaimSource for Client {
         wanted: &ClaimOptions,
         wait: Duration,
     ) -> Result<Option<Claim>, ClientError> {
-        self.claim_here(wanted, wait).await
+        self.claim_in_this_log(wanted, wait).await
     }
 }
 
@@ -63,15 +66,18 @@ pub(crate) struct Claimed<'a, S: ClaimSource> {
 impl Client {
     /// Gets records of one stream to process. No other worker of the consumer gets them for
     /// [`ClaimOptions::seconds`]. Append their result together with [`Claim::commit`]: each record
-    /// then has one result, also if workers die or servers fail. Without a commit, the records come
-    /// back. Returns `None` if there is no work for [`ClaimOptions::wait`].
+    /// then has one result, also if workers die or servers fail. Without a commit, the records are
+    /// delivered again. Returns `None` if there is no work for [`ClaimOptions::wait`].
     ///
     /// ```no_run
-    /// # use cairnlog_replication::{AppendOptions, ClaimOptions, Client, ClientError, StreamAppend};
+    /// # use cairnlog_replication::{AppendOptions, ClaimOptions, Client, ClientError};
+    /// # use cairnlog_replication::StreamAppend;
     /// # async fn example(client: Client) -> Result<(), ClientError> {
-    /// let wanted = ClaimOptions::of_folder("mailer", "orders/").with_wait(std::time::Duration::from_secs(20));
+    /// let wait = std::time::Duration::from_secs(20);
+    /// let wanted = ClaimOptions::of_folder("mailer", "orders/").with_wait(wait);
     /// while let Some((claim, orders)) = client.claim(&wanted).await? {
-    ///     let mails: Vec<_> = orders.iter().map(|order| [b"received: ".as_slice(), order].concat()).collect();
+    ///     let mails: Vec<_> =
+    ///         orders.iter().map(|order| [b"received: ".as_slice(), order].concat()).collect();
     ///     let result = StreamAppend::to("mails").creating(Default::default()).records(&mails);
     ///     client.append_to_streams(&[claim.commit(), result], AppendOptions::default()).await?;
     /// }
@@ -87,27 +93,30 @@ impl Client {
         wanted: &ClaimOptions,
     ) -> Result<Option<(Claim, Vec<StreamRecord>)>, ClientError> {
         wanted.check_lengths().map_err(ClientError::Stream)?;
-        let logs = match self.logs {
-            Some(_) if wanted.is_stream => {
-                // It may not exist yet.
-                vec![self.of_stream(&wanted.prefix).await.unwrap_or_else(|_| self.clone())]
-            }
-            _ => self.of_all_logs(&wanted.prefix).await,
+
+        let logs = if self.logs.is_some() && wanted.is_stream {
+            // The stream may not exist yet.
+            vec![self.of_stream(&wanted.prefix).await.unwrap_or_else(|_| self.clone())]
+        } else {
+            self.clients_for_prefix(&wanted.prefix).await
         };
         let Some(Claimed { claim, log }) = Client::claim_from(&logs, wanted, wanted.wait).await?
         else {
             return Ok(None);
         };
-        let records = log.read_claimed(&claim).await;
-        if records.is_err() {
-            // Another worker gets them at once.
-            let _ = log.keep_here(&claim, 0).await;
+
+        match log.read_claimed(&claim).await {
+            Ok(records) => Ok(Some((claim, records))),
+            Err(error) => {
+                // Release the claim, so that another worker gets the records at once.
+                let _ = log.keep_here(&claim, 0).await;
+                Err(error)
+            }
         }
-        Ok(Some((claim, records?)))
     }
 
-    /// Asks the leaders of `logs` in turn, until one has work or `wait` has passed. A last round
-    /// then asks each of them without waiting.
+    /// Requests a claim from the leaders of `logs` in turn, until one has work or `wait` has
+    /// passed. A last round then tries each of them without waiting.
     ///
     /// # Errors
     /// All logs have refused the request, or one has failed in the last round and may have work.
@@ -118,26 +127,29 @@ impl Client {
     ) -> Result<Option<Claimed<'a, S>>, ClientError> {
         let started = Instant::now();
         loop {
-            let left = wait.saturating_sub(started.elapsed());
+            let wait_left = wait.saturating_sub(started.elapsed());
             let mut failure = None;
             let mut refusals = 0;
             for log in logs {
                 let config = &log.client().cluster.config;
-                let asked = match logs.len() {
+                let result = if logs.len() == 1 {
                     // The response has to come before the deadline.
-                    1 => Ok(log.request_claim(wanted, left.min(config.deadline / 2)).await),
-                    _ => timeout(SILENT_MAX, log.request_claim(wanted, left.min(TURN_MAX))).await,
+                    let wait = wait_left.min(config.deadline / 2);
+                    Ok(log.request_claim(wanted, wait).await)
+                } else {
+                    let wait = wait_left.min(WAIT_PER_LOG_MAX);
+                    timeout(RESPONSE_WAIT_MAX, log.request_claim(wanted, wait)).await
                 };
-                let error = match asked {
+                let error = match result {
                     Ok(Ok(Some(claim))) => return Ok(Some(Claimed { claim, log })),
                     Ok(Ok(None)) => continue,
-                    // The response was lost, perhaps with the leader. Its records come back.
+                    // The response was lost, perhaps with the leader. The claim will expire.
                     Ok(Err(error @ ClientError::Unknown(_))) => error,
                     Ok(Err(error)) => {
                         refusals += 1;
                         error
                     }
-                    Err(_) => {
+                    Err(_elapsed) => {
                         let number = config.log;
                         let text = format!("log {number} does not answer, and may have work");
                         ClientError::retryable(text)
@@ -146,22 +158,26 @@ impl Client {
                 failure = Some(error);
                 sleep(config.backoff_min).await;
             }
-            if left.is_zero() || refusals == logs.len() {
-                return failure.map_or(Ok(None), Err);
+
+            if wait_left.is_zero() || refusals == logs.len() {
+                return match failure {
+                    Some(error) => Err(error),
+                    None => Ok(None),
+                };
             }
         }
     }
 
-    async fn claim_here(
+    async fn claim_in_this_log(
         &self,
         wanted: &ClaimOptions,
         wait: Duration,
     ) -> Result<Option<Claim>, ClientError> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
         let request = ClaimRequest::TakeClaim { wanted: wanted.clone(), wait_ms };
-        match self.ask_about_claims::<Option<HeldClaim>>(&request).await? {
-            Asked::Answered(held) => Ok(held.map(Claim::from)),
-            Asked::Unsupported => {
+        match self.request_about_claims::<Option<HeldClaim>>(&request).await? {
+            ClaimResponse::Supported(held) => Ok(held.map(Claim::from)),
+            ClaimResponse::Unsupported => {
                 let request = StreamRequest::Claim { wanted: wanted.clone(), wait_ms };
                 self.ask_about_streams(&request).await
             }
@@ -177,15 +193,15 @@ impl Client {
         while let Some(record) = reader.next_record().await? {
             records.push(record);
         }
-        match records.len() as u64 == count {
-            true => Ok(records),
-            false => Err(ClientError::retryable("the records of the claim were removed")),
+        if records.len() as u64 != count {
+            return Err(ClientError::retryable("the records of the claim were removed"));
         }
+        Ok(records)
     }
 
-    /// Keeps the records of a claim for so many seconds from now on. 0 gives them back, which is no
-    /// failed attempt. Returns false if they were committed, or another worker has claimed them
-    /// since.
+    /// Renews a claim for `seconds` from now on. 0 releases the records, which does not count as a
+    /// failed attempt. Returns false if the records were committed, or another worker has claimed
+    /// them since.
     ///
     /// # Errors
     /// No leader was found before the deadline.
@@ -200,9 +216,9 @@ impl Client {
     /// Renews or releases a claim in the log of this client.
     pub(crate) async fn keep_here(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
         let request = ClaimRequest::RenewClaim { held: claim.clone().into(), seconds };
-        match self.ask_about_claims(&request).await? {
-            Asked::Answered(is_kept) => Ok(is_kept),
-            Asked::Unsupported => {
+        match self.request_about_claims(&request).await? {
+            ClaimResponse::Supported(is_kept) => Ok(is_kept),
+            ClaimResponse::Unsupported => {
                 self.ask_about_streams(&StreamRequest::KeepClaim(claim.clone(), seconds)).await
             }
         }
@@ -216,36 +232,36 @@ impl Client {
         epoch: Epoch,
         skip: usize,
     ) -> Result<ClaimsPage, ClientError> {
-        let request = encode(&ClaimRequest::PassClaims { epoch: epoch.get(), skip });
-        self.cluster.ask_once(address, &request).await.and_then(decode)
+        let request = json_request(&ClaimRequest::PassClaims { epoch: epoch.get(), skip });
+        self.cluster.request_from_server(address, &request).await.and_then(decode)
     }
 
-    async fn ask_about_claims<T: DeserializeOwned>(
+    async fn request_about_claims<T: DeserializeOwned>(
         &self,
         request: &ClaimRequest,
-    ) -> Result<Asked<T>, ClientError> {
+    ) -> Result<ClaimResponse<T>, ClientError> {
         if self.cluster.version_of_leader().is_some_and(|version| version < CLAIMS_VERSION) {
-            return Ok(Asked::Unsupported);
+            return Ok(ClaimResponse::Unsupported);
         }
-        // A lost claim has locked records.
-        let may_repeat = !matches!(request, ClaimRequest::TakeClaim { .. });
-        match self.cluster.ask_leader((&encode(request), may_repeat), decode).await {
+
+        let idempotence = match request {
+            // If the response is lost, the records are locked, and a retry would lock others.
+            ClaimRequest::TakeClaim { .. } => Idempotence::NotIdempotent,
+            _ => Idempotence::Idempotent,
+        };
+        match self.cluster.request_from_leader(&json_request(request), idempotence, decode).await {
             // A redirect may lead to an older server, which refuses the request without an effect.
             // If the refusal has another reason, the older request gets it too.
-            Err(ClientError::Final(_)) => Ok(Asked::Unsupported),
-            answered => answered.map(Asked::Answered),
+            Err(ClientError::Final(_)) => Ok(ClaimResponse::Unsupported),
+            result => result.map(ClaimResponse::Supported),
         }
     }
 }
 
 /// The result of a request that servers before [`CLAIMS_VERSION`] do not support.
-enum Asked<T> {
-    Answered(T),
+enum ClaimResponse<T> {
+    Supported(T),
     Unsupported,
-}
-
-fn encode(request: &ClaimRequest) -> Request {
-    Request::Streams(serde_json::to_string(request).expect("it has only texts and numbers"))
 }
 
 fn decode<T: DeserializeOwned>(response: Response) -> Result<T, ClientError> {

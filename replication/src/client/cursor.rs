@@ -2,16 +2,15 @@
 //! send. No I/O.
 //!
 //! Invariants
-//!  C1. Records come in order, each once, without a gap.
-//!      tests `duplicates_are_left_out`, `a_gap_is_seen`
-//!  C2. A server asked later waits until it has the records that were already returned.
-//!      test `it_goes_on_behind`
-//!  C3. At most `count` records, none at or after `to`.
-//!      test `it_ends_where_it_should`
-//!  C4. A reader never continues in a log without the records it returned: the last record is
-//!      requested again and compared. This does not apply to records that are only durable, because
-//!      those may leave the log.
-//!      test `another_log_is_seen`
+//!  CLIENT-CURSOR-1. Records come in order, each once, without a gap.
+//!      Tests: `duplicates_are_left_out`, `a_gap_is_seen`.
+//!  CLIENT-CURSOR-2. After a change of server, the new server waits until it has the records that
+//!      were already returned. Test: `it_goes_on_behind`.
+//!  CLIENT-CURSOR-3. At most `count` records are returned, and none at or after `to`.
+//!      Test: `it_ends_where_it_should`.
+//!  CLIENT-CURSOR-4. A reader never continues in a log without the records it returned: the last
+//!      record is requested again and compared. This does not apply to records that are only
+//!      durable, because those may leave the log. Test: `another_log_is_seen`.
 //!
 //! Bounds: none; it holds numbers only.
 
@@ -19,24 +18,29 @@ use super::options::{ReadOptions, Visibility};
 use crate::wire::request::{Reason, Request, WireRecord};
 use crate::{Epoch, Lsn};
 
-/// See the module documentation.
+/// Which records a reader has returned, and which it still has to return.
 #[derive(Debug)]
 pub(super) struct Cursor {
     /// What is left to read; `from` and `count` advance.
-    pub(super) left: ReadOptions,
-    has_given: bool,
-    /// The last record returned, if it is requested again.
-    last: Option<Mark>,
+    remaining: ReadOptions,
+    has_returned_records: bool,
+    /// The last record returned, if the next request includes it for comparison.
+    last_record: Option<RecordIdentity>,
     is_at_end: bool,
 }
 
-/// Identifies a record: LSN, epoch and time. Epoch and LSN alone are not enough: after an operator
-/// continued with one node, it may lead in an epoch that the others had too.
-type Mark = (Lsn, Epoch, u64);
+/// Epoch and LSN alone do not identify a record: after an operator continued with one node, that
+/// node may lead in an epoch that the others had too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct RecordIdentity {
+    lsn: Lsn,
+    epoch: Epoch,
+    time_ms: u64,
+}
 
-/// A received record cannot be the next one.
+/// Why a received record cannot be the next one.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Misfit {
+pub(super) enum RecordMismatch {
     /// Records before it are missing.
     Gap,
     /// A different record was returned with this LSN.
@@ -45,92 +49,133 @@ pub(super) enum Misfit {
 
 impl Cursor {
     pub(super) fn new(options: ReadOptions) -> Cursor {
-        Cursor { left: options, has_given: false, last: None, is_at_end: false }
+        Cursor {
+            remaining: options,
+            has_returned_records: false,
+            last_record: None,
+            is_at_end: false,
+        }
+    }
+
+    /// `None` if the reader starts at the oldest record and has returned none yet.
+    pub(super) fn next_lsn(&self) -> Option<Lsn> {
+        self.remaining.from
+    }
+
+    /// Whether the reader waits for new records at the end of the log.
+    pub(super) fn follows(&self) -> bool {
+        self.remaining.follows
     }
 
     /// The request for the next server.
     pub(super) fn request(&self) -> Request {
-        let ReadOptions { from, to, count, min_lsn, visibility, follows, .. } = self.left;
-        let min_lsn = if self.has_given { min_lsn.max(from) } else { min_lsn };
-        let (from, count) = match self.last {
-            Some((lsn, ..)) => (Some(lsn), count.map(|count| count.saturating_add(1))),
-            None => (from, count),
-        };
+        let ReadOptions { mut from, to, mut count, mut min_lsn, visibility, follows, .. } =
+            self.remaining;
+        if self.has_returned_records {
+            // CLIENT-CURSOR-2. `None` compares as less than any LSN.
+            min_lsn = min_lsn.max(from);
+        }
+        if let Some(last) = self.last_record {
+            // CLIENT-CURSOR-4.
+            from = Some(last.lsn);
+            count = count.map(|count| count.saturating_add(1));
+        }
         Request::Read { from, to, count, min_lsn, visibility: visibility.into(), follows }
     }
 
-    /// Takes a received record. Returns `None` if the caller already has it, or needs no more
+    /// Handles a received record. Returns `None` if the caller already has it, or needs no more
     /// records.
-    pub(super) fn take(&mut self, record: WireRecord) -> Result<Option<WireRecord>, Misfit> {
-        let mark = (record.lsn, record.epoch, record.time_ms);
-        if let Some(next) = self.left.from {
+    pub(super) fn take(
+        &mut self,
+        record: WireRecord,
+    ) -> Result<Option<WireRecord>, RecordMismatch> {
+        let identity =
+            RecordIdentity { lsn: record.lsn, epoch: record.epoch, time_ms: record.time_ms };
+        if let Some(next) = self.remaining.from {
             if record.lsn < next {
-                let is_other = |last: Mark| last.0 == record.lsn && last != mark;
-                let is_replaced = self.last.is_some_and(is_other);
-                return if is_replaced { Err(Misfit::Replaced(record.lsn)) } else { Ok(None) };
+                let is_replaced =
+                    self.last_record.is_some_and(|last| last.lsn == record.lsn && last != identity);
+                return if is_replaced {
+                    Err(RecordMismatch::Replaced(record.lsn))
+                } else {
+                    Ok(None)
+                };
             }
             if record.lsn > next {
-                return Err(Misfit::Gap);
+                return Err(RecordMismatch::Gap);
             }
         }
         if self.is_done() {
             return Ok(None);
         }
-        self.left.from = Some(record.lsn.plus(1));
-        self.left.count = self.left.count.map(|count| count.saturating_sub(1));
-        self.has_given = true;
-        self.last = (self.left.visibility != Visibility::Durable).then_some(mark);
+
+        self.remaining.from = Some(record.lsn.plus(1));
+        self.remaining.count = self.remaining.count.map(|count| count.saturating_sub(1));
+        self.has_returned_records = true;
+        self.last_record = (self.remaining.visibility != Visibility::Durable).then_some(identity);
         Ok(Some(record))
     }
 
-    /// Takes the end of the records, before `lsn`. Returns false if that cannot be right.
+    /// Handles a server's report that the records end before `lsn`. Returns false if that cannot be
+    /// right.
     #[must_use]
     pub(super) fn end(&mut self, lsn: Lsn) -> bool {
         // A reader that follows ends only at `to`.
-        let ends = !self.left.follows || self.left.to.is_some_and(|to| to <= lsn);
-        if !ends || self.left.from.is_some_and(|next| self.has_given && lsn < next) {
+        if self.remaining.follows && self.remaining.to.is_none_or(|to| lsn < to) {
             return false;
         }
-        if self.left.from.is_none() {
-            self.left.from = Some(lsn);
+        // The server lacks records that were already returned.
+        if self.has_returned_records && self.remaining.from.is_some_and(|next| lsn < next) {
+            return false;
         }
+
+        self.remaining.from.get_or_insert(lsn);
         self.is_at_end = true;
         true
     }
 
     /// Whether the caller has all records.
     pub(super) fn is_done(&self) -> bool {
-        let is_behind_to = self.left.from.zip(self.left.to).is_some_and(|(next, to)| next >= to);
-        self.is_at_end || is_behind_to || self.left.count == Some(0)
+        let has_reached_to = match (self.remaining.from, self.remaining.to) {
+            (Some(next), Some(to)) => next >= to,
+            _ => false,
+        };
+        self.is_at_end || has_reached_to || self.remaining.count == Some(0)
     }
 
-    /// Whether the node has trimmed the next record.
+    /// Whether a refusal means that the node has trimmed the next record.
     pub(super) fn is_trimmed(&self, reason: Option<&Reason>) -> bool {
-        match (reason, self.left.from) {
+        match (reason, self.remaining.from) {
             (Some(Reason::OutOfRange(kept)), Some(next)) => next < kept.start,
             _ => false,
         }
     }
 
-    /// Whether the node lacks records that another one returned, so that others should be asked.
-    /// Always false for committed records: if a leader lacks those, no node has them.
-    pub(super) fn is_behind(&self, reason: Option<&Reason>) -> bool {
-        let may_leave = self.has_given && self.left.visibility == Visibility::Durable;
-        match (reason, self.left.from) {
-            (Some(Reason::OutOfRange(kept)), Some(next)) => may_leave && kept.end < next,
+    /// Whether a refusal means that the node lacks records that another node returned, so that the
+    /// reader should try other nodes. Always false for committed records: if a leader lacks those,
+    /// no node has them.
+    pub(super) fn is_node_lagging(&self, reason: Option<&Reason>) -> bool {
+        if !self.has_returned_records || self.remaining.visibility != Visibility::Durable {
+            return false;
+        }
+        match (reason, self.remaining.from) {
+            (Some(Reason::OutOfRange(kept)), Some(next)) => kept.end < next,
             _ => false,
         }
     }
 
-    /// Whether the node may have refused only because of the last record, which was trimmed or
-    /// damaged meanwhile. It is then not requested again.
-    pub(super) fn leaves_out_last(&mut self, reason: Option<&Reason>) -> bool {
-        let may_be_last = match (reason, self.left.from) {
+    /// Stops requesting the last record again, if it may be the only cause of a refusal: it was
+    /// trimmed or damaged meanwhile. Returns whether the next request has changed.
+    pub(super) fn try_omit_last_record(&mut self, reason: Option<&Reason>) -> bool {
+        let may_be_cause = match (reason, self.remaining.from) {
             (Some(Reason::OutOfRange(kept)), Some(next)) => kept.start == next,
             (Some(Reason::Storage), _) => true,
             _ => false,
         };
-        may_be_last && self.last.take().is_some()
+        if !may_be_cause {
+            return false;
+        }
+        self.last_record.take().is_some()
     }
 }
 
@@ -155,9 +200,9 @@ mod tests {
     fn a_gap_is_seen() {
         let options = ReadOptions { from: Some(Lsn::new(3)), ..ReadOptions::default() };
         let mut cursor = Cursor::new(options);
-        assert_eq!(cursor.take(record(4)), Err(Misfit::Gap));
+        assert_eq!(cursor.take(record(4)), Err(RecordMismatch::Gap));
         assert_eq!(cursor.take(record(3)), Ok(Some(record(3))));
-        assert_eq!(cursor.take(record(5)), Err(Misfit::Gap));
+        assert_eq!(cursor.take(record(5)), Err(RecordMismatch::Gap));
     }
 
     #[test]
@@ -179,9 +224,9 @@ mod tests {
         let request = cursor.request();
         let Request::Read { from, count, min_lsn, .. } = request else { panic!("{request:?}") };
         assert_eq!((from, count, min_lsn), (Some(Lsn::new(7)), Some(5), Some(Lsn::new(8))));
-        assert!(!cursor.is_behind(Some(&Reason::OutOfRange(Lsn::new(1)..Lsn::new(6)))));
+        assert!(!cursor.is_node_lagging(Some(&Reason::OutOfRange(Lsn::new(1)..Lsn::new(6)))));
         let trimmed = Reason::OutOfRange(Lsn::new(9)..Lsn::new(20));
-        assert!(!cursor.is_behind(Some(&trimmed)) && cursor.is_trimmed(Some(&trimmed)));
+        assert!(!cursor.is_node_lagging(Some(&trimmed)) && cursor.is_trimmed(Some(&trimmed)));
         assert!(!cursor.is_trimmed(Some(&Reason::OutOfRange(Lsn::new(8)..Lsn::new(20)))));
         assert!(!cursor.end(Lsn::new(7)), "a node that has less than was given is not at the end");
         assert!(cursor.end(Lsn::new(8)) && cursor.is_done());
@@ -190,7 +235,7 @@ mod tests {
     #[test]
     fn another_log_is_seen() {
         for (visibility, expected) in [
-            (Visibility::Committed, Err(Misfit::Replaced(Lsn::new(7)))),
+            (Visibility::Committed, Err(RecordMismatch::Replaced(Lsn::new(7)))),
             (Visibility::Durable, Ok(None)),
         ] {
             let mut cursor = Cursor::new(ReadOptions { visibility, ..ReadOptions::default() });
@@ -200,7 +245,7 @@ mod tests {
             let other = WireRecord { epoch: Epoch::new(2), ..record(7) };
             assert_eq!(cursor.take(other), expected);
             let shorter = Reason::OutOfRange(Lsn::new(1)..Lsn::new(6));
-            assert_eq!(cursor.is_behind(Some(&shorter)), expected.is_ok());
+            assert_eq!(cursor.is_node_lagging(Some(&shorter)), expected.is_ok());
         }
     }
 
@@ -212,9 +257,9 @@ mod tests {
         for reason in [trimmed, Reason::Storage] {
             let mut cursor = Cursor::new(ReadOptions::default());
             cursor.take(record(7)).expect("the first");
-            assert!(!cursor.leaves_out_last(Some(&Reason::Busy)));
-            assert!(cursor.leaves_out_last(Some(&reason)));
-            assert!(!cursor.leaves_out_last(Some(&reason)), "now it is the next one");
+            assert!(!cursor.try_omit_last_record(Some(&Reason::Busy)));
+            assert!(cursor.try_omit_last_record(Some(&reason)));
+            assert!(!cursor.try_omit_last_record(Some(&reason)), "now it is the next one");
             let request = cursor.request();
             assert!(matches!(request, Request::Read { from, .. } if from == Some(Lsn::new(8))));
         }

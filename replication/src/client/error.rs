@@ -1,8 +1,9 @@
 //! Errors of the client.
 //!
-//! Owns what an error says: whether something may have been done, and why the call failed. `retry`
-//! decides whether a call is retried before its caller sees an error. An error never says "nothing
-//! was done" if something may have been done. tests of `window` and of the client
+//! Owns what an error reports: whether something may have been done, and why the call failed.
+//! `retry` decides whether a call is retried before its caller sees an error. An error never
+//! reports "nothing was done" if something may have been done. The tests of `window` and of
+//! `handle` check that.
 
 use cairnlog_engine::streams::StreamError;
 
@@ -34,7 +35,7 @@ pub enum ErrorKind {
     /// The log does not know the producer any more, or where its records are. Start with a new
     /// producer, or read the log to see what was stored.
     UnknownProducer,
-    /// Records of the producer are missing in front of these: the log expects this sequence number.
+    /// Records of the producer are missing before these: the log expects this sequence number.
     /// They were never sent, or were lost because an operator continued the log without a majority.
     SequenceGap(u64),
     /// The log does not have the record: it was trimmed, or is not there yet. These records can be
@@ -49,7 +50,7 @@ pub enum ErrorKind {
     Storage,
     /// The server cannot do it at the moment. Try again.
     Busy,
-    /// No answer came before the deadline.
+    /// No response came before the deadline.
     TimedOut,
     /// The server is shutting down.
     ShuttingDown,
@@ -73,7 +74,7 @@ pub enum ClientError {
     #[error("cannot be done: {}", .0.text)]
     Final(Why),
     /// It may have been done, or may be done later. Read the log to find out. Idempotent appends
-    /// can simply be repeated under the same numbers: see
+    /// can simply be retried under the same numbers: see
     /// [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence).
     #[error("outcome unknown, it may have been done: {}", .0.text)]
     Unknown(Why),
@@ -115,7 +116,7 @@ impl ClientError {
         }
     }
 
-    /// What the server reported: [`ClientError::kind`] has the same, and may gain variants.
+    /// What the server reported. Prefer [`ClientError::kind`], whose type may gain variants.
     #[doc(hidden)]
     #[must_use]
     pub fn reason(&self) -> Option<&Reason> {
@@ -127,7 +128,7 @@ impl ClientError {
         }
     }
 
-    /// The same error with another outcome.
+    /// Replaces the outcome of this error, and keeps its reason and message.
     pub(super) fn with_outcome(self, outcome: Outcome) -> ClientError {
         let why = match self {
             ClientError::Retryable(why) | ClientError::Final(why) | ClientError::Unknown(why) => {
@@ -147,7 +148,7 @@ impl ClientError {
     }
 
     /// Turns an unknown outcome into "not done", for requests that change nothing.
-    pub(super) fn into_undone(self) -> ClientError {
+    pub(super) fn into_not_done(self) -> ClientError {
         match self.outcome() {
             Outcome::Unknown => self.with_outcome(Outcome::Retryable),
             _ => self,
@@ -160,7 +161,7 @@ impl ClientError {
     }
 
     /// A final error that no node reported.
-    pub(super) fn over(text: impl Into<String>) -> ClientError {
+    pub(super) fn permanent(text: impl Into<String>) -> ClientError {
         ClientError::Final(Why { reason: None, text: text.into() })
     }
 
@@ -169,20 +170,23 @@ impl ClientError {
         ClientError::Final(Why { reason: Some(Reason::Invalid), text: text.into() })
     }
 
-    /// The request was sent, and no valid answer tells the outcome.
+    /// The request was sent, and no valid response reports the outcome.
     pub(crate) fn unknown(text: impl Into<String>) -> ClientError {
         ClientError::Unknown(Why { reason: None, text: text.into() })
     }
 
     /// The deadline passed before anything was done.
-    pub(super) fn late(text: impl Into<String>) -> ClientError {
+    pub(super) fn timed_out(text: impl Into<String>) -> ClientError {
         ClientError::Retryable(Why { reason: Some(Reason::TimedOut), text: text.into() })
     }
 }
 
 impl From<StreamRefusal> for ClientError {
-    fn from(StreamRefusal { error, message }: StreamRefusal) -> ClientError {
-        error.map_or_else(|| ClientError::over(message), ClientError::Stream)
+    fn from(refusal: StreamRefusal) -> ClientError {
+        match refusal.error {
+            Some(error) => ClientError::Stream(error),
+            None => ClientError::permanent(refusal.message),
+        }
     }
 }
 

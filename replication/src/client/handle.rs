@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::append::{Appended, Front, append, appended};
+use super::append::{AppendHeader, Appended, append_at_leader, decode_appended};
 use super::appender::Appender;
 use super::cluster::Cluster;
 use super::error::ClientError;
@@ -13,6 +13,7 @@ use super::logs::Logs;
 use super::net::{Dial, Quic};
 use super::options::{Ack, AppendOptions, ClientConfig, ReadOptions};
 use super::reader::Reader;
+use super::retry::Idempotence;
 use super::{address, time_search};
 use crate::Lsn;
 #[cfg(feature = "server")]
@@ -21,9 +22,9 @@ use crate::protocol::members::MembershipChange;
 use crate::transport::{Endpoint, Limits, Security};
 use crate::wire::request::{Request, Response};
 
-/// A backup begins without a leader after this time.
+/// A backup searches for the leader for this long, and then begins at any node.
 #[cfg(feature = "server")]
-const LEADER_MAX: std::time::Duration = std::time::Duration::from_secs(3);
+const BACKUP_LEADER_SEARCH_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// A client of a cluster. Clones are cheap and share connections.
 #[derive(Clone, Debug)]
@@ -34,21 +35,22 @@ pub struct Client {
 }
 
 impl Client {
-    /// Connects to one of the servers. While none answers, it tries again until the deadline:
-    /// [`ClientConfig::on_slow_connect`] tells so after 1 s.
+    /// Connects to one of the servers. While none responds, it retries until the deadline:
+    /// [`ClientConfig::on_slow_connect`] reports that after 1 s.
     ///
     /// # Errors
     /// [`ClientError::Unreachable`] if no server answered before the deadline, or at once if the
     /// names of all servers do not exist; [`ClientError::Final`] if no address has the form
     /// `host:port`, if the certificates are invalid, or if no server was given.
     pub async fn connect(config: ClientConfig) -> Result<Client, ClientError> {
-        let mut checked = config.servers.iter().map(|server| address::check(server));
-        // One good address is enough.
-        if let Some(Err(error)) = checked.next()
-            && checked.all(|other| other.is_err())
+        // One valid address is enough. If there is none, the error is that of the first address.
+        let mut checks = config.servers.iter().map(|server| address::check(server));
+        if let Some(Err(error)) = checks.next()
+            && checks.all(|other| other.is_err())
         {
             return Err(ClientError::invalid(error));
         }
+
         let security = match &config.tls_folder {
             Some(folder) => Security::from_folder(folder),
             None => Ok(Security::without_certificate()),
@@ -56,31 +58,35 @@ impl Client {
         let round_trip_ms = u64::try_from(config.round_trip.as_millis()).unwrap_or(u64::MAX);
         let limits = Limits { round_trip_ms, ..Limits::default() };
         let endpoint = security.and_then(|security| Endpoint::client(&security, &limits));
-        let endpoint = endpoint.map_err(|error| ClientError::over(error.to_string()))?;
-        let own = endpoint.for_log(config.log);
-        let tls_folder = config.tls_folder.clone();
-        let client =
-            Client::connect_by(config, Box::new(Quic { endpoint: own, tls_folder })).await?;
+        let endpoint = endpoint.map_err(|error| ClientError::permanent(error.to_string()))?;
+
+        let dial =
+            Quic { endpoint: endpoint.for_log(config.log), tls_folder: config.tls_folder.clone() };
+        let client = Client::connect_by(config, Box::new(dial)).await?;
         let logs = Some(Arc::new(Logs::new(endpoint, &client.cluster)));
         Ok(Client { logs, ..client })
     }
 
-    /// A client that uses the endpoint of a server. It connects when it is used. `is_told`: the
-    /// server notes each leader.
-    pub(crate) fn of_endpoint(config: ClientConfig, endpoint: Endpoint, is_told: bool) -> Client {
+    /// A client that uses the endpoint of a server, and connects when it is first used. If
+    /// `owner_reports_leaders`, the server calls [`Client::note_leader`] for each leader, so the
+    /// client does not watch other servers.
+    pub(crate) fn of_endpoint(
+        config: ClientConfig,
+        endpoint: Endpoint,
+        owner_reports_leaders: bool,
+    ) -> Client {
         let tls_folder = config.tls_folder.clone();
         let cluster = Cluster::new(config, Box::new(Quic { endpoint, tls_folder }));
-        if is_told {
-            // It need not ask other servers for that.
-            cluster.lookouts.get_or_init(tokio::task::JoinSet::new);
+        if owner_reports_leaders {
+            cluster.disable_leader_watch();
         }
         Client { cluster: Arc::new(cluster), logs: None }
     }
 
     /// Notes which server leads. Requests that wait for an earlier leader go there.
     pub(crate) fn note_leader(&self, leader: LeaderChange) {
-        self.cluster.led(&leader.address, leader.epoch);
-        self.cluster.hear(leader);
+        self.cluster.note_leader(&leader.address, leader.epoch);
+        self.cluster.handle_leader_change(leader);
     }
 
     pub(super) async fn connect_by(
@@ -91,11 +97,11 @@ impl Client {
             return Err(ClientError::invalid("a client needs the address of a server"));
         }
         let cluster = Cluster::new(config, dial);
-        cluster.reach(&mut cluster.route_home(), cluster.deadline()).await?;
+        cluster.connect_to_any(&mut cluster.route_from_last_server(), cluster.deadline()).await?;
         Ok(Client { cluster: Arc::new(cluster), logs: None })
     }
 
-    /// Appends records, all or none, with consecutive LSNs, and waits until they reach
+    /// Appends records atomically, with consecutive LSNs, and waits until they reach
     /// [`AppendOptions::ack`]: by default until a majority of the replicas has them on disk. Finds
     /// the leader and retries until the deadline. If the future is dropped, the records may be
     /// stored or not.
@@ -108,8 +114,8 @@ impl Client {
         options: AppendOptions,
     ) -> Result<Appended, ClientError> {
         let AppendOptions { ack, expected_lsn, numbering } = options;
-        let encode = |sequence| Front { ack, expected_lsn, sequence }.encode(records);
-        append(&self.cluster, (numbering, records.len()), encode, appended).await
+        let encode = |sequence| AppendHeader { ack, expected_lsn, sequence }.encode(records);
+        append_at_leader(&self.cluster, numbering, records.len(), encode, decode_appended).await
     }
 
     /// Appends one record, with the defaults of [`AppendOptions`]: see [`append`](Self::append).
@@ -127,7 +133,7 @@ impl Client {
     /// [`ClientError::Final`] if the system has no random numbers.
     pub async fn appender(&self, options: AppendOptions) -> Result<Appender, ClientError> {
         let (mut route, _) = self.cluster.route_to_leader();
-        self.cluster.reach(&mut route, self.cluster.deadline()).await?;
+        self.cluster.connect_to_any(&mut route, self.cluster.deadline()).await?;
         self.cluster.watch_leaders();
         Appender::start(Arc::clone(&self.cluster), options)
     }
@@ -142,7 +148,7 @@ impl Client {
     /// producer are too old; [`ClientError::Retryable`] if no leader was found before the deadline.
     pub async fn next_sequence(&self, producer_id: u128, ack: Ack) -> Result<u64, ClientError> {
         let request = Request::NextSequence { producer_id, ack: ack.into() };
-        self.cluster.ask_leader((&request, true), sequence).await
+        self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_sequence).await
     }
 
     /// Reads records from one of the servers. Each reader starts at a random server, to spread the
@@ -170,8 +176,8 @@ impl Client {
     /// # Errors
     /// No server answered before the deadline, or one refused.
     pub async fn status(&self) -> Result<String, ClientError> {
-        let mut route = self.cluster.route_home();
-        self.cluster.ask_until(&mut route, None, (&Request::Status, true), json).await
+        let mut route = self.cluster.route_from_last_server();
+        self.cluster.request_from_any(&mut route, &Request::Status, decode_json_text).await
     }
 
     /// The status of this server, as JSON. Does not retry.
@@ -179,17 +185,17 @@ impl Client {
     /// # Errors
     /// The server did not answer before the deadline, or refused.
     pub async fn status_of(&self, server: &str) -> Result<String, ClientError> {
-        self.ask_server(server, &Request::Status).await.map_err(ClientError::into_undone)
+        self.request_json(server, &Request::Status).await.map_err(ClientError::into_not_done)
     }
 
     /// Makes this server the leader. With `dry_run` it only reports what would happen. The report
     /// is JSON, and also says if the server did not become the leader. Does not retry.
     ///
     /// # Errors
-    /// The server cannot take the request or cannot be reached; [`ClientError::Unknown`] if it did
+    /// The server refuses the request or cannot be reached; [`ClientError::Unknown`] if it did
     /// not answer before the deadline: then look at its status.
     pub async fn promote(&self, server: &str, dry_run: bool) -> Result<String, ClientError> {
-        self.ask_server(server, &Request::Promote { dry_run }).await
+        self.request_json(server, &Request::Promote { dry_run }).await
     }
 
     /// Asks this server, which must be the leader, to add or remove a voting member. The report is
@@ -201,26 +207,27 @@ impl Client {
     pub async fn change_member(
         &self,
         server: &str,
-        wish: MembershipChange,
+        change: MembershipChange,
     ) -> Result<String, ClientError> {
-        self.ask_server(server, &Request::ChangeMember(wish)).await
+        self.request_json(server, &Request::ChangeMember(change)).await
     }
 
-    async fn ask_server(&self, server: &str, request: &Request) -> Result<String, ClientError> {
-        self.cluster.ask_once(server, request).await.and_then(json)
+    async fn request_json(&self, server: &str, request: &Request) -> Result<String, ClientError> {
+        self.cluster.request_from_server(server, request).await.and_then(decode_json_text)
     }
 
-    /// Asks the leader for the same until it is done.
+    /// Requests a membership change from the leader, and retries until it is done.
     pub(crate) async fn have_member_changed(
         &self,
-        wish: MembershipChange,
+        change: MembershipChange,
     ) -> Result<String, ClientError> {
-        self.cluster.ask_leader((&Request::ChangeMember(wish), true), json).await
+        let request = Request::ChangeMember(change);
+        self.cluster.request_from_leader(&request, Idempotence::Idempotent, decode_json_text).await
     }
 
-    /// The log of the cluster, for [`Copier`](crate::backup::Copier). Any node answers, but the
-    /// leader is asked first: others may lack the newest records. Its calls block, and need a
-    /// running Tokio runtime: use the source in a thread that may block, such as those of
+    /// The log of the cluster, for [`Copier`](crate::backup::Copier). Any node can serve it, but
+    /// the leader is tried first: others may lack the newest records. The calls of the source
+    /// block, and need a running Tokio runtime: use it in a thread that may block, such as those of
     /// `spawn_blocking`.
     ///
     /// # Panics
@@ -230,22 +237,26 @@ impl Client {
     pub fn log_source(&self) -> Box<dyn backup::Source + Send> {
         let cluster = Arc::clone(&self.cluster);
         let runtime = tokio::runtime::Handle::current();
-        // Stays with the server that answers.
+        // All calls share one route, so that the source stays with the server that responds.
         let (mut route, _) = cluster.route_to_leader();
-        let mut is_first = true;
+        let mut is_first_call = true;
         Box::new(backup::RemoteSource::new(move |part| {
-            if std::mem::take(&mut is_first) {
-                let only_leader = Request::NextSequence { producer_id: 0, ack: Ack::Local.into() };
-                let found = cluster.ask_until(&mut route, None, (&only_leader, true), sequence);
-                let _ = runtime.block_on(async { tokio::time::timeout(LEADER_MAX, found).await });
-            }
-            let request = Request::Copy(part);
-            let asked =
-                cluster.ask_until(&mut route, None, (&request, true), |answer| match answer {
-                    Response::Copied(part) => Ok(part),
-                    _ => Err(ClientError::unknown("the answer is no part of a log")),
+            if is_first_call {
+                is_first_call = false;
+                // Only a leader accepts this request, so the route ends at the leader.
+                let probe = Request::NextSequence { producer_id: 0, ack: Ack::Local.into() };
+                let search = cluster.request_from_any(&mut route, &probe, decode_sequence);
+                let _ = runtime.block_on(async {
+                    tokio::time::timeout(BACKUP_LEADER_SEARCH_MAX, search).await
                 });
-            runtime.block_on(asked).map_err(|error| backup::SourceError::Server(error.to_string()))
+            }
+
+            let request = Request::Copy(part);
+            let copy = cluster.request_from_any(&mut route, &request, |response| match response {
+                Response::Copied(part) => Ok(part),
+                _ => Err(ClientError::unknown("the answer is no part of a log")),
+            });
+            runtime.block_on(copy).map_err(|error| backup::SourceError::Server(error.to_string()))
         }))
     }
 
@@ -256,14 +267,14 @@ impl Client {
     }
 }
 
-fn json(response: Response) -> Result<String, ClientError> {
+fn decode_json_text(response: Response) -> Result<String, ClientError> {
     match response {
         Response::Json(text) => Ok(text),
         _ => Err(ClientError::unknown("the answer is no JSON")),
     }
 }
 
-fn sequence(response: Response) -> Result<u64, ClientError> {
+fn decode_sequence(response: Response) -> Result<u64, ClientError> {
     match response {
         Response::NextSequence(sequence) => Ok(sequence),
         _ => Err(ClientError::unknown("the answer is no sequence")),

@@ -5,25 +5,26 @@
 //! react to the change.
 //!
 //! Invariants
-//!  L1. An append follows each leader change once.          test `a_new_leader_is_followed_at_once`
+//!  LEADER-WATCH-1. An append follows each leader change once.
+//!      Test: `a_new_leader_is_followed_at_once`.
 //!
-//! Bounds: one lane to each server, for clients with several servers. A server that names no
-//! leader, such as a witness, is asked less and less often, down to once in [`PAUSE_MAX`].
+//! Bounds: one lane to each server, for clients with several servers. A server that reports no
+//! leader, such as a witness, is tried less and less often, down to once in [`PAUSE_MAX`].
 
 use std::sync::Weak;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Cluster, decode_answer};
+use super::cluster::{Cluster, decode_and_check};
 use super::error::{ClientError, Why};
 use crate::Epoch;
 use crate::protocol::node_id::NodeId;
 use crate::wire::request::{Reason, Request, Response};
 use crate::wire::request_codec::encode_request;
 
-/// First pause before a server without an answer is asked again. It doubles until the server names
-/// a leader.
+/// First pause before a server that has not responded is tried again. The pause doubles until the
+/// server reports a leader.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -48,34 +49,35 @@ impl LeaderChange {
 }
 
 /// Learns of new leaders from one server, while the client lives.
-pub(super) async fn watch_leaders(cluster: Weak<Cluster>, server: String) {
+pub(super) async fn watch_leaders(weak_cluster: Weak<Cluster>, server: String) {
     let mut pause = PAUSE_MIN;
-    while let Some(client) = cluster.upgrade() {
-        let mut lineage_news = client.lineage_news.subscribe();
-        let lane = client.lane(&server, Instant::now() + client.connect_max()).await;
-        drop(client);
+    while let Some(cluster) = weak_cluster.upgrade() {
+        let mut lineage_changes = cluster.subscribe_to_lineages();
+        let lane = cluster.open_lane(&server, Instant::now() + cluster.connect_timeout()).await;
+        // The cluster owns this task, so the task must not keep it alive while it waits.
+        drop(cluster);
+
         if let Ok(mut lane) = lane {
-            // A broken lane is noticed when the answer is read.
-            let _ = lane.frames.send(encode_request(&Request::WatchLeader));
+            lane.send(encode_request(&Request::WatchLeader));
             loop {
                 let frame = tokio::select! {
-                    Ok(()) = lineage_news.changed() => {
-                        let Some(client) = cluster.upgrade() else { return };
-                        client.pass_on_lineages(&server).await;
+                    Ok(()) = lineage_changes.changed() => {
+                        let Some(cluster) = weak_cluster.upgrade() else { return };
+                        cluster.pass_on_lineages(&server).await;
                         continue;
                     }
-                    answer = lane.answer() => answer,
+                    frame = lane.receive() => frame,
                 };
                 let Ok(frame) = frame else { break };
-                let (Some(client), Ok(Response::Leader { epoch, node, address })) =
-                    (cluster.upgrade(), decode_answer(frame))
-                else {
+                let Some(cluster) = weak_cluster.upgrade() else { break };
+                let Ok(Response::Leader { epoch, node, address }) = decode_and_check(frame) else {
                     break;
                 };
-                client.hear(LeaderChange { epoch, node, address });
+                cluster.handle_leader_change(LeaderChange { epoch, node, address });
                 pause = PAUSE_MIN;
             }
         }
+
         sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);
     }

@@ -1,13 +1,12 @@
 //! What a client knows of the log of each server, and of its lineages.
 //!
-//! The client passes on what it learns: before it uses a server, and when another server tells
+//! The client passes on what it learns: before it uses a server, and when another server reports
 //! something new. So a server stops if its log was continued in another lineage, also when it
 //! cannot reach the nodes of that one.
 //!
 //! Invariants
-//!  L2. A client that knows a later lineage opens no lane to a server that was not told of it.
-//!                                                     test `a_server_is_told_of_a_later_lineage`
-//!                                                     in `client_tests`
+//!  CLIENT-LINEAGES-1. A client that knows a later lineage opens no lane to a server that has not
+//!      received it. Test: `a_server_is_told_of_a_later_lineage`.
 //!
 //! Bounds: [`LOGS_MAX`] logs. There is more than one only if a log was replaced, or if the servers
 //! belong to several.
@@ -19,49 +18,59 @@ use crate::protocol::lineages::Lineages;
 /// Maximum number of logs.
 const LOGS_MAX: usize = 16;
 
-/// See the module documentation.
+/// The lineages that servers have reported to a client.
 #[derive(Debug, Default)]
 pub(super) struct KnownLogs {
+    /// For each log id, the reports of all servers, merged.
     logs: BTreeMap<u128, Lineages>,
     /// For each server, what it knows.
     servers: BTreeMap<String, Lineages>,
 }
 
 impl KnownLogs {
-    /// What to tell a server; `None` if it knows everything.
-    pub(super) fn news_for(&self, server: &str) -> Option<Lineages> {
-        let Some(theirs) = self.servers.get(server) else { return Some(self.newest()) };
-        self.logs.get(&theirs.log_id).filter(|known| *known != theirs).cloned()
+    /// The lineages to send to a server; `None` if it knows all that the client knows.
+    pub(super) fn update_for(&self, server: &str) -> Option<Lineages> {
+        let Some(of_server) = self.servers.get(server) else {
+            // A server that has not responded yet probably has the same log as another one.
+            return Some(self.log_with_most_lineages());
+        };
+        let merged = self.logs.get(&of_server.log_id)?;
+        (merged != of_server).then(|| merged.clone())
     }
 
-    /// Without an answer yet, a server probably has the same log as another one.
-    fn newest(&self) -> Lineages {
+    fn log_with_most_lineages(&self) -> Lineages {
         self.logs.values().max_by_key(|log| log.known.len()).cloned().unwrap_or_default()
     }
 
-    /// A server has answered to `told`. Returns whether other servers should be told.
-    pub(super) fn handle_answer(
+    /// Handles what a server has `reported` in response to `sent`. Returns whether the client has
+    /// learned something that other servers should get.
+    pub(super) fn handle_response(
         &mut self,
         server: &str,
-        told: &Lineages,
-        theirs: Lineages,
+        sent: &Lineages,
+        reported: Lineages,
     ) -> bool {
-        if self.logs.len() >= LOGS_MAX && !self.logs.contains_key(&theirs.log_id) {
+        if self.logs.len() >= LOGS_MAX && !self.logs.contains_key(&reported.log_id) {
             self.logs.clear();
         }
-        let known = self.logs.entry(theirs.log_id).or_default();
-        let before = known.clone();
-        known.log_id = theirs.log_id;
+        let merged = self.logs.entry(reported.log_id).or_default();
+        let before = merged.clone();
+        merged.log_id = reported.log_id;
+
         // Lineages without a common history prove nothing about each other.
-        let is_related = |lineage: &u128| theirs.known.contains_key(lineage);
-        if before.known.is_empty() || before.known.keys().any(is_related) {
-            theirs.known.iter().for_each(|(lineage, given_up)| known.note(*lineage, *given_up));
+        let is_related = before.known.keys().any(|lineage| reported.known.contains_key(lineage));
+        if before.known.is_empty() || is_related {
+            for (lineage, is_given_up) in &reported.known {
+                merged.note(*lineage, *is_given_up);
+            }
         }
-        let is_news = *known != before && known.known.len() > 1;
-        // A server ignores what has nothing in common with its log, and is not told again.
-        let knows = if *told == *known { known.clone() } else { theirs };
-        self.servers.insert(server.to_owned(), knows);
-        is_news
+        let has_learned = *merged != before && merged.known.len() > 1;
+
+        // A server ignores lineages that have nothing in common with its log. It counts as knowing
+        // them, so that they are not sent again.
+        let of_server = if *sent == *merged { merged.clone() } else { reported };
+        self.servers.insert(server.to_owned(), of_server);
+        has_learned
     }
 
     /// A connection has ended. The next process at that address may have another log.
@@ -71,6 +80,6 @@ impl KnownLogs {
 
     /// The id of the log that a server has.
     pub(super) fn log_of(&self, server: &str) -> Option<u128> {
-        self.servers.get(server).map(|theirs| theirs.log_id)
+        self.servers.get(server).map(|lineages| lineages.log_id)
     }
 }

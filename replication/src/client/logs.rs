@@ -1,9 +1,8 @@
-//! The logs of a cluster: finds the one that has a stream, by the answers of the logs themselves.
+//! The logs of a cluster: finds the log that has a stream, by following the redirects of the logs.
 //!
-//! Invariant G1. A request goes to another log only after the last one has refused it for good.
-//!                                                             test
-//!                                                             `a_client_finds_the_log_of_a_stream`
-//!                                                             in tests/logs.rs
+//! Invariants
+//!  CLIENT-LOGS-1. A request goes to another log only after the last log has refused it for good.
+//!      Test: `a_client_finds_the_log_of_a_stream` in `tests/logs.rs`.
 //!
 //! Bounds: one set of connections for each log, and [`STREAMS_MAX`] names.
 
@@ -22,9 +21,9 @@ use super::net::Quic;
 use crate::transport::{Endpoint, LOG_MAX};
 use crate::wire::streams::{LISTED_MAX, LogChange, LogLimits, NewLogs, StreamRequest};
 
-/// The places of so many streams are remembered.
+/// The client remembers the logs of this many streams.
 const STREAMS_MAX: usize = 1000;
-/// Pause before a log is asked again.
+/// Pause before a request returns to a log that has already redirected it.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// What the clones of a client know about the logs.
@@ -32,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Logs {
     endpoint: Endpoint,
     clusters: Mutex<HashMap<u32, Arc<Cluster>>>,
-    /// Streams of other logs than the client's own.
+    /// The log of each stream that was found outside of the client's own log.
     streams: Mutex<HashMap<String, u32>>,
 }
 
@@ -52,9 +51,22 @@ impl Logs {
         });
         Arc::clone(cluster)
     }
+
+    fn remember_stream(&self, stream: &str, other_log: Option<u32>) {
+        let mut streams = self.streams.lock();
+        if streams.len() >= STREAMS_MAX {
+            // Most of these streams may be gone.
+            streams.clear();
+        }
+        streams.remove(stream);
+        if let Some(log) = other_log {
+            streams.insert(stream.to_owned(), log);
+        }
+    }
 }
 
-/// The logs of a list that may have streams whose names begin so. Log 1 is the first.
+/// The numbers of the logs that may have streams whose names begin with `prefix`, starting with
+/// log 1.
 pub(crate) fn numbers_below(list: &LogList, prefix: &str) -> Vec<u32> {
     let may_have =
         |folder: &String| folder.starts_with(prefix) || prefix.starts_with(folder.as_str());
@@ -63,31 +75,31 @@ pub(crate) fn numbers_below(list: &LogList, prefix: &str) -> Vec<u32> {
 }
 
 impl Client {
-    /// Has `ask` called with the client of the log that has the stream, or would begin it.
-    pub(super) async fn by_name<T, F: Future<Output = Result<T, ClientError>>>(
+    /// A client for another log of the same cluster.
+    fn for_log(&self, logs: &Logs, log: u32) -> Client {
+        Client { cluster: logs.cluster(log, &self.cluster), logs: self.logs.clone() }
+    }
+
+    /// Runs `request` with the client of the log that has the stream, or would create it.
+    pub(super) async fn in_log_of_stream<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         stream: &str,
-        ask: impl Fn(Client) -> F,
+        request: impl Fn(Client) -> F,
     ) -> Result<T, ClientError> {
-        let Some(logs) = &self.logs else { return ask(self.clone()).await };
-        let own = self.cluster.config.log;
-        let known = logs.streams.lock().get(stream).copied();
-        let mut way = Way::new(stream, known.unwrap_or(own), self.cluster.deadline());
+        let Some(logs) = &self.logs else { return request(self.clone()).await };
+        let own_log = self.cluster.config.log;
+        let first_log = logs.streams.lock().get(stream).copied().unwrap_or(own_log);
+
+        let mut search = Way::new(stream, first_log, self.cluster.deadline());
         loop {
-            let log = way.log;
-            let client = Client { cluster: logs.cluster(log, &self.cluster), ..self.clone() };
-            let Some(answer) = way.follow(ask(client).await).await else { continue };
-            let mut streams = logs.streams.lock();
-            if streams.len() >= STREAMS_MAX {
-                // Most of them may be gone.
-                streams.clear();
-            }
-            // After an error, the log may be lost, and another one have its folder.
-            streams.remove(stream);
-            if answer.is_ok() && log != own {
-                streams.insert(stream.to_owned(), log);
-            }
-            return answer;
+            let log = search.log;
+            let result = request(self.for_log(logs, log)).await;
+            let Some(result) = search.follow(result).await else { continue };
+
+            // After an error the log is forgotten: it may be lost, and another log have its prefix.
+            let is_in_other_log = result.is_ok() && log != own_log;
+            logs.remember_stream(stream, is_in_other_log.then_some(log));
+            return result;
         }
     }
 
@@ -97,24 +109,33 @@ impl Client {
     /// As for [`stream_info`](Self::stream_info).
     #[doc(hidden)]
     pub async fn of_stream(&self, stream: &str) -> Result<Client, ClientError> {
-        let info = |log: Client| async move { log.info_here(stream).await.map(|_| log) };
-        self.by_name(stream, info).await
+        self.in_log_of_stream(stream, |client| async move {
+            client.stream_info_in_this_log(stream).await?;
+            Ok(client)
+        })
+        .await
     }
 
-    /// The clients of all logs that can have streams below a prefix, each time in another order. If
-    /// the program has chosen a log, only that.
-    pub(super) async fn of_all_logs(&self, prefix: &str) -> Vec<Client> {
-        let Some(logs) = self.logs.as_ref().filter(|_| self.cluster.config.log == 1) else {
-            return vec![self.clone()];
+    /// The clients of all logs that can have streams below a prefix, starting with a random one. If
+    /// the program has chosen a log, only the client of that log.
+    pub(super) async fn clients_for_prefix(&self, prefix: &str) -> Vec<Client> {
+        let logs = match &self.logs {
+            Some(logs) if self.cluster.config.log == 1 => logs,
+            _ => return vec![self.clone()],
         };
-        let asked = self.ask_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await;
-        // A server of an older version has one log.
-        let (list, _) = asked.unwrap_or_default();
+        // A server of an older version refuses the request, and has one log.
+        let list = self.fetch_log_list().await.unwrap_or_default();
+
         let mut numbers = numbers_below(&list, prefix);
-        let first = self.cluster.roll() % numbers.len() as u64;
+        let first = Cluster::random() % numbers.len() as u64;
         numbers.rotate_left(usize::try_from(first).unwrap_or(0));
-        let of_log = |log| Client { cluster: logs.cluster(log, &self.cluster), ..self.clone() };
-        numbers.into_iter().map(of_log).collect()
+        numbers.into_iter().map(|log| self.for_log(logs, log)).collect()
+    }
+
+    async fn fetch_log_list(&self) -> Result<LogList, ClientError> {
+        let (list, _is_newest): (LogList, bool) =
+            self.ask_about_streams(&StreamRequest::Logs).await?;
+        Ok(list)
     }
 
     /// The numbers of all logs, as the leader has them.
@@ -122,7 +143,7 @@ impl Client {
     /// # Errors
     /// There is no leader, or it has an older version.
     pub async fn logs(&self) -> Result<Vec<u32>, ClientError> {
-        let (list, _): (LogList, bool) = self.ask_about_streams(&StreamRequest::Logs).await?;
+        let list = self.fetch_log_list().await?;
         Ok(std::iter::once(1).chain(list.logs.iter().map(|log| log.number)).collect())
     }
 
@@ -132,8 +153,8 @@ impl Client {
     /// # Errors
     /// Log 1, which has the list of logs, had no leader before the deadline.
     pub async fn logs_for_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
-        match self.ask_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await {
-            Ok((list, _)) => Ok(numbers_below(&list, prefix)),
+        match self.fetch_log_list().await {
+            Ok(list) => Ok(numbers_below(&list, prefix)),
             // A server of an older version has one log.
             Err(ClientError::Final(_)) => Ok(vec![1]),
             Err(error) => Err(error),
@@ -156,7 +177,7 @@ impl Client {
             return Err(ClientError::invalid(text));
         }
         let client = match &self.logs {
-            Some(logs) => Client { cluster: logs.cluster(log, &self.cluster), ..self.clone() },
+            Some(logs) => self.for_log(logs, log),
             // The client of a node has one log.
             None => self.clone(),
         };
@@ -166,20 +187,22 @@ impl Client {
             max: max.min(LISTED_MAX),
         };
         let mut streams: Vec<StreamInfo> = client.ask_about_streams(&request).await?;
-        streams.iter_mut().for_each(|info| info.log = log);
+        for info in &mut streams {
+            info.log = log;
+        }
         Ok(streams)
     }
 
-    /// Makes logs for a folder of streams, or only says what that would do.
+    /// Creates logs for a prefix of streams. A dry run only reports what that would do.
     ///
     /// # Errors
-    /// The servers refuse it, and say why. Then the same request may be repeated: it finishes what
-    /// it has begun.
+    /// The servers refuse the request, and report why. The same request may be retried: it finishes
+    /// what it has begun.
     pub async fn add_logs(&self, logs: &NewLogs) -> Result<LogChange, ClientError> {
         self.ask_about_streams(&StreamRequest::AddLogs(logs.clone())).await
     }
 
-    /// Changes the limits of a log, or only says what that would do.
+    /// Changes the limits of a log. A dry run only reports what that would do.
     ///
     /// # Errors
     /// As for [`add_logs`](Self::add_logs).
@@ -187,42 +210,44 @@ impl Client {
         self.ask_about_streams(&StreamRequest::SetLog(limits.clone())).await
     }
 
-    /// The servers as those of the log that this answer names.
-    pub(super) fn elsewhere(&self, answer: &ClientError) -> Option<Arc<Cluster>> {
-        let ClientError::Stream(StreamError::InLog { log, .. }) = answer else { return None };
+    /// If the error is a redirect to another log, the connections for that log.
+    pub(super) fn redirect_target(&self, error: &ClientError) -> Option<Arc<Cluster>> {
+        let ClientError::Stream(StreamError::InLog { log, .. }) = error else { return None };
         Some(self.logs.as_ref()?.cluster(*log, &self.cluster))
     }
 }
 
-/// The way of a request to the log that has a stream, or would begin it.
+/// Follows the redirects of a request to the log that has a stream, or would create it.
 pub(crate) struct Way<'a> {
     stream: &'a str,
-    /// The log to ask.
+    /// The log to try next.
     pub(crate) log: u32,
-    asked: BTreeSet<u32>,
+    tried_logs: BTreeSet<u32>,
     deadline: Instant,
 }
 
 impl Way<'_> {
     pub(crate) fn new(stream: &str, log: u32, deadline: Instant) -> Way<'_> {
-        Way { stream, log, asked: BTreeSet::new(), deadline }
+        Way { stream, log, tried_logs: BTreeSet::new(), deadline }
     }
 
-    /// Turns to the other log that an answer names. Returns all other answers.
+    /// Handles the result from [`Way::log`]. Returns `None` after a redirect: the caller then tries
+    /// the new log. Otherwise returns the final result of the request.
     pub(crate) async fn follow<T>(
         &mut self,
-        answer: Result<T, ClientError>,
+        result: Result<T, ClientError>,
     ) -> Option<Result<T, ClientError>> {
-        let (name, log) = match answer {
-            Err(ClientError::Stream(StreamError::InLog { name, log })) => (name, log),
-            answer => return Some(answer),
+        let Err(ClientError::Stream(StreamError::InLog { name, log })) = result else {
+            return Some(result);
         };
         if name != self.stream {
             let text = format!("{:?} is in log {}, {name:?} in log {log}", self.stream, self.log);
             return Some(Err(ClientError::Stream(StreamError::SeveralLogs(text))));
         }
-        if !self.asked.insert(self.log) {
-            // One of them does not have the newest list yet.
+
+        let is_cycle = !self.tried_logs.insert(self.log);
+        if is_cycle {
+            // One of the logs in the cycle does not have the newest list of logs yet.
             if Instant::now() > self.deadline {
                 let text = format!("log {log} does not have the newest list of logs yet");
                 return Some(Err(ClientError::retryable(text)));

@@ -2,15 +2,19 @@
 //!
 //! The crate root re-exports what programs use; this module's own public names are deprecated.
 //!
-//! - `handle`: the client itself. `append`, `appender` and `reader` are its calls, `options` their
-//!   settings, `error` how they fail.
-//! - `address` checks what a program gives, and `slow_connect` tells it that no server answers.
-//! - `time_search` finds a record by its time, and `logs` the log of a stream.
-//! - `retry` (whether and where to retry), `window` (appends in flight) and `cursor` (the position
-//!   of a reader) decide, and do no I/O.
-//! - `cluster` shares connections, `leader_watch` learns of new leaders, `lineages` of logs that
-//!   were continued elsewhere, `producers` numbers records, and `net` is the seam to the transport.
-//!   `suspension` notices when the process did not run.
+//! | modules | job |
+//! | --- | --- |
+//! | `handle`, `options`, `error` | the client itself, its settings, and how calls fail |
+//! | `append`, `appender` | single appends, and pipelines of appends |
+//! | `reader`, `read_lane`, `time_search` | reads of a log, by LSN or by time |
+//! | `streams`, `stream_reader`, `claims` | calls about streams |
+//! | `logs` | finds the log that has a stream |
+//! | `retry`, `window`, `cursor` | decisions without I/O: retries, appends in flight, reading |
+//! | `producers` | the sequence numbers that make appends idempotent |
+//! | `cluster`, `leader_watch`, `lineages` | shared connections, and what is known of the servers |
+//! | `address`, `slow_connect`, `suspension` | mistyped addresses, slow servers, a paused process |
+//! | `older_leaders` | corrects the responses of older versions |
+//! | `net` | the interface to the transport, which tests replace |
 //!
 //! Bounds: those of `ClientConfig`. Every call ends by its deadline, except a reader that waits for
 //! new records and an appender whose appends are being acknowledged.
@@ -32,9 +36,11 @@ pub(crate) mod net;
 mod older_leaders;
 pub(crate) mod options;
 mod producers;
+mod read_lane;
 pub(crate) mod reader;
 mod retry;
 pub(crate) mod slow_connect;
+mod stream_reader;
 pub(crate) mod streams;
 mod suspension;
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Corrects what leaders of version 0.1.0 answer to appends to streams. The answers of newer
+//! Corrects the responses of leaders of version 0.1.0 to appends to streams. The responses of newer
 //! leaders pass unchanged.
 
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamPlace};
@@ -9,31 +9,32 @@ use super::streams::AppendedToStreams;
 use crate::wire::request::Outcome;
 
 impl Client {
-    /// The answer to an append to this log, as a newer leader would give it.
-    pub(super) async fn corrected(
+    /// The result of an append to this log, as a newer leader would report it.
+    pub(super) async fn correct_older_leader(
         &self,
         appends: &[StreamAppend<'_>],
-        answer: Result<AppendedToStreams, ClientError>,
+        result: Result<AppendedToStreams, ClientError>,
     ) -> Result<AppendedToStreams, ClientError> {
-        match answer {
+        match result {
             Ok(mut appended) => {
-                // The answer to a retry has no places for the parts without records.
-                for (append, place) in appends.iter().zip(&mut appended.places) {
-                    if append.record_bytes().is_empty() && *place == StreamPlace::default() {
-                        *place = append.proven_place();
+                // The response to a retry has no positions for the parts without records.
+                for (append, position) in appends.iter().zip(&mut appended.places) {
+                    if append.record_bytes().is_empty() && *position == StreamPlace::default() {
+                        *position = append.proven_place();
                     }
                 }
                 Ok(appended)
             }
             Err(refusal @ ClientError::Stream(StreamError::Number { expected: 0, .. })) => {
-                Err(Box::pin(self.unless_elsewhere(appends, refusal)).await)
+                Err(Box::pin(self.verify_unknown_producer(appends, refusal)).await)
             }
             Err(error) => Err(error),
         }
     }
 
-    /// The leader also calls a producer unknown if another log has the stream.
-    async fn unless_elsewhere(
+    /// An older leader also reports a producer as unknown if another log has the stream. In that
+    /// case, returns the redirect instead of the refusal.
+    async fn verify_unknown_producer(
         &self,
         appends: &[StreamAppend<'_>],
         refusal: ClientError,
@@ -41,8 +42,8 @@ impl Client {
         let Some(stream) = appends.iter().find_map(StreamAppend::stream_name) else {
             return refusal;
         };
-        match self.info_here(stream).await {
-            Err(elsewhere @ ClientError::Stream(StreamError::InLog { .. })) => elsewhere,
+        match self.stream_info_in_this_log(stream).await {
+            Err(redirect @ ClientError::Stream(StreamError::InLog { .. })) => redirect,
             // The refusal may be wrong, and the producer would give up after it.
             Err(error) if error.outcome() == Outcome::Retryable => error,
             _ => refusal,

@@ -1,4 +1,4 @@
-//! What a program tells a client: [`ClientConfig`], [`AppendOptions`] and [`ReadOptions`].
+//! The settings of a client: [`ClientConfig`], [`AppendOptions`] and [`ReadOptions`].
 //!
 //! Owns the settings and their defaults. All of these types may gain fields and variants.
 
@@ -32,7 +32,8 @@ pub struct ClientConfig {
     /// Default: 20 ms.
     pub round_trip: Duration,
     /// The number of the log, if the cluster has several. Default: 1. Calls that name a stream find
-    /// its log themselves, but not appends that the program numbers: numbers count in each log.
+    /// its log themselves, except for appends with the program's own sequence numbers: those are
+    /// valid in one log only.
     pub log: u32,
     /// The most bytes that an [`Appender`](crate::Appender) keeps in flight. Default: 17 MiB.
     pub in_flight_bytes_max: usize,
@@ -44,7 +45,7 @@ pub struct ClientConfig {
     pub(crate) failed_attempt_handler: Option<Handler<ClientError, bool>>,
 }
 
-/// A function that a program gave.
+/// A callback of the program, which gets an event `E` and returns `R`.
 pub(crate) struct Handler<E, R>(pub(crate) Arc<dyn Fn(&E) -> R + Send + Sync>);
 
 impl<E, R> Clone for Handler<E, R> {
@@ -87,7 +88,8 @@ impl ClientConfig {
     ///
     /// ```
     /// # use cairnlog_replication::ClientConfig;
-    /// let config = ClientConfig::new(["127.0.0.1:7400"]).on_slow_connect(|slow| eprintln!("{slow}"));
+    /// let config = ClientConfig::new(["127.0.0.1:7400"])
+    ///     .on_slow_connect(|slow| eprintln!("{slow}"));
     /// // Prints: 127.0.0.1:7400 does not answer, trying for 30 s
     /// ```
     #[must_use]
@@ -164,8 +166,8 @@ pub enum Visibility {
 pub struct AppendOptions {
     /// What the append waits for. Default: [`Ack::Quorum`].
     pub ack: Ack,
-    /// Append only if the first record gets this LSN. An [`Appender`](crate::Appender) counts on
-    /// from it. Default: `None`, at the end of the log.
+    /// Append only if the first record gets this LSN. An [`Appender`](crate::Appender) expects its
+    /// later records at the following LSNs. Default: `None`, at the end of the log.
     pub expected_lsn: Option<Lsn>,
     pub(crate) numbering: Numbering,
 }
@@ -176,10 +178,10 @@ impl AppendOptions {
         with_expected_lsn(expected_lsn: Lsn => Some(expected_lsn)),
     }
 
-    /// Numbers the records in the name of a producer: the first one gets `first`, the next ones
-    /// count on without gaps. The log stores each number once, so a program that was restarted can
-    /// append the same records again. [`Client::next_sequence`](crate::Client::next_sequence) tells
-    /// where to go on. Default: the client picks a producer and numbers the records itself.
+    /// Gives the records sequence numbers of a producer: consecutive numbers, starting at `first`.
+    /// The log stores each number once, so a program that was restarted can append the same records
+    /// again. [`Client::next_sequence`](crate::Client::next_sequence) returns where to continue.
+    /// Default: the client picks a producer and assigns the numbers itself.
     #[must_use]
     pub fn with_sequence(mut self, producer_id: u128, first: u64) -> AppendOptions {
         self.numbering = Numbering::From(Sequence { producer_id, first });
@@ -195,8 +197,8 @@ impl AppendOptions {
     }
 }
 
-/// Who numbers the records of an append. Numbered records can be sent again: the log stores each of
-/// them once.
+/// Who assigns the sequence numbers of an append. With sequence numbers an append is idempotent:
+/// the log stores each record once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Numbering {
     /// The client, in the name of a producer of its own.
@@ -215,11 +217,11 @@ pub enum Numbering {
 pub struct ReadOptions {
     /// The first record to read. Default: `None`, the oldest one that the server keeps.
     pub from: Option<Lsn>,
-    /// Stop in front of this record. Default: `None`.
+    /// Stop before this record. Default: `None`.
     pub to: Option<Lsn>,
     /// Read at most this many records. Default: `None`.
     pub count: Option<u64>,
-    /// Wait until the server has all records in front of this one: to read what this program has
+    /// Wait until the server has all records before this one: to read what this program has
     /// just written. Default: `None`.
     pub min_lsn: Option<Lsn>,
     /// Which records to return. Default: [`Visibility::Committed`].

@@ -2,12 +2,10 @@
 //! which records the caller gets.
 //!
 //! Invariants
-//!  R1. After a change of server, no record is missing or returned twice.
-//!                                      tests `a_reader_survives_broken_lanes`,
-//!                                      `a_follower_goes_on_elsewhere`
-//!  R2. A reader never continues in a log without the records it returned. tests
-//!      `a_reader_does_not_go_on_in_another_log`,
-//!                                                                              `a_reader_knows_its_log`
+//!  CLIENT-READER-1. After a change of server, no record is missing or returned twice.
+//!      Tests: `a_reader_survives_broken_lanes`, `a_follower_goes_on_elsewhere`.
+//!  CLIENT-READER-2. A reader never continues in a log without the records it returned.
+//!      Tests: `a_reader_does_not_go_on_in_another_log`, `a_reader_knows_its_log`.
 //!
 //! [`Reader`] is what programs have. `Fetcher` does the work, for `next_record` and for the
 //! `Stream` alike.
@@ -27,14 +25,13 @@ use futures_core::Stream;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::cluster::{Cluster, decode_answer};
-use super::cursor::{Cursor, Misfit};
+use super::cluster::Cluster;
+use super::cursor::{Cursor, RecordMismatch};
 use super::error::{ClientError, Why};
-use super::net::{Lane, Wait};
+use super::net::BoxFuture;
 use super::options::ReadOptions;
-use super::retry::Route;
-use crate::wire::request::{Outcome, Reason, Request, Response, WireRecord};
-use crate::wire::request_codec::encode_request;
+use super::read_lane::{AtEnd, ReadLane};
+use crate::wire::request::{Outcome, Reason, Response, WireRecord};
 use crate::{Epoch, Lsn};
 
 /// A record that was read.
@@ -92,22 +89,22 @@ impl From<Record> for WireRecord {
 /// It is also a [`Stream`] of the same records, which ends after a [`ClientError::Final`]. For the
 /// methods of streams, use a crate such as `futures`.
 pub struct Reader {
-    /// `None` while the stream waits for the next record: then `polled` has it.
+    /// `None` while the [`Stream`] waits for the next record: then `pending` owns the fetcher.
     fetcher: Option<Box<Fetcher>>,
-    polled: Option<Polled>,
+    pending: Option<PendingFetch>,
     has_stream_ended: bool,
 }
 
-/// The next record, for which a stream waits. The position of the reader does not change until
-/// then.
-struct Polled {
+/// The wait of the [`Stream`] for the next record. The position of the reader does not change until
+/// the wait ends.
+struct PendingFetch {
     /// The mutex is never locked. It makes the reader `Sync`.
-    next: Mutex<Wait<'static, (Box<Fetcher>, Next)>>,
+    future: Mutex<BoxFuture<'static, (Box<Fetcher>, FetchResult)>>,
     next_lsn: Option<Lsn>,
     log_id: Option<u128>,
 }
 
-type Next = Result<Option<Record>, ClientError>;
+type FetchResult = Result<Option<Record>, ClientError>;
 
 impl Reader {
     /// Opens a reader with its first lane.
@@ -120,14 +117,14 @@ impl Reader {
     ) -> Result<Reader, ClientError> {
         let fetcher = Fetcher {
             lane: ReadLane::start(cluster).await?,
-            came: VecDeque::new(),
-            trimmed: 0,
+            received: VecDeque::new(),
+            nodes_without_record: 0,
             log_id: options.log_id,
-            is_log_named: options.log_id.is_some(),
-            strange: 0,
+            is_log_specified: options.log_id.is_some(),
+            nodes_with_other_log: 0,
             cursor: Cursor::new(options),
         };
-        Ok(Reader { fetcher: Some(Box::new(fetcher)), polled: None, has_stream_ended: false })
+        Ok(Reader { fetcher: Some(Box::new(fetcher)), pending: None, has_stream_ended: false })
     }
 
     /// The next record, or `None` at the end of the log or of the requested records. With
@@ -146,7 +143,7 @@ impl Reader {
         }
     }
 
-    /// The same as [`next_record`](Self::next_record).
+    /// An alias of [`next_record`](Self::next_record).
     ///
     /// # Errors
     /// As for [`next_record`](Self::next_record).
@@ -159,36 +156,37 @@ impl Reader {
     #[must_use]
     pub fn next_lsn(&self) -> Option<Lsn> {
         match &self.fetcher {
-            Some(fetcher) => fetcher.cursor.left.from,
-            None => self.polled.as_ref().and_then(|polled| polled.next_lsn),
+            Some(fetcher) => fetcher.cursor.next_lsn(),
+            None => self.pending.as_ref().and_then(|pending| pending.next_lsn),
         }
     }
 
     /// The id of the log that this reader reads. `None` before the first record, or if the server
-    /// is too old to tell. See [`ReadOptions::log_id`].
+    /// is too old to report it. See [`ReadOptions::log_id`].
     #[must_use]
     pub fn log_id(&self) -> Option<u128> {
         match &self.fetcher {
             Some(fetcher) => fetcher.log_id,
-            None => self.polled.as_ref().and_then(|polled| polled.log_id),
+            None => self.pending.as_ref().and_then(|pending| pending.log_id),
         }
     }
 
     /// Waits for the next record in a future that outlives this call.
-    fn poll_waiting(&mut self, context: &mut Context<'_>) -> Poll<Next> {
+    fn poll_waiting(&mut self, context: &mut Context<'_>) -> Poll<FetchResult> {
         if let Some(mut fetcher) = self.fetcher.take() {
-            let next_lsn = fetcher.cursor.left.from;
+            let next_lsn = fetcher.cursor.next_lsn();
             let log_id = fetcher.log_id;
-            let next: Wait<'static, _> = Box::pin(async move {
+            let future: BoxFuture<'static, _> = Box::pin(async move {
                 let next = fetcher.next().await;
                 (fetcher, next)
             });
-            self.polled = Some(Polled { next: Mutex::new(next), next_lsn, log_id });
+            self.pending = Some(PendingFetch { future: Mutex::new(future), next_lsn, log_id });
         }
-        let polled = self.polled.as_mut().expect("it has the fetcher");
-        let (fetcher, next) = ready!(polled.next.get_mut().as_mut().poll(context));
+
+        let pending = self.pending.as_mut().expect("the pending fetch owns the fetcher");
+        let (fetcher, next) = ready!(pending.future.get_mut().as_mut().poll(context));
         self.fetcher = Some(fetcher);
-        self.polled = None;
+        self.pending = None;
         Poll::Ready(next)
     }
 }
@@ -203,7 +201,7 @@ impl Stream for Reader {
         }
         // A record that has arrived needs no future on the heap. `next` is cancel safe.
         let arrived = match &mut reader.fetcher {
-            Some(fetcher) if !fetcher.came.is_empty() => pin!(fetcher.next()).poll(context),
+            Some(fetcher) if !fetcher.received.is_empty() => pin!(fetcher.next()).poll(context),
             _ => Poll::Pending,
         };
         let next = match arrived {
@@ -223,110 +221,27 @@ impl fmt::Debug for Reader {
     }
 }
 
-/// The lane of a read. After a failure, the next one leads to another server.
-#[derive(Debug)]
-pub(super) struct ReadLane {
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) route: Route,
-    /// With the time since when it is open.
-    open: Option<(Lane, Instant)>,
-}
-
-impl ReadLane {
-    /// # Errors
-    /// No server can be reached.
-    pub(super) async fn start(cluster: Arc<Cluster>) -> Result<ReadLane, ClientError> {
-        let mut route = cluster.route_anywhere();
-        cluster.reach(&mut route, cluster.deadline()).await?;
-        Ok(ReadLane { cluster, route, open: None })
-    }
-
-    /// Opens a lane if there is none, which then needs the request. Returns whether it is new.
-    pub(super) async fn open(&mut self, deadline: Instant) -> Result<bool, ClientError> {
-        if self.open.is_some() {
-            return Ok(false);
-        }
-        let lane = self.cluster.lane(self.route.target(), deadline).await?;
-        self.open = Some((lane, Instant::now()));
-        Ok(true)
-    }
-
-    pub(super) fn send(&self, request: &Request) -> Result<(), ClientError> {
-        let frame = encode_request(request);
-        self.cluster.check_version(self.route.target(), &frame)?;
-        // A broken lane is noticed when the answer is read.
-        let _ = self.open.as_ref().map(|(lane, _)| lane.frames.send(frame));
-        Ok(())
-    }
-
-    /// The next response. Without a deadline, waits as long as it takes.
-    pub(super) async fn response(
-        &mut self,
-        deadline: Option<Instant>,
-    ) -> Result<Response, ClientError> {
-        let (lane, _) = self.open.as_mut().expect("it is open");
-        let answer = match deadline {
-            Some(deadline) => {
-                let late = || ClientError::late("no record came in time");
-                self.cluster.within(deadline, lane.answer()).await.ok_or_else(late)?
-            }
-            None => lane.answer().await,
-        };
-        let broke = |text| ClientError::retryable(format!("the lane broke: {text}"));
-        // Reading again changes nothing.
-        decode_answer(answer.map_err(broke)?).map_err(ClientError::into_undone)
-    }
-
-    /// Leaves the lane after a failure, and pauses before the next one. `follows`: as in the
-    /// request.
-    ///
-    /// # Errors
-    /// The failure, if it is final or the deadline comes first.
-    pub(super) async fn leave(
-        &mut self,
-        error: ClientError,
-        follows: bool,
-        deadline: &mut Instant,
-    ) -> Result<(), ClientError> {
-        let since = self.open.take().map(|(_, since)| since);
-        if error.outcome() == Outcome::Final {
-            return Err(error);
-        }
-        // If the lane worked for long, earlier failures no longer count.
-        let long = self.cluster.config.backoff_max;
-        if follows && since.is_some_and(|since| since.elapsed() > long) {
-            *deadline = self.cluster.deadline();
-            self.route.worked();
-        }
-        self.cluster.pause(&mut self.route, error, deadline).await
-    }
-
-    pub(super) fn close(&mut self) {
-        self.open = None;
-    }
-}
-
 /// Fetches records from the servers.
 #[derive(Debug)]
 struct Fetcher {
     cursor: Cursor,
     lane: ReadLane,
     /// Received records that were not returned yet.
-    came: VecDeque<WireRecord>,
+    received: VecDeque<WireRecord>,
     /// Number of consecutive nodes that have trimmed the next record.
-    trimmed: usize,
+    nodes_without_record: usize,
     /// The id of the log, if it is known.
     log_id: Option<u128>,
-    /// The caller named the log, so a server must say which one it has.
-    is_log_named: bool,
+    /// The caller specified the log, so a server must report which log it has.
+    is_log_specified: bool,
     /// Number of consecutive nodes with another log.
-    strange: usize,
+    nodes_with_other_log: usize,
 }
 
 impl Fetcher {
-    /// See [`Reader::next_record`].
-    async fn next(&mut self) -> Next {
-        let mut deadline = self.lane.cluster.deadline();
+    /// Implements [`Reader::next_record`].
+    async fn next(&mut self) -> FetchResult {
+        let mut deadline = self.lane.cluster().deadline();
         let mut is_renewed = false;
         loop {
             let error = match self.step(deadline).await {
@@ -336,98 +251,107 @@ impl Fetcher {
                     return Ok(None);
                 }
                 Ok(None) => {
-                    // The last record may have been sent again, which takes as long as the next
-                    // one.
-                    if !self.came.is_empty() && !is_renewed {
-                        deadline = self.lane.cluster.deadline();
+                    // The server may have sent the last returned record again. That takes as long
+                    // as the next record, so it does not count against the deadline.
+                    if !self.received.is_empty() && !is_renewed {
+                        deadline = self.lane.cluster().deadline();
                         is_renewed = true;
                     }
                     continue;
                 }
                 Err(error) => error,
             };
-            self.came.clear();
-            self.lane.leave(error, self.cursor.left.follows, &mut deadline).await?;
+            self.received.clear();
+            let at_end = if self.cursor.follows() { AtEnd::Wait } else { AtEnd::Stop };
+            self.lane.handle_failure(error, at_end, &mut deadline).await?;
         }
     }
 
     /// Checks that the server has the log that this reader reads.
     fn check_log(&mut self) -> Result<(), ClientError> {
-        let server = self.lane.route.target();
-        let Some(found) = self.lane.cluster.log_of(server) else {
+        let server = self.lane.server();
+        let Some(found) = self.lane.cluster().log_of(server) else {
             let text = format!("{server} does not say which log it has: try again, or upgrade it");
-            return if self.is_log_named { Err(ClientError::retryable(text)) } else { Ok(()) };
+            return if self.is_log_specified { Err(ClientError::retryable(text)) } else { Ok(()) };
         };
-        let known = *self.log_id.get_or_insert(found);
-        if known == found {
-            self.strange = 0;
+        let expected = *self.log_id.get_or_insert(found);
+        if expected == found {
+            self.nodes_with_other_log = 0;
             return Ok(());
         }
+
         let text = format!(
-            "{server} has another log than the one that was read before: it was emptied and begun again, or belongs \
-             to another cluster. Its id is {found:032x}, not {known:032x}"
+            "{server} has another log than the one that was read before: it was emptied and begun \
+             again, or belongs to another cluster. Its id is {found:032x}, not {expected:032x}"
         );
-        self.strange += 1;
-        let is_everywhere = self.strange >= self.lane.cluster.config.servers.len();
-        let outcome = if is_everywhere { Outcome::Final } else { Outcome::Retryable };
-        Err(ClientError::Final(Why { reason: Some(Reason::AnotherLog(found)), text })
-            .with_outcome(outcome))
+        let why = Why { reason: Some(Reason::AnotherLog(found)), text };
+        self.nodes_with_other_log += 1;
+        if self.nodes_with_other_log >= self.lane.server_count() {
+            Err(ClientError::Final(why))
+        } else {
+            Err(ClientError::Retryable(why))
+        }
     }
 
     /// Returns a record that has arrived, or makes progress towards one.
     async fn step(&mut self, deadline: Instant) -> Result<Option<WireRecord>, ClientError> {
-        while let Some(record) = self.came.pop_front() {
-            if let Some(record) = self.cursor.take(record).map_err(misfit)? {
-                self.lane.route.worked();
-                self.trimmed = 0;
+        while let Some(record) = self.received.pop_front() {
+            if let Some(record) = self.cursor.take(record).map_err(mismatch_error)? {
+                self.lane.note_success();
+                self.nodes_without_record = 0;
                 return Ok(Some(record));
             }
         }
         if self.cursor.is_done() {
             return Ok(None);
         }
-        if self.lane.open(deadline).await? {
+
+        if !self.lane.is_open() {
+            self.lane.open(deadline).await?;
             self.check_log()?;
             self.lane.send(&self.cursor.request())?;
         }
-        let deadline = (!self.cursor.left.follows).then_some(deadline);
+
+        let deadline = if self.cursor.follows() { None } else { Some(deadline) };
         match self.lane.response(deadline).await {
-            Ok(Response::Records(records)) => self.came = records.into(),
+            Ok(Response::Records(records)) => self.received = records.into(),
             Ok(Response::End(lsn)) if self.cursor.end(lsn) => {}
             Ok(Response::End(_)) => {
                 return Err(ClientError::retryable("the server ended the records too early"));
             }
             Ok(_) => return Err(ClientError::retryable("the answer is none to a read")),
-            Err(error) => return Err(self.judge(error)),
+            Err(error) => return Err(self.classify_refusal(error)),
         }
         Ok(None)
     }
 
-    /// The error, retryable if another node may have the record.
-    fn judge(&mut self, error: ClientError) -> ClientError {
-        let is_final = error.outcome() == Outcome::Final;
-        let mut is_elsewhere =
-            self.cursor.is_behind(error.reason()) || self.may_be_kept_elsewhere(&error);
-        if !is_elsewhere && is_final && self.cursor.leaves_out_last(error.reason()) {
-            // This node may have the next record, so ask it again.
-            is_elsewhere = true;
-            self.trimmed = 0;
+    /// Makes an error retryable if another attempt may get the record.
+    fn classify_refusal(&mut self, error: ClientError) -> ClientError {
+        if self.cursor.is_node_lagging(error.reason()) {
+            return error.with_outcome(Outcome::Retryable);
         }
-        if is_elsewhere { error.with_outcome(Outcome::Retryable) } else { error }
-    }
 
-    /// Whether another node may have records that this one has trimmed: nodes trim independently.
-    fn may_be_kept_elsewhere(&mut self, error: &ClientError) -> bool {
-        let is_trimmed = self.cursor.is_trimmed(error.reason());
-        self.trimmed += usize::from(is_trimmed);
-        is_trimmed && self.trimmed < self.lane.cluster.config.servers.len()
+        // Nodes trim independently, so another node may still have the record.
+        if self.cursor.is_trimmed(error.reason()) {
+            self.nodes_without_record += 1;
+            if self.nodes_without_record < self.lane.server_count() {
+                return error.with_outcome(Outcome::Retryable);
+            }
+        }
+
+        // This node may lack only the record that was requested again for comparison.
+        if error.outcome() == Outcome::Final && self.cursor.try_omit_last_record(error.reason()) {
+            self.nodes_without_record = 0;
+            return error.with_outcome(Outcome::Retryable);
+        }
+        error
     }
 }
 
-fn misfit(misfit: Misfit) -> ClientError {
-    match misfit {
-        Misfit::Gap => ClientError::retryable("the server left records out"),
-        Misfit::Replaced(lsn) => ClientError::over(format!(
+fn mismatch_error(mismatch: RecordMismatch) -> ClientError {
+    match mismatch {
+        RecordMismatch::Gap => ClientError::retryable("the server left records out"),
+        RecordMismatch::Replaced(lsn) => ClientError::permanent(format!(
             "LSN {lsn} is another record than the one that was read: the log went on without that, \
              and perhaps without others in front of it"
         )),

@@ -2,29 +2,41 @@
 //! provides random numbers. A [`Route`] is the path of one call through the servers.
 //!
 //! Invariants
-//!  T1. A request that may have been carried out is retried only with a sequence number, and one
-//!      that failed for good never is.
-//!                                                                                      test
-//!                                                                                      `what_is_sent_again`
-//!  T2. If a node names the leader, that is asked next, the first time without a pause.
-//!      test `hints_are_followed`
-//!  T3. Otherwise every server gets its turn.
-//!      test `every_server_has_its_turn`
-//!  T4. A leader that is only busy is asked again.
-//!      test `a_busy_leader_is_asked_again`
+//!  RETRY-1. A request that may have been carried out is retried only if it is idempotent. A
+//!      request that failed for good is never retried. Test: `what_is_sent_again`.
+//!  RETRY-2. If a node reports the leader, the leader is tried next, the first time without a
+//!      pause. Test: `hints_are_followed`.
+//!  RETRY-3. Otherwise every server gets its turn. Test: `every_server_has_its_turn`.
+//!  RETRY-4. A leader that is only busy is tried again. Test: `a_busy_leader_is_asked_again`.
 //!
 //! Bounds: a pause is at most `backoff_max`, with full jitter.
 
 use std::time::Duration;
 
 use super::error::{ClientError, Why};
-use crate::wire::request::{Outcome, Reason};
+use crate::wire::request::{Outcome, Reason, Sequence};
 
-/// Whether a failed request may be sent again. `is_idempotent`: sending it twice has the same
-/// effect as once.
-pub(super) fn may_repeat(error: &ClientError, is_idempotent: bool) -> bool {
-    let outcome = error.outcome();
-    outcome == Outcome::Retryable || (is_idempotent && outcome == Outcome::Unknown)
+/// Whether sending a request twice has the same effect as sending it once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Idempotence {
+    Idempotent,
+    NotIdempotent,
+}
+
+impl Idempotence {
+    /// An append is idempotent if it has a sequence number.
+    pub(super) fn of_append(sequence: Option<Sequence>) -> Idempotence {
+        if sequence.is_some() { Idempotence::Idempotent } else { Idempotence::NotIdempotent }
+    }
+
+    /// Whether a request may be sent again after this error.
+    pub(super) fn allows_retry(self, error: &ClientError) -> bool {
+        match error.outcome() {
+            Outcome::Retryable => true,
+            Outcome::Unknown => self == Idempotence::Idempotent,
+            Outcome::Final => false,
+        }
+    }
 }
 
 /// Pauses between attempts.
@@ -36,12 +48,13 @@ pub(super) struct Backoff {
 
 impl Backoff {
     /// The pause before attempt `attempt`, counted from 0. Its upper limit doubles each time.
-    /// `roll` is a random number.
-    pub(super) fn wait(self, attempt: u32, roll: u64) -> Duration {
-        let doubled = 1_u32.checked_shl(attempt).map(|times| self.min.saturating_mul(times));
-        let most = doubled.unwrap_or(self.max).min(self.max);
-        let most_us = u64::try_from(most.as_micros()).unwrap_or(u64::MAX);
-        Duration::from_micros(roll % most_us.saturating_add(1))
+    pub(super) fn wait(self, attempt: u32, random: u64) -> Duration {
+        let limit = match 1_u32.checked_shl(attempt) {
+            Some(factor) => self.min.saturating_mul(factor).min(self.max),
+            None => self.max,
+        };
+        let limit_us = u64::try_from(limit.as_micros()).unwrap_or(u64::MAX);
+        Duration::from_micros(random % limit_us.saturating_add(1))
     }
 }
 
@@ -49,19 +62,20 @@ impl Backoff {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Route {
     servers: Vec<String>,
+    /// Index of the server to try if there is no hint, modulo the number of servers.
     turn: usize,
     /// The address of the supposed leader, unless it failed since. It may not be one of the
     /// servers.
-    pub(super) hint: Option<String>,
+    hint: Option<String>,
     /// Only a leader can carry out the request.
     needs_leader: bool,
     backoff: Backoff,
     /// Failures since the last success.
     failures: u32,
-    /// Hints followed without a pause since the last success.
-    hints: u32,
+    /// Hints followed since the last success.
+    hints_followed: u32,
     /// The last refusal that a node reported.
-    said: Option<Why>,
+    last_refusal: Option<Why>,
 }
 
 impl Route {
@@ -76,12 +90,17 @@ impl Route {
         Route { servers, turn, hint, backoff, ..Route::default() }
     }
 
-    /// The same route, for a request that only a leader can carry out.
+    /// Marks the route as that of a request that only a leader can carry out.
     pub(super) fn for_leader(self) -> Route {
         Route { needs_leader: true, ..self }
     }
 
-    /// The address to ask.
+    /// The address of the supposed leader, if the route has one.
+    pub(super) fn leader_hint(&self) -> Option<&str> {
+        self.hint.as_deref()
+    }
+
+    /// The address to try next.
     pub(super) fn target(&self) -> &str {
         match &self.hint {
             Some(hint) => hint,
@@ -89,7 +108,7 @@ impl Route {
         }
     }
 
-    /// Makes a server the next one to ask.
+    /// Makes a server the target.
     pub(super) fn turn_to(&mut self, server: &str) {
         if let Some(turn) = self.servers.iter().position(|known| known == server) {
             self.turn = turn;
@@ -98,45 +117,43 @@ impl Route {
     }
 
     /// Advances after a failure, and returns the pause before the next attempt.
-    pub(super) fn failed(&mut self, error: &ClientError, roll: u64) -> Duration {
+    pub(super) fn advance(&mut self, error: &ClientError, random: u64) -> Duration {
         if let ClientError::Retryable(why) = error
             && why.reason.is_some()
         {
-            self.said = Some(why.clone());
+            self.last_refusal = Some(why.clone());
         }
+
         let was_hint = self.hint.is_some();
-        let is_unable = matches!(error.reason(), Some(Reason::Busy | Reason::Storage));
-        let leader = match error.reason() {
-            Some(Reason::NotLeading(Some((_, address)))) if address != self.target() => {
-                Some(address.clone())
+        match error.reason() {
+            Some(Reason::NotLeading(Some((_, leader)))) if leader != self.target() => {
+                self.hint = Some(leader.clone());
+                self.hints_followed += 1;
+                // Later hints get a pause, because two nodes may name each other as leader.
+                if self.hints_followed == 1 {
+                    return Duration::ZERO;
+                }
             }
-            _ => None,
-        };
-        if let Some(leader) = leader {
-            self.hint = Some(leader);
-            self.hints += 1;
-            // Two nodes may name each other as leader.
-            if self.hints == 1 {
-                return Duration::ZERO;
-            }
-        } else if was_hint && self.needs_leader && is_unable {
-            // A leader that is busy, or whose storage refuses records, is asked again. If it did
-            // not lead any more, it would say that instead.
-        } else {
-            self.hint = None;
-            // The server whose turn it was before the hint was already asked.
-            if !was_hint || self.servers.len() > 1 {
-                self.turn = self.turn.wrapping_add(1);
+            // A leader that is busy, or whose storage refuses records, is tried again. If it did
+            // not lead any more, it would report that instead.
+            Some(Reason::Busy | Reason::Storage) if was_hint && self.needs_leader => {}
+            _ => {
+                self.hint = None;
+                // The server whose turn it was before the hint was already tried.
+                if !was_hint || self.servers.len() > 1 {
+                    self.turn = self.turn.wrapping_add(1);
+                }
             }
         }
-        let wait = self.backoff.wait(self.failures, roll);
+
+        let pause = self.backoff.wait(self.failures, random);
         self.failures = self.failures.saturating_add(1);
-        wait
+        pause
     }
 
-    /// The error that ends the call. A node's refusal tells more than an unreachable server.
+    /// The error that ends the call. A node's refusal explains more than an unreachable server.
     pub(super) fn last_error(&self, error: ClientError) -> ClientError {
-        match (error, &self.said) {
+        match (error, &self.last_refusal) {
             (ClientError::Unreachable { servers, text, is_refused: false }, Some(why)) => {
                 let text =
                     format!("{}; and {} cannot be reached: {text}", why.text, servers.join(", "));
@@ -147,10 +164,10 @@ impl Route {
     }
 
     /// Resets the failures after a success.
-    pub(super) fn worked(&mut self) {
-        self.said = None;
+    pub(super) fn note_success(&mut self) {
+        self.last_refusal = None;
         self.failures = 0;
-        self.hints = 0;
+        self.hints_followed = 0;
     }
 }
 
@@ -176,10 +193,11 @@ mod tests {
 
     #[test]
     fn what_is_sent_again() {
-        for is_idempotent in [false, true] {
-            assert!(may_repeat(&ClientError::retryable(""), is_idempotent));
-            assert!(!may_repeat(&ClientError::over(""), is_idempotent));
-            assert_eq!(may_repeat(&ClientError::unknown(""), is_idempotent), is_idempotent);
+        for idempotence in [Idempotence::NotIdempotent, Idempotence::Idempotent] {
+            assert!(idempotence.allows_retry(&ClientError::retryable("")));
+            assert!(!idempotence.allows_retry(&ClientError::permanent("")));
+            let is_idempotent = idempotence == Idempotence::Idempotent;
+            assert_eq!(idempotence.allows_retry(&ClientError::unknown("")), is_idempotent);
         }
     }
 
@@ -203,21 +221,21 @@ mod tests {
         let mut route = route();
         for expected in ["a", "b", "c", "a"] {
             assert_eq!(route.target(), expected);
-            let _ = route.failed(&ClientError::retryable(""), 1);
+            let _ = route.advance(&ClientError::retryable(""), 1);
         }
     }
 
     #[test]
     fn hints_are_followed() {
         let mut route = route();
-        assert_eq!(route.failed(&leads("elsewhere"), u64::MAX), Duration::ZERO);
+        assert_eq!(route.advance(&leads("elsewhere"), u64::MAX), Duration::ZERO);
         assert_eq!(route.target(), "elsewhere");
-        assert!(route.failed(&leads("a"), 9_999) > Duration::ZERO, "the second one waits");
+        assert!(route.advance(&leads("a"), 9_999) > Duration::ZERO, "the second one waits");
         assert_eq!(route.target(), "a");
-        let _ = route.failed(&leads("a"), 1);
+        let _ = route.advance(&leads("a"), 1);
         assert_eq!(route.target(), "b", "who names itself is not asked again at once");
-        route.worked();
-        assert_eq!(route.failed(&leads("a"), 9_999), Duration::ZERO);
+        route.note_success();
+        assert_eq!(route.advance(&leads("a"), 9_999), Duration::ZERO);
     }
 
     #[test]
@@ -230,8 +248,8 @@ mod tests {
         };
         assert_eq!(route.last_error(gone(false)), gone(false));
         let why = Why { reason: Some(Reason::NotLeading(None)), text: "no node leads".to_owned() };
-        let _ = route.failed(&ClientError::Retryable(why), 1);
-        let _ = route.failed(&gone(false), 1);
+        let _ = route.advance(&ClientError::Retryable(why), 1);
+        let _ = route.advance(&gone(false), 1);
         let error = route.last_error(gone(false));
         assert_eq!(error.reason(), Some(&Reason::NotLeading(None)));
         assert!(error.to_string().contains("no node leads; and b cannot be reached: it is silent"));
@@ -249,9 +267,9 @@ mod tests {
             (route(), Reason::Storage, "b"),
         ] {
             let mut route = route;
-            let _ = route.failed(&leads("elsewhere"), 1);
+            let _ = route.advance(&leads("elsewhere"), 1);
             let why = Why { reason: Some(reason), text: String::new() };
-            assert!(route.failed(&ClientError::Retryable(why), 9_999) > Duration::ZERO);
+            assert!(route.advance(&ClientError::Retryable(why), 9_999) > Duration::ZERO);
             assert_eq!(route.target(), expected);
         }
     }

@@ -1,4 +1,4 @@
-//! Tells a program that its client still tries to connect. `cluster` runs the attempts.
+//! Notifies a program that its client still tries to connect. `cluster` runs the attempts.
 
 use std::fmt;
 use std::pin::pin;
@@ -9,9 +9,9 @@ use tokio::time::timeout;
 
 use super::options::{ClientConfig, Handler};
 
-/// Connecting counts as slow after this time, or after [`ROUND_TRIPS`] if that is longer.
-const SLOW: Duration = Duration::from_secs(1);
-const ROUND_TRIPS: u32 = 4;
+/// Connecting counts as slow after this time, or after [`SLOW_ROUND_TRIPS`] if that is longer.
+const SLOW_AFTER_MIN: Duration = Duration::from_secs(1);
+const SLOW_ROUND_TRIPS: u32 = 4;
 
 /// The client has not reached a server for 1 s, and keeps trying: see
 /// [`ClientConfig::on_slow_connect`](crate::ClientConfig::on_slow_connect). As text:
@@ -38,23 +38,28 @@ impl fmt::Display for SlowConnect {
     }
 }
 
-/// The server that a call tried last, and how that failed.
-pub(super) type Tried = Mutex<(String, Option<String>)>;
+/// The server that a call tried last.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LastAttempt {
+    pub(super) server: String,
+    /// `None` while the server has not responded.
+    pub(super) failure: Option<String>,
+}
 
 /// Runs the attempts of a call to connect. Calls the handler if they take long.
 pub(super) async fn watch<T>(
     config: &ClientConfig,
-    tried: &Tried,
+    last_attempt: &Mutex<LastAttempt>,
     attempts: impl Future<Output = T>,
 ) -> T {
     let mut attempts = pin!(attempts);
     if let Some(Handler(handler)) = &config.slow_connect_handler {
-        let slow = SLOW.max(config.round_trip.saturating_mul(ROUND_TRIPS));
-        if let Ok(done) = timeout(slow, attempts.as_mut()).await {
-            return done;
+        let slow_after = SLOW_AFTER_MIN.max(config.round_trip.saturating_mul(SLOW_ROUND_TRIPS));
+        if let Ok(result) = timeout(slow_after, attempts.as_mut()).await {
+            return result;
         }
-        let (server, reason) = tried.lock().clone();
-        handler(&SlowConnect { server, reason, deadline: config.deadline });
+        let LastAttempt { server, failure } = last_attempt.lock().clone();
+        handler(&SlowConnect { server, reason: failure, deadline: config.deadline });
     }
     attempts.await
 }

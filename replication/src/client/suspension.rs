@@ -5,9 +5,9 @@
 //! process did not run. Its connections have ended by then, and a call that waited needs time for
 //! another attempt.
 //!
-//! Invariant U1. After a suspension, a call has its whole time limit again.
-//!                                             tests `a_suspension_counts_for_no_deadline`,
-//!                                             `a_request_follows_each_suspension`
+//! Invariants
+//!  SUSPENSION-1. After a suspension, a call has its whole time limit again.
+//!      Tests: `a_suspension_counts_for_no_deadline`, `a_request_follows_each_suspension`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -19,11 +19,11 @@ use tokio::time::{Instant, sleep};
 const INTERVAL: Duration = Duration::from_millis(200);
 const GAP_MAX: Duration = Duration::from_secs(1);
 
-/// See the module documentation.
+/// Detects suspensions of the process, for as long as it lives.
 #[derive(Debug)]
 pub(super) struct Suspensions {
     checks: Arc<Mutex<Checks>>,
-    /// Ends when this is dropped.
+    /// Dropping the set aborts the task that checks the time.
     _task: JoinSet<()>,
 }
 
@@ -34,6 +34,7 @@ struct Checks {
 }
 
 impl Checks {
+    /// Notes that the process runs now, and returns when it last resumed.
     fn check(&mut self) -> Option<Instant> {
         let now = Instant::now();
         if now.duration_since(self.last) > GAP_MAX {

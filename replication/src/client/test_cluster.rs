@@ -7,14 +7,16 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, mpsc};
 
-use super::net::{Answers, Cause, Dial, Lane, Link, NoLink, Wait};
+use super::leader_watch::LeaderChange;
+use super::net::{BoxFuture, Cause, ConnectError, Dial, Lane, Link, ResponseSender};
+use super::read_lane::AtEnd;
 use crate::protocol::lineages::Lineages;
 use crate::protocol::node_id::NodeId;
 use crate::transport::{LINEAGES_VERSION, STREAMS_VERSION};
 use crate::wire::frame::LENGTH_BYTES;
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response, Sequence, WireRecord};
 use crate::wire::request_codec::{decode_request, encode_response};
-use crate::{Epoch, Lsn};
+use crate::{Epoch, Lsn, LsnRange};
 
 /// A name with several nodes.
 pub(super) const NAME: &str = "any";
@@ -52,7 +54,7 @@ pub(super) struct World {
     /// Whether refusals name the leader.
     pub(super) hints: bool,
     /// The leader change that watching clients get.
-    pub(super) told: Option<(Epoch, String)>,
+    pub(super) told: Option<LeaderChange>,
     /// A node that reports no leader.
     pub(super) witness: Option<String>,
     /// How often it was asked.
@@ -124,7 +126,10 @@ impl Fake {
 }
 
 impl Dial for Fake {
-    fn connect<'a>(&'a self, address: &'a str) -> Wait<'a, Result<Arc<dyn Link>, NoLink>> {
+    fn connect<'a>(
+        &'a self,
+        address: &'a str,
+    ) -> BoxFuture<'a, Result<Arc<dyn Link>, ConnectError>> {
         Box::pin(async move {
             let address = self.read(|world| world.behind(address));
             if self.read(|world| world.silent.as_ref() == Some(&address)) {
@@ -133,7 +138,7 @@ impl Dial for Fake {
             if !self.read(|world| world.up.contains(&address)) {
                 let cause = self.read(|world| world.causes.get(&address).copied());
                 let cause = cause.unwrap_or(Cause::Temporary);
-                return Err(NoLink { text: "no server is there".to_owned(), cause });
+                return Err(ConnectError { text: "no server is there".to_owned(), cause });
             }
             tokio::task::yield_now().await;
             self.read(|world| world.connected.push(address.clone()));
@@ -142,11 +147,11 @@ impl Dial for Fake {
         })
     }
 
-    fn has_others(&self, address: &str) -> bool {
+    fn has_several_servers(&self, address: &str) -> bool {
         address == NAME
     }
 
-    fn close(&self) -> Wait<'_, ()> {
+    fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 }
@@ -160,29 +165,40 @@ struct Node {
 /// The lane breaks.
 struct Broken;
 
+/// What a node does with an append.
+enum AppendFate {
+    Stored(LsnRange),
+    Refused(Response),
+    NoResponse,
+}
+
 impl Link for Node {
-    fn open(&self) -> Wait<'_, Result<Lane, String>> {
+    fn open(&self) -> BoxFuture<'_, Result<Lane, String>> {
         Box::pin(async move {
             if !self.fake.read(|world| world.up.contains(&self.address)) {
                 return Err("it went away".to_owned());
             }
-            let (lane, sent, answers) = Lane::pair();
-            tokio::spawn(self.clone().serve(sent, answers));
+            let (lane, network_end) = Lane::pair();
+            tokio::spawn(self.clone().serve(network_end.requests, network_end.responses));
             Ok(lane)
         })
     }
 
     fn version(&self) -> u8 {
-        self.fake.read(|world| match world.new.contains(&self.address) {
-            true => STREAMS_VERSION,
-            false if world.lineages.contains_key(&self.address) => LINEAGES_VERSION,
-            false => 0,
+        self.fake.read(|world| {
+            if world.new.contains(&self.address) {
+                STREAMS_VERSION
+            } else if world.lineages.contains_key(&self.address) {
+                LINEAGES_VERSION
+            } else {
+                0
+            }
         })
     }
 }
 
 impl Node {
-    async fn serve(self, mut sent: mpsc::UnboundedReceiver<Vec<u8>>, answers: Answers) {
+    async fn serve(self, mut sent: mpsc::UnboundedReceiver<Vec<u8>>, answers: ResponseSender) {
         while let Some(frame) = sent.recv().await {
             let request = decode_request(&frame[LENGTH_BYTES..]).expect("a client sends requests");
             if self.answer(request, &answers).await.is_err() {
@@ -192,7 +208,7 @@ impl Node {
         }
     }
 
-    async fn answer(&self, request: Request, answers: &Answers) -> Result<(), Broken> {
+    async fn answer(&self, request: Request, answers: &ResponseSender) -> Result<(), Broken> {
         let response = match request {
             Request::Append { expected_lsn, sequence, records, ack } => {
                 self.note("append");
@@ -201,19 +217,20 @@ impl Node {
                     tokio::time::sleep(takes).await;
                 }
                 match self.append(expected_lsn, sequence, records)? {
-                    Some(Ok((first, end))) => Response::Appended {
-                        lsns: first..end,
+                    AppendFate::Stored(lsns) => Response::Appended {
+                        lsns,
                         epoch: Epoch::new(1),
                         ack,
                         replicas: NodeId::new(1).into_iter().collect(),
                     },
-                    Some(Err((outcome, reason))) => failed(outcome, reason),
-                    None => return Ok(()),
+                    AppendFate::Refused(response) => response,
+                    AppendFate::NoResponse => return Ok(()),
                 }
             }
             Request::Read { from, follows, .. } => {
                 self.note("read");
-                return self.read(from, follows, answers).await;
+                let at_end = if follows { AtEnd::Wait } else { AtEnd::Stop };
+                return self.read(from, at_end, answers).await;
             }
             Request::NextSequence { producer_id, .. } => {
                 self.note("next");
@@ -253,7 +270,7 @@ impl Node {
         self.say(&response, answers).await
     }
 
-    async fn tell_leaders(&self, answers: &Answers) -> Result<(), Broken> {
+    async fn tell_leaders(&self, answers: &ResponseSender) -> Result<(), Broken> {
         if self.fake.read(|world| world.witness.as_ref() == Some(&self.address)) {
             self.fake.read(|world| world.witness_asked += 1);
             return Err(Broken);
@@ -262,10 +279,11 @@ impl Node {
         loop {
             let changed = self.fake.changed.notified();
             let led = self.fake.read(|world| world.told.clone());
-            if let Some((epoch, address)) = led.filter(|(epoch, _)| *epoch > told) {
+            if let Some(LeaderChange { epoch, node, address }) = led
+                && epoch > told
+            {
                 told = epoch;
-                self.say(&Response::Leader { epoch, node: NodeId::FIRST, address }, answers)
-                    .await?;
+                self.say(&Response::Leader { epoch, node, address }, answers).await?;
             }
             changed.await;
         }
@@ -275,7 +293,7 @@ impl Node {
         self.fake.read(|world| world.asked.push(format!("{what} {}", self.address)));
     }
 
-    async fn say(&self, response: &Response, answers: &Answers) -> Result<(), Broken> {
+    async fn say(&self, response: &Response, answers: &ResponseSender) -> Result<(), Broken> {
         if !self.fake.read(|world| world.up.contains(&self.address)) {
             return Err(Broken);
         }
@@ -283,34 +301,37 @@ impl Node {
         answers.send(Ok(VecDeque::from([frame]))).await.map_err(|_| Broken)
     }
 
-    /// The LSNs or the error; `None` if there is no answer.
-    #[allow(clippy::type_complexity, reason = "read once")]
     fn append(
         &self,
         expected: Option<Lsn>,
         sequence: Option<Sequence>,
         records: Vec<Vec<u8>>,
-    ) -> Result<Option<Result<(Lsn, Lsn), (Outcome, Reason)>>, Broken> {
+    ) -> Result<AppendFate, Broken> {
         self.fake.with(|world| {
             if world.cut_off.as_deref() == Some(&self.address) {
-                return Ok(None);
+                return Ok(AppendFate::NoResponse);
             }
             if world.leader.as_deref() != Some(&self.address) {
                 let leader = world.leader.clone().filter(|_| world.hints);
                 let leader = NodeId::new(7).zip(leader);
-                return Ok(Some(Err((Outcome::Retryable, Reason::NotLeading(leader)))));
+                return Ok(AppendFate::Refused(failed(
+                    Outcome::Retryable,
+                    Reason::NotLeading(leader),
+                )));
             }
             let fault = world.faults.pop_front().unwrap_or(Fault::None);
             match fault {
                 Fault::BreakBefore => return Err(Broken),
-                Fault::Refuse(outcome, reason) => return Ok(Some(Err((outcome, reason)))),
+                Fault::Refuse(outcome, reason) => {
+                    return Ok(AppendFate::Refused(failed(outcome, reason)));
+                }
                 Fault::None | Fault::BreakAfter | Fault::Silence => {}
             }
             let done = world.append(expected, sequence, records);
             match fault {
                 Fault::BreakAfter => Err(Broken),
-                Fault::Silence => Ok(None),
-                _ => Ok(Some(done)),
+                Fault::Silence => Ok(AppendFate::NoResponse),
+                _ => Ok(done),
             }
         })
     }
@@ -331,8 +352,8 @@ impl Node {
     async fn read(
         &self,
         from: Option<Lsn>,
-        follows: bool,
-        answers: &Answers,
+        at_end: AtEnd,
+        answers: &ResponseSender,
     ) -> Result<(), Broken> {
         let first = self.fake.read(|world| world.first.get(&self.address).copied());
         let mut next = from.or(first).unwrap_or(Lsn::FIRST);
@@ -362,7 +383,7 @@ impl Node {
                     let records = if given > 1 { vec![repeated, record] } else { vec![record] };
                     self.say(&Response::Records(records), answers).await?;
                 }
-                None if follows => {
+                None if at_end == AtEnd::Wait => {
                     changed.await;
                     if !self.fake.read(|world| world.up.contains(&self.address)) {
                         return Err(Broken);
@@ -404,21 +425,24 @@ impl World {
         expected: Option<Lsn>,
         sequence: Option<Sequence>,
         records: Vec<Vec<u8>>,
-    ) -> Result<(Lsn, Lsn), (Outcome, Reason)> {
+    ) -> AppendFate {
         let count = u64::try_from(records.len()).expect("it is small");
         let next = Lsn::FIRST.plus(u64::try_from(self.log.len()).expect("it is small"));
         if let Some(sequence) = sequence {
             let known = self.producers.get(&sequence.producer_id);
             if let Some(first) = known.and_then(|known| known.appends.get(&sequence.first)) {
-                return Ok((*first, first.plus(count)));
+                return AppendFate::Stored(*first..first.plus(count));
             }
             if known.map_or(0, |known| known.next) != sequence.first {
                 let gap = known.map(|known| Reason::Gap(known.next));
-                return Err((Outcome::Final, gap.unwrap_or(Reason::UnknownProducer)));
+                return AppendFate::Refused(failed(
+                    Outcome::Final,
+                    gap.unwrap_or(Reason::UnknownProducer),
+                ));
             }
         }
         if expected.is_some_and(|expected| expected != next) {
-            return Err((Outcome::Final, Reason::Unexpected(next)));
+            return AppendFate::Refused(failed(Outcome::Final, Reason::Unexpected(next)));
         }
         if let Some(sequence) = sequence {
             let known = self.producers.entry(sequence.producer_id).or_default();
@@ -433,7 +457,7 @@ impl World {
                 data: data.into(),
             });
         }
-        Ok((next, next.plus(count)))
+        AppendFate::Stored(next..next.plus(count))
     }
 }
 

@@ -1,24 +1,23 @@
-//! The unanswered appends of an appender.
+//! The appends of an appender that have no result yet.
 //!
 //! Decides which of them are on the lane, and what happens to them if one is refused, the lane
 //! breaks or time runs out. No I/O and no clock: the task in `appender` drives it.
 //!
 //! Invariants
-//!  A1. Every accepted append gets exactly one answer, in order.
-//!      test `every_append_is_answered_once`
-//!  A2. Without a sequence number, an append is retried only if it was refused while alone on its
-//!      lane. So nothing is stored twice or after a gap.
-//!      tests `only_the_first_moves`, `a_break_ends_it_without_a_sequence`
-//!  A3. With sequence numbers, all unanswered appends are sent again, in order.
-//!      test `a_sequence_is_sent_again`
-//!  A4. After a failed append, no more are sent.
-//!      test `nothing_is_sent_behind_a_failure`
-//!  A5. Until a lane has acknowledged something, only one append is on it: the node may not lead.
-//!      test `only_the_first_moves`
-//!  A6. An append sent under another producer was never accepted under the first. test
-//!      `nothing_in_doubt_changes_its_name`
+//!  WINDOW-1. Every accepted append gets exactly one result, in order.
+//!      Test: `every_append_is_answered_once`.
+//!  WINDOW-2. Without a sequence number, an append is retried only if it was refused while alone on
+//!      its lane. So nothing is stored twice or after a gap.
+//!      Tests: `only_the_first_moves`, `a_break_ends_it_without_a_sequence`.
+//!  WINDOW-3. With sequence numbers, all unacknowledged appends are sent again, in order.
+//!      Test: `a_sequence_is_sent_again`.
+//!  WINDOW-4. After a failed append, no more are sent. Test: `nothing_is_sent_behind_a_failure`.
+//!  WINDOW-5. Until a lane has acknowledged something, only one append is on it: the node may not
+//!      lead. Test: `only_the_first_moves`.
+//!  WINDOW-6. An append sent under another producer was never accepted under the first.
+//!      Test: `nothing_in_doubt_changes_its_name`.
 //!
-//! Bounds: the appender's semaphore, whose permits (`G`) are held until the answer.
+//! Bounds: the appender's budget, whose permits (`G`) an append holds until it has its result.
 
 use std::collections::VecDeque;
 
@@ -26,11 +25,11 @@ use tokio::time::Instant;
 
 use super::append::Appended;
 use super::error::ClientError;
-use super::retry::may_repeat;
+use super::retry::Idempotence;
 use crate::wire::request::Outcome;
 
-/// What a caller gets.
-pub(super) type Answer = Result<Appended, ClientError>;
+/// What the caller gets for an append.
+pub(super) type AppendResult = Result<Appended, ClientError>;
 
 #[derive(Debug)]
 struct Pending<G> {
@@ -42,31 +41,47 @@ struct Pending<G> {
     _guard: G,
 }
 
-/// See the module documentation.
+impl<G> Pending<G> {
+    /// The result of this append if it fails with `error`. The outcome is unknown if an earlier
+    /// attempt may have been carried out.
+    fn failure(&self, error: ClientError) -> AppendResult {
+        Err(if self.is_in_doubt { error.with_outcome(Outcome::Unknown) } else { error })
+    }
+}
+
+/// The appends in flight, oldest first, and the results that the caller has not taken yet.
 #[derive(Debug)]
 pub(super) struct Window<G> {
     pending: VecDeque<Pending<G>>,
-    /// Number of appends on the lane, from the front.
+    /// Number of appends on the lane, from the front of `pending`.
     sent: usize,
-    /// The lane has acknowledged an append.
-    is_proven: bool,
-    /// Appends have sequence numbers.
-    resends: bool,
-    is_over: bool,
-    answers: VecDeque<Answer>,
+    /// The lane has acknowledged an append, so it leads to a leader.
+    is_lane_proven: bool,
+    idempotence: Idempotence,
+    has_failed: bool,
+    results: VecDeque<AppendResult>,
 }
 
 impl<G> Window<G> {
-    pub(super) fn new(resends: bool) -> Window<G> {
-        let pending = VecDeque::new();
-        let answers = VecDeque::new();
-        Window { pending, sent: 0, is_proven: false, resends, is_over: false, answers }
+    pub(super) fn new(idempotence: Idempotence) -> Window<G> {
+        Window {
+            pending: VecDeque::new(),
+            sent: 0,
+            is_lane_proven: false,
+            idempotence,
+            has_failed: false,
+            results: VecDeque::new(),
+        }
     }
 
-    /// Adds an append. `guard` is dropped with its answer.
+    fn is_idempotent(&self) -> bool {
+        self.idempotence == Idempotence::Idempotent
+    }
+
+    /// Adds an append. `guard` is dropped when the append has its result.
     pub(super) fn submit(&mut self, frame: Vec<u8>, deadline: Instant, guard: G) {
-        if self.is_over {
-            self.answers.push_back(Err(behind_a_failure()));
+        if self.has_failed {
+            self.results.push_back(Err(earlier_append_failed()));
             return;
         }
         let frame = Some(frame);
@@ -75,46 +90,49 @@ impl<G> Window<G> {
 
     /// The next frame to send.
     pub(super) fn next_frame(&mut self) -> Option<Vec<u8>> {
-        if self.is_over || (self.sent > 0 && !self.is_proven) {
+        if self.has_failed || (self.sent > 0 && !self.is_lane_proven) {
             return None;
         }
+        let may_be_resent = self.is_idempotent() || !self.is_lane_proven;
         let next = self.pending.get_mut(self.sent)?;
         self.sent += 1;
-        let frame =
-            if self.resends || !self.is_proven { next.frame.clone() } else { next.frame.take() };
+        let frame = if may_be_resent { next.frame.clone() } else { next.frame.take() };
         Some(frame.expect("what was sent for the last time is on the lane"))
     }
 
-    /// Takes the answer to the first append on the lane. Returns false if the lane is of no more
-    /// use.
+    /// Handles the response to the first append on the lane. Returns whether the lane is still
+    /// usable.
     #[must_use]
-    pub(super) fn answered(&mut self, answer: Answer) -> bool {
+    pub(super) fn handle_response(&mut self, result: AppendResult) -> bool {
         if self.sent == 0 {
             return false;
         }
-        match answer {
+        match result {
             Ok(appended) => {
-                self.is_proven = true;
+                self.is_lane_proven = true;
                 self.sent -= 1;
                 self.pending.pop_front();
-                self.answers.push_back(Ok(appended));
+                self.results.push_back(Ok(appended));
                 true
             }
-            Err(error) => self.refused(error),
+            Err(error) => self.handle_refusal(error),
         }
     }
 
-    fn refused(&mut self, error: ClientError) -> bool {
-        let is_alone = self.sent == 1 && !self.is_proven;
-        if !self.is_over && may_repeat(&error, self.resends) && (self.resends || is_alone) {
+    fn handle_refusal(&mut self, error: ClientError) -> bool {
+        let is_alone = self.sent == 1 && !self.is_lane_proven;
+        let keeps_order = self.is_idempotent() || is_alone;
+        if !self.has_failed && self.idempotence.allows_retry(&error) && keeps_order {
+            // Unlike the appends after it, the first one has a response, which may rule out doubt.
             let was_in_doubt = self.pending[0].is_in_doubt;
             self.lose_lane();
             self.pending[0].is_in_doubt = was_in_doubt || error.outcome() == Outcome::Unknown;
             return false;
         }
-        let head = self.pending.pop_front().expect("it was sent");
+
+        let head = self.pending.pop_front().expect("the append was sent");
         self.sent -= 1;
-        self.answers.push_back(Err(settle(error, head.is_in_doubt)));
+        self.results.push_back(head.failure(error));
         self.end();
         true
     }
@@ -123,8 +141,8 @@ impl<G> Window<G> {
     /// accepted, the following ones were not either, and all can be sent under another producer on
     /// a new lane. Then returns the first frame; `None` if the append may have been accepted, or
     /// the appender has ended.
-    pub(super) fn begin_anew(&mut self) -> Option<&[u8]> {
-        if self.is_over || self.sent == 0 || self.pending[0].is_in_doubt {
+    pub(super) fn restart_for_new_producer(&mut self) -> Option<&[u8]> {
+        if self.has_failed || self.sent == 0 || self.pending[0].is_in_doubt {
             return None;
         }
         self.lose_lane();
@@ -134,12 +152,12 @@ impl<G> Window<G> {
         self.pending[0].frame.as_deref()
     }
 
-    /// The lane has broken.
-    pub(super) fn broken(&mut self, text: &str) {
-        let is_lost = self.sent > 0 && (self.is_over || !self.resends);
+    /// Handles a broken lane. Appends on it that cannot be resent get an unknown outcome.
+    pub(super) fn handle_broken_lane(&mut self, text: &str) {
+        let is_lost = self.sent > 0 && (self.has_failed || !self.is_idempotent());
         if is_lost {
             for _ in self.pending.drain(..self.sent) {
-                self.answers.push_back(Err(ClientError::unknown(text)));
+                self.results.push_back(Err(ClientError::unknown(text)));
             }
             self.sent = 0;
             self.end();
@@ -147,30 +165,34 @@ impl<G> Window<G> {
         self.lose_lane();
     }
 
-    /// The deadline of the first append has passed. `last`: why there is no lane.
-    pub(super) fn expired(&mut self, last: Option<ClientError>) {
+    /// Fails the first append, whose deadline has passed. `last_error` is why there is no lane.
+    pub(super) fn handle_deadline(&mut self, last_error: Option<ClientError>) {
         self.lose_lane();
         let is_in_doubt = self.pending.front().is_some_and(|head| head.is_in_doubt);
-        let late = || ClientError::late("it was not acknowledged before its deadline");
-        self.give_up(last.filter(|_| !is_in_doubt).unwrap_or_else(late));
+        let error = match last_error {
+            Some(error) if !is_in_doubt => error,
+            _ => ClientError::timed_out("it was not acknowledged before its deadline"),
+        };
+        self.fail_first(error);
     }
 
-    /// The first append fails with this error.
-    pub(super) fn give_up(&mut self, error: ClientError) {
+    /// Fails the first append with this error, which ends the appender.
+    pub(super) fn fail_first(&mut self, error: ClientError) {
         self.lose_lane();
         let Some(head) = self.pending.pop_front() else { return };
-        self.answers.push_back(Err(settle(error, head.is_in_doubt)));
+        self.results.push_back(head.failure(error));
         self.end();
     }
 
     /// The frame of the first append, if an earlier attempt may have been carried out.
-    pub(super) fn in_doubt(&self) -> Option<&[u8]> {
-        self.pending.front().filter(|head| head.is_in_doubt)?.frame.as_deref()
+    pub(super) fn frame_in_doubt(&self) -> Option<&[u8]> {
+        let head = self.pending.front()?;
+        if head.is_in_doubt { head.frame.as_deref() } else { None }
     }
 
-    /// Restarts the deadline of the next append after an acknowledgement, because it had to wait
-    /// for that.
-    pub(super) fn renew(&mut self, deadline: Instant) {
+    /// Sets a new deadline for the first append, for example because it had to wait for the
+    /// acknowledgement of the append before it.
+    pub(super) fn renew_deadline(&mut self, deadline: Instant) {
         if let Some(head) = self.pending.front_mut() {
             head.deadline = deadline;
         }
@@ -187,41 +209,36 @@ impl<G> Window<G> {
     }
 
     /// Whether an append has failed, so that no more are accepted.
-    pub(super) fn is_over(&self) -> bool {
-        self.is_over
+    pub(super) fn has_failed(&self) -> bool {
+        self.has_failed
     }
 
-    /// The next answer for the caller.
-    pub(super) fn answer(&mut self) -> Option<Answer> {
-        self.answers.pop_front()
+    /// The next result for the caller.
+    pub(super) fn next_result(&mut self) -> Option<AppendResult> {
+        self.results.pop_front()
     }
 
+    /// Forgets the lane. The appends that were on it may have been carried out.
     fn lose_lane(&mut self) {
         for pending in self.pending.iter_mut().take(self.sent) {
             pending.is_in_doubt = true;
         }
         self.sent = 0;
-        self.is_proven = false;
+        self.is_lane_proven = false;
     }
 
-    /// Answers all appends that are not on the lane: they follow a failed one.
+    /// Ends the appender, and fails all appends that are not on the lane: they follow a failed one.
     fn end(&mut self) {
-        self.is_over = true;
+        self.has_failed = true;
         for pending in self.pending.drain(self.sent..) {
-            let error = settle(behind_a_failure(), pending.is_in_doubt);
-            self.answers.push_back(Err(error));
+            self.results.push_back(pending.failure(earlier_append_failed()));
         }
     }
 }
 
-/// The error for the caller, if an earlier attempt may have been carried out.
-pub(super) fn settle(error: ClientError, is_in_doubt: bool) -> ClientError {
-    if is_in_doubt { error.with_outcome(Outcome::Unknown) } else { error }
-}
-
 /// The error for every append after a failed one.
-pub(super) fn behind_a_failure() -> ClientError {
-    ClientError::over("an append in front of this one failed, which ended the appender")
+pub(super) fn earlier_append_failed() -> ClientError {
+    ClientError::permanent("an append in front of this one failed, which ended the appender")
 }
 
 #[cfg(test)]

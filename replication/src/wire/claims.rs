@@ -94,8 +94,8 @@ fn check_length(name: &str, error: impl FnOnce(String) -> StreamError) -> Result
     if name.len() <= NAME_BYTES_MAX {
         return Ok(());
     }
-    let front: String = name.chars().take(QUOTED_CHARS).collect();
-    Err(error(format!("{front}... ({} bytes)", name.len())))
+    let start: String = name.chars().take(QUOTED_CHARS).collect();
+    Err(error(format!("{start}... ({} bytes)", name.len())))
 }
 
 #[cfg(test)]

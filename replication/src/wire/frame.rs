@@ -5,11 +5,10 @@
 //! type of field.
 //!
 //! Invariants
-//!  W1. Every message decodes to itself.
-//!      test `every_message_comes_back`
-//!  W2. No input causes a panic, and every decoded message encodes to the same bytes. test
-//!      `any_bytes`, and fuzzing
-//!  W4. Nodes of released versions understand every frame.                  test `frame_bytes_stay`
+//!  FRAME-1. Every message decodes to itself. Test: `every_message_comes_back`.
+//!  FRAME-2. No input causes a panic, and every decoded message encodes to the same bytes.
+//!      Tests: `any_bytes`, and fuzzing.
+//!  FRAME-3. Nodes of released versions understand every frame. Test: `frame_bytes_stay`.
 //!
 //! Bounds: [`FRAME_BYTES_MAX`].
 
@@ -21,16 +20,18 @@ pub use crate::protocol::members::MEMBERS_MAX;
 
 /// Length of the length prefix.
 pub const LENGTH_BYTES: usize = 4;
-/// The longest frame: the largest batch, and room for the fields before it.
+/// The longest frame: the largest batch, and space for the fields before it.
 pub const FRAME_BYTES_MAX: usize = (32 << 20) + (64 << 10);
 
 /// The length of a frame, from its first bytes, without the length prefix.
 ///
 /// # Errors
-/// [`Fault::Field`] if it is over the limit. Close the connection.
+/// [`Fault::Field`] if the length exceeds [`FRAME_BYTES_MAX`]. Close the connection.
 pub fn length(bytes: [u8; LENGTH_BYTES]) -> Result<usize, Fault> {
-    let length = u32::from_le_bytes(bytes);
-    usize::try_from(length).ok().filter(|length| *length <= FRAME_BYTES_MAX).ok_or(Fault::Field)
+    match usize::try_from(u32::from_le_bytes(bytes)) {
+        Ok(length) if length <= FRAME_BYTES_MAX => Ok(length),
+        _ => Err(Fault::Field),
+    }
 }
 
 /// Encodes a message as a frame with its length.
@@ -39,7 +40,7 @@ pub fn encode(message: &Message) -> Vec<u8> {
     finish(begin(message, 0))
 }
 
-/// A frame with this message, and room for so many bytes. It lacks its length.
+/// Encodes a message into a buffer of `capacity` bytes. [`finish`] fills in the length prefix.
 pub(super) fn begin<T: Layout>(message: &T, capacity: usize) -> Vec<u8> {
     let mut frame = Vec::with_capacity(capacity);
     frame.extend([0; LENGTH_BYTES]);
@@ -60,15 +61,18 @@ pub(super) fn finish(mut frame: Vec<u8>) -> Vec<u8> {
 /// # Errors
 /// See [`Fault`].
 pub fn decode(frame: &[u8]) -> Result<Message, Fault> {
-    let mut from = Decoder::new(frame);
-    let message = from.take()?;
-    if let Message::Digests { from: first, digests } = &message {
-        let ascends = digests.is_sorted_by(|a, b| a.segment < b.segment);
-        if !ascends || digests.first().is_some_and(|digest| digest.segment < *first) {
+    let mut decoder = Decoder::new(frame);
+    let message = decoder.take()?;
+
+    if let Message::Digests { from, digests } = &message {
+        let is_ascending = digests.is_sorted_by(|a, b| a.segment < b.segment);
+        let starts_too_early = digests.first().is_some_and(|digest| digest.segment < *from);
+        if !is_ascending || starts_too_early {
             return Err(Fault::Field);
         }
     }
-    from.end()?;
+
+    decoder.end()?;
     Ok(message)
 }
 

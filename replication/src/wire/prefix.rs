@@ -1,15 +1,15 @@
 //! The request with which a node reads the records below a prefix through the leader, because it
-//! has no copy of the log or lags. It is JSON in a `Request::Streams`. The answer locates the
+//! has no copy of the log or lags. It is JSON in a `Request::Streams`. The response locates the
 //! records, and the node then gets their content with ordinary reads of the log.
 
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
 
-/// A request about a prefix. It can be repeated. Leaders before version 9 refuse it as invalid.
+/// An idempotent request about a prefix. Leaders before version 9 refuse it as invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum PrefixRequest {
-    /// Answered by a [`Scanned`] of [`Located`] records.
+    /// The response is a [`Scanned`] of [`Located`] records.
     ScanPrefix(Scan),
 }
 
@@ -23,9 +23,9 @@ pub(crate) struct Scan {
     pub(crate) from: Lsn,
     /// A mark of the lineage in which the reader got `from`. 0: unknown.
     pub(crate) lineage: u32,
-    /// 0 only checks whether the log still has the records at `from`.
+    /// Most records to return. 0 only checks whether the log still has the records at `from`.
     pub(crate) records_max: usize,
-    /// One record may be longer.
+    /// Most bytes of the records together. A single record may be longer.
     pub(crate) bytes_max: usize,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct Scanned<R> {
 }
 
 impl<R> Scanned<R> {
-    /// The same result with other records.
+    /// A copy of this result that has `records` instead of its own.
     pub(crate) fn with<T>(&self, records: Vec<T>) -> Scanned<T> {
         let Scanned { is_kept, lineage, next, is_at_end, .. } = *self;
         Scanned { is_kept, lineage, records, next, is_at_end }

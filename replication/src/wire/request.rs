@@ -1,15 +1,23 @@
 //! Requests of clients and the responses of nodes, with their numbers and fields on the network.
 //! `request_codec` puts them into frames.
 //!
-//! A client and a node share *lanes*, streams in both directions that carry frames. The first
-//! request on a lane sets its use. A lane for appending carries any number of [`Request::Append`],
-//! which are answered in order. Every other request has its own lane: a read is answered until
-//! [`Response::End`] or [`Response::Failed`], and a watch of the leader with one
-//! [`Response::Leader`] for each change. [`Request::NextSequence`] gets one
-//! [`Response::NextSequence`] or [`Response::Failed`], [`Request::Copy`] one [`Response::Copied`]
-//! or [`Response::Failed`]. [`Request::AppendToStreams`] goes on a lane for appending, and is
-//! answered by [`Response::AppendedToStreams`]; a read of a stream by one [`Response::Json`] before
-//! the records. The others get one [`Response::Json`] or [`Response::Failed`].
+//! A client and a node share *lanes*: bidirectional QUIC streams that carry frames. The first
+//! request on a lane sets its use. A lane for appending carries any number of appends, and their
+//! responses come in order. Every other request has a lane of its own.
+//!
+//! | request | responses |
+//! | --- | --- |
+//! | [`Request::Append`] | one [`Response::Appended`] |
+//! | [`Request::AppendToStreams`] | one [`Response::AppendedToStreams`] |
+//! | [`Request::Read`] | any number of [`Response::Records`], then [`Response::End`] |
+//! | a read of a stream | one [`Response::Json`], then as for [`Request::Read`] |
+//! | [`Request::WatchLeader`] | one [`Response::Leader`] for each change of the leader |
+//! | [`Request::NextSequence`] | one [`Response::NextSequence`] |
+//! | [`Request::Lineages`] | one [`Response::Lineages`] |
+//! | [`Request::Copy`] | one [`Response::Copied`] |
+//! | all others | one [`Response::Json`] |
+//!
+//! If a request fails, its last response is [`Response::Failed`] or [`Response::StreamRefused`].
 //!
 //! Bounds: [`RECORDS_MAX`], [`ADDRESS_BYTES_MAX`], [`TEXT_BYTES_MAX`].
 
@@ -30,8 +38,8 @@ pub use crate::protocol::message::ADDRESS_BYTES_MAX;
 
 /// Most records of a request or response.
 pub const RECORDS_MAX: usize = 65_536;
-/// Most numbered appends of one producer without a response. The leader remembers the LSNs of this
-/// many.
+/// Most idempotent appends of one producer without a response. The leader remembers the LSNs of
+/// this many appends.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 /// Longest text in a response, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4096;
@@ -54,8 +62,8 @@ layout! {
         3 => All,
     }
 
-    /// The position of a producer. Its records are numbered, so that a retried append stores
-    /// nothing twice.
+    /// The position of a producer. Its records have sequence numbers, so that a retried append
+    /// stores nothing twice.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Sequence {
         /// The id of the producer.
@@ -70,28 +78,27 @@ layout! {
         /// Committed records, which never leave the log.
         0 => Committed,
         /// All committed records: every record whose append was acknowledged at `quorum` before
-        /// this read began. Only the leader can answer.
+        /// this read began. Only the leader can serve the read.
         2 => Linearizable,
-        /// Records that are durable on the node that answers. They may leave the log if another
-        /// node takes over.
+        /// Records that are durable on the node that serves the read. They may leave the log if
+        /// another node takes over.
         1 => Durable,
     }
 
     /// A part of a log, for a backup.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum CopyPart: u8 {
-        /// What the log is and has, as JSON.
+        /// The identity of the log and what it contains, as JSON.
         0 => State,
         /// The batches after a position.
         1 => Pieces(LogPosition),
         /// The newest checkpoint: LSN and time (8 bytes each), then its content.
         2 => Checkpoint,
-        /// The next 1 MiB of that, from byte `from` on. `lsn`: the checkpoint that was begun; 0 for
-        /// the newest one.
+        /// Up to 1 MiB of the bytes of [`CopyPart::Checkpoint`].
         3 => CheckpointPart {
-            /// See above.
+            /// The checkpoint whose copy has begun, or 0 for the newest checkpoint.
             lsn: Lsn,
-            /// See above.
+            /// The offset of the first byte.
             from: u64,
         },
     }
@@ -99,7 +106,7 @@ layout! {
     /// A request of a client.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Request: u32 {
-        /// Appends records, all or none.
+        /// Appends records atomically.
         33 => Append {
             /// When to respond.
             ack: Ack,
@@ -137,7 +144,7 @@ layout! {
         38 => WatchLeader,
         /// Asks for the node's status.
         35 => Status,
-        /// Tells what the client knows of the log's lineages, and asks what the node knows.
+        /// Exchanges what the client and the node know of the log's lineages.
         40 => Lineages(Lineages),
         /// Asks for a part of the log as it is on disk.
         41 => Copy(CopyPart),
@@ -148,17 +155,17 @@ layout! {
         },
         /// Adds or removes a voting member. Only a leader does this.
         39 => ChangeMember(MembershipChange),
-        /// Appends to streams, all or nothing. Since version 7.
+        /// Appends to streams atomically. Since version 7.
         42 => AppendToStreams {
             /// When to respond.
             ack: Ack,
-            /// The producer, if the append may be retried. It takes one number, however many
-            /// records it has.
+            /// The producer, if the append may be retried. The append uses one sequence number,
+            /// however many records it has.
             sequence: Option<Sequence>,
             /// The records for each stream.
             parts: Vec<StreamPart> as UpTo<RECORDS_MAX>,
         },
-        /// Asks about streams, or reads one: a [`StreamRequest`] as JSON. Since version 7.
+        /// A request about streams: a [`StreamRequest`] as JSON. Since version 7.
         43 => Streams(String as Text<JSON_BYTES_MAX>),
     }
 
@@ -223,8 +230,8 @@ layout! {
             ack: Ack,
             /// As for [`Response::Appended`].
             replicas: Vec<NodeId> as UpTo<{ usize::MAX }>,
-            /// For each part, where its records are.
-            places: Vec<StreamPlace> as UpTo<{ usize::MAX }, Place>,
+            /// For each part, the position of its records in the stream.
+            places: Vec<StreamPlace> as UpTo<{ usize::MAX }, StreamPlaceLayout>,
         },
         /// A stream refuses the request. Nothing was done, and a retry does not help. A
         /// [`StreamRefusal`] as JSON.
@@ -258,7 +265,7 @@ layout! {
         9 => Gap(u64),
         /// The record was trimmed, or does not exist yet. The node has the records of this range.
         3 => OutOfRange(LsnRange),
-        /// The node has another log, with this id. Only clients find that.
+        /// The node has another log, with this id. A client detects this: no node sends it.
         10 => AnotherLog(u128),
         /// The request is invalid.
         4 => Invalid,
@@ -285,18 +292,22 @@ layout! {
     }
 }
 
-/// The numbers of the records, the LSN of the newest record, and the number of the request.
-struct Place;
+/// The bytes of a [`StreamPlace`]: the range of sequence numbers, the LSN of the newest record, and
+/// the number of the request.
+struct StreamPlaceLayout;
+
+/// Encodes a [`StreamPlace`] without the number of a request.
+const NO_REQUEST: u64 = u64::MAX;
 
 layout! {
-    impl Layout<StreamPlace> for Place as (u64, u64, Lsn, u64) {
-        |place| {
-            let sequences = &place.sequences;
-            let request = place.request.unwrap_or(u64::MAX);
-            (sequences.start, sequences.end, place.last_lsn, request)
+    impl Layout<StreamPlace> for StreamPlaceLayout as (u64, u64, Lsn, u64) {
+        |position| {
+            let sequences = &position.sequences;
+            let request = position.request.unwrap_or(NO_REQUEST);
+            (sequences.start, sequences.end, position.last_lsn, request)
         },
         |(start, end, last_lsn, request)| {
-            let request = Some(request).filter(|request| *request != u64::MAX);
+            let request = (request != NO_REQUEST).then_some(request);
             Ok(StreamPlace::new(start..end, last_lsn, request))
         }
     }

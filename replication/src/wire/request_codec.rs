@@ -4,14 +4,13 @@
 //! `request` declares the kinds and fields.
 //!
 //! Invariants
-//!  W1. Every message decodes to itself, except for texts that were cut.
-//!      tests `every_message_comes_back`, `texts_are_cut`
-//!  W2. No input causes a panic, and every decoded message encodes to the same bytes.
-//!      test `any_bytes`, and fuzzing
-//!  W3. A record that was changed in transit is detected.
-//!      test `records_are_checked`
-//!  W4. Nodes and clients of released versions understand every frame.
-//!      test `request_bytes_stay`
+//!  CODEC-1. Every message decodes to itself, except for texts that were cut.
+//!      Tests: `every_message_comes_back`, `texts_are_cut`.
+//!  CODEC-2. No input causes a panic, and every decoded message encodes to the same bytes.
+//!      Tests: `any_bytes`, and fuzzing.
+//!  CODEC-3. A record that was changed in transit is detected. Test: `records_are_checked`.
+//!  CODEC-4. Nodes and clients of released versions understand every frame.
+//!      Test: `request_bytes_stay`.
 //!
 //! Bounds: [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX) bytes, [`RECORDS_MAX`] records.
 
@@ -22,30 +21,44 @@ use super::frame::{Fault, LENGTH_BYTES, begin, finish};
 use super::request::{Ack, RECORDS_MAX, Request, Response, Sequence};
 use crate::layout::{Checked, Decoder, put, put_count};
 
-/// Length and checksum before an appended record.
-const RECORD_FRONT_BYTES: usize = 8;
-/// Offset of the number of records in a response: after length and kind.
-const COUNT_AT: usize = LENGTH_BYTES + 4;
-/// Length of an append without its records: length, kind, level, LSN, sequence, count.
-const APPEND_FRONT_BYTES: usize = LENGTH_BYTES + 4 + 1 + 9 + 25 + 4;
+/// Length of the kind of a message, which follows the length prefix.
+const KIND_BYTES: usize = 4;
+/// Length of the number of records in a frame.
+pub(crate) const COUNT_BYTES: usize = 4;
+/// Offset of the number of records in a [`Response::Records`].
+const COUNT_OFFSET: usize = LENGTH_BYTES + KIND_BYTES;
+/// Length and checksum before the content of a record.
+const RECORD_HEADER_BYTES: usize = 8;
+/// LSN, epoch and time of a record in a response.
+const RECORD_METADATA_BYTES: usize = 24;
+/// Greatest length of the options of an append: ack level (1), expected LSN (9), sequence (25).
+const APPEND_OPTIONS_BYTES: usize = 1 + 9 + 25;
+/// Greatest length of an append without its records.
+const APPEND_HEADER_BYTES: usize = LENGTH_BYTES + KIND_BYTES + APPEND_OPTIONS_BYTES + COUNT_BYTES;
+
+// The kinds of requests that older servers do not support, as `Request` declares them.
+const KIND_COPY: u8 = 41;
+const KIND_APPEND_TO_STREAMS: u8 = 42;
+const KIND_STREAMS: u8 = 43;
 
 /// The longest possible frame for appending these records, in bytes with the length prefix.
 ///
 /// Check it against [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX), and the number of records
-/// against [`RECORDS_MAX`], before sending. The other side takes no frame that is over one of these
+/// against [`RECORDS_MAX`], before sending. The receiver refuses a frame that exceeds one of these
 /// limits.
 pub fn append_frame_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
-    let bytes = |record: &R| RECORD_FRONT_BYTES + record.as_ref().len();
-    records.iter().map(bytes).fold(APPEND_FRONT_BYTES, usize::saturating_add)
+    records
+        .iter()
+        .map(|record| RECORD_HEADER_BYTES + record.as_ref().len())
+        .fold(APPEND_HEADER_BYTES, usize::saturating_add)
 }
 
-/// What a server needs for this frame, with its length, if versions without streams lack it.
+/// The name of the feature that a request needs, if servers without streams do not support it.
+/// `frame` includes its length prefix.
 pub(crate) fn newer_feature(frame: &[u8]) -> Option<&'static str> {
     match *frame.get(LENGTH_BYTES)? {
-        // `Request::AppendToStreams` and `Request::Streams`.
-        42 | 43 => Some("streams"),
-        // `Request::Copy`.
-        41 => Some("backups"),
+        KIND_APPEND_TO_STREAMS | KIND_STREAMS => Some("streams"),
+        KIND_COPY => Some("backups"),
         _ => None,
     }
 }
@@ -69,10 +82,13 @@ pub fn encode_append<R: AsRef<[u8]>>(
 ) -> Vec<u8> {
     let empty = Request::Append { ack, expected_lsn, sequence, records: Vec::new() };
     let mut frame = begin(&empty, append_frame_bytes(records));
-    // The records follow their number.
-    frame.truncate(frame.len() - 4);
+
+    // Replace the count of 0 at the end of the frame with the real count and the records.
+    frame.truncate(frame.len() - COUNT_BYTES);
     put_count(records.len(), &mut frame);
-    records.iter().for_each(|record| Checked::put_slice(record.as_ref(), &mut frame));
+    for record in records {
+        Checked::put_slice(record.as_ref(), &mut frame);
+    }
     finish(frame)
 }
 
@@ -81,14 +97,14 @@ pub fn encode_append<R: AsRef<[u8]>>(
 /// # Errors
 /// See [`Fault`]. Close the lane.
 pub fn decode_request(frame: &[u8]) -> Result<Request, Fault> {
-    let mut from = Decoder::new(frame);
-    let request = from.take()?;
+    let mut decoder = Decoder::new(frame);
+    let request = decoder.take()?;
     if let Request::AppendToStreams { parts, .. } = &request
         && parts.iter().map(|part| part.records.len()).sum::<usize>() > RECORDS_MAX
     {
         return Err(Fault::Field);
     }
-    from.end()?;
+    decoder.end()?;
     Ok(request)
 }
 
@@ -105,10 +121,10 @@ pub fn encode_response(response: &Response) -> Vec<u8> {
 /// # Errors
 /// See [`Fault`]. Close the lane.
 pub fn decode_response(frame: &Bytes) -> Result<Response, Fault> {
-    let mut from = Decoder::new(frame);
-    from.owner = Some(frame);
-    let response = from.take()?;
-    from.end()?;
+    let mut decoder = Decoder::new(frame);
+    decoder.owner = Some(frame);
+    let response = decoder.take()?;
+    decoder.end()?;
     Ok(response)
 }
 
@@ -120,19 +136,17 @@ pub struct RecordsFrame {
 }
 
 impl RecordsFrame {
-    /// An empty builder with room for records of this total frame length. A longer last record
-    /// makes its own room.
+    /// An empty builder with capacity for `bytes` of encoded records. The frame grows if the last
+    /// record does not fit.
     #[must_use]
     pub fn with_capacity(bytes: usize) -> RecordsFrame {
-        RecordsFrame {
-            frame: begin(&Response::Records(Vec::new()), COUNT_AT + 4 + bytes),
-            count: 0,
-        }
+        let capacity = COUNT_OFFSET + COUNT_BYTES + bytes;
+        RecordsFrame { frame: begin(&Response::Records(Vec::new()), capacity), count: 0 }
     }
 
     /// Adds a record.
     pub fn push(&mut self, lsn: Lsn, epoch: Epoch, time_ms: u64, data: &[u8]) {
-        self.frame.reserve_exact(24 + RECORD_FRONT_BYTES + data.len());
+        self.frame.reserve_exact(RECORD_METADATA_BYTES + RECORD_HEADER_BYTES + data.len());
         put(&(lsn, epoch, time_ms), &mut self.frame);
         Checked::put_slice(data, &mut self.frame);
         self.count += 1;
@@ -155,7 +169,7 @@ impl RecordsFrame {
     pub fn finish(mut self) -> Vec<u8> {
         // A number that does not fit is over the limit, and the frame is refused.
         let count = u32::try_from(self.count).unwrap_or(u32::MAX);
-        self.frame[COUNT_AT..COUNT_AT + 4].copy_from_slice(&count.to_le_bytes());
+        self.frame[COUNT_OFFSET..][..COUNT_BYTES].copy_from_slice(&count.to_le_bytes());
         finish(self.frame)
     }
 }

@@ -1,4 +1,4 @@
-//! What clients ask about streams, and how a server refuses it. Both are JSON in their frames, so
+//! Requests about streams, their responses, and refusals. All are JSON in their frames, so that
 //! they can gain fields.
 
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::request::{JSON_BYTES_MAX, RECORDS_MAX};
 use crate::layout::{Checked, Text, UpTo, layout};
 use crate::setters::setters;
 
-/// Most streams in one answer.
+/// Most streams in one response.
 pub(crate) const LISTED_MAX: usize = 10_000;
 
 layout! {
@@ -25,7 +25,7 @@ layout! {
     }
 }
 
-/// A request about streams, or about the logs that have them. All but `Claim` can be repeated.
+/// A request about streams, or about the logs that have them. All but `Claim` are idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum StreamRequest {
@@ -47,40 +47,40 @@ pub enum StreamRequest {
         /// The streams that are being read.
         uses: Vec<(String, StreamUse)>,
     },
-    /// A [`Committed`] now, and whenever the leader has committed more.
+    /// Send a [`Committed`] at once, and another one whenever the leader has committed more.
     WatchCommits,
     /// List streams by name: `StreamInfo`s.
     List {
         /// The start of their names.
         #[serde(default)]
         prefix: String,
-        /// Begin behind this name.
+        /// Begin after this name.
         #[serde(default)]
         after: Option<String>,
-        /// Most streams in the answer.
+        /// Most streams in the response.
         max: usize,
     },
     /// The consumers of the whole log: `ConsumerInfo`s.
     LogConsumers,
     /// Whether streams and their records expire.
     Expires,
-    /// The list of logs, and whether the log knows that this is the newest one.
+    /// The list of logs, and whether the responding log knows that its list is the newest one.
     Logs,
     /// Read records.
     Read(StreamRead),
-    /// Make logs for a folder of streams: a [`LogChange`].
+    /// Create logs for a prefix of streams: a [`LogChange`].
     AddLogs(NewLogs),
     /// Change the limits of a log: a [`LogChange`].
     SetLog(LogLimits),
-    /// Get records for a worker: a [`Claim`], or `null` if there is no work for `wait_ms`. If this
-    /// is repeated, other records are locked.
+    /// Get records for a worker: a [`Claim`], or `null` if there is no work for `wait_ms`. A retry
+    /// locks other records.
     Claim {
         /// What the worker wants.
         wanted: ClaimOptions,
         /// Longest time to wait, in milliseconds.
         wait_ms: u64,
     },
-    /// Keep a claim for so many seconds more: whether the records are still those of the worker.
+    /// Renew a claim for this many seconds. The response is whether the worker still holds it.
     KeepClaim(Claim, u64),
     /// The claims of the stream with this name, each with the milliseconds until it ends.
     OpenClaims(String),
@@ -97,7 +97,7 @@ pub struct ClaimOptions {
     pub(crate) is_stream: bool,
     /// Get at most this many records. Default: 1,000.
     pub limit: u64,
-    /// No other worker gets the records for this time. Default: 30.
+    /// No other worker gets the records for this many seconds. Default: 30.
     pub seconds: u64,
     /// Wait this long for records. Default: 0.
     #[serde(skip)]
@@ -108,9 +108,13 @@ impl ClaimOptions {
     /// Records of any stream whose name begins with `prefix`.
     #[must_use]
     pub fn of_folder(consumer: &str, prefix: &str) -> ClaimOptions {
-        let consumer = consumer.to_owned();
-        let prefix = prefix.to_owned();
-        ClaimOptions { consumer, prefix, limit: 1000, seconds: 30, ..ClaimOptions::default() }
+        ClaimOptions {
+            consumer: consumer.to_owned(),
+            prefix: prefix.to_owned(),
+            limit: 1000,
+            seconds: 30,
+            ..ClaimOptions::default()
+        }
     }
 
     /// Records of one stream.
@@ -133,13 +137,13 @@ impl ClaimOptions {
 pub struct Claim {
     /// The name of the stream.
     pub stream: String,
-    /// Tells the stream from others that have or had its name.
+    /// Distinguishes the stream from others that have or had its name.
     pub id: String,
     /// The consumer.
     pub consumer: String,
-    /// Its position.
+    /// The position of the consumer.
     pub from: u64,
-    /// The number behind the last record.
+    /// The sequence number after the last record.
     pub to: u64,
     /// The number of the first record. If it is above `from`, the records between them were removed
     /// before the consumer had them.
@@ -151,9 +155,9 @@ pub struct Claim {
     /// together with others may be innocent. Always false from a server of version 0.1.0.
     #[serde(skip)]
     pub has_failed_alone: bool,
-    /// Tells this claim from later claims of the same records, so that a late worker cannot renew
-    /// or release those. `None` from a server of version 0.1.0. It is not serialized, because that
-    /// version refuses the field.
+    /// Distinguishes this claim from later claims of the same records, so that a late worker cannot
+    /// renew or release those. `None` from a server of version 0.1.0. It is not serialized, because
+    /// that version refuses the field.
     #[serde(skip_serializing)]
     pub holder: Option<String>,
     /// The LSN of the last record.
@@ -162,8 +166,8 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Commits the records. Append it together with their result: both are stored, or none. It is
-    /// refused if the consumer is not at `from` any more.
+    /// An append that commits the records. Send it together with their result, so that both are
+    /// stored atomically. It is refused if the consumer is not at `from` any more.
     pub fn commit(&self) -> StreamAppend<'_> {
         StreamAppend::to(&self.stream)
             .claimed(&self.id)
@@ -171,22 +175,21 @@ impl Claim {
     }
 }
 
-/// New logs, which get all new streams of a folder.
+/// New logs, which get all new streams of a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewLogs {
-    /// The start of the names, up to a `/`.
+    /// The prefix: the start of the names of the streams, up to a `/`.
     pub folder: String,
-    /// How many logs share the folder.
+    /// How many logs share the prefix.
     pub count: u32,
     /// How long they keep their records. 0 or `None`: for ever.
     pub retain_seconds: Option<u64>,
     /// How many bytes each of them keeps. 0 or `None`: all.
     pub retain_bytes: Option<u64>,
-    /// The number of the first one. Without it, nothing is changed. With it, the request can be
-    /// repeated.
+    /// The number of the first new log, which makes the request idempotent. `None` is a dry run.
     pub confirm: Option<u32>,
-    /// A log of this folder that they replace, because no node has a copy of it any more.
+    /// A log of this prefix that the new logs replace, because no node has a copy of it any more.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lost: Option<u32>,
 }
@@ -197,11 +200,11 @@ pub struct NewLogs {
 pub struct LogLimits {
     /// The number of the log.
     pub log: u32,
-    /// As in [`NewLogs`]. `None`: as before.
+    /// How long the log keeps its records. 0: for ever. `None` leaves the limit unchanged.
     pub retain_seconds: Option<u64>,
-    /// As in [`NewLogs`]. `None`: as before.
+    /// How many bytes the log keeps. 0: all. `None` leaves the limit unchanged.
     pub retain_bytes: Option<u64>,
-    /// Without it, nothing is changed.
+    /// Whether to apply the limits. False is a dry run.
     pub confirm: bool,
 }
 
@@ -210,9 +213,9 @@ pub struct LogLimits {
 pub struct LogChange {
     /// The numbers of the logs.
     pub logs: Vec<u32>,
-    /// Whether it is done. Otherwise nothing was changed.
+    /// Whether the change was applied. False after a dry run.
     pub is_done: bool,
-    /// What it means for users: a subject, and a sentence about it.
+    /// What the change means for users: pairs of a subject and a sentence about it.
     pub effects: Vec<(String, String)>,
 }
 
@@ -256,24 +259,24 @@ pub enum StreamStart {
     Sequence(u64),
     /// The first record that was appended at or after this time, in milliseconds since 1970.
     TimeMs(u64),
-    /// Behind the newest record.
+    /// After the newest record.
     End,
 }
 
-/// The first answer to a read.
+/// The first response to a read of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamReadBegins {
     /// The id of the stream.
     pub id: Lsn,
-    /// The number of the first record that follows. The others count on from it.
+    /// The sequence number of the first record that follows. The others are consecutive.
     pub first_sequence: u64,
 }
 
 /// Why a server refuses something about streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamRefusal {
-    /// The error; `None` if this version does not know it.
-    #[serde(default, deserialize_with = "if_known")]
+    /// The error; `None` if this version does not support its kind.
+    #[serde(default, deserialize_with = "deserialize_if_supported")]
     pub error: Option<StreamError>,
     /// The message of the error.
     pub message: String,
@@ -285,7 +288,7 @@ impl From<StreamError> for StreamRefusal {
     }
 }
 
-fn if_known<'de, D: serde::Deserializer<'de>>(
+fn deserialize_if_supported<'de, D: serde::Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<StreamError>, D::Error> {
     let value = serde_json::Value::deserialize(deserializer)?;

@@ -3,8 +3,10 @@
 use std::sync::{Arc, Mutex};
 
 use super::*;
+use crate::client::net::Cause;
+use crate::client::retry::Idempotence;
 use crate::client::test_cluster::{Fake, NAME};
-use crate::wire::request::{CopyPart, Outcome};
+use crate::wire::request::{CopyPart, Outcome, Request};
 
 /// Nodes `a` and `b`, both down.
 fn nodes_down(causes: [Cause; 2]) -> Fake {
@@ -23,7 +25,8 @@ async fn reach(fake: &Fake) -> (Result<(), ClientError>, Vec<String>) {
     let config = ClientConfig::new(["a", "b"])
         .on_slow_connect(move |slow| told.lock().expect("no panic").push(slow.to_string()));
     let cluster = Cluster::new(config, Box::new(fake.clone()));
-    let reached = cluster.reach(&mut cluster.route_home(), cluster.deadline()).await;
+    let reached =
+        cluster.connect_to_any(&mut cluster.route_from_last_server(), cluster.deadline()).await;
     let texts = texts.lock().expect("no panic").clone();
     (reached, texts)
 }
@@ -83,7 +86,7 @@ async fn ask_new(fake: &Fake, servers: &[&str], request: &Request) -> (ClientErr
     let config = ClientConfig::new(servers);
     let cluster = Arc::new(Cluster::new(config, Box::new(fake.clone())));
     let began = Instant::now();
-    let answer = cluster.ask_leader((request, true), |_| Ok(())).await;
+    let answer = cluster.request_from_leader(request, Idempotence::Idempotent, |_| Ok(())).await;
     (answer.expect_err("no fake server does this"), began.elapsed())
 }
 
@@ -116,7 +119,8 @@ async fn a_request_that_all_servers_lack_is_refused_at_once() {
 
 #[test]
 fn a_server_that_lacks_a_part_of_a_request_is_named() {
-    let told = |text: &str| asking::name_old("n:1", ClientError::over(text)).to_string();
+    let told =
+        |text: &str| requests::explain_old_version("n:1", ClientError::permanent(text)).to_string();
     let old =
         |part| format!("cannot be done: the version of n:1 does not know `{part}`: upgrade it");
     assert_eq!(

@@ -1,4 +1,4 @@
-//! Tests of the reader as a stream. Those of `client_tests` cover how it finds its records.
+//! Tests of the reader as a stream. Those of `handle` cover how it finds its records.
 
 use super::*;
 use crate::client::test_cluster::Fake;

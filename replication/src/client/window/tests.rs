@@ -1,12 +1,13 @@
-//! Tests of the window: A1 to A6.
+//! Tests of the window: WINDOW-1 to WINDOW-6.
 
 use std::time::Duration;
 
 use super::*;
+use crate::client::retry::Idempotence::{Idempotent, NotIdempotent};
 use crate::{Ack, Epoch, Lsn};
 
-fn window(resends: bool, appends: u8) -> Window<()> {
-    let mut window = Window::new(resends);
+fn window(idempotence: Idempotence, appends: u8) -> Window<()> {
+    let mut window = Window::new(idempotence);
     let deadline = Instant::now() + Duration::from_secs(1);
     for number in 0..appends {
         window.submit(vec![number], deadline, ());
@@ -25,8 +26,8 @@ fn sent(window: &mut Window<()>) -> Vec<u8> {
 
 /// The outcomes of all answers; `None` for a successful append.
 fn outcomes(window: &mut Window<()>) -> Vec<Option<Outcome>> {
-    let outcome = |answer: Answer| answer.err().map(|error| error.outcome());
-    std::iter::from_fn(|| window.answer()).map(outcome).collect()
+    let outcome = |answer: AppendResult| answer.err().map(|error| error.outcome());
+    std::iter::from_fn(|| window.next_result()).map(outcome).collect()
 }
 
 const UNKNOWN: Option<Outcome> = Some(Outcome::Unknown);
@@ -35,33 +36,33 @@ const RETRYABLE: Option<Outcome> = Some(Outcome::Retryable);
 
 #[test]
 fn only_the_first_moves() {
-    let mut window = window(false, 3);
+    let mut window = window(NotIdempotent, 3);
     assert_eq!(sent(&mut window), [0], "one, until the lane is proven");
-    assert!(!window.answered(Err(ClientError::retryable("not leading"))));
+    assert!(!window.handle_response(Err(ClientError::retryable("not leading"))));
     assert_eq!(sent(&mut window), [0], "it goes to another lane");
-    assert!(window.answered(Ok(appended(1))));
+    assert!(window.handle_response(Ok(appended(1))));
     assert_eq!(sent(&mut window), [1, 2], "the lane is proven");
-    assert!(window.answered(Err(ClientError::retryable("busy"))));
+    assert!(window.handle_response(Err(ClientError::retryable("busy"))));
     assert_eq!(outcomes(&mut window), [None, RETRYABLE]);
-    assert!(window.is_over(), "the third may be in the log, so that the second must not follow");
-    assert!(window.answered(Ok(appended(2))));
+    assert!(window.has_failed(), "the third may be in the log, so that the second must not follow");
+    assert!(window.handle_response(Ok(appended(2))));
     assert_eq!(outcomes(&mut window), [None], "it is told as it is");
     assert!(window.is_empty());
 }
 
 #[test]
 fn a_break_ends_it_without_a_sequence() {
-    let mut window = window(false, 1);
+    let mut window = window(NotIdempotent, 1);
     assert_eq!(sent(&mut window), [0]);
-    assert!(window.answered(Ok(appended(1))));
-    window.broken("idle");
-    assert!(!window.is_over(), "nothing was on the lane");
+    assert!(window.handle_response(Ok(appended(1))));
+    window.handle_broken_lane("idle");
+    assert!(!window.has_failed(), "nothing was on the lane");
     let deadline = Instant::now();
     for number in 1..4 {
         window.submit(vec![number], deadline, ());
     }
     assert_eq!(sent(&mut window), [1]);
-    window.broken("cut");
+    window.handle_broken_lane("cut");
     assert_eq!(outcomes(&mut window), [None, UNKNOWN, FINAL, FINAL]);
     window.submit(vec![9], deadline, ());
     assert_eq!(sent(&mut window), [] as [u8; 0]);
@@ -70,74 +71,74 @@ fn a_break_ends_it_without_a_sequence() {
 
 #[test]
 fn a_sequence_is_sent_again() {
-    let mut window = window(true, 3);
+    let mut window = window(Idempotent, 3);
     assert_eq!(sent(&mut window), [0]);
-    assert!(window.answered(Ok(appended(1))));
+    assert!(window.handle_response(Ok(appended(1))));
     assert_eq!(sent(&mut window), [1, 2]);
-    window.broken("cut");
+    window.handle_broken_lane("cut");
     assert_eq!(sent(&mut window), [1]);
-    assert!(!window.answered(Err(ClientError::retryable("not leading"))));
+    assert!(!window.handle_response(Err(ClientError::retryable("not leading"))));
     assert_eq!(sent(&mut window), [1]);
-    assert!(window.answered(Ok(appended(2))));
+    assert!(window.handle_response(Ok(appended(2))));
     assert_eq!(sent(&mut window), [2]);
-    assert!(window.answered(Ok(appended(3))));
+    assert!(window.handle_response(Ok(appended(3))));
     assert_eq!(outcomes(&mut window), [None, None, None]);
 }
 
 #[test]
 fn a_refusal_after_a_break_leaves_doubt() {
-    let mut window = window(true, 2);
+    let mut window = window(Idempotent, 2);
     assert_eq!(sent(&mut window), [0]);
-    window.broken("cut");
+    window.handle_broken_lane("cut");
     assert_eq!(sent(&mut window), [0]);
-    assert!(window.answered(Err(ClientError::over("unknown producer"))));
+    assert!(window.handle_response(Err(ClientError::permanent("unknown producer"))));
     assert_eq!(outcomes(&mut window), [UNKNOWN, FINAL], "the first attempt may have been done");
 }
 
 #[test]
 fn nothing_in_doubt_changes_its_name() {
-    let mut window = window(true, 3);
-    assert_eq!(window.begin_anew(), None, "nothing was asked");
+    let mut window = window(Idempotent, 3);
+    assert_eq!(window.restart_for_new_producer(), None, "nothing was asked");
     assert_eq!(sent(&mut window), [0]);
-    assert!(window.answered(Ok(appended(1))));
+    assert!(window.handle_response(Ok(appended(1))));
     assert_eq!(sent(&mut window), [1, 2]);
-    assert_eq!(window.begin_anew(), Some(&[1][..]));
+    assert_eq!(window.restart_for_new_producer(), Some(&[1][..]));
     assert_eq!(sent(&mut window), [1]);
-    window.broken("cut");
+    window.handle_broken_lane("cut");
     assert_eq!(sent(&mut window), [1]);
-    assert_eq!(window.begin_anew(), None, "the first attempt may have been done");
-    assert!(window.answered(Err(ClientError::over("unknown producer"))));
+    assert_eq!(window.restart_for_new_producer(), None, "the first attempt may have been done");
+    assert!(window.handle_response(Err(ClientError::permanent("unknown producer"))));
     assert_eq!(outcomes(&mut window), [None, UNKNOWN, FINAL], "the last one was never taken");
 }
 
 #[test]
 fn nothing_is_sent_behind_a_failure() {
-    for resends in [false, true] {
-        let mut window = window(resends, 4);
+    for idempotence in [NotIdempotent, Idempotent] {
+        let mut window = window(idempotence, 4);
         assert_eq!(sent(&mut window), [0]);
-        assert!(window.answered(Ok(appended(1))));
+        assert!(window.handle_response(Ok(appended(1))));
         assert_eq!(window.next_frame(), Some(vec![1]));
-        assert!(window.answered(Err(ClientError::over("invalid"))));
+        assert!(window.handle_response(Err(ClientError::permanent("invalid"))));
         assert_eq!(sent(&mut window), [] as [u8; 0]);
         assert_eq!(outcomes(&mut window), [None, FINAL, FINAL, FINAL]);
-        assert!(window.is_empty() && window.is_over());
-        assert!(!window.answered(Ok(appended(2))), "nothing was asked");
+        assert!(window.is_empty() && window.has_failed());
+        assert!(!window.handle_response(Ok(appended(2))), "nothing was asked");
     }
 }
 
 #[test]
 fn time_runs_out() {
-    let mut unsent = window(true, 2);
-    unsent.expired(Some(ClientError::retryable("no leader")));
+    let mut unsent = window(Idempotent, 2);
+    unsent.handle_deadline(Some(ClientError::retryable("no leader")));
     assert_eq!(outcomes(&mut unsent), [RETRYABLE, FINAL]);
-    let mut on_its_way = window(false, 2);
+    let mut on_its_way = window(NotIdempotent, 2);
     assert_eq!(sent(&mut on_its_way), [0]);
-    on_its_way.expired(None);
+    on_its_way.handle_deadline(None);
     assert_eq!(outcomes(&mut on_its_way), [UNKNOWN, FINAL]);
-    let mut refused = window(true, 1);
+    let mut refused = window(Idempotent, 1);
     assert_eq!(sent(&mut refused), [0]);
-    assert!(!refused.answered(Err(ClientError::retryable("busy"))));
-    refused.expired(Some(ClientError::retryable("busy")));
+    assert!(!refused.handle_response(Err(ClientError::retryable("busy"))));
+    refused.handle_deadline(Some(ClientError::retryable("busy")));
     assert_eq!(outcomes(&mut refused), [RETRYABLE], "it was refused, so that there is no doubt");
 }
 
@@ -150,7 +151,7 @@ fn every_append_is_answered_once() {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 33) % 12
         };
-        let mut window = Window::new(seed % 2 == 0);
+        let mut window = Window::new(if seed % 2 == 0 { Idempotent } else { NotIdempotent });
         let mut submitted = 0;
         let mut done = 0;
         let deadline = Instant::now();
@@ -161,17 +162,19 @@ fn every_append_is_answered_once() {
                     submitted += 1;
                 }
                 4..6 => drop(window.next_frame()),
-                6..9 => drop(window.answered(Ok(appended(1)))),
-                9 if !window.answered(Err(ClientError::retryable(""))) => window.broken("left"),
-                10 => window.broken("cut"),
-                11 if roll() == 0 => window.expired(None),
+                6..9 => drop(window.handle_response(Ok(appended(1)))),
+                9 if !window.handle_response(Err(ClientError::retryable(""))) => {
+                    window.handle_broken_lane("left")
+                }
+                10 => window.handle_broken_lane("cut"),
+                11 if roll() == 0 => window.handle_deadline(None),
                 _ => {}
             }
             done += outcomes(&mut window).len();
             assert!(done <= submitted, "seed {seed}");
         }
         while !window.is_empty() {
-            window.expired(None);
+            window.handle_deadline(None);
         }
         done += outcomes(&mut window).len();
         assert_eq!(done, submitted, "seed {seed}");

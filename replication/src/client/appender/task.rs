@@ -1,0 +1,299 @@
+//! The task of an appender: sends its frames to the leader, and returns the results.
+//!
+//! Owns the lane. `window` decides what to send, to retry or to fail, and `retry` decides where.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use super::{InFlightBudget, Permits, Submission};
+use crate::Epoch;
+use crate::client::append::decode_appended;
+use crate::client::cluster::{Cluster, decode_and_check};
+use crate::client::error::ClientError;
+use crate::client::leader_watch::LeaderChange;
+use crate::client::net::{BoxFuture, Lane};
+use crate::client::options::Ack;
+use crate::client::producers::{AppenderProducer, Producers};
+use crate::client::retry::{Idempotence, Route};
+use crate::client::window::{AppendResult, Window};
+use crate::transport::result_of;
+use crate::wire::request::{Outcome, Reason};
+
+pub(super) struct AppenderTask {
+    cluster: Arc<Cluster>,
+    route: Route,
+    budget: InFlightBudget,
+    window: Window<Permits>,
+    /// `None` if the appends are not idempotent.
+    producer: Option<AppenderProducer>,
+    /// `None` after the submitter was dropped.
+    submissions: Option<mpsc::UnboundedReceiver<Submission>>,
+    results: mpsc::UnboundedSender<AppendResult>,
+    lane: Option<Lane>,
+    opening_lane: Option<BoxFuture<'static, Result<Lane, ClientError>>>,
+    /// Pause before the next lane is opened.
+    pause: Duration,
+    /// The latest epoch in which an append was acknowledged or whose leader was used.
+    epoch: Epoch,
+    /// Why there is no lane.
+    last_error: Option<ClientError>,
+}
+
+enum Event {
+    Submitted(Submission),
+    SubmitterDropped,
+    LaneOpened(Result<Lane, ClientError>),
+    Response(Vec<u8>),
+    LaneBroken {
+        reason: String,
+    },
+    LeaderChanged(LeaderChange),
+    /// The deadline of the oldest append has passed.
+    DeadlinePassed,
+    BothHalvesDropped,
+}
+
+impl AppenderTask {
+    pub(super) fn new(
+        cluster: Arc<Cluster>,
+        budget: InFlightBudget,
+        producer: Option<AppenderProducer>,
+        submissions: mpsc::UnboundedReceiver<Submission>,
+        results: mpsc::UnboundedSender<AppendResult>,
+    ) -> AppenderTask {
+        let (route, epoch) = cluster.route_to_leader();
+        let idempotence =
+            if producer.is_some() { Idempotence::Idempotent } else { Idempotence::NotIdempotent };
+        AppenderTask {
+            cluster,
+            route,
+            budget,
+            window: Window::new(idempotence),
+            producer,
+            submissions: Some(submissions),
+            results,
+            lane: None,
+            opening_lane: None,
+            pause: Duration::ZERO,
+            epoch,
+            last_error: None,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        loop {
+            self.deliver_results();
+            self.send_frames();
+            if self.submissions.is_none() && (self.window.is_empty() || self.results.is_closed()) {
+                return;
+            }
+
+            match self.next_event().await {
+                Event::Submitted(Submission { frame, deadline, permits }) => {
+                    self.window.submit(frame, deadline, permits);
+                }
+                Event::SubmitterDropped => self.submissions = None,
+                Event::LaneOpened(Ok(lane)) => {
+                    self.lane = Some(lane);
+                    self.opening_lane = None;
+                }
+                Event::LaneOpened(Err(error)) if error.outcome() == Outcome::Final => {
+                    self.window.fail_first(error);
+                    self.opening_lane = None;
+                }
+                Event::LaneOpened(Err(error)) => self.switch_server(error),
+                Event::Response(frame) => self.handle_response(frame),
+                Event::LaneBroken { reason } => {
+                    let text = format!("the lane to {} broke: {reason}", self.route.target());
+                    self.window.handle_broken_lane(&text);
+                    self.switch_server(ClientError::retryable(text));
+                }
+                Event::LeaderChanged(change) => {
+                    self.epoch = change.epoch;
+                    let error = change.into_error();
+                    self.window.handle_broken_lane(&error.to_string());
+                    self.switch_server(error);
+                }
+                Event::DeadlinePassed => self.handle_deadline(),
+                Event::BothHalvesDropped => return,
+            }
+        }
+    }
+
+    /// Passes results to the caller. After a failed append, refuses further submissions.
+    fn deliver_results(&mut self) {
+        while let Some(result) = self.window.next_result() {
+            // Fails only if the caller dropped the receiver.
+            let _ = self.results.send(result);
+        }
+        if self.window.has_failed() {
+            self.budget.close();
+            self.opening_lane = None;
+        }
+    }
+
+    /// Sends the frames that the window allows. Starts to open a lane if there is none.
+    fn send_frames(&mut self) {
+        if self.window.is_empty() {
+            return;
+        }
+        if let Some(lane) = &self.lane {
+            while let Some(mut frame) = self.window.next_frame() {
+                if let Some(producer) = &self.producer {
+                    producer.write_into(&mut frame);
+                }
+                lane.send(frame);
+            }
+        } else if self.opening_lane.is_none() {
+            self.opening_lane = Some(self.open_lane());
+        }
+    }
+
+    fn open_lane(&mut self) -> BoxFuture<'static, Result<Lane, ClientError>> {
+        let cluster = Arc::clone(&self.cluster);
+        let target = self.route.target().to_owned();
+        let pause = std::mem::take(&mut self.pause);
+        let deadline = match self.window.deadline() {
+            Some(deadline) => cluster.deadline_after_suspension(deadline),
+            None => cluster.deadline(),
+        };
+        let producer_to_check = self.producer_with_first_append_in_doubt();
+
+        Box::pin(async move {
+            sleep(pause).await;
+            if let Some(producer_id) = producer_to_check {
+                cluster.check_producer_not_forgotten(&target, producer_id, deadline).await?;
+            }
+            cluster.open_lane(&target, deadline).await
+        })
+    }
+
+    fn producer_with_first_append_in_doubt(&self) -> Option<u128> {
+        let frame = self.window.frame_in_doubt()?;
+        let sequence = self.producer.as_ref()?.sequence(frame);
+        (sequence.first == 0).then_some(sequence.producer_id)
+    }
+
+    async fn next_event(&mut self) -> Event {
+        // Responses that have arrived are handled first: they free budget for further appends.
+        if let Some(frame) = self.lane.as_mut().and_then(Lane::take_ready) {
+            return Event::Response(frame);
+        }
+        if let Some(submissions) = &mut self.submissions
+            && let Ok(submission) = submissions.try_recv()
+        {
+            return Event::Submitted(submission);
+        }
+
+        let is_idempotent = self.producer.is_some();
+        let is_submitter_dropped = self.submissions.is_none();
+        let submission = result_of(self.submissions.as_mut().map(mpsc::UnboundedReceiver::recv));
+        let response = result_of(self.lane.as_mut().map(Lane::receive));
+        // An idle appender watches, too: its next append must not go to the old leader.
+        let leader_change = self.cluster.wait_for_other_leader(self.route.target(), self.epoch);
+        let expiry = self.window.deadline().map(|deadline| self.cluster.wait_for_expiry(deadline));
+
+        tokio::select! {
+            submission = submission => match submission {
+                Some(submission) => Event::Submitted(submission),
+                None => Event::SubmitterDropped,
+            },
+            lane = result_of(self.opening_lane.as_mut()) => Event::LaneOpened(lane),
+            response = response => match response {
+                Ok(frame) => Event::Response(frame),
+                Err(reason) => Event::LaneBroken { reason },
+            },
+            change = leader_change, if is_idempotent => Event::LeaderChanged(change),
+            () = result_of(expiry) => Event::DeadlinePassed,
+            () = self.results.closed(), if is_submitter_dropped => Event::BothHalvesDropped,
+        }
+    }
+
+    fn handle_response(&mut self, frame: Vec<u8>) {
+        match decode_and_check(frame).and_then(decode_appended) {
+            Ok(acknowledged) => {
+                let ack = acknowledged.appended.ack;
+                let is_lane_usable = self.window.handle_response(Ok(acknowledged.appended));
+                if is_lane_usable {
+                    self.note_acknowledged(acknowledged.epoch, ack);
+                } else {
+                    let error = ClientError::unknown("the server sent an unexpected response");
+                    self.switch_server(error);
+                }
+            }
+            Err(error) => {
+                let is_forgotten = error.reason() == Some(&Reason::UnknownProducer);
+                if is_forgotten && self.try_replace_producer() {
+                    return;
+                }
+                // If the lane stays usable, the appender has ended and the other responses follow.
+                let is_lane_usable = self.window.handle_response(Err(error.clone()));
+                if !is_lane_usable {
+                    self.switch_server(error);
+                }
+            }
+        }
+    }
+
+    fn note_acknowledged(&mut self, epoch: Epoch, ack: Ack) {
+        self.epoch = self.epoch.max(epoch);
+        if let Some(producer) = &mut self.producer {
+            producer.note_acknowledged(ack);
+        }
+        self.window.renew_deadline(self.cluster.deadline());
+        self.route.note_success();
+        self.cluster.note_leader(self.route.target(), epoch);
+        self.last_error = None;
+    }
+
+    /// Continues as a new producer, after the servers have forgotten the current one. Returns false
+    /// and changes nothing if that is not safe.
+    fn try_replace_producer(&mut self) -> bool {
+        let Some(producer) = &mut self.producer else { return false };
+        if !producer.may_be_replaced() {
+            return false;
+        }
+        let Ok(replacement) = Producers::create() else { return false };
+        let Some(first_frame) = self.window.restart_for_new_producer() else { return false };
+
+        producer.replace(replacement, first_frame);
+        // After a refusal the lane accepts no more appends.
+        self.lane = None;
+        true
+    }
+
+    fn handle_deadline(&mut self) {
+        if self.try_extend_deadline(&ClientError::timed_out("no server has answered")) {
+            return;
+        }
+        let last_error = self.last_error.take().map(|error| self.route.last_error(error));
+        self.window.handle_deadline(last_error);
+        self.lane = None;
+        self.opening_lane = None;
+    }
+
+    /// Restarts the time limit and returns true, if the program's handler of failed attempts wants
+    /// to keep waiting.
+    fn try_extend_deadline(&mut self, error: &ClientError) -> bool {
+        let Some(deadline) = self.cluster.extended_deadline(error, self.pause) else {
+            return false;
+        };
+        self.window.renew_deadline(deadline);
+        true
+    }
+
+    /// Drops the lane after a failure, and continues at the next target of the route.
+    fn switch_server(&mut self, error: ClientError) {
+        self.lane = None;
+        self.opening_lane = None;
+
+        let failed_target = self.route.target().to_owned();
+        self.pause = self.cluster.advance_route(&mut self.route, &error);
+        self.cluster.note_leader_failed(&failed_target, &self.route);
+        self.try_extend_deadline(&error);
+        self.last_error = Some(error);
+    }
+}

@@ -1,0 +1,66 @@
+//! The time limits of calls. Time during which the process was suspended does not count.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use super::Cluster;
+use crate::client::error::ClientError;
+use crate::client::options::Handler;
+
+/// About 34 years. It replaces a time limit that is beyond the range of the clock.
+const NO_LIMIT: Duration = Duration::from_secs(1 << 30);
+
+impl Cluster {
+    /// The deadline of a call that starts now.
+    pub(in crate::client) fn deadline(&self) -> Instant {
+        let now = Instant::now();
+        now.checked_add(self.config.deadline).unwrap_or(now + NO_LIMIT)
+    }
+
+    /// The deadline of a call that started earlier. Its time limit starts again when the process
+    /// resumes after a suspension.
+    pub(in crate::client) fn deadline_after_suspension(&self, deadline: Instant) -> Instant {
+        let Some(resumed_at) = self.suspensions.resumed_at() else { return deadline };
+        match resumed_at.checked_add(self.config.deadline) {
+            Some(restarted) => restarted.max(deadline),
+            None => deadline,
+        }
+    }
+
+    /// Passes a failure to the program's handler of failed attempts. If the program wants to keep
+    /// waiting, returns the new deadline of a call that is retried after `pause`.
+    pub(in crate::client) fn extended_deadline(
+        &self,
+        error: &ClientError,
+        pause: Duration,
+    ) -> Option<Instant> {
+        let Handler(keeps_waiting) = self.config.failed_attempt_handler.as_ref()?;
+        keeps_waiting(error).then(|| self.deadline() + pause)
+    }
+
+    /// Returns when a deadline has passed while the process ran.
+    pub(in crate::client) async fn wait_for_expiry(&self, mut deadline: Instant) {
+        loop {
+            sleep_until(deadline).await;
+            let renewed = self.deadline_after_suspension(deadline);
+            if renewed == deadline {
+                return;
+            }
+            deadline = renewed;
+        }
+    }
+
+    /// The result of `work`, or `None` if the deadline comes first.
+    pub(in crate::client) async fn within<T>(
+        &self,
+        deadline: Instant,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
+        tokio::select! {
+            biased;
+            result = work => Some(result),
+            () = self.wait_for_expiry(deadline) => None,
+        }
+    }
+}

@@ -1,0 +1,235 @@
+//! Sends requests that have one response, with or without retries, and decodes the responses.
+
+use std::sync::Arc;
+
+use tokio::time::{Instant, sleep};
+
+use super::{Cluster, State};
+use crate::Epoch;
+use crate::client::error::ClientError;
+use crate::client::net::Lane;
+use crate::client::options::Ack;
+use crate::client::retry::{Idempotence, Route};
+use crate::transport::STREAMS_VERSION;
+use crate::wire::frame::LENGTH_BYTES;
+use crate::wire::request::{Outcome, Request, Response};
+use crate::wire::request_codec::{decode_response, encode_request, newer_feature};
+use crate::wire::streams::StreamRefusal;
+use crate::wire::timed::{TIMED_VERSION, requests_time, take_time_request};
+
+impl Cluster {
+    /// Sends one request on its own lane and returns the response.
+    ///
+    /// # Errors
+    /// The error of the node. Otherwise retryable if nothing was sent, and unknown if something
+    /// was.
+    pub(in crate::client) async fn request(
+        &self,
+        address: &str,
+        request: &Request,
+        deadline: Instant,
+    ) -> Result<Response, ClientError> {
+        let lane = self.open_lane(address, deadline).await?;
+        self.request_on_lane(lane, address, encode_request(request), deadline).await
+    }
+
+    /// Sends a request to one server, within the deadline of a new call. The request must be
+    /// idempotent: it is retried if the process was suspended meanwhile.
+    pub(in crate::client) async fn request_from_server(
+        &self,
+        address: &str,
+        request: &Request,
+    ) -> Result<Response, ClientError> {
+        loop {
+            let started = Instant::now();
+            let result = self.request(address, request, self.deadline()).await;
+            let may_retry =
+                result.as_ref().is_err_and(|error| Idempotence::Idempotent.allows_retry(error));
+            if !may_retry || self.suspensions.resumed_at().is_none_or(|at| at <= started) {
+                return result;
+            }
+            sleep(self.config.backoff_min).await;
+        }
+    }
+
+    /// Sends one request on a lane that was just opened, and returns the response.
+    ///
+    /// # Errors
+    /// The error of the node. Otherwise unknown.
+    pub(in crate::client) async fn request_on_lane(
+        &self,
+        mut lane: Lane,
+        address: &str,
+        mut frame: Vec<u8>,
+        deadline: Instant,
+    ) -> Result<Response, ClientError> {
+        if requests_time(&frame) && !self.supports(address, TIMED_VERSION) {
+            take_time_request(&mut frame[LENGTH_BYTES..]);
+        }
+        self.check_version(address, &frame)?;
+        lane.send(frame);
+
+        match self.within(deadline, lane.receive()).await {
+            Some(Ok(frame)) => {
+                decode_and_check(frame).map_err(|error| explain_old_version(address, error))
+            }
+            Some(Err(text)) => {
+                Err(ClientError::unknown(format!("the lane to {address} broke: {text}")))
+            }
+            None => {
+                let error = ClientError::timed_out(format!("{address} did not answer in time"));
+                Err(error.with_outcome(Outcome::Unknown))
+            }
+        }
+    }
+
+    /// Sends a request to the leader, follows leader changes, and retries until the deadline.
+    pub(in crate::client) async fn request_from_leader<T>(
+        self: &Arc<Self>,
+        request: &Request,
+        idempotence: Idempotence,
+        decode: impl Fn(Response) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        self.watch_leaders();
+        let (mut route, mut known_epoch) = self.route_to_leader();
+        let mut deadline = self.deadline();
+        loop {
+            let target = route.target().to_owned();
+            let response = tokio::select! {
+                response = self.request(&target, request, deadline) => response,
+                change = self.wait_for_other_leader(&target, known_epoch) => {
+                    known_epoch = change.epoch;
+                    Err(change.into_error())
+                }
+            };
+            let error = match response.and_then(&decode) {
+                Err(error) if idempotence.allows_retry(&error) => error.into_not_done(),
+                result => return result,
+            };
+
+            let paused = self.pause(&mut route, error, &mut deadline).await;
+            self.note_leader_failed(&target, &route);
+            paused?;
+        }
+    }
+
+    /// Sends an idempotent request to the servers of a route in turn, until one responds or the
+    /// deadline passes.
+    pub(in crate::client) async fn request_from_any<T>(
+        &self,
+        route: &mut Route,
+        request: &Request,
+        decode: impl Fn(Response) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let mut deadline = self.deadline();
+        loop {
+            let response = self.request(route.target(), request, deadline).await;
+            let error = match response.and_then(&decode) {
+                Err(error) if Idempotence::Idempotent.allows_retry(&error) => error.into_not_done(),
+                result => return result,
+            };
+            self.pause(route, error, &mut deadline).await?;
+        }
+    }
+
+    /// Whether the server at this address is connected, and has at least this protocol version.
+    fn supports(&self, address: &str, version: u8) -> bool {
+        self.state.lock().links.get(address).is_some_and(|link| link.version() >= version)
+    }
+
+    /// Checks that a server supports this request. An older server would close the connection.
+    ///
+    /// # Errors
+    /// Retryable if another server may support the request, else final.
+    pub(in crate::client) fn check_version(
+        &self,
+        address: &str,
+        frame: &[u8],
+    ) -> Result<(), ClientError> {
+        let Some(feature) = newer_feature(frame) else { return Ok(()) };
+        let state = self.state.lock();
+        if state.links.get(address).is_none_or(|link| link.version() >= STREAMS_VERSION) {
+            return Ok(());
+        }
+
+        let error = too_old(address, &format!("has no {feature}"));
+        let is_final =
+            self.config.servers.iter().all(|server| self.is_old_or_unreachable(&state, server));
+        Err(if is_final { error } else { error.with_outcome(Outcome::Retryable) })
+    }
+
+    /// Whether a server is known to lack streams, or an attempt to connect to it has failed.
+    fn is_old_or_unreachable(&self, state: &State, server: &str) -> bool {
+        let Some(link) = state.links.get(server) else {
+            let Some(lock) = state.connect_locks.get(server) else { return false };
+            return lock.try_lock().is_ok_and(|last_failure| last_failure.is_some());
+        };
+        // A name with several nodes counts as old after the client has tried two of them.
+        link.version() < STREAMS_VERSION
+            && (state.switched_at.contains_key(server) || !self.dial.has_several_servers(server))
+    }
+
+    /// Must succeed before the first append of a producer is retried. The servers remember a
+    /// limited number of producers, and would store the records of a forgotten one again.
+    ///
+    /// # Errors
+    /// [`Reason::UnknownProducer`](crate::wire::request::Reason) if the records are stored, but
+    /// were forgotten. Other errors are retryable.
+    pub(in crate::client) async fn check_producer_not_forgotten(
+        &self,
+        address: &str,
+        producer_id: u128,
+        deadline: Instant,
+    ) -> Result<(), ClientError> {
+        // The records need not have reached a level: a leader without a quorum remembers the
+        // producer, too.
+        let request = Request::NextSequence { producer_id, ack: Ack::Local.into() };
+        let response = self.request(address, &request, deadline).await;
+        response.map(drop).map_err(ClientError::into_not_done)
+    }
+}
+
+/// If a server refuses a request because it does not support a part of it, replaces the error of
+/// its parser with advice to upgrade.
+pub(super) fn explain_old_version(address: &str, error: ClientError) -> ClientError {
+    let ClientError::Final(why) = &error else { return error };
+    // A server adds this prefix if it cannot parse a request about streams.
+    let text = why.text.trim_start_matches("this version does not know the request: ");
+    let serde_prefixes = ["unknown field `", "unknown variant `"];
+    let unsupported =
+        serde_prefixes.iter().find_map(|prefix| text.strip_prefix(prefix)?.split('`').next());
+    match unsupported {
+        Some("logs" | "add_logs" | "set_log") => too_old(address, "does not support several logs"),
+        Some(part) => too_old(address, &format!("does not know `{part}`")),
+        None => error,
+    }
+}
+
+fn too_old(address: &str, lack: &str) -> ClientError {
+    ClientError::permanent(format!("the version of {address} {lack}: upgrade it"))
+}
+
+/// Returns the response, or its error if it is a failure or a refusal.
+pub(in crate::client) fn check_response(response: Response) -> Result<Response, ClientError> {
+    match response {
+        Response::Failed(failure) => Err(failure.into()),
+        Response::StreamRefused(json) => match serde_json::from_str::<StreamRefusal>(&json) {
+            Ok(refusal) => Err(refusal.into()),
+            Err(_) => Err(ClientError::unknown("the refusal cannot be understood")),
+        },
+        response => Ok(response),
+    }
+}
+
+/// Decodes a response.
+///
+/// # Errors
+/// The failure or refusal in the response. If the response is malformed, the outcome is unknown.
+pub(in crate::client) fn decode_and_check(frame: Vec<u8>) -> Result<Response, ClientError> {
+    match decode_response(&frame.into()) {
+        Ok(response) => check_response(response),
+        Err(fault) => {
+            Err(ClientError::unknown(format!("the answer cannot be understood: {fault}")))
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The lane of a reader, of a log or of a stream. After a failure, the next lane leads to another
+//! server.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::cluster::{Cluster, decode_and_check};
+use super::error::ClientError;
+use super::net::Lane;
+use super::retry::Route;
+use crate::wire::request::{Outcome, Request, Response};
+use crate::wire::request_codec::encode_request;
+
+/// What a reader does when it has all records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AtEnd {
+    Stop,
+    Wait,
+}
+
+#[derive(Debug)]
+pub(super) struct ReadLane {
+    cluster: Arc<Cluster>,
+    route: Route,
+    open: Option<OpenLane>,
+}
+
+#[derive(Debug)]
+struct OpenLane {
+    lane: Lane,
+    opened_at: Instant,
+}
+
+impl ReadLane {
+    /// Connects to a random server. No lane is open yet.
+    ///
+    /// # Errors
+    /// No server can be reached.
+    pub(super) async fn start(cluster: Arc<Cluster>) -> Result<ReadLane, ClientError> {
+        let mut route = cluster.route_from_random_server();
+        cluster.connect_to_any(&mut route, cluster.deadline()).await?;
+        Ok(ReadLane { cluster, route, open: None })
+    }
+
+    pub(super) fn cluster(&self) -> &Cluster {
+        &self.cluster
+    }
+
+    /// The server of the open lane, or of the next one.
+    pub(super) fn server(&self) -> &str {
+        self.route.target()
+    }
+
+    pub(super) fn server_count(&self) -> usize {
+        self.cluster.config.servers.len()
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// Opens a lane. The caller then sends its request.
+    pub(super) async fn open(&mut self, deadline: Instant) -> Result<(), ClientError> {
+        let lane = self.cluster.open_lane(self.route.target(), deadline).await?;
+        self.open = Some(OpenLane { lane, opened_at: Instant::now() });
+        Ok(())
+    }
+
+    pub(super) fn send(&self, request: &Request) -> Result<(), ClientError> {
+        let frame = encode_request(request);
+        self.cluster.check_version(self.route.target(), &frame)?;
+        if let Some(open) = &self.open {
+            open.lane.send(frame);
+        }
+        Ok(())
+    }
+
+    /// The next response. Without a deadline, waits as long as it takes.
+    pub(super) async fn response(
+        &mut self,
+        deadline: Option<Instant>,
+    ) -> Result<Response, ClientError> {
+        let lane = &mut self.open.as_mut().expect("the lane is open").lane;
+        let frame = match deadline {
+            Some(deadline) => match self.cluster.within(deadline, lane.receive()).await {
+                Some(frame) => frame,
+                None => return Err(ClientError::timed_out("no record came in time")),
+            },
+            None => lane.receive().await,
+        };
+        match frame {
+            // A read changes nothing, so its outcome is never unknown.
+            Ok(frame) => decode_and_check(frame).map_err(ClientError::into_not_done),
+            Err(text) => Err(ClientError::retryable(format!("the lane broke: {text}"))),
+        }
+    }
+
+    /// Resets the backoff after a record was read.
+    pub(super) fn note_success(&mut self) {
+        self.route.note_success();
+    }
+
+    /// Closes the lane after a failure, and pauses before the next one.
+    ///
+    /// # Errors
+    /// The failure, if it is final or the deadline comes first.
+    pub(super) async fn handle_failure(
+        &mut self,
+        error: ClientError,
+        at_end: AtEnd,
+        deadline: &mut Instant,
+    ) -> Result<(), ClientError> {
+        let opened_at = self.open.take().map(|open| open.opened_at);
+        if error.outcome() == Outcome::Final {
+            return Err(error);
+        }
+
+        // If the lane of a waiting reader worked for long, earlier failures no longer count.
+        let backoff_max = self.cluster.config.backoff_max;
+        if at_end == AtEnd::Wait && opened_at.is_some_and(|at| at.elapsed() > backoff_max) {
+            *deadline = self.cluster.deadline();
+            self.route.note_success();
+        }
+        self.cluster.pause(&mut self.route, error, deadline).await
+    }
+
+    pub(super) fn close(&mut self) {
+        self.open = None;
+    }
+}

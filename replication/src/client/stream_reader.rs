@@ -1,0 +1,261 @@
+//! Reads the records of one stream in order, and continues at another server when a lane breaks.
+//!
+//! Invariants
+//!  STREAM-READER-1. A reader gets every record of its stream once, in order, also after a change
+//!      of server. Test: `a_reader_survives_failover` in `tests/streams.rs`.
+//!
+//! Bounds: the records of one frame.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use cairnlog_engine::streams::StreamError;
+use tokio::time::Instant;
+
+use super::error::ClientError;
+use super::handle::Client;
+use super::read_lane::{AtEnd, ReadLane};
+use super::reader::Record;
+use super::streams::json_request;
+use crate::Lsn;
+use crate::setters::setters;
+use crate::wire::request::{Response, WireRecord};
+use crate::wire::streams::{StreamRead, StreamReadBegins, StreamRequest, StreamStart};
+
+/// How often a reader follows a redirect to another log. Redirects are rare: a stream moves from
+/// log to log only if it is deleted and created again.
+const REDIRECTS_MAX: u32 = 12;
+
+impl Client {
+    /// Reads a stream from any server. The reader continues at another server if the connection
+    /// breaks.
+    ///
+    /// # Errors
+    /// [`ClientError::Unreachable`] if no server responded before the deadline. With a consumer,
+    /// also the errors of [`stream_info`](Self::stream_info).
+    pub async fn read_stream(
+        &self,
+        stream: &str,
+        options: StreamReadOptions,
+    ) -> Result<StreamReader, ClientError> {
+        let lane = ReadLane::start(Arc::clone(&self.cluster)).await?;
+        let mut remaining = StreamRead {
+            stream: stream.to_owned(),
+            id: options.id,
+            from: options.start,
+            count: options.count,
+            min_lsn: options.min_lsn,
+            follows: options.follows,
+        };
+
+        let mut missing = None;
+        if let Some(consumer) = options.consumer {
+            // Only the leader knows the newest position of the consumer.
+            let info = self.stream_info(stream).await?;
+            remaining.from = StreamStart::Sequence(info.next_of(&consumer));
+            remaining.id = Some(info.id);
+            missing = info.missing_of(&consumer);
+        }
+
+        Ok(StreamReader {
+            client: self.clone(),
+            redirects_left: REDIRECTS_MAX,
+            lane,
+            remaining,
+            missing,
+            received: VecDeque::new(),
+            next_on_lane: None,
+            has_ended: false,
+        })
+    }
+}
+
+/// What to read of a stream. The default reads all committed records that are kept.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct StreamReadOptions {
+    pub(crate) start: StreamStart,
+    pub(crate) id: Option<Lsn>,
+    pub(crate) consumer: Option<String>,
+    pub(crate) min_lsn: Option<Lsn>,
+    /// Read at most this many records. Default: `None`.
+    pub count: Option<u64>,
+    /// Wait for more records at the end, until the stream is closed. Default: false.
+    pub follows: bool,
+}
+
+impl StreamReadOptions {
+    setters! {
+        with_count(count: u64 => Some(count)),
+        with_follow(follows: bool),
+    }
+
+    /// Reads from a server that has the record with this LSN.
+    pub(crate) fn after(mut self, last_lsn: Lsn) -> StreamReadOptions {
+        self.min_lsn = Some(last_lsn.next());
+        self
+    }
+
+    /// Reads only the stream with this id, and not a later one of the same name.
+    pub(crate) fn identified(mut self, id: Lsn) -> StreamReadOptions {
+        self.id = Some(id);
+        self
+    }
+
+    /// Begins with the record with this number.
+    #[must_use]
+    pub fn with_from(mut self, sequence: u64) -> StreamReadOptions {
+        self.start = StreamStart::Sequence(sequence);
+        self
+    }
+
+    /// Begins with the first record that was appended at or after this time, in milliseconds
+    /// since 1970.
+    #[must_use]
+    pub fn with_since_ms(mut self, time_ms: u64) -> StreamReadOptions {
+        self.start = StreamStart::TimeMs(time_ms);
+        self
+    }
+
+    /// Begins where this consumer continues: with the first record that it has not processed, or
+    /// the oldest one. See [`StreamReader::missing`].
+    #[must_use]
+    pub fn with_consumer(mut self, consumer: impl Into<String>) -> StreamReadOptions {
+        self.consumer = Some(consumer.into());
+        self
+    }
+
+    /// Begins after the newest record.
+    #[must_use]
+    pub fn at_end(mut self) -> StreamReadOptions {
+        self.start = StreamStart::End;
+        self
+    }
+}
+
+/// A record of a stream.
+pub type StreamRecord = cairnlog_engine::streams::StreamRecord<Record>;
+
+/// Reads the records of a stream in order. Continues at another server if the connection breaks.
+#[derive(Debug)]
+pub struct StreamReader {
+    client: Client,
+    /// How many more redirects to another log the reader follows.
+    redirects_left: u32,
+    lane: ReadLane,
+    /// The request for the records that the caller does not have yet.
+    remaining: StreamRead,
+    missing: Option<Range<u64>>,
+    /// Received records that were not returned yet.
+    received: VecDeque<StreamRecord>,
+    /// The sequence number of the next record on the lane; `None` before the lane's first response.
+    next_on_lane: Option<u64>,
+    has_ended: bool,
+}
+
+impl StreamReader {
+    /// The sequence number of the next record. `None` if the reader has not begun yet, unless it
+    /// begins at a given number.
+    #[must_use]
+    pub fn next_sequence(&self) -> Option<u64> {
+        match self.remaining.from {
+            StreamStart::Sequence(sequence) => Some(sequence),
+            _ => None,
+        }
+    }
+
+    /// Records that were removed before the consumer had processed them, when the read began.
+    /// `None` if it has missed none, and without [`StreamReadOptions::with_consumer`].
+    #[must_use]
+    pub fn missing(&self) -> Option<Range<u64>> {
+        self.missing.clone()
+    }
+
+    /// The next record, or `None` at the end of the stream or of the requested records. With
+    /// [`StreamReadOptions::follows`] it waits for new records, as long as it takes, until the
+    /// stream is closed. Cancel safe: if the future is dropped, the next call returns the same
+    /// record.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if there is no such stream or record. After other errors the next
+    /// call continues at the same record: no server sent it before the deadline.
+    pub async fn next_record(&mut self) -> Result<Option<StreamRecord>, ClientError> {
+        let mut deadline = self.lane.cluster().deadline();
+        loop {
+            if let Some(next) = self.received.pop_front() {
+                self.remaining.from = StreamStart::Sequence(next.sequence + 1);
+                self.remaining.count = self.remaining.count.map(|count| count.saturating_sub(1));
+                self.remaining.min_lsn = Some(next.record.lsn.next());
+                self.lane.note_success();
+                return Ok(Some(next));
+            }
+            if self.has_ended || self.remaining.count == Some(0) {
+                self.lane.close();
+                return Ok(None);
+            }
+
+            let Err(error) = self.receive_response(deadline).await else { continue };
+            match self.client.redirect_target(&error) {
+                Some(cluster) if self.redirects_left > 0 => {
+                    self.lane = ReadLane::start(cluster).await?;
+                    self.redirects_left -= 1;
+                }
+                _ => {
+                    let at_end = if self.remaining.follows { AtEnd::Wait } else { AtEnd::Stop };
+                    self.lane.handle_failure(error, at_end, &mut deadline).await?;
+                }
+            }
+        }
+    }
+
+    /// Handles the next response. Opens a lane and sends the request first, if no lane is open.
+    async fn receive_response(&mut self, deadline: Instant) -> Result<(), ClientError> {
+        if !self.lane.is_open() {
+            self.lane.open(deadline).await?;
+            self.next_on_lane = None;
+            self.lane.send(&json_request(&StreamRequest::Read(self.remaining.clone())))?;
+        }
+
+        let waits_for_new_records = self.remaining.follows && self.next_on_lane.is_some();
+        let deadline = if waits_for_new_records { None } else { Some(deadline) };
+        match self.lane.response(deadline).await? {
+            Response::Json(text) => self.handle_first_response(&text)?,
+            Response::Records(records) => self.handle_records(records)?,
+            Response::End(_) => self.has_ended = true,
+            _ => return Err(ClientError::retryable("the answer is none to a read")),
+        }
+        Ok(())
+    }
+
+    /// Checks that the server begins with the expected record of the expected stream.
+    fn handle_first_response(&mut self, text: &str) -> Result<(), ClientError> {
+        let wrong_start = || ClientError::retryable("the server began with another record");
+        let begins: StreamReadBegins = serde_json::from_str(text).map_err(|_| wrong_start())?;
+        if self.next_sequence().is_some_and(|next| next != begins.first_sequence) {
+            return Err(wrong_start());
+        }
+        if self.remaining.id.is_some_and(|id| id != begins.id) {
+            return Err(ClientError::Stream(StreamError::Deleted(self.remaining.stream.clone())));
+        }
+
+        // Ids and LSNs are valid in one log only, so from now on the reader stays in this log.
+        self.redirects_left = 0;
+        self.remaining.id = Some(begins.id);
+        self.remaining.from = StreamStart::Sequence(begins.first_sequence);
+        self.next_on_lane = Some(begins.first_sequence);
+        Ok(())
+    }
+
+    fn handle_records(&mut self, records: Vec<WireRecord>) -> Result<(), ClientError> {
+        let Some(sequence) = &mut self.next_on_lane else {
+            return Err(ClientError::retryable("a record came too early"));
+        };
+        self.received.reserve(records.len());
+        for record in records {
+            self.received.push_back(StreamRecord::new(*sequence, record.into()));
+            *sequence += 1;
+        }
+        Ok(())
+    }
+}
