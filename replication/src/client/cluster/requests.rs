@@ -5,7 +5,6 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 use super::{Cluster, State};
-use crate::Epoch;
 use crate::client::error::ClientError;
 use crate::client::net::Lane;
 use crate::client::options::Ack;

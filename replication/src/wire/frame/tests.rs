@@ -213,7 +213,7 @@ fn a_count_is_not_believed() {
     assert_eq!(decode(&body), Err(Fault::Field));
 }
 
-/// W4.
+/// FRAME-3.
 #[test]
 fn frame_bytes_stay() {
     let frames: Vec<_> =

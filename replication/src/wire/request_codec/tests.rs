@@ -1,4 +1,4 @@
-//! Tests of the bytes of requests and responses: W1 to W3, and that a count is checked before
+//! Tests of the bytes of requests and responses: CODEC-1 to CODEC-3, and that a count is checked before
 //! memory is allocated for it.
 
 use super::*;
@@ -149,7 +149,7 @@ fn every_message_comes_back() {
     }
 }
 
-/// Checks W2 for this message with its end cut off, with one more byte, and with each bit flipped.
+/// Checks CODEC-2 for this message with its end cut off, with one more byte, and with each bit flipped.
 fn attack<T: PartialEq + std::fmt::Debug>(
     message: &T,
     encode: impl Fn(&T) -> Vec<u8>,
@@ -208,7 +208,7 @@ fn a_count_is_not_believed() {
     };
     let frame = encode_request(&request(2));
     let mut few = body(&frame).to_vec();
-    let count_at = few.len() - 2 * RECORD_FRONT_BYTES - 4;
+    let count_at = few.len() - 2 * RECORD_HEADER_BYTES - 4;
     assert_eq!(few[count_at], 2);
     few[count_at..count_at + 4].copy_from_slice(&u32::MAX.to_le_bytes());
     assert_eq!(decode_request(&few), Err(Fault::Field));
@@ -252,7 +252,7 @@ fn texts_are_cut() {
     assert_eq!(decoded_response(body(&encode_response(&exact))), Ok(exact));
 }
 
-/// W4.
+/// CODEC-4.
 #[test]
 fn request_bytes_stay() {
     let requests = requests().into_iter().map(|request| {
