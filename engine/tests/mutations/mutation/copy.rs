@@ -1,54 +1,67 @@
-//! A copy of a package in which mutations are applied and built.
+//! A copy of a package in cargo's folder for temporary files, in which mutations are built.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{ALL, Edit, INTERLEAVINGS, Subject, UNIT, parts};
+use super::source::ChangedFiles;
+use super::{INTERLEAVINGS, Subject, UNIT};
 
-/// A copy of a package and of the packages that it depends on.
-pub(super) struct Copy {
+/// A workspace with a package, and the packages that it depends on.
+pub(super) struct PackageCopy {
     subject: &'static Subject,
     folder: PathBuf,
 }
 
-impl Copy {
-    pub(super) fn make(subject: &'static Subject) -> Copy {
-        let root = subject.root();
-        let folder =
-            Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("mutations-{}", subject.folder));
-        let copy = Copy { subject, folder };
-        let packages = || [subject.folder].into_iter().chain(subject.made_of.iter().copied());
-        for package in packages() {
-            let _ = fs::remove_dir_all(copy.folder.join(package));
-            for part in ["src", "examples", "tests"].map(|part| Path::new(package).join(part)) {
-                if root.join(&part).is_dir() {
-                    copy_folder(&root.join(&part), &copy.folder.join(&part));
-                }
-            }
-            for entry in fs::read_dir(root.join(package)).expect("a package") {
-                let name = entry.expect("an entry of a package").file_name();
-                let name = format!("{package}/{}", name.to_string_lossy());
-                if name.ends_with(".md") || name.ends_with(".toml") {
-                    copy.write(&name, &read(&root.join(&name)));
-                }
-            }
+impl PackageCopy {
+    pub(super) fn make(subject: &'static Subject) -> PackageCopy {
+        let name = format!("mutations-{}", subject.folder);
+        let copy =
+            PackageCopy { subject, folder: Path::new(env!("CARGO_TARGET_TMPDIR")).join(name) };
+        let packages = [&[subject.folder], subject.made_of].concat();
+        for package in &packages {
+            copy.copy_package(package);
         }
-        for (name, starts) in subject.without {
-            let is_kept = |line: &&str| !starts.iter().any(|start| line.starts_with(start));
-            let text = read(&copy.folder.join(name));
-            copy.write(name, &text.lines().filter(is_kept).collect::<Vec<_>>().join("\n"));
+        for (file, line_starts) in subject.without {
+            let text = read(&copy.folder.join(file));
+            let is_kept = |line: &&str| !line_starts.iter().any(|start| line.starts_with(start));
+            copy.write(file, &text.lines().filter(is_kept).collect::<Vec<_>>().join("\n"));
         }
-        let members: Vec<_> = packages().map(|package| format!("\"{package}\"")).collect();
-        let lines = read(&root.join("Cargo.toml"));
-        let lines = lines.lines().filter(|line| !line.starts_with("default-members"));
-        let lines = lines.map(|line| match line.starts_with("members") {
-            true => format!("members = [{}]", members.join(", ")),
-            false => line.to_owned(),
-        });
-        copy.write("Cargo.toml", &lines.collect::<Vec<_>>().join("\n"));
-        copy.write("Cargo.lock", &read(&root.join("Cargo.lock")));
+        copy.write_manifest(&packages);
         copy
+    }
+
+    fn copy_package(&self, package: &str) {
+        let original = self.subject.workspace().join(package);
+        // The folder is missing before the first run.
+        let _ = fs::remove_dir_all(self.folder.join(package));
+        for part in ["src", "examples", "tests"] {
+            if original.join(part).is_dir() {
+                copy_folder(&original.join(part), &self.folder.join(package).join(part));
+            }
+        }
+        for entry in fs::read_dir(&original).expect("the package exists") {
+            let name = entry.expect("an entry of the package").file_name().display().to_string();
+            if name.ends_with(".md") || name.ends_with(".toml") {
+                self.write(&format!("{package}/{name}"), &read(&original.join(&name)));
+            }
+        }
+    }
+
+    /// Copies the manifest of the workspace, with only these members.
+    fn write_manifest(&self, packages: &[&str]) {
+        let workspace = self.subject.workspace();
+        let mut lines = Vec::new();
+        for line in read(&workspace.join("Cargo.toml")).lines() {
+            if line.starts_with("members") {
+                lines.push(format!("members = {packages:?}"));
+            } else if !line.starts_with("default-members") {
+                lines.push(line.to_owned());
+            }
+        }
+        self.write("Cargo.toml", &lines.join("\n"));
+        self.write("Cargo.lock", &read(&workspace.join("Cargo.lock")));
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -57,78 +70,57 @@ impl Copy {
         fs::write(&path, text).expect("a file is written");
     }
 
-    /// Builds the binary of a test with the edits applied and saves it. Returns its path, or the
-    /// output of the compiler.
-    pub(super) fn build(
+    /// Builds test binaries from changed files, and saves them under a label. Returns their paths
+    /// by name. The copy is unchanged afterwards.
+    pub(super) fn build<'a>(
         &self,
-        number: usize,
-        edits: &[Edit],
-        test: &str,
-    ) -> Result<PathBuf, String> {
-        let (binary, name) = parts(test);
-        if binary == ALL {
-            self.keep_module(name.and_then(|name| name.split("::").next()));
-        }
-        let mut before = Vec::new();
-        for (file, find, put) in edits {
+        label: &str,
+        files: &ChangedFiles,
+        binaries: &BTreeSet<&'a str>,
+    ) -> BTreeMap<&'a str, PathBuf> {
+        let mut originals = Vec::new();
+        for (file, text) in files {
             let name = format!("{}/src/{file}", self.subject.folder);
-            let text = read(&self.folder.join(&name));
-            self.write(&name, &text.replacen(find, put, 1));
-            before.push((name, text));
+            originals.push((name.clone(), read(&self.folder.join(&name))));
+            self.write(&name, text);
         }
-        let built = self.cargo(binary);
-        for (name, text) in before.iter().rev() {
-            self.write(name, text);
-        }
-        let said = built?;
-        let line = said.lines().find(|line| line.contains("Executable"));
-        let (_, built) =
-            line.and_then(|line| line.split_once('(')).expect("cargo says what it built");
-        let aside = self.folder.join(format!("{number}-{binary}"));
-        fs::copy(self.folder.join(built.trim_end_matches(')')), &aside)
-            .expect("a binary is copied");
-        Ok(aside)
-    }
 
-    /// Keeps one module of the tests in the copy. All of them take longer to build than the
-    /// package.
-    fn keep_module(&self, module: Option<&str>) {
-        let name = format!("{}/tests/{ALL}.rs", self.subject.folder);
-        let is_kept = |line: &&str| match line.strip_prefix("mod ") {
-            Some(other) => [Some("common"), module].contains(&other.strip_suffix(';')),
-            None => !line.starts_with("#["),
-        };
-        let text = read(&self.subject.root().join(&name));
-        let text = text.lines().filter(is_kept).collect::<Vec<_>>().join("\n");
-        // A file that is written is also built again.
-        if read(&self.folder.join(&name)) != text {
+        let mut paths = BTreeMap::new();
+        for binary in binaries {
+            let saved = self.folder.join(format!("{label}-{binary}"));
+            fs::copy(self.build_binary(binary), &saved).expect("a binary is copied");
+            paths.insert(*binary, saved);
+        }
+
+        for (name, text) in originals {
             self.write(&name, &text);
         }
+        paths
     }
 
-    fn cargo(&self, test: &str) -> Result<String, String> {
+    fn build_binary(&self, binary: &str) -> PathBuf {
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["test", "--no-run", "--offline", "-p", self.subject.package]);
         cargo.args(["--no-default-features", "--features", "sim"]);
-        let mut target = "target";
-        match test {
-            INTERLEAVINGS => {
-                target = "target-shuttle";
-                cargo.arg("--lib").env("RUSTFLAGS", "--cfg shuttle");
-            }
-            UNIT => {
-                cargo.arg("--lib");
-            }
-            _ => {
-                cargo.args(["--test", test]);
-            }
-        }
-        cargo.arg("--target-dir").arg(self.folder.join(target)).current_dir(&self.folder);
-        cargo.env("CARGO_TERM_COLOR", "never").env("CARGO_INCREMENTAL", "1");
+        match binary {
+            INTERLEAVINGS => cargo
+                .args(["--lib", "--target-dir", "target-shuttle"])
+                .env("RUSTFLAGS", "--cfg shuttle"),
+            UNIT => cargo.args(["--lib", "--target-dir", "target"]),
+            _ => cargo.args(["--test", binary, "--target-dir", "target"]),
+        };
+        cargo.current_dir(&self.folder);
+        cargo.env("CARGO_TERM_COLOR", "never");
+        cargo.env("CARGO_INCREMENTAL", "1");
         cargo.env("CARGO_PROFILE_DEV_DEBUG", "0");
+
         let output = cargo.output().expect("cargo runs");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() { Ok(said) } else { Err(said) }
+        let messages = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "a mutation does not compile:\n{messages}");
+        // The line reads: Executable NAME (PATH)
+        let line = messages.lines().find(|line| line.trim_start().starts_with("Executable"));
+        let (_, path) = line.and_then(|line| line.split_once('(')).expect("cargo names the binary");
+        self.folder.join(path.trim_end_matches(')'))
     }
 }
 

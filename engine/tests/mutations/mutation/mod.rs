@@ -1,26 +1,33 @@
-//! Runs mutation tests: each mutation replaces a few texts in a copy of a package, and the test
-//! that it names must fail.
+//! Runs mutation tests: each mutation plants a bug in a copy of a package, and the test that it
+//! names must fail.
 //!
-//! Each text must occur exactly once in the source. If the source has changed, the run ends before
-//! anything is built, and the mutation must be rewritten. A mutation that does not compile ends the
-//! run too. The unchanged copy runs first and must pass. While one mutation is tested, the next one
-//! is built, in cargo's directory for temporary files.
+//! A mutation replaces texts that occur exactly once in their files, ignoring white space. If the
+//! source has changed, the run ends before anything is built, and the mutation must be rewritten.
 //!
-//! `CAIRNLOG_MUTATION` selects mutations by a part of their name. `CAIRNLOG_MUTATIONS=1/4` selects
-//! every fourth one, starting with the second (`0/4` starts with the first).
+//! Building the package for each mutation would take hours. So one build contains all mutations
+//! that stay inside the bodies of functions, and a variable selects one of them when the test runs
+//! (`source`). Only the others get builds of their own. Each test first runs without a mutation,
+//! and must pass.
 //!
-//! This file is included by the tests of each package that has mutations.
+//! | variable | selects |
+//! | --- | --- |
+//! | `CAIRNLOG_MUTATION=TEXT` | the mutations with this text in their name or in one of their paths |
+//! | `CAIRNLOG_MUTATIONS=1/4` | every fourth one, from the second on; `0/4` starts with the first |
+//!
+//! This module is included by the tests of each package that has mutations.
 
 mod copy;
+mod run;
+mod source;
 
-use std::collections::BTreeSet;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::mpsc;
-use std::time::{Duration, Instant};
+use std::sync::Mutex;
+use std::time::Duration;
 
-use copy::Copy;
+use copy::PackageCopy;
+use run::{Outcome, TestRun};
+use source::Sources;
 
 /// A file below `src`, a text in it, and its replacement.
 pub(super) type Edit = (&'static str, &'static str, &'static str);
@@ -28,9 +35,8 @@ pub(super) type Edit = (&'static str, &'static str, &'static str);
 pub(super) struct Mutation {
     pub(super) what: &'static str,
     pub(super) edits: &'static [Edit],
-    /// The test that must fail: a test binary, or `binary::test` for its tests with that text in
+    /// The test that must fail: a test binary, or `binary::text` for its tests with that text in
     /// their names.
-    /// For the binary `all`, the text begins with a module.
     pub(super) test: &'static str,
 }
 
@@ -49,22 +55,51 @@ pub(super) struct Subject {
     pub(super) mutations: &'static [&'static [Mutation]],
 }
 
-/// The binary whose tests are modules of `tests/all.rs`.
-const ALL: &str = "all";
-/// The unit tests of that name, built for the model checker.
+/// The binary of the unit tests with this name, built for the model checker.
 pub(super) const INTERLEAVINGS: &str = "interleavings";
-/// The unit tests.
+/// The binary of the unit tests.
 pub(super) const UNIT: &str = "unit";
 
 /// A test with threads can miss a mutation by chance, so it gets this many attempts.
 const ATTEMPTS: usize = 3;
-/// A test that runs longer counts as failed, because it hangs.
-const TEST_SECONDS_MAX: u64 = 90;
+/// The time limit of a test without a mutation.
+const UNCHANGED_TIME_MAX: Duration = Duration::from_secs(1200);
+/// With a mutation, a test hangs if it takes this many times as long as without, plus the margin.
+const HANG_FACTOR: u32 = 3;
+const HANG_MARGIN: Duration = Duration::from_secs(20);
+
+/// A mutation, and the binary that contains it.
+struct Mutant {
+    mutation: &'static Mutation,
+    binary: PathBuf,
+    /// Selects the mutation in that binary.
+    number: usize,
+}
+
+impl Mutation {
+    /// The name of the test binary.
+    fn binary(&self) -> &'static str {
+        self.test.split_once("::").map_or(self.test, |(binary, _)| binary)
+    }
+
+    /// Selects the tests in that binary.
+    fn filter(&self) -> Option<&'static str> {
+        match self.test.split_once("::") {
+            Some((_, filter)) => Some(filter),
+            // The other unit tests of that build are not for the model checker.
+            None if self.test == INTERLEAVINGS => Some(INTERLEAVINGS),
+            None => None,
+        }
+    }
+}
 
 impl Subject {
-    /// The folder of the workspace.
-    fn root(&self) -> PathBuf {
+    fn workspace(&self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+    }
+
+    fn sources(&self) -> Sources {
+        Sources::new(self.workspace().join(self.folder).join("src"))
     }
 
     fn all(&self) -> impl Iterator<Item = &'static Mutation> {
@@ -73,13 +108,13 @@ impl Subject {
 
     /// Checks that every text occurs exactly once in the source.
     pub(super) fn check_texts(&self) {
-        let source = self.root().join(self.folder).join("src");
+        let sources = self.sources();
         let mut stale = Vec::new();
         for mutation in self.all() {
-            for (file, find, _) in mutation.edits {
-                let count = copy::read(&source.join(file)).matches(find).count();
+            for (file, text, _) in mutation.edits {
+                let count = sources.count(file, text);
                 if count != 1 {
-                    stale.push(format!("{}: {count} times in {file}: {find}", mutation.what));
+                    stale.push(format!("{}: {count} times in {file}: {text}", mutation.what));
                 }
             }
         }
@@ -89,106 +124,128 @@ impl Subject {
     /// Tests all selected mutations.
     pub(super) fn check_all(&'static self) {
         self.check_texts();
-        let only = std::env::var("CAIRNLOG_MUTATION").unwrap_or_default();
-        let (first, step) = part_asked();
-        let mutations = self.all().skip(first).step_by(step);
-        let mutations: Vec<_> = mutations.filter(|m| m.what.contains(&only)).collect();
-        assert!(!mutations.is_empty(), "no mutation is called {only}");
-        let tests: BTreeSet<&str> = mutations.iter().map(|mutation| mutation.test).collect();
-        let copy = Copy::make(self);
-        for test in tests {
-            let unbroken = copy.build(0, &[], test).unwrap_or_else(|said| panic!("{said}"));
-            let by = self.noticed(&unbroken, parts(test).1);
-            assert_eq!(by, None, "{test} fails on what is not broken");
+        let selected = self.selected();
+        let copy = PackageCopy::make(self);
+        let sources = self.sources();
+        let (switchable, others): (Vec<_>, Vec<_>) =
+            selected.iter().partition(|mutation| sources.is_switchable(mutation));
+
+        let shared_source = sources.with_switches(&switchable);
+        let names: BTreeSet<&str> = selected.iter().map(|mutation| mutation.binary()).collect();
+        let shared_binaries = copy.build("shared", &shared_source, &names);
+        let mut mutants = Vec::new();
+        for (number, mutation) in (1..).zip(switchable) {
+            let binary = shared_binaries[mutation.binary()].clone();
+            mutants.push(Mutant { mutation, binary, number });
         }
-        let (send, receive) = mpsc::sync_channel::<(&Mutation, PathBuf)>(1);
-        let runner = std::thread::spawn(move || {
-            let mut missed = Vec::new();
-            for (mutation, binary) in receive {
-                let start = Instant::now();
-                let name = parts(mutation.test).1;
-                let by = (0..ATTEMPTS).find_map(|_| self.noticed(&binary, name));
-                fs::remove_file(binary).expect("a binary is removed");
-                let seconds = start.elapsed().as_secs();
-                println!("{} ({seconds} s): {}", mutation.what, by.as_deref().unwrap_or("MISSED"));
-                if by.is_none() {
-                    missed.push(mutation.what);
+        for (index, mutation) in others.into_iter().enumerate() {
+            println!("a build of its own for: {}", mutation.what);
+            let name = mutation.binary();
+            let built = copy.build(&index.to_string(), &sources.with(mutation), &[name].into());
+            mutants.push(Mutant { mutation, binary: built[name].clone(), number: 0 });
+        }
+
+        let time_limits = self.run_unchanged(&selected, &shared_binaries);
+        let missed = Mutex::new(Vec::new());
+        in_parallel(mutants, |mutant| {
+            if !self.is_noticed(&mutant, time_limits[mutant.mutation.test]) {
+                missed.lock().expect("no panic under the lock").push(mutant.mutation.what);
+            }
+        });
+        let missed = missed.into_inner().expect("no panic under the lock");
+        assert!(missed.is_empty(), "not noticed: {missed:#?}");
+        println!("{} of {} mutations, each noticed", selected.len(), self.all().count());
+    }
+
+    fn selected(&self) -> Vec<&'static Mutation> {
+        let text = std::env::var("CAIRNLOG_MUTATION").unwrap_or_default();
+        let has_text = |mutation: &&Mutation| {
+            mutation.what.contains(&text)
+                || mutation.edits.iter().any(|(file, _, _)| file.contains(&text))
+        };
+        let (first, step) = selected_part();
+        let selected: Vec<_> = self.all().skip(first).step_by(step).filter(has_text).collect();
+        assert!(!selected.is_empty(), "no mutation has {text:?} in its name or paths");
+        selected
+    }
+
+    /// Runs each test without a mutation. Returns its time limit for the runs with one.
+    fn run_unchanged(
+        &self,
+        mutations: &[&'static Mutation],
+        binaries: &BTreeMap<&str, PathBuf>,
+    ) -> BTreeMap<&'static str, Duration> {
+        let one_for_each_test: BTreeMap<_, _> =
+            mutations.iter().map(|mutation| (mutation.test, *mutation)).collect();
+        let time_limits = Mutex::new(BTreeMap::new());
+        let failures = Mutex::new(Vec::new());
+        in_parallel(one_for_each_test.into_values().collect(), |mutation| {
+            let run = TestRun {
+                binary: &binaries[mutation.binary()],
+                filter: mutation.filter(),
+                env: self.env,
+                mutation_number: 0,
+            };
+            match run.execute(UNCHANGED_TIME_MAX) {
+                Outcome::Passed(duration) => {
+                    let limit = duration * HANG_FACTOR + HANG_MARGIN;
+                    let mut time_limits = time_limits.lock().expect("no panic under the lock");
+                    time_limits.insert(mutation.test, limit);
+                }
+                Outcome::Failed(reason) => {
+                    let mut failures = failures.lock().expect("no panic under the lock");
+                    failures.push(format!("{}: {reason}", mutation.test));
                 }
             }
-            missed
         });
-        for (number, mutation) in (1..).zip(&mutations) {
-            match copy.build(number, mutation.edits, mutation.test) {
-                Ok(binary) => send.send((mutation, binary)).expect("the runner has not stopped"),
-                Err(said) => panic!("{} does not compile:\n{said}", mutation.what),
+        let failures = failures.into_inner().expect("no panic under the lock");
+        assert!(failures.is_empty(), "these tests fail without a mutation: {failures:#?}");
+        time_limits.into_inner().expect("no panic under the lock")
+    }
+
+    fn is_noticed(&self, mutant: &Mutant, time_limit: Duration) -> bool {
+        let what = mutant.mutation.what;
+        let run = TestRun {
+            binary: &mutant.binary,
+            filter: mutant.mutation.filter(),
+            env: self.env,
+            mutation_number: mutant.number,
+        };
+        let started = std::time::Instant::now();
+        for _ in 0..ATTEMPTS {
+            if let Outcome::Failed(reason) = run.execute(time_limit) {
+                println!("{what} ({} s): {reason}", started.elapsed().as_secs());
+                return true;
             }
         }
-        drop(send);
-        let missed = runner.join().expect("the runner ends");
-        assert!(missed.is_empty(), "not noticed: {missed:#?}");
-        println!("{} of {} mutations, each noticed", mutations.len(), self.all().count());
-    }
-
-    /// Runs a test binary, or some of its tests, until the first failure. Returns the failed tests,
-    /// or `None` if all passed.
-    fn noticed(&self, binary: &Path, test: Option<&str>) -> Option<String> {
-        let log = binary.with_extension("log");
-        let out = fs::File::create(&log).expect("a file is made");
-        let mut child = Command::new(binary)
-            .args(test)
-            .envs(self.env.iter().copied())
-            .env("RUST_BACKTRACE", "0")
-            .stdout(out)
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("a test binary runs");
-        let said = || {
-            let said = fs::read(&log).expect("what it said is kept");
-            String::from_utf8_lossy(&said).into_owned()
-        };
-        let deadline = Instant::now() + Duration::from_secs(TEST_SECONDS_MAX);
-        let status = loop {
-            if let Some(status) = child.try_wait().expect("a child is waited for") {
-                break status;
-            }
-            let by = failed(&said());
-            if by.is_some() || Instant::now() > deadline {
-                child.kill().expect("a child is killed");
-                child.wait().expect("a child ends");
-                return by.or_else(|| Some("a timeout".to_owned()));
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        };
-        let said = said();
-        assert!(!said.contains("running 0 tests"), "{} has no test {test:?}", binary.display());
-        (!status.success()).then(|| failed(&said).unwrap_or_else(|| status.to_string()))
+        println!("{what} ({} s): MISSED", started.elapsed().as_secs());
+        false
     }
 }
 
-/// The selected mutations: the index of the first one, and the distance between them.
-fn part_asked() -> (usize, usize) {
+/// Calls `work` for each item, with one thread for each processor.
+fn in_parallel<T: Send>(items: Vec<T>, work: impl Fn(T) + Sync) {
+    let queue = Mutex::new(items.into_iter());
+    let next = || queue.lock().expect("no panic under the lock").next();
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
+            scope.spawn(|| {
+                while let Some(item) = next() {
+                    work(item);
+                }
+            });
+        }
+    });
+}
+
+/// From `CAIRNLOG_MUTATIONS`: the index of the first mutation, and the distance to the next.
+fn selected_part() -> (usize, usize) {
     let Ok(part) = std::env::var("CAIRNLOG_MUTATIONS") else { return (0, 1) };
-    let parsed = part.split_once('/').and_then(|(k, n)| Some((k.parse().ok()?, n.parse().ok()?)));
-    match parsed {
-        Some((first, step)) if first < step => (first, step),
-        _ => panic!("CAIRNLOG_MUTATIONS is {part}, not a part like 0/4"),
+    if let Some((first, step)) = part.split_once('/')
+        && let (Ok(first), Ok(step)) = (first.parse(), step.parse())
+        && first < step
+    {
+        return (first, step);
     }
-}
-
-/// The tests that have failed so far.
-fn failed(said: &str) -> Option<String> {
-    let name =
-        |line: &str| Some(line.strip_prefix("test ")?.strip_suffix(" ... FAILED")?.to_owned());
-    let names: Vec<String> = said.lines().filter_map(name).collect();
-    (!names.is_empty()).then(|| names.join(", "))
-}
-
-/// The binary and the name filter of a test.
-fn parts(test: &str) -> (&str, Option<&str>) {
-    match test.split_once("::") {
-        Some((binary, name)) => (binary, Some(name)),
-        // The other unit tests of that build are not for the model checker.
-        None if test == INTERLEAVINGS => (test, Some(test)),
-        None => (test, None),
-    }
+    panic!("CAIRNLOG_MUTATIONS is {part}, not a part like 0/4");
 }
