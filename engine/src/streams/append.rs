@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::chores::line_of;
 use super::error::StreamError;
+use super::expiry::line_of;
 use super::logs::{KnownLogs, LogList};
 use super::settings::{StreamSettings, UNKNOWN_TYPE};
 use super::shared::Streams;

@@ -41,17 +41,17 @@
 
 mod append;
 mod background;
-mod chores;
 mod clock;
-mod dead_front;
 mod deletions;
-mod earlier;
+mod earlier_checkpoint;
 mod error;
-mod folder;
+mod expiry;
 mod index;
 mod logs;
 mod operation;
+mod prefix;
 mod reading;
+mod reclaim;
 mod replica_streams;
 mod settings;
 mod shared;
@@ -61,14 +61,14 @@ mod table;
 
 pub use append::{StreamAppend, StreamPlace};
 #[doc(hidden)]
-pub use chores::{DueOperation, StreamUse};
-#[doc(hidden)]
 pub use deletions::has_deletion;
 pub use error::StreamError;
 #[doc(hidden)]
-pub use folder::FolderRecord;
+pub use expiry::{DueOperation, StreamUse};
 pub use logs::{LogEntry, LogList};
 pub use operation::is_operation;
+#[doc(hidden)]
+pub use prefix::FolderRecord;
 pub use reading::{StreamReader, StreamRecord, StreamRecords, StreamTail};
 #[doc(hidden)]
 pub use replica_streams::{

@@ -9,8 +9,8 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::chores::look_at_limited;
 use super::error::StreamError;
+use super::expiry::look_at_limited;
 use super::index::{Entry, Key};
 use super::logs::{KnownLogs, LogList};
 use super::settings::StreamSettings;

@@ -22,13 +22,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::append::{Plan, StreamAppend, StreamPlace};
-use super::chores::{StreamUse, Usage, line_of};
-use super::dead_front::DeadFront;
 use super::error::StreamError;
+use super::expiry::{StreamUse, Usage, line_of};
 use super::index::ENTRIES_IN_MEMORY;
 use super::logs::LogList;
 use super::operation::Operation;
 use super::reading::StreamRecords;
+use super::reclaim::DeadFront;
 use super::shared::{LiveTable, Streams, follow, places_of, stored_table};
 use super::summary::Looked;
 use super::table::{ConsumerInfo, StreamInfo, StreamTable};

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::chores::{look_at_all, look_at_limited};
+use super::expiry::{look_at_all, look_at_limited};
 use super::replica_streams::ReplicaStreams;
 use super::table::{Positions, Stream};
 use crate::{Config, Lsn};

@@ -14,8 +14,8 @@
 //! Bounds: [`STREAMS_MAX`] streams, and less than 512 bytes for each besides its name.
 
 mod branches;
-mod clients;
-mod saved;
+mod consumers;
+mod encoding;
 mod stream;
 mod undo;
 
@@ -23,12 +23,12 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 
-pub use self::clients::ConsumerInfo;
-use self::clients::{
+pub use self::consumers::ConsumerInfo;
+use self::consumers::{
     CONSUMERS_MAX, Names, Position, Produced, check_request, forget_idle, has_idle, has_room, note,
 };
-pub(super) use self::clients::{Positions, Request, idle_beside};
-use self::saved::{Rest, Saving};
+pub(super) use self::consumers::{Positions, Request, idle_beside};
+use self::encoding::{Rest, Saving};
 pub(super) use self::stream::Stream;
 pub use self::stream::{BranchInfo, StreamInfo};
 use self::undo::Undo;

@@ -60,7 +60,7 @@ pub(super) const STREAMING: &[Mutation] = &[
     Mutation {
         what: "dead front: the newest checkpoint says what is dead",
         edits: &[(
-            "streams/dead_front.rs",
+            "streams/reclaim.rs",
             "find(|lsn| *lsn <= undo_lsn)",
             "find(|lsn| *lsn <= undo_lsn || undo_lsn < Lsn::MAX)",
         )],

@@ -8,8 +8,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::clients::Positions;
-use super::saved::DeletedName;
+use super::consumers::Positions;
+use super::encoding::DeletedName;
 use super::stream::{More, Stream};
 use super::{StreamTable, Undo};
 use crate::Lsn;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::branches::Inherited;
-use super::clients::{ConsumerInfo, Positions, Produced};
+use super::consumers::{ConsumerInfo, Positions, Produced};
 use crate::Lsn;
 use crate::streams::index::share_from;
 use crate::streams::operation::Branch;

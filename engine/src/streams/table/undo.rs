@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use super::StreamTable;
-use super::clients::{Name, Position};
-use super::saved::{DeletedName, Rest};
+use super::consumers::{Name, Position};
+use super::encoding::{DeletedName, Rest};
 use super::stream::{Marks, Stream};
 use crate::Lsn;
 

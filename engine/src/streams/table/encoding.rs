@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::clients::Positions;
+use super::consumers::Positions;
 use super::stream::More;
 use super::{STREAMS_MAX, Stream, StreamTable};
 use crate::Lsn;
