@@ -2,6 +2,7 @@
 
 use std::ops::{Bound, RangeBounds};
 
+use super::records::LogItem;
 use super::records::{Records, View};
 use super::tail::{Tail, Waiter};
 use crate::format::BatchHeader;
@@ -79,9 +80,12 @@ impl Log {
     pub fn each_batch<E: From<ReadError>>(
         &self,
         lsns: LsnRange,
-        take: impl FnMut(Result<(&BatchHeader, &[u8]), LsnRange>) -> Result<(), E>,
+        mut visit: impl FnMut(Result<(&BatchHeader, &[u8]), LsnRange>) -> Result<(), E>,
     ) -> Result<(), E> {
-        View::Live(Arc::clone(&self.shared)).each_batch(lsns, take)
+        View::Live(Arc::clone(&self.shared)).each_batch(lsns, |item| match item {
+            LogItem::Batch { header, bytes } => visit(Ok((header, bytes))),
+            LogItem::Lost(lsns) => visit(Err(lsns)),
+        })
     }
 
     /// The first record whose batch was closed at or after `time_ms`, in milliseconds since 1970.

@@ -19,3 +19,5 @@ pub(crate) use records::View;
 pub use tail::Tail;
 pub(crate) use tail::Waiter;
 pub(crate) use task_reader::{NextRecord, READ_AHEAD_BYTES, Reader, TaskReader};
+
+pub(crate) use records::LogItem;

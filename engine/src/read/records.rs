@@ -27,6 +27,14 @@ pub(crate) enum View {
     Snapshot(Arc<Snapshot>),
 }
 
+/// What a scan of the log finds at one position.
+pub(crate) enum LogItem<'a> {
+    /// A verified batch. `bytes` includes the encoded header.
+    Batch { header: &'a BatchHeader, bytes: &'a [u8] },
+    /// Records that a repair has discarded.
+    Lost(LsnRange),
+}
+
 impl View {
     pub(crate) fn segments(&self) -> &Segments {
         match self {
@@ -120,17 +128,19 @@ impl View {
     pub(crate) fn each_batch<E: From<ReadError>>(
         &self,
         mut lsns: LsnRange,
-        mut take: impl FnMut(Result<(&BatchHeader, &[u8]), LsnRange>) -> Result<(), E>,
+        mut visit: impl FnMut(LogItem<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         while lsns.start < lsns.end {
             let mut records = Records::new(self.clone(), lsns.clone())?;
             lsns.start = loop {
                 match records.next_batch() {
-                    Ok(Some((header, batch))) => take(Ok((&header, &batch)))?,
+                    Ok(Some((header, batch))) => {
+                        visit(LogItem::Batch { header: &header, bytes: &batch })?
+                    }
                     Ok(None) => return Ok(()),
                     Err(ReadError::Lost { range }) => {
                         let end = range.end;
-                        take(Err(range))?;
+                        visit(LogItem::Lost(range))?;
                         break end;
                     }
                     Err(error) => return Err(error.into()),

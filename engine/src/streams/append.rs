@@ -1,10 +1,21 @@
-//! Appends to one stream or several, all or nothing.
+//! Atomic appends to one stream or several.
 //!
-//! Owns a caller's wishes. `plan` checks them and makes records of them. `outcome` finds what a
-//! stored append did. `table` keeps the streams.
+//! Owns [`StreamAppend`], the request of a caller. An append passes through these modules:
+//!
+//! 1. `prepare` looks up what needs the disk, before the table of streams is locked.
+//! 2. `duplicates` recognizes the retry of an idempotent append.
+//! 3. `planner` checks the `conditions`, and builds a `plan`: the records to append, and their
+//!    effect on the table.
+//! 4. `submit` assigns LSNs to those records, and applies the plan to the table.
+//! 5. `outcome` reconstructs the response from the log, if the client retries later.
 
+mod conditions;
+mod duplicates;
 mod outcome;
 mod plan;
+mod planner;
+mod prepare;
+mod submit;
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -12,20 +23,16 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::error::StreamError;
-use super::expiry::line_of;
 use super::logs::{KnownLogs, LogList};
-use super::settings::{StreamSettings, UNKNOWN_TYPE};
-use super::shared::Streams;
-use super::table::{Request, Stream};
+use super::settings::StreamSettings;
+use super::table::Request;
 use crate::Lsn;
-use crate::format::version::LEVEL_LOGS;
-use crate::log::shared::LogShared;
 
-pub(super) use self::plan::{Plan, check_json};
-
-/// Longest mark of a writer.
-const MARK_BYTES_MAX: usize = 1024;
+pub(super) use self::conditions::check_json;
+#[cfg(test)]
+pub(super) use self::plan::Plan;
+pub use self::submit::StreamSubmission;
+pub(super) use self::submit::{Admitted, Enqueue, admit_append, admit_operation};
 
 /// Records for one stream, as a part of an append.
 ///
@@ -40,12 +47,13 @@ pub struct StreamAppend<'a> {
     stream: Option<Cow<'a, str>>,
     #[serde(skip)]
     records: Vec<&'a [u8]>,
-    /// The id of the stream: another one may have the name now.
+    /// The id that the stream must have. Another stream may have taken over the name.
     #[serde(skip_serializing_if = "Option::is_none")]
     stream_id: Option<Lsn>,
-    /// The same, and the lineage of the log.
+    /// Like `stream_id`, but also identifies the lineage of the log.
     #[serde(skip_serializing_if = "Option::is_none")]
     claim_id: Option<Cow<'a, str>>,
+    /// The sequence number that the first record must get.
     #[serde(skip_serializing_if = "Option::is_none")]
     expected: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -54,7 +62,7 @@ pub struct StreamAppend<'a> {
     mark: Option<Cow<'a, str>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     branch: Option<BranchPoint<'a>>,
-    /// In this order, but those that are about the stream come before its records.
+    /// Applied in this order, except that new settings and trims precede the records.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     changes: Vec<Change<'a>>,
 }
@@ -64,14 +72,15 @@ pub struct StreamAppend<'a> {
 #[serde(deny_unknown_fields)]
 struct BranchPoint<'a> {
     source: Cow<'a, str>,
-    /// Another stream may have the name now.
+    /// The id that the source must have. Another stream may have taken over the name.
     #[serde(skip_serializing_if = "Option::is_none")]
     source_id: Option<Lsn>,
-    /// `None` for the end of the source.
+    /// The first sequence number that is not inherited. `None` for the end of the source.
     #[serde(skip_serializing_if = "Option::is_none")]
     sequence: Option<u64>,
+    /// Bytes of the next record of the source that the first record of the branch repeats.
     copied_bytes: u64,
-    /// The LSN of the record before it.
+    /// The LSN of the last inherited record. Set by [`StreamAppend::prepare`].
     #[serde(skip)]
     last_lsn: Option<Lsn>,
 }
@@ -80,25 +89,32 @@ struct BranchPoint<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StreamPlace {
-    /// The sequence numbers of its records.
+    /// The sequence numbers of the appended records.
     pub sequences: Range<u64>,
-    /// The LSN of the newest record of the stream then; 0 if it has none, or if the request was
-    /// repeated and others came since.
+    /// The LSN of the newest record of the stream after the append. 0 if the stream has no record,
+    /// or if the append was a retry and other records have followed the first attempt.
     pub last_lsn: Lsn,
-    /// The number of the newest request of its producer.
+    /// The number of the producer's newest request, if the append has a producer.
     pub request: Option<u64>,
 }
 
 impl StreamPlace {
-    /// Records with these numbers, the last one at this LSN.
+    /// Describes records with these sequence numbers, the last of which has the LSN `last_lsn`.
     #[doc(hidden)]
     #[must_use]
     pub fn new(sequences: Range<u64>, last_lsn: Lsn, request: Option<u64>) -> StreamPlace {
         StreamPlace { sequences, last_lsn, request }
     }
+
+    /// The position of a part without records, in a stream that ends before `next_sequence`.
+    fn empty_at(next_sequence: u64, last_lsn: Lsn) -> StreamPlace {
+        StreamPlace::new(next_sequence..next_sequence, last_lsn, None)
+    }
 }
 
-/// What a part does besides appending records.
+/// What a part of an append does besides appending records.
+///
+/// Clients send this as JSON, so the tuple variants cannot get named fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Change<'a> {
@@ -106,44 +122,70 @@ enum Change<'a> {
     Create(StreamSettings),
     /// Creates the stream. It must not exist.
     CreateNew(StreamSettings),
+    /// Replaces the settings of the stream.
     Set(StreamSettings),
+    /// Removes the records before `first_sequence`.
     Trim {
         first_sequence: u64,
-        /// No record that is kept has a lower LSN.
+        /// No record that is kept has a lower LSN. Set by [`StreamAppend::prepare`].
         #[serde(skip)]
         first_lsn: Option<Lsn>,
     },
+    /// Makes the append idempotent.
     Produce(Request<'a>),
     Close,
-    /// `None` removes the consumer.
+    /// Stores the position of the named consumer. `None` removes the consumer.
     Commit(Cow<'a, str>, Option<u64>),
-    /// A commit that does not go back.
+    /// Like `Commit`, but refused if the consumer would move backward.
     Advance(Cow<'a, str>, u64),
-    /// A commit from a known position.
+    /// Moves the named consumer to the end of the range, if it is at the start of the range.
     CommitFrom(Cow<'a, str>, Range<u64>),
     Delete,
     AcceptLoss,
-    /// Streams expire in this line of the log.
+    /// Lets streams expire on the current timeline of the log.
     ResumeExpiry {
+        /// Set by [`StreamAppend::prepare`].
         #[serde(skip)]
-        line: String,
+        timeline: String,
     },
     SetLogs(KnownLogs),
 }
 
 impl Change<'_> {
-    fn is_before_records(&self) -> bool {
+    /// Whether the operation for this change is written before the records of its part.
+    fn precedes_records(&self) -> bool {
         matches!(self, Change::Set(_) | Change::Trim { .. })
+    }
+
+    /// Whether the log itself accepts this change, and not only a stream.
+    fn applies_to_log(&self) -> bool {
+        matches!(
+            self,
+            Change::Commit(..)
+                | Change::Advance(..)
+                | Change::AcceptLoss
+                | Change::ResumeExpiry { .. }
+                | Change::SetLogs(_)
+        )
     }
 }
 
+/// The request to create a stream.
+#[derive(Clone, Copy)]
+struct Creation<'a> {
+    settings: &'a StreamSettings,
+    /// Whether the append is refused if the stream exists.
+    must_be_new: bool,
+}
+
 impl<'a> StreamAppend<'a> {
-    /// To this stream.
+    /// Starts an append to the named stream.
     pub fn to(stream: &'a str) -> StreamAppend<'a> {
         StreamAppend { stream: Some(Cow::Borrowed(stream)), ..StreamAppend::default() }
     }
 
-    /// To the log itself: the records belong to no stream. Their numbers are LSNs.
+    /// Starts an append to the log itself. Its records belong to no stream, and their numbers are
+    /// LSNs.
     pub fn to_log() -> StreamAppend<'a> {
         StreamAppend::default()
     }
@@ -173,8 +215,8 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
-    /// Appends only if the stream is the one of a claim, which has this id: not a later one of the
-    /// same name, and not in a log that was restored since.
+    /// Appends only if the stream is still the one for which the claim with this id was made. A
+    /// later stream of the same name is refused, and so is a log that was restored since.
     pub fn claimed(mut self, id: &'a str) -> StreamAppend<'a> {
         self.claim_id = Some(Cow::Borrowed(id));
         self
@@ -193,14 +235,17 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
-    /// Lets the new stream begin with the records of another one, before this sequence number or up
-    /// to its end. They are not copied, and stay if the other stream is trimmed or deleted. Use it
-    /// with [`StreamAppend::creating_new`].
+    /// Lets the new stream begin with the records of `source` that precede `sequence`, or with all
+    /// of them if that is `None`. The records are not copied, and stay if the source is trimmed or
+    /// deleted. Use it with [`StreamAppend::creating_new`].
     pub fn branching(mut self, source: &'a str, sequence: Option<u64>) -> StreamAppend<'a> {
-        let source = Cow::Borrowed(source);
-        let source_id = None;
-        let point = BranchPoint { source, source_id, sequence, copied_bytes: 0, last_lsn: None };
-        self.branch = Some(point);
+        self.branch = Some(BranchPoint {
+            source: Cow::Borrowed(source),
+            source_id: None,
+            sequence,
+            copied_bytes: 0,
+            last_lsn: None,
+        });
         self
     }
 
@@ -245,12 +290,11 @@ impl<'a> StreamAppend<'a> {
         self.with(Change::Delete)
     }
 
-    /// Numbers the request, so that it changes nothing if it is sent again. A producer counts its
-    /// requests to a stream from 0 in each epoch, and takes a new epoch when it starts without
-    /// knowing its last number.
+    /// Makes the append idempotent: a retry changes nothing. A producer numbers its requests to a
+    /// stream from 0 in each epoch. It begins a new epoch when it starts without knowing its last
+    /// number.
     ///
-    /// If one stream of an append has a numbered request, each stream that gets records needs
-    /// exactly one.
+    /// If one part of an append has a producer, each part with records needs exactly one.
     pub fn by_producer(self, producer: &'a str, epoch: u64, number: u64) -> StreamAppend<'a> {
         self.with(Change::Produce(Request { producer: Cow::Borrowed(producer), epoch, number }))
     }
@@ -261,14 +305,14 @@ impl<'a> StreamAppend<'a> {
         self.with(Change::Commit(Cow::Borrowed(consumer), Some(next)))
     }
 
-    /// Like [`StreamAppend::committing`], but refused if the consumer has come further.
+    /// Like [`StreamAppend::committing`], but refused if the consumer is already past `next`.
     pub fn advancing(self, consumer: &'a str, next: u64) -> StreamAppend<'a> {
         self.with(Change::Advance(Cow::Borrowed(consumer), next))
     }
 
-    /// Stores that a consumer of the stream has processed the records of this range, and only if it
-    /// had come to the start of the range. So of two workers with the same records, one is refused.
-    /// An end of 0 removes the consumer.
+    /// Stores that a consumer of the stream has processed the records of this range, but only if
+    /// its position is the start of the range. So if two workers process the same records, one of
+    /// them is refused. An end of 0 removes the consumer.
     pub fn committing_from(self, consumer: &'a str, range: Range<u64>) -> StreamAppend<'a> {
         self.with(Change::CommitFrom(Cow::Borrowed(consumer), range))
     }
@@ -278,23 +322,24 @@ impl<'a> StreamAppend<'a> {
         self.with(Change::Commit(Cow::Borrowed(consumer), None))
     }
 
-    /// Accepts that operations on streams were lost; see [`StreamError::Lost`]. For the log itself.
+    /// Accepts that operations on streams were lost; see [`Lost`](super::StreamError::Lost).
+    /// Use it with [`StreamAppend::to_log`].
     pub fn accepting_loss(self) -> StreamAppend<'a> {
         self.with(Change::AcceptLoss)
     }
 
-    /// Lets streams and their records expire again, after the log was restored or cut back. For the
-    /// log itself.
+    /// Lets streams and their records expire again, after the log was restored or truncated. Use it
+    /// with [`StreamAppend::to_log`].
     pub fn resuming_expiry(self) -> StreamAppend<'a> {
-        self.with(Change::ResumeExpiry { line: String::new() })
+        self.with(Change::ResumeExpiry { timeline: String::new() })
     }
 
     /// Replaces the list of logs, in the log with this number.
     #[doc(hidden)]
     pub fn set_logs(number: u32, list: &LogList) -> StreamAppend<'static> {
-        let line = String::new();
-        let list = Arc::new(list.clone());
-        StreamAppend::to_log().with(Change::SetLogs(KnownLogs { number, line, list }))
+        // `prepare` fills in the timeline.
+        let logs = KnownLogs { number, timeline: String::new(), list: Arc::new(list.clone()) };
+        StreamAppend::to_log().with(Change::SetLogs(logs))
     }
 
     fn with(mut self, change: Change<'a>) -> StreamAppend<'a> {
@@ -302,23 +347,23 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
-    /// Everything but the records, as JSON.
+    /// Encodes everything but the records as JSON.
     #[doc(hidden)]
     #[must_use]
     pub fn description(&self) -> String {
-        serde_json::to_string(self).expect("it has only texts and numbers")
+        serde_json::to_string(self).expect("an append has only strings and numbers")
     }
 
-    /// The reverse of [`StreamAppend::description`].
+    /// Decodes the result of [`StreamAppend::description`].
     ///
     /// # Errors
-    /// What is wrong, or unknown to this version.
+    /// A message, if the JSON is invalid or has a field that this version does not support.
     #[doc(hidden)]
     pub fn described(text: &str) -> Result<StreamAppend<'a>, String> {
         serde_json::from_str(text).map_err(|error| error.to_string())
     }
 
-    /// Whether it stores a list of logs, which only servers may do.
+    /// Whether the append stores a list of logs, which only servers may do.
     #[doc(hidden)]
     #[must_use]
     pub fn sets_logs(&self) -> bool {
@@ -339,57 +384,29 @@ impl<'a> StreamAppend<'a> {
         &self.records
     }
 
-    /// Checks what the append and the stream expect of each other, besides the length. `found`: the
-    /// stream, or the settings of a new one.
-    fn check_writer(
-        &self,
-        stream: &str,
-        found: Result<&Stream, &StreamSettings>,
-    ) -> Result<(), StreamError> {
-        let name = || stream.to_owned();
-        let settings = found.map_or_else(Some, Stream::settings);
-        if self.mark.as_ref().is_some_and(|mark| mark.len() > MARK_BYTES_MAX) {
-            let reason = format!("at most {MARK_BYTES_MAX} bytes");
-            return Err(StreamError::Setting { name: "mark".to_owned(), reason });
-        }
-        if self.content_type.is_none() && settings.is_some_and(StreamSettings::is_json) {
-            check_json(stream, &self.records)?;
-        }
-        let has_type = |content_type: &str| match settings {
-            Some(settings) => settings.has_type(content_type),
-            None => StreamSettings::default().has_type(content_type),
-        };
-        if self.content_type.as_deref().is_some_and(|content_type| !has_type(content_type)) {
-            let own = settings.and_then(|settings| settings.content_type.clone());
-            let content_type = own.unwrap_or_else(|| UNKNOWN_TYPE.to_owned());
-            return Err(StreamError::ContentType { name: name(), content_type });
-        }
-        match (&self.mark, found.ok().and_then(Stream::mark)) {
-            (Some(mark), Some(newest)) if **mark <= *newest => {
-                let mark = mark.to_string();
-                let newest = newest.to_owned();
-                Err(StreamError::Mark { name: name(), mark, newest })
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Whether it may be the first one that needs streams.
+    /// Whether this append may be the first one that requires the log to support streams.
     #[doc(hidden)]
     #[must_use]
     pub fn may_begin_streams(&self) -> bool {
-        self.creates().is_some() || (self.stream.is_none() && !self.changes.is_empty())
+        self.creation().is_some() || (self.stream.is_none() && !self.changes.is_empty())
     }
 
-    /// The settings for a new stream, and whether it must be new.
-    fn creates(&self) -> Option<(&StreamSettings, bool)> {
+    /// How this part creates its stream. `None` if the stream must exist.
+    fn creation(&self) -> Option<Creation<'_>> {
         self.changes.iter().find_map(|change| match change {
-            Change::Create(settings) => Some((settings, false)),
-            Change::CreateNew(settings) => Some((settings, true)),
+            Change::Create(settings) => Some(Creation { settings, must_be_new: false }),
+            Change::CreateNew(settings) => Some(Creation { settings, must_be_new: true }),
             _ => None,
         })
     }
 
+    /// The names that this part refers to: its stream, and the source of a branch.
+    fn referenced_streams(&self) -> impl Iterator<Item = &str> {
+        let source = self.branch.as_ref().map(|point| &*point.source);
+        self.stream_name().into_iter().chain(source)
+    }
+
+    /// The producer's request, if this part is idempotent.
     fn request(&self) -> Option<&Request<'a>> {
         self.changes.iter().find_map(|change| match change {
             Change::Produce(request) => Some(request),
@@ -397,52 +414,11 @@ impl<'a> StreamAppend<'a> {
         })
     }
 
+    /// Whether a closed stream refuses this part.
     fn needs_open_stream(&self) -> bool {
         !self.records.is_empty()
             || self.expected.is_some()
             || self.mark.is_some()
             || self.changes.contains(&Change::Close)
-    }
-
-    /// Whether something has to be looked up before the append, perhaps on the disk.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn needs_preparation(&self) -> bool {
-        use Change::{ResumeExpiry, SetLogs, Trim};
-        let needs =
-            |change: &Change| matches!(change, Trim { .. } | ResumeExpiry { .. } | SetLogs(_));
-        self.changes.iter().any(needs)
-            || self.branch.as_ref().is_some_and(|branch| branch.sequence.is_some())
-    }
-
-    /// Looks up what needs the disk or another lock, before the table is locked.
-    pub(super) fn prepare(
-        &mut self,
-        streams: &Streams,
-        shared: &LogShared,
-    ) -> Result<(), StreamError> {
-        // If there is none, the append is refused later.
-        let find = |name: &str| streams.look(|table| Some(table.find(name).ok()?.1.clone())).0;
-        if let Some(BranchPoint { source, sequence: Some(sequence), last_lsn, .. }) =
-            &mut self.branch
-            && let (Some(last), Some(source)) = (sequence.checked_sub(1), find(source))
-        {
-            *last_lsn = streams.lsn_of_record(&source, last)?;
-        }
-        for change in &mut self.changes {
-            match (change, self.stream.as_deref().and_then(find)) {
-                (Change::Trim { first_sequence, first_lsn }, Some(stream)) => {
-                    *first_lsn = Some(streams.lsn_of(&stream, *first_sequence)?);
-                }
-                (Change::ResumeExpiry { line }, _) => *line = line_of(shared),
-                (Change::SetLogs(logs), _) => {
-                    logs.line = line_of(shared);
-                    streams.look(|table| logs.check_after(table.rest.logs.as_ref())).0?;
-                    shared.raise_level(LEVEL_LOGS)?;
-                }
-                _ => {}
-            }
-        }
-        Ok(())
     }
 }

@@ -1,10 +1,10 @@
 //! The background work for the streams of a directory: writes the index, removes what has expired,
 //! and takes checkpoints of the table.
 //!
-//! Crash: the next open reads the log again from the last checkpoint, and from the last file of the
-//! index.
-//! Bounds: a checkpoint for each [`DUE_BYTES`] of the log. They take at most 1/[`SHARE`] of the
-//! time.
+//! Crash: the next open replays the log from the last checkpoint, and indexes it from the end of
+//! the last index file.
+//! Bounds: one checkpoint for each [`CHECKPOINT_BYTES`] of the log. Checkpoints take at most
+//! 1/[`TIME_SHARE_DIVISOR`] of the time.
 //! Threads: one of its own, if the log has threads. Otherwise the thread that appends does the
 //! work.
 
@@ -12,8 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::checkpoint::SavedStreams;
 use super::error::StreamError;
-use super::replica_streams::ReplicaStreams;
+use super::replica_streams::{IndexFlush, ReplicaStreams};
 use crate::checkpoint::CheckpointSchedule;
 use crate::error::{ChangeError, IoFailure};
 use crate::log::Placement;
@@ -21,21 +22,23 @@ use crate::log::shared::Signal;
 use crate::sync::plain::Mutex;
 use crate::sync::thread::{self, JoinHandle};
 
-/// Bytes of batches after which a checkpoint is due. An open reads at most as much.
-const DUE_BYTES: u64 = 16 << 20;
-const SHARE: u64 = 20;
-/// Shortest time from a checkpoint to one that old segments wait for.
+/// A checkpoint is due after this many bytes of batches. An open replays at most that much.
+const CHECKPOINT_BYTES: u64 = 16 << 20;
+/// Checkpoints take at most one part in this many of the time.
+const TIME_SHARE_DIVISOR: u64 = 20;
+/// The shortest time between a checkpoint and a further one that retention waits for.
 const NEEDED_PAUSE_MS: u64 = 1000;
-/// Time between two rounds. The newest batches are then still in memory.
-const ROUND: Duration = Duration::from_millis(20);
+/// The time between two rounds of work. It is short, so that new batches are still in memory.
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 
-/// See the module documentation.
+/// The handle of the background work. Dropping it stops the work.
 #[derive(Debug)]
 pub(super) struct Background {
     work: Arc<Work>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
+/// The state that the handle shares with the background thread.
 #[derive(Debug)]
 struct Work {
     streams: Arc<ReplicaStreams>,
@@ -50,24 +53,30 @@ impl Background {
     pub(super) fn start(streams: &Arc<ReplicaStreams>) -> Result<Background, IoFailure> {
         let work = Arc::new(Work {
             streams: Arc::clone(streams),
-            schedule: Mutex::new(CheckpointSchedule::by_bytes(DUE_BYTES, SHARE)),
-            earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(u64::MAX, SHARE)),
+            schedule: Mutex::new(CheckpointSchedule::by_bytes(
+                CHECKPOINT_BYTES,
+                TIME_SHARE_DIVISOR,
+            )),
+            earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(
+                u64::MAX,
+                TIME_SHARE_DIVISOR,
+            )),
             signal: Signal::default(),
             is_stopping: AtomicBool::new(false),
         });
-        let mut started = None;
+        let mut handle = None;
         if work.has_thread() {
             let background = Arc::clone(&work);
             let spawned = thread::Builder::new()
                 .name("cairnlog-streams".to_owned())
                 .spawn(move || background.run());
-            started = Some(spawned.map_err(|error| IoFailure::new("start", "a thread", error))?);
+            handle = Some(spawned.map_err(|error| IoFailure::new("start", "a thread", error))?);
         }
-        Ok(Background { work, thread: Mutex::new(started) })
+        Ok(Background { work, thread: Mutex::new(handle) })
     }
 
-    /// In a log without threads, does what is due.
-    pub(super) fn keep_up_inline(&self) {
+    /// In a log without threads, runs one round of work in the calling thread.
+    pub(super) fn run_inline_if_threadless(&self) {
         if !self.work.has_thread() {
             self.work.round();
         }
@@ -79,19 +88,23 @@ impl Background {
         self.work.checkpoint(&mut self.work.schedule.lock())
     }
 
-    /// Ends the thread. It writes what makes the next open faster.
+    /// Stops the work, after a last index file and checkpoint. Later calls do nothing.
     pub(super) fn stop(&self) {
         if !self.work.streams.log.shared().process.is_current() {
-            // A forked child does not have the thread.
-            return std::mem::forget(self.thread.try_lock().and_then(|mut thread| thread.take()));
+            // A forked child does not have the thread, so it must not use or drop the handle.
+            if let Some(mut thread) = self.thread.try_lock() {
+                std::mem::forget(thread.take());
+            }
+            return;
         }
         let mut thread = self.thread.lock();
         let was_stopping = self.work.is_stopping.swap(true, Ordering::SeqCst);
         self.work.signal.raise();
         match thread.take() {
-            // A waker that this thread called had the last clone.
+            // The background thread has dropped the last clone of the log, in a waker that it called.
+            // It cannot join itself.
             Some(thread) if thread.thread().id() == thread::current().id() => {}
-            // A panic in it was reported, and the next open does its work.
+            // A panic of the thread was already reported, and the next open repeats its work.
             Some(thread) => drop(thread.join()),
             None if was_stopping || self.work.has_thread() => {}
             None => self.work.finish(),
@@ -113,23 +126,25 @@ impl Work {
     fn run(&self) {
         while !self.is_stopping.load(Ordering::SeqCst) {
             self.round();
-            self.signal.wait_timeout(ROUND);
+            self.signal.wait_timeout(ROUND_INTERVAL);
             self.signal.take();
         }
         self.finish();
     }
 
-    /// Writes what makes the next open faster. Without it, that reads more of the log.
+    /// Writes the index and a checkpoint. If that fails, the next open only replays more of the log.
     fn finish(&self) {
-        let _ = self.streams.write_index(true);
+        let _ = self.streams.update_index(IndexFlush::Now);
         let _ = self.checkpoint(&mut self.schedule.lock());
     }
 
-    /// Errors are those of the disk: the log reports them to appenders, and the next round tries
-    /// again.
+    /// Does the work that is due. Errors are ignored: they come from the disk, the log reports them
+    /// to appenders, and the next round retries.
     fn round(&self) {
-        let _ = self.streams.write_index(false);
-        let (bytes, now_ms) = self.length_and_time();
+        let _ = self.streams.update_index(IndexFlush::WhenDue);
+
+        let bytes = self.batch_bytes();
+        let now_ms = self.elapsed_ms();
         let mut schedule = self.schedule.lock();
         schedule.set_interval(self.streams.drop_dead());
         if schedule.due_in_ms(bytes, now_ms) == Some(0) {
@@ -141,13 +156,14 @@ impl Work {
         let _ = self.remove_due();
     }
 
-    /// Takes a checkpoint that old segments wait for, if there is one.
+    /// Takes a checkpoint that retention waits for, if there is one.
     fn take_needed_checkpoint(&self, schedule: &mut CheckpointSchedule) -> Result<(), StreamError> {
         if self.streams.log.needs_checkpoint() {
             // The newest records may belong to no stream.
             self.streams.follow()?;
             return self.checkpoint(schedule);
         }
+
         let shared = self.streams.log.shared();
         let begun_ms = shared.disk.elapsed_ms();
         let mut earlier_schedule = self.earlier_schedule.lock();
@@ -155,54 +171,65 @@ impl Work {
             return Ok(());
         }
         let Some(lsn) = self.streams.needs_earlier_checkpoint() else { return Ok(()) };
-        let taken = self.streams.table_at(lsn).and_then(|table| {
+        let result = self.streams.table_at(lsn).and_then(|table| {
             Ok(shared.checkpoint(lsn, Placement::Earlier, &mut |out| out.write_all(&table))?)
         });
-        earlier_schedule.note(0, begun_ms, shared.disk.elapsed_ms(), taken.is_ok());
-        taken
+        earlier_schedule.note(0, begun_ms, shared.disk.elapsed_ms(), result.is_ok());
+        result
     }
 
-    /// Removes what the settings of streams say.
+    /// Appends the trims and deletions that the settings of streams require.
     fn remove_due(&self) -> Result<(), StreamError> {
         let refusals = self.refusals();
-        let due = self.streams.due()?;
-        for due in &due {
-            self.streams.submit_due(self.streams.led(), due)?;
+        let operations = self.streams.due()?;
+        for operation in &operations {
+            self.streams.submit_due(self.streams.led(), operation)?;
         }
-        if !due.is_empty() {
+        if !operations.is_empty() {
             self.streams.log.shared().sync(Some(refusals))?;
             self.streams.follow()?;
         }
         Ok(())
     }
 
-    /// With it, a sync leaves the error for dropped records to the user, and fails if the log has
-    /// refused some since.
+    /// The number of the log's refusals so far. A sync that is given this number fails if the log
+    /// has refused records since, and leaves the error for dropped records to the user's own sync.
     fn refusals(&self) -> u64 {
-        self.streams.log.shared().lock_state().refusals
+        self.streams.log.shared().lock_state().refusal_count()
     }
 
-    /// Length of the batches written, and the time by `Disk::elapsed_ms`.
-    fn length_and_time(&self) -> (u64, u64) {
-        let shared = self.streams.log.shared();
-        (shared.counters.lock().batch_bytes, shared.disk.elapsed_ms())
+    /// The bytes of all batches that the log has written since it was opened.
+    fn batch_bytes(&self) -> u64 {
+        self.streams.log.shared().counters.lock().batch_bytes
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.streams.log.shared().disk.elapsed_ms()
     }
 
     /// Saves the table as it is now, while appends continue.
     fn checkpoint(&self, schedule: &mut CheckpointSchedule) -> Result<(), StreamError> {
-        let (bytes, begun_ms) = self.length_and_time();
-        let log = &self.streams.log;
+        let bytes = self.batch_bytes();
+        let begun_ms = self.elapsed_ms();
         let refusals = self.refusals();
-        let saved = self.streams.begin_saving();
+        let snapshot = self.streams.begin_saving();
+        let result = self.write_checkpoint(&snapshot, refusals);
+        schedule.note(bytes, begun_ms, self.elapsed_ms(), result.is_ok());
+        result
+    }
+
+    fn write_checkpoint(
+        &self,
+        snapshot: &SavedStreams<'_>,
+        refusals: u64,
+    ) -> Result<(), StreamError> {
+        let log = &self.streams.log;
         // A checkpoint covers durable records only.
-        let taken = log.shared().sync(Some(refusals)).map_err(StreamError::from).and_then(|_| {
-            match log.checkpoint_unless_taken(saved.lsn(), |out| saved.write(out)) {
-                // Nothing has changed since the last one.
-                Err(ChangeError::Outdated { .. }) => Ok(()),
-                taken => Ok(taken?),
-            }
-        });
-        schedule.note(bytes, begun_ms, self.length_and_time().1, taken.is_ok());
-        taken
+        log.shared().sync(Some(refusals))?;
+        match log.checkpoint_unless_taken(snapshot.lsn(), |out| snapshot.write(out)) {
+            // `Outdated` means that nothing has changed since the last checkpoint.
+            Ok(()) | Err(ChangeError::Outdated { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
     }
 }

@@ -1,12 +1,13 @@
-//! How far the wall clock is trusted when streams and their records expire.
+//! Decides how far the wall clock is trusted when streams and their records expire.
 //!
-//! A state machine without I/O: the caller reads the clocks. A wall clock that jumps ahead may be
-//! wrong, or the machine was suspended, and the two look the same. So the time since a moment
-//! counts as at most one hour plus twice the time for which the process has run since. What began
-//! before a jump is measured by a clock that catches up slowly. What begins after the jump is
-//! measured from there, so that a lease ends on time.
+//! A state machine without I/O: the caller reads the clocks. When the wall clock jumps ahead, it
+//! may be wrong, or the machine was suspended, and the two cases look the same. So the time since
+//! any moment counts as at most one hour plus twice the time for which the process has run since.
+//! An interval that began before a jump is measured by a clock that catches up slowly. An interval
+//! that begins after the jump is measured by a new clock, so that a lease still ends on time.
 //!
-//! Bounds: [`JUMPS_MAX`] jumps. What began after an older one is measured as if it began before.
+//! Bounds: [`JUMPS_MAX`] jumps are remembered. An interval that began after a forgotten jump is
+//! measured as if it began before that jump.
 
 use crate::Lsn;
 
@@ -21,7 +22,7 @@ const READING_ERROR_MS: u64 = 60_000;
 pub(super) struct ClockReading {
     /// Records that are appended after this reading have at least this LSN.
     pub(super) end_lsn: Lsn,
-    /// The date of the newest record.
+    /// The timestamp of the newest record.
     pub(super) newest_ms: u64,
     pub(super) wall_ms: u64,
     /// `Disk::elapsed_ms`, which never jumps.
@@ -46,32 +47,32 @@ impl SteadyClock {
     }
 }
 
-/// A jump ahead that older clocks have not caught up with.
+/// A forward jump of the wall clock that [`TrustedClock::steady`] has not caught up with.
 #[derive(Clone, Copy, Debug)]
 struct Jump {
     /// No record that was appended after the jump has a lower LSN.
     from_lsn: Lsn,
     /// The wall clock has shown no earlier time since the jump.
     from_ms: u64,
-    /// Began with the wall clock after the jump.
+    /// A clock that started at the time which the wall clock showed after the jump.
     clock: SteadyClock,
 }
 
-/// The records with a date from `from_ms` on count as appended before `now_ms`.
+/// For the records with a timestamp from `from_ms` on, the trusted present time is `now_ms`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Period {
     pub(super) from_ms: u64,
     pub(super) now_ms: u64,
 }
 
-/// See the module documentation. Its results are those at the last reading.
+/// A wall clock that distrusts forward jumps. Its methods report the state at the last reading.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TrustedClock {
     last: Option<ClockReading>,
-    /// When the date of the newest record was first seen.
+    /// When the timestamp of the newest record was first seen, by `Disk::elapsed_ms`.
     newest_seen_ms: u64,
-    /// The log is served since this time.
-    begun_ms: Option<u64>,
+    /// Since when this process serves the log, by `Disk::elapsed_ms`.
+    serving_since_ms: Option<u64>,
     /// Runs since the log was opened.
     steady: SteadyClock,
     /// Oldest first.
@@ -81,59 +82,65 @@ pub(super) struct TrustedClock {
 impl TrustedClock {
     /// The log is served from the next reading on. Earlier jumps still count.
     pub(super) fn begin_serving(&mut self) {
-        self.begun_ms = None;
+        self.serving_since_ms = None;
     }
 
-    pub(super) fn handle_reading(&mut self, now: ClockReading) {
-        let last = self.last.unwrap_or(now);
+    pub(super) fn handle_reading(&mut self, reading: ClockReading) {
+        let last = self.last.unwrap_or(reading);
         // Another thread may have read the clocks later, and got here first.
-        let Some(passed_ms) = now.elapsed_ms.checked_sub(last.elapsed_ms) else { return };
+        let Some(passed_ms) = reading.elapsed_ms.checked_sub(last.elapsed_ms) else { return };
         if self.last.is_none() {
             // A wall clock that is behind for a moment does not hold this one back.
-            self.steady.time_ms = now.wall_ms.max(now.newest_ms);
+            self.steady.time_ms = reading.wall_ms.max(reading.newest_ms);
         }
-        if self.begun_ms.is_none() || now.newest_ms != last.newest_ms {
-            self.newest_seen_ms = now.elapsed_ms;
+        if self.serving_since_ms.is_none() || reading.newest_ms != last.newest_ms {
+            self.newest_seen_ms = reading.elapsed_ms;
         }
-        self.begun_ms.get_or_insert(now.elapsed_ms);
-        self.last = Some(now);
+        self.serving_since_ms.get_or_insert(reading.elapsed_ms);
+        self.last = Some(reading);
 
-        self.steady.advance(now.wall_ms, passed_ms);
+        self.steady.advance(reading.wall_ms, passed_ms);
         for jump in &mut self.jumps {
-            jump.clock.advance(now.wall_ms, passed_ms);
+            jump.clock.advance(reading.wall_ms, passed_ms);
         }
-        let steady_ms = self.steady.time_ms;
-        self.jumps.retain(|jump| {
-            let is_caught_up = steady_ms >= jump.clock.time_ms;
-            let is_taken_back = now.wall_ms.saturating_add(CLOCK_JUMP_MAX_MS) < jump.clock.time_ms;
-            !is_caught_up && !is_taken_back
-        });
+        self.forget_settled_jumps(reading.wall_ms);
 
-        let newest = self.jumps.last().map_or(self.steady, |jump| jump.clock);
-        if now.wall_ms > newest.limit_ms() {
+        let newest_clock = self.jumps.last().map_or(self.steady, |jump| jump.clock);
+        if reading.wall_ms > newest_clock.limit_ms() {
             if self.jumps.len() == JUMPS_MAX {
                 self.jumps.remove(0);
             }
             self.jumps.push(Jump {
                 from_lsn: last.end_lsn,
-                from_ms: now.wall_ms.saturating_sub(passed_ms.saturating_add(READING_ERROR_MS)),
-                clock: SteadyClock { time_ms: now.wall_ms },
+                from_ms: reading.wall_ms.saturating_sub(passed_ms.saturating_add(READING_ERROR_MS)),
+                clock: SteadyClock { time_ms: reading.wall_ms },
             });
         }
+    }
+
+    /// Forgets the jumps that the steady clock has caught up with, and those that were corrected.
+    fn forget_settled_jumps(&mut self, wall_ms: u64) {
+        let steady_ms = self.steady.time_ms;
+        self.jumps.retain(|jump| {
+            let is_caught_up = steady_ms >= jump.clock.time_ms;
+            let is_corrected = wall_ms.saturating_add(CLOCK_JUMP_MAX_MS) < jump.clock.time_ms;
+            !is_caught_up && !is_corrected
+        });
     }
 
     /// For how long the log has been served.
     pub(super) fn served_ms(&self) -> u64 {
         let elapsed_ms = self.last.unwrap_or_default().elapsed_ms;
-        elapsed_ms.saturating_sub(self.begun_ms.unwrap_or(elapsed_ms))
+        elapsed_ms.saturating_sub(self.serving_since_ms.unwrap_or(elapsed_ms))
     }
 
     /// Whether a deadline has passed that the record with this LSN has set.
     pub(super) fn has_passed(&self, deadline_ms: u64, set_lsn: Lsn) -> bool {
         // The LSN of a jump is only a lower bound. But no deadline in the past can be set, so one
         // that the jump has skipped is older than the jump.
-        let is_before = |jump: &&Jump| jump.from_lsn <= set_lsn && jump.from_ms < deadline_ms;
-        let clock = self.jumps.iter().rfind(is_before).map_or(self.steady, |jump| jump.clock);
+        let preceding_jump =
+            self.jumps.iter().rfind(|jump| jump.from_lsn <= set_lsn && jump.from_ms < deadline_ms);
+        let clock = preceding_jump.map_or(self.steady, |jump| jump.clock);
         deadline_ms <= self.now_ms().min(clock.limit_ms())
     }
 
@@ -148,7 +155,7 @@ impl TrustedClock {
         periods
     }
 
-    /// The wall clock, but at most the date of the newest record, plus twice the time that has
+    /// The wall clock, but at most the timestamp of the newest record, plus twice the time that has
     /// passed since, plus one hour. Unlike the steady clocks, this limit outlasts a restart.
     fn now_ms(&self) -> u64 {
         let last = self.last.unwrap_or_default();
@@ -169,30 +176,30 @@ mod tests {
     /// A machine whose log gets a record before each reading.
     struct Machine {
         clock: TrustedClock,
-        now: ClockReading,
+        reading: ClockReading,
     }
 
     impl Machine {
         fn new() -> Machine {
-            let now = ClockReading { end_lsn: Lsn::FIRST, ..ClockReading::default() };
-            let mut machine = Machine { clock: TrustedClock::default(), now };
+            let reading = ClockReading { end_lsn: Lsn::FIRST, ..ClockReading::default() };
+            let mut machine = Machine { clock: TrustedClock::default(), reading };
             machine.set_wall(START);
             machine
         }
 
         fn set_wall(&mut self, wall_ms: u64) {
-            self.now.wall_ms = wall_ms;
+            self.reading.wall_ms = wall_ms;
             self.pass(0);
         }
 
         /// Returns the LSN of the new record.
         fn pass(&mut self, time_ms: u64) -> Lsn {
-            let lsn = self.now.end_lsn;
-            self.now.end_lsn = lsn.next();
-            self.now.wall_ms += time_ms;
-            self.now.elapsed_ms += time_ms;
-            self.now.newest_ms = self.now.newest_ms.max(self.now.wall_ms);
-            self.clock.handle_reading(self.now);
+            let lsn = self.reading.end_lsn;
+            self.reading.end_lsn = lsn.next();
+            self.reading.wall_ms += time_ms;
+            self.reading.elapsed_ms += time_ms;
+            self.reading.newest_ms = self.reading.newest_ms.max(self.reading.wall_ms);
+            self.clock.handle_reading(self.reading);
             lsn
         }
     }

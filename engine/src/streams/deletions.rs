@@ -1,14 +1,16 @@
-//! Finds the deletion of a stream in a log. The table forgets deleted names earlier than the log.
+//! Finds the deletion of a stream in the records of a log. The table forgets the name of a deleted
+//! stream earlier than the log does.
 //!
 //! Bounds: reads the whole log, one batch at a time.
 
 use std::sync::Arc;
 
+use super::batch::record_ranges;
 use super::operation::Operation;
-use super::shared::places_of;
 use crate::error::ReadError;
+use crate::format::batch::BatchHeader;
 use crate::format::stream_runs::{StreamRun, stream_runs};
-use crate::read::{LogReader, View};
+use crate::read::{LogItem, LogReader, View};
 
 /// Whether a log has the record that deleted a stream of this name.
 ///
@@ -17,20 +19,33 @@ use crate::read::{LogReader, View};
 pub fn has_deletion(log: &LogReader, name: &str) -> Result<bool, ReadError> {
     let view = View::Snapshot(Arc::clone(log.snapshot()));
     let mut is_found = false;
-    view.each_batch(view.range(), |found| {
-        let Ok((header, batch)) = found else { return Ok(()) };
-        let mut runs = stream_runs(header, batch);
-        runs.retain(|run| StreamRun::of(run) == Some(StreamRun::Operations));
-        if runs.is_empty() {
-            return Ok(());
-        }
-        let places = places_of(header, batch)?;
-        for place in runs.iter().filter_map(|run| places.get(run.first_record as usize)) {
-            if let Ok(Operation::Delete { stream, .. }) = Operation::decode(&batch[place.clone()]) {
-                is_found |= stream == name;
-            }
+    view.each_batch(view.range(), |item| {
+        if let LogItem::Batch { header, bytes } = item
+            && batch_deletes(header, bytes, name)?
+        {
+            is_found = true;
         }
         Ok::<(), ReadError>(())
     })?;
     Ok(is_found)
+}
+
+/// Whether a batch has an operation that deletes the stream `name`.
+fn batch_deletes(header: &BatchHeader, batch: &[u8], name: &str) -> Result<bool, ReadError> {
+    let mut runs = stream_runs(header, batch);
+    runs.retain(|run| StreamRun::of(run) == Some(StreamRun::Operations));
+    if runs.is_empty() {
+        return Ok(false);
+    }
+
+    let ranges = record_ranges(header, batch)?;
+    for run in runs {
+        if let Some(range) = ranges.get(run.first_record as usize)
+            && let Ok(Operation::Delete { stream, .. }) = Operation::decode(&batch[range.clone()])
+            && stream == name
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

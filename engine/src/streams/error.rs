@@ -9,7 +9,7 @@ use crate::error::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
 use crate::format::consumer::NAME_BYTES_MAX;
 use crate::{Lsn, LsnRange};
 
-/// Characters that a message quotes of a text which is too long for a name.
+/// A message quotes this many characters of a name that exceeds the limit.
 const QUOTED_CHARS: usize = 64;
 
 /// A name in a message. It comes from a user, so it can have any length.
@@ -25,7 +25,7 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// Why an operation on a stream failed. Each variant says what to do.
+/// Why an operation on a stream failed. The documentation of each variant has the next step.
 #[derive(Clone, Debug, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -47,14 +47,14 @@ pub enum StreamError {
     /// The stream was deleted, as its settings say. Its name can be used for a new one.
     #[error("the stream {0:?} has expired: create it to use the name again")]
     Expired(String),
-    /// The stream was deleted, but others that branch off it still have its records. Its name is
-    /// free when they are deleted.
+    /// The stream was deleted, but others that branch off it still have its records. Its name
+    /// becomes free when they are deleted.
     #[error("the stream {0:?} was deleted, and its name is taken while others branch off it")]
     LeftToBranches(String),
     /// The stream exists already.
     #[error("the stream {0:?} exists already: choose another name")]
     Exists(String),
-    /// The stream is closed and takes no more records. It can still be read.
+    /// The stream is closed and accepts no more records. It can still be read.
     #[error("the stream {name:?} is closed after {next_sequence} records: append to another one")]
     Closed {
         /// The stream.
@@ -93,8 +93,8 @@ pub enum StreamError {
         /// Its content type.
         content_type: String,
     },
-    /// The stream has the content type `application/json`, and takes only records with one JSON
-    /// value.
+    /// The stream has the content type `application/json`, and accepts only records that are one
+    /// JSON value.
     #[error("the stream {name:?} takes JSON, and record {record} of the append is none: {reason}")]
     NotJson {
         /// The stream.
@@ -116,11 +116,11 @@ pub enum StreamError {
         /// The numbers that the stream has.
         range: Range<u64>,
     },
-    /// An append names a stream twice. Give it all records at once.
+    /// An append has two parts for the same stream. Put all its records into one part.
     #[error("the append names stream {0:?} twice")]
     Twice(String),
-    /// The name is empty, has more than 1024 bytes, or contains control characters. Choose another
-    /// one.
+    /// The name of a consumer or producer is empty, has more than 1024 bytes, or contains control
+    /// characters. Choose another one.
     #[error(
         "{} is no name for a consumer or producer: it takes 1 to {NAME_BYTES_MAX} bytes without control characters",
         Quoted(.0)
@@ -149,13 +149,13 @@ pub enum StreamError {
         name: String,
         /// The id of the claim.
         id: String,
-        /// That of the stream which has the name now, if there is one.
+        /// The claim id of the stream that has the name now, if there is one.
         found: Option<String>,
     },
-    /// The stream, or the log, has as many consumers as it takes. Remove some.
+    /// The stream, or the log, has the maximum number of consumers. Remove some.
     #[error("there are {0} consumers, and no place for another one: remove some")]
     TooManyConsumers(usize),
-    /// The consumer has come further. Another process may do its work: stop this one.
+    /// The consumer is already past the position. Another process may do its work: stop this one.
     #[error("the consumer {consumer:?} has come to {position}, and does not go back to {next}")]
     Behind {
         /// The consumer.
@@ -165,7 +165,7 @@ pub enum StreamError {
         /// Its position.
         position: u64,
     },
-    /// The stream has as many producers as it takes, and all were active in the last seven days.
+    /// The stream has the maximum number of producers, and all were active in the last seven days.
     #[error("the stream has {0} producers, and takes no other for now")]
     TooManyProducers(usize),
     /// Another process uses the name of this producer, with a later epoch. Stop this one.
@@ -205,15 +205,14 @@ pub enum StreamError {
     /// An append, or a branch and its source, would reach several logs.
     #[error("one append reaches one log: {0}. Nothing was stored")]
     SeveralLogs(String),
-    /// The log was restored, cut back or promoted, and there may be a newer list of logs. Try
-    /// again.
+    /// The log was restored, truncated or promoted, and there may be a newer list of logs. Retry.
     #[error("the log begins no stream before it has the newest list of logs: try again")]
     #[serde(skip)]
     OldList,
-    /// The log has as many streams as it takes. Delete some.
+    /// The log has the maximum number of streams. Delete some.
     #[error("the log has {0} streams, and takes no more")]
     TooMany(usize),
-    /// A repair gave up records of the log. They may have created, closed or deleted streams, so
+    /// A repair discarded records of the log. They may have created, closed or deleted streams, so
     /// nothing is appended to streams. Restore the log, or accept the loss with
     /// [`StreamLog::accept_loss`](super::StreamLog::accept_loss).
     #[error(
@@ -221,7 +220,7 @@ pub enum StreamError {
     )]
     #[serde(skip)]
     Lost(LsnRange),
-    /// The log has an operation on streams that this version does not know. Use a newer version.
+    /// The log has an operation on streams that this version does not support. Use a newer one.
     #[error("the operation at LSN {lsn} is unknown: this log needs a newer version ({reason})")]
     #[serde(skip)]
     Newer {
@@ -264,8 +263,20 @@ pub enum StreamError {
 }
 
 impl StreamError {
-    /// The same error, small enough for a response: it keeps only the start of a name that is over
-    /// the limit. Its message stays the same.
+    pub(super) fn setting(name: &str, reason: impl Into<String>) -> StreamError {
+        StreamError::Setting { name: name.to_owned(), reason: reason.into() }
+    }
+
+    pub(super) fn out_of_range(name: &str, sequence: u64, range: Range<u64>) -> StreamError {
+        StreamError::OutOfRange { name: name.to_owned(), sequence, range }
+    }
+
+    /// Whether the error reports that no stream has the name, so that one can be created.
+    pub(super) fn is_absent_stream(&self) -> bool {
+        matches!(self, StreamError::Unknown(_) | StreamError::Deleted(_) | StreamError::Expired(_))
+    }
+    /// Makes the error small enough for a response, by keeping only the start of an oversized name.
+    /// The message stays the same.
     #[doc(hidden)]
     #[must_use]
     pub fn shortened(mut self) -> StreamError {
@@ -279,7 +290,7 @@ impl StreamError {
         self
     }
 
-    /// Whether the wish itself was refused, and not because of the state of the log or the disk.
+    /// Whether the request itself was refused, as opposed to a failure of the log or the disk.
     #[must_use]
     pub fn is_refusal(&self) -> bool {
         use StreamError::{
@@ -300,7 +311,7 @@ impl StreamError {
     }
 }
 
-/// Two errors are equal if they say the same.
+/// Two errors are equal if they are the same variant and have the same message.
 impl PartialEq for StreamError {
     fn eq(&self, other: &StreamError) -> bool {
         std::mem::discriminant(self) == std::mem::discriminant(other)
@@ -310,7 +321,7 @@ impl PartialEq for StreamError {
 
 impl Eq for StreamError {}
 
-/// An error does not change, so a panic leaves none half changed.
+/// An error is immutable, so a panic cannot leave one half changed.
 impl std::panic::UnwindSafe for StreamError {}
 impl std::panic::RefUnwindSafe for StreamError {}
 

@@ -1,146 +1,146 @@
-//! When clients use streams, and what the settings of streams remove: old records, records over a
-//! length, and expired streams.
+//! Enforces the settings of streams: trims records that are too old or over the size limit, and
+//! deletes streams that have expired. Also tracks when clients use streams.
 //!
-//! Only the writer of the log decides, and appends each decision as an operation. So all readers
-//! and replicas agree, whatever their clocks say.
+//! Only the writer of the log decides, and it appends each decision as an operation. So all readers
+//! and replicas agree, whatever their clocks show.
 //!
 //! Invariants
-//!  E1. If the clock jumps while the log is open, no record gets too old more than an hour early.
-//!                                                                       test
-//!                                                                       `a_clock_that_jumps_empties_no_stream`
-//!                                                                       The same holds for
-//!                                                                       deadlines, but what begins
-//!                                                                       after the jump ends on
-//!                                                                       time (`clock`).
-//!                                      tests in tests/streams/deadlines.rs
-//!  E2. A log that was restored or cut back removes nothing by age before an operator says so.
-//!                                                                   test
-//!                                                                   `a_restored_log_keeps_expired_streams`
-//!  E3. After an outage, no stream is deleted because nothing was appended meanwhile.
-//!      test `an_outage_is_not_idleness`
-//!
-//! Bounds: the table is locked for [`SLOTS_AT_ONCE`] streams at a time.
+//!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
+//!     hour early. What begins after the jump still expires on time (see `clock`).
+//!     Tests: `a_clock_that_jumps_empties_no_stream`, and tests/streams/deadlines.rs.
+//!  EXPIRY-2. A log that was restored or truncated removes nothing by age until an operator resumes
+//!     expiry. Test: `a_restored_log_keeps_expired_streams`.
+//!  EXPIRY-3. An outage does not count as idle time that deletes a stream.
+//!     Test: `an_outage_is_not_idleness`.
 
 use std::collections::{BTreeMap, HashMap};
+use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
+use super::append::admit_operation;
 use super::clock::{ClockReading, TrustedClock};
 use super::error::StreamError;
 use super::operation::Operation;
-use super::replica_streams::{ReplicaStreams, place_operation};
-use super::settings::StreamSettings;
+use super::replica_streams::ReplicaStreams;
 use super::shared::{LiveTable, Streams};
-use super::table::Stream;
+use super::table::{Expiry, Stream};
+use crate::epoch::Epoch;
 use crate::log::shared::LogShared;
-use crate::{Epoch, Lsn, LsnRange};
+use crate::{Lsn, LsnRange};
 
-/// After an outage, the clients of idle streams get this long to append, or the limit of the stream
-/// if that is shorter.
-const RETURN_MS: u64 = 3600 * 1000;
-/// Time between two looks at the settings of streams.
-const CHORES_INTERVAL_MS: u64 = 1000;
-/// Operations that are appended in one round.
+/// After an outage, the clients of an idle stream get this long to use it again, or the idle limit
+/// of the stream if that is shorter.
+const OUTAGE_GRACE_MS: u64 = 3600 * 1000;
+/// The time between two scans for due operations.
+const SCAN_INTERVAL_MS: u64 = 1000;
+/// One scan finds at most this many operations.
 const OPERATIONS_MAX: usize = 1000;
-const SLOTS_AT_ONCE: usize = 8192;
-/// A stream that is read is renewed in the log after this part of its time. Only the writer knows
-/// later reads.
-const RENEWAL_PARTS: u64 = 8;
+/// A stream that is read is renewed in the log at most this often during its idle limit. Only the
+/// leader knows about the reads between two renewals.
+const RENEWALS_PER_IDLE_LIMIT: u64 = 8;
 
 /// How a client uses a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StreamUse {
-    /// It asks for its state, which does not keep the stream from expiring.
+    /// The client requests the state of the stream. That does not keep the stream from expiring.
     Look,
-    /// It reads records.
+    /// The client reads records.
     Read,
-    /// It appends.
+    /// The client appends.
     Append,
 }
 
-/// What the writer of a log knows besides the table. Times are those of `Disk::elapsed_ms`.
-#[derive(Debug, Default)]
-pub(super) struct Usage {
-    clock: TrustedClock,
-    /// When streams that expire were used last, and the last use that the log knows.
-    uses: HashMap<Lsn, (u64, u64)>,
-    /// Whether streams expired when that was last looked up.
-    expires: bool,
-    /// When the settings of streams are looked at again.
-    next_ms: u64,
-}
-
-impl Usage {
-    /// The log is led from now on. A jump of the clock may be older.
-    pub(super) fn begin(&mut self) {
-        let mut clock = std::mem::take(&mut self.clock);
-        clock.begin_serving();
-        *self = Usage { clock, ..Usage::default() };
-    }
-
-    /// The clock for a look at the settings. `None` if the last look was less than a second ago.
-    fn begin_look(&mut self, reading: ClockReading) -> Option<TrustedClock> {
-        self.clock.handle_reading(reading);
-        if reading.elapsed_ms < self.next_ms {
-            return None;
-        }
-        self.next_ms = reading.elapsed_ms + CHORES_INTERVAL_MS;
-        Some(self.clock.clone())
-    }
-}
-
-/// For each span of time that a setting names, the records that are older.
-#[derive(Debug, Default)]
-struct OldRecords(BTreeMap<u64, Vec<LsnRange>>);
-
-impl OldRecords {
-    fn find(streams: &Streams, clock: &TrustedClock) -> Result<OldRecords, StreamError> {
-        let mut old = OldRecords::default();
-        look_at_limited(streams, |stream| {
-            let named = spans_of(stream).into_iter().flatten();
-            old.0.extend(named.map(|span_ms| (span_ms, Vec::new())));
-            true
-        });
-        if old.0.is_empty() {
-            return Ok(old);
-        }
-        let view = streams.view();
-        for period in clock.periods() {
-            // The first period includes the records that the log has dropped.
-            let start_lsn =
-                if period.from_ms == 0 { Lsn::NONE } else { view.lsn_at_time(period.from_ms)? };
-            for (span_ms, ranges) in &mut old.0 {
-                ranges.push(start_lsn..view.lsn_at_time(period.now_ms.saturating_sub(*span_ms))?);
-            }
-        }
-        Ok(old)
-    }
-
-    /// If the record at this LSN is older than the span: the LSN up to which later ones are too.
-    /// `None` also for a span that was set since the search.
-    fn end_lsn(&self, span_ms: u64, lsn: Lsn) -> Option<Lsn> {
-        let ranges = self.0.get(&span_ms)?.iter();
-        ranges.filter(|range| range.contains(&lsn)).map(|range| range.end).max()
-    }
-}
-
-/// The line of a log: it changes when the log is restored, cut back, or continued without its other
-/// replicas.
-pub(super) fn line_of(shared: &LogShared) -> String {
-    let maintenance = shared.lock_maintenance();
-    let superblock = maintenance.superblock.current();
-    // Replicas cut their logs back after each change of leader.
-    let truncations = if shared.config.is_replica { 0 } else { superblock.truncations.count };
-    format!("{:032x}-{truncations}", superblock.lineage_id)
-}
-
-/// An operation that the settings of a stream demand.
+/// An operation that the settings of a stream require.
 #[derive(Debug)]
 pub struct DueOperation {
     operation: Operation,
-    /// The newest use of the stream that it deletes.
+    /// For a deletion, the LSN of the stream's newest use. A later use cancels the deletion.
     used_lsn: Option<Lsn>,
+}
+
+/// What the writer of a log needs for expiry besides the table. Times are by `Disk::elapsed_ms`.
+#[derive(Debug, Default)]
+pub(super) struct ExpiryState {
+    clock: TrustedClock,
+    /// By stream id, the uses of streams with an idle limit since this replica leads.
+    uses: HashMap<Lsn, LastUse>,
+    /// Whether expiry was active at the last scan.
+    is_active: bool,
+    next_scan_ms: u64,
+}
+
+/// When a stream was last used.
+#[derive(Clone, Copy, Debug)]
+struct LastUse {
+    used_ms: u64,
+    /// The time of the last use that has left a record in the log.
+    logged_ms: u64,
+}
+
+impl ExpiryState {
+    /// Resets the state for a new leader. Earlier jumps of the clock still count.
+    pub(super) fn begin_leading(&mut self) {
+        let mut clock = std::mem::take(&mut self.clock);
+        clock.begin_serving();
+        *self = ExpiryState { clock, ..ExpiryState::default() };
+    }
+
+    /// Returns the clock for a scan, or `None` if no scan is due.
+    fn begin_scan(&mut self, reading: ClockReading) -> Option<TrustedClock> {
+        self.clock.handle_reading(reading);
+        if reading.elapsed_ms < self.next_scan_ms {
+            return None;
+        }
+        self.next_scan_ms = reading.elapsed_ms + SCAN_INTERVAL_MS;
+        Some(self.clock.clone())
+    }
+
+    /// The time since a stream was used. `None` if it was not used since this replica leads.
+    fn idle_ms(&self, stream_id: Lsn, now_ms: u64) -> Option<u64> {
+        self.uses.get(&stream_id).map(|last_use| now_ms.saturating_sub(last_use.used_ms))
+    }
+
+    /// Notes the use of a stream, and returns the operation to append for it: a deletion if the
+    /// stream has expired, or a renewal if the last one is too old.
+    fn handle_use(
+        &mut self,
+        stream: &Stream,
+        kind: StreamUse,
+        reading: ClockReading,
+    ) -> Option<Operation> {
+        self.clock.handle_reading(reading);
+        let now_ms = reading.elapsed_ms;
+        if self.is_active && is_past_limit(stream, &self.clock, self.idle_ms(stream.id, now_ms)) {
+            return Some(Operation::Delete { stream: stream.name.to_string(), is_expired: true });
+        }
+        if kind == StreamUse::Look {
+            return None;
+        }
+
+        let idle_limit_ms = seconds_to_ms(stream.settings()?.expire_idle_seconds?);
+        let renewal_interval_ms = idle_limit_ms / RENEWALS_PER_IDLE_LIMIT;
+        if let Some(last_use) = self.uses.get_mut(&stream.id)
+            && now_ms < last_use.logged_ms + renewal_interval_ms
+        {
+            last_use.used_ms = now_ms;
+            return None;
+        }
+        self.uses.insert(stream.id, LastUse { used_ms: now_ms, logged_ms: now_ms });
+        Some(Operation::Renew { stream: stream.name.to_string() })
+    }
+}
+
+/// Identifies the *timeline* of a log. As in PostgreSQL, the timeline changes when the history of
+/// the log is rewritten: when the log is restored, truncated, or continued without its other
+/// replicas. Stored operations call it `line`.
+pub(super) fn timeline_of(shared: &LogShared) -> String {
+    let maintenance = shared.lock_maintenance();
+    let superblock = maintenance.superblock.current();
+    // Replicas truncate uncommitted records after each change of leader. That does not count.
+    let truncations = if shared.config.is_replica { 0 } else { superblock.truncations.count };
+    format!("{:032x}-{truncations}", superblock.lineage_id)
 }
 
 impl ReplicaStreams {
@@ -154,14 +154,14 @@ impl ReplicaStreams {
         }
     }
 
-    /// Looks for a jump of the clock. Followers do so too, because they may lead later.
+    /// Checks for a jump of the clock. Followers do so too, because they may lead later.
     pub(super) fn note_time(&self) {
         let reading = self.read_clocks();
-        self.usage.lock().clock.handle_reading(reading);
+        self.expiry.lock().clock.handle_reading(reading);
     }
 
-    /// Notes on a leader that a client uses a stream. Deletes it if it has expired, and renews it
-    /// in the log if it is read. Returns whether something was appended for that.
+    /// Notes on a leader that a client uses a stream. Deletes the stream if it has expired, and
+    /// renews it in the log if that is due. Returns whether an operation was appended.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::submit`].
@@ -171,183 +171,271 @@ impl ReplicaStreams {
         stream: &str,
         kind: StreamUse,
     ) -> Result<bool, StreamError> {
-        self.note_use_in(&mut *self.lock_led(epoch)?, stream, kind)
+        let mut live = self.lock_as_leader(epoch)?;
+        self.note_use_locked(&mut live, stream, kind)
     }
 
-    pub(super) fn note_use_in(
+    /// Like [`ReplicaStreams::note_use`], for a caller that has locked the table.
+    pub(super) fn note_use_locked(
         &self,
         live: &mut LiveTable,
         name: &str,
         kind: StreamUse,
     ) -> Result<bool, StreamError> {
-        let Ok((_, stream)) = live.table.find(name) else { return Ok(false) };
-        let Some(settings) = stream.settings() else { return Ok(false) };
-        if settings.expire_at_ms.is_none() && settings.expire_idle_seconds.is_none() {
+        let Ok(stream) = live.table.find(name) else {
+            return Ok(false);
+        };
+        let has_deadline =
+            stream.settings().is_some_and(|settings| settings.expire_at_ms.is_some());
+        if !has_deadline && !stream.expires_when_idle() {
             return Ok(false);
         }
-        let shared = self.log.shared();
-        let reading = self.read_clocks();
-        let elapsed_ms = reading.elapsed_ms;
-        let mut usage = self.usage.lock();
-        usage.clock.handle_reading(reading);
-        let known = usage.uses.get(&stream.id).copied();
-        let idle_ms = known.map(|(last_ms, _)| elapsed_ms.saturating_sub(last_ms));
-        let stream_name = name.to_owned();
-        let operation = if usage.expires && is_past_its_end(stream, &usage.clock, idle_ms) {
-            Operation::Delete { stream: stream_name, is_expired: true }
-        } else {
-            let Some(seconds) = settings.expire_idle_seconds.filter(|_| kind != StreamUse::Look)
-            else {
-                return Ok(false);
-            };
-            let part_ms = seconds.saturating_mul(1000) / RENEWAL_PARTS;
-            let logged_ms = known.map(|(_, logged_ms)| logged_ms);
-            let logged_ms = logged_ms.filter(|logged_ms| elapsed_ms < logged_ms + part_ms);
-            usage.uses.insert(stream.id, (elapsed_ms, logged_ms.unwrap_or(elapsed_ms)));
-            if logged_ms.is_some() {
-                return Ok(false);
-            }
-            Operation::Renew { stream: stream_name }
-        };
-        drop(usage);
-        Ok(place_operation(live, shared, &operation)?.is_some())
-    }
 
-    /// Notes that the log has an append to a stream.
-    pub(super) fn note_append(&self, live: &LiveTable, name: &str) {
-        let Ok((_, stream)) = live.table.find(name) else { return };
-        if stream.settings().is_some_and(|settings| settings.expire_idle_seconds.is_some()) {
-            let now_ms = self.log.shared().disk.elapsed_ms();
-            self.usage.lock().uses.insert(stream.id, (now_ms, now_ms));
+        let reading = self.read_clocks();
+        let operation = self.expiry.lock().handle_use(stream, kind, reading);
+        match operation {
+            Some(operation) => admit_operation(live, self.log.shared(), &operation),
+            None => Ok(false),
         }
     }
 
-    /// What the settings of streams demand, looked up once a second. Only a leader asks, and
-    /// appends it with [`ReplicaStreams::submit_due`].
+    /// Notes that the log has accepted an append to a stream.
+    pub(super) fn note_append(&self, live: &LiveTable, name: &str) {
+        if let Ok(stream) = live.table.find(name)
+            && stream.expires_when_idle()
+        {
+            let now_ms = self.log.shared().disk.elapsed_ms();
+            let last_use = LastUse { used_ms: now_ms, logged_ms: now_ms };
+            self.expiry.lock().uses.insert(stream.id, last_use);
+        }
+    }
+
+    /// Finds the operations that the settings of streams require. Scans at most once a second, and
+    /// returns nothing in between. A leader appends them with [`ReplicaStreams::submit_due`].
     ///
     /// # Errors
     /// The log cannot be read.
     pub fn due(&self) -> Result<Vec<DueOperation>, StreamError> {
-        let streams = &self.streams;
-        let shared = self.log.shared();
         let reading = self.read_clocks();
-        let elapsed_ms = reading.elapsed_ms;
-        let clock = self.usage.lock().begin_look(reading);
-        let Some(clock) = clock else { return Ok(Vec::new()) };
-        let old = OldRecords::find(streams, &clock)?;
-        let line = line_of(shared);
-        let expires = {
-            let live = streams.lock();
-            let mut usage = self.usage.lock();
-            usage.uses.retain(|id, _| live.table.slot_of(*id).is_some());
-            let expires = live.table.expires_in(&line);
-            usage.expires = expires == Some(true);
-            expires
+        let Some(clock) = self.expiry.lock().begin_scan(reading) else {
+            return Ok(Vec::new());
         };
-        // The LSN below which the records are too old, if there are some.
-        let old_lsn = |stream: &Stream| {
-            let lsn = old.end_lsn(spans_of(stream)[1]?, stream.first_lsn)?;
-            (!stream.sequences().is_empty()).then_some(lsn)
-        };
-        let has_expired = |stream: &Stream| {
-            let used_ms = self.usage.lock().uses.get(&stream.id).map(|(last_ms, _)| *last_ms);
-            let idle_ms = used_ms.map(|last_ms| elapsed_ms.saturating_sub(last_ms));
-            let is_unused = |span_ms: u64| {
-                clock.served_ms() >= span_ms.min(RETURN_MS)
-                    && old.end_lsn(span_ms, stream.used_lsn()).is_some()
-            };
-            is_past_its_end(stream, &clock, idle_ms)
-                || idle_ms.is_none() && spans_of(stream)[0].is_some_and(is_unused)
-        };
-        let mut found = Vec::new();
-        look_at_limited(streams, |stream| {
-            let is_long =
-                || stream.due_by_bytes().is_some_and(|first| first > stream.first_sequence);
-            if expires.is_none() || has_expired(stream) || is_long() || old_lsn(stream).is_some() {
-                found.push(stream.clone());
-            }
-            expires.is_some() && found.len() < OPERATIONS_MAX
-        });
-        let Some(expires) = expires else {
-            // The first stream with a limit.
-            let expire = |_| DueOperation { operation: Operation::Expire { line }, used_lsn: None };
-            return Ok(found.pop().map(expire).into_iter().collect());
-        };
+        let old_records = OldRecords::find(&self.streams, &clock)?;
+
+        let timeline = timeline_of(self.log.shared());
+        let expiry = self.refresh_expiry(&timeline);
+        if expiry == Expiry::Undecided {
+            return Ok(self.enable_expiry_if_needed(timeline));
+        }
+
+        let scan = Scan { owner: self, clock, old_records, now_ms: reading.elapsed_ms, expiry };
         let mut operations = Vec::new();
-        for stream in found {
-            let name = stream.name.to_string();
-            if expires && has_expired(&stream) {
-                let operation = Operation::Delete { stream: name, is_expired: true };
-                operations.push(DueOperation { operation, used_lsn: Some(stream.used_lsn()) });
-                continue;
-            }
-            let mut first_sequence = stream.due_by_bytes().unwrap_or(0);
-            if let Some(lsn) = old_lsn(&stream).filter(|_| expires) {
-                first_sequence = first_sequence.max(streams.sequence_at(&stream, lsn)?);
-            }
-            if first_sequence > stream.first_sequence {
-                let first_lsn = streams.lsn_of(&stream, first_sequence)?.get();
-                let operation = Operation::Trim { stream: name, first_sequence, first_lsn };
-                operations.push(DueOperation { operation, used_lsn: None });
-            }
+        for stream in scan.candidates() {
+            operations.extend(scan.operation_for(&stream)?);
         }
         Ok(operations)
     }
 
-    /// Appends an operation that is due, if it still is.
+    /// Looks up whether expiry is active, and forgets the uses of deleted streams.
+    fn refresh_expiry(&self, timeline: &str) -> Expiry {
+        let live = self.streams.lock();
+        let mut state = self.expiry.lock();
+        state.uses.retain(|id, _| live.table.slot_of(*id).is_some());
+        let expiry = live.table.expiry_on(timeline);
+        state.is_active = expiry == Expiry::Active;
+        expiry
+    }
+
+    /// Returns the operation that enables expiry on this timeline, once any stream has a limit.
+    fn enable_expiry_if_needed(&self, timeline: String) -> Vec<DueOperation> {
+        let mut has_limited_stream = false;
+        self.streams.scan_limited(|_| {
+            has_limited_stream = true;
+            ControlFlow::Break(())
+        });
+        if !has_limited_stream {
+            return Vec::new();
+        }
+        vec![DueOperation { operation: Operation::Expire { timeline }, used_lsn: None }]
+    }
+
+    /// Appends an operation from [`ReplicaStreams::due`], unless it has become obsolete.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::submit`].
     pub fn submit_due(&self, epoch: Epoch, due: &DueOperation) -> Result<(), StreamError> {
-        let mut live = self.lock_led(epoch)?;
-        live.note_refused(self.log.shared());
-        if let (Operation::Delete { stream, .. }, Some(used_lsn)) = (&due.operation, due.used_lsn)
-            && live.table.find(stream).is_ok_and(|(_, found)| found.used_lsn() != used_lsn)
+        let mut live = self.lock_as_leader(epoch)?;
+        live.roll_back_refused(self.log.shared());
+        if let Operation::Delete { stream: name, .. } = &due.operation
+            && let Some(used_lsn) = due.used_lsn
+            && let Ok(stream) = live.table.find(name)
+            && stream.used_lsn() != used_lsn
         {
-            // A client was faster.
+            // A client has used the stream since the scan.
             return Ok(());
         }
-        match place_operation(&mut live, self.log.shared(), &due.operation) {
-            // Its user was faster. If there was no room, it is due again.
-            Err(refused) if refused.is_refusal() => Ok(()),
-            placed => placed.map(drop),
+
+        match admit_operation(&mut live, self.log.shared(), &due.operation) {
+            // If the log had no capacity, the next scan finds the operation again.
+            Ok(_) => Ok(()),
+            // A client has deleted the stream since the scan.
+            Err(error) if error.is_refusal() => Ok(()),
+            Err(error) => Err(error),
         }
     }
 }
 
-/// Calls a function for all streams, until it returns false.
-pub(super) fn look_at_all(streams: &Streams, mut look: impl FnMut(&Stream) -> bool) {
-    let mut next = 0;
-    while let Some(slots) = streams.lock().table.streams.get(next..) {
-        let mut some = slots.iter().take(SLOTS_AT_ONCE).filter(|stream| !stream.is_deleted);
-        if slots.is_empty() || !some.all(&mut look) {
-            return;
+/// One scan for due operations.
+struct Scan<'a> {
+    owner: &'a ReplicaStreams,
+    clock: TrustedClock,
+    old_records: OldRecords,
+    /// By `Disk::elapsed_ms`.
+    now_ms: u64,
+    /// While expiry is paused, only size limits are enforced.
+    expiry: Expiry,
+}
+
+impl Scan<'_> {
+    /// Copies the streams that may need an operation, so that the index is read without the lock of
+    /// the table.
+    fn candidates(&self) -> Vec<Stream> {
+        let mut candidates = Vec::new();
+        self.owner.streams.scan_limited(|stream| {
+            if self.has_expired(stream)
+                || stream.size_trim_point().is_some_and(|first| first > stream.first_sequence)
+                || self.age_trim_lsn(stream).is_some()
+            {
+                candidates.push(stream.clone());
+            }
+            if candidates.len() < OPERATIONS_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        candidates
+    }
+
+    /// The deletion or trim that is due for a stream, if there is one.
+    fn operation_for(&self, stream: &Stream) -> Result<Option<DueOperation>, StreamError> {
+        let streams = &self.owner.streams;
+        let name = stream.name.to_string();
+        let is_active = self.expiry == Expiry::Active;
+        if is_active && self.has_expired(stream) {
+            let operation = Operation::Delete { stream: name, is_expired: true };
+            return Ok(Some(DueOperation { operation, used_lsn: Some(stream.used_lsn()) }));
         }
-        next += SLOTS_AT_ONCE;
+
+        let mut first_sequence = stream.size_trim_point().unwrap_or(0);
+        if is_active && let Some(lsn) = self.age_trim_lsn(stream) {
+            first_sequence = first_sequence.max(streams.sequence_at(stream, lsn)?);
+        }
+        if first_sequence <= stream.first_sequence {
+            return Ok(None);
+        }
+
+        let first_lsn = streams.batch_lsn_of(stream, first_sequence)?.get();
+        let operation = Operation::Trim { stream: name, first_sequence, first_lsn };
+        Ok(Some(DueOperation { operation, used_lsn: None }))
+    }
+
+    /// The LSN below which the records of a stream are too old, if its oldest record is.
+    fn age_trim_lsn(&self, stream: &Stream) -> Option<Lsn> {
+        if stream.sequences().is_empty() {
+            return None;
+        }
+        self.old_records.end_lsn(age_limit_ms(stream)?, stream.first_lsn)
+    }
+
+    fn has_expired(&self, stream: &Stream) -> bool {
+        let idle_ms = self.owner.expiry.lock().idle_ms(stream.id, self.now_ms);
+        if is_past_limit(stream, &self.clock, idle_ms) {
+            return true;
+        }
+
+        // Without a use since this replica leads, the age of the last use in the log decides.
+        match logged_idle_limit_ms(stream) {
+            Some(limit_ms) if idle_ms.is_none() => {
+                self.clock.served_ms() >= limit_ms.min(OUTAGE_GRACE_MS)
+                    && self.old_records.end_lsn(limit_ms, stream.used_lsn()).is_some()
+            }
+            _ => false,
+        }
     }
 }
 
-/// The same for streams with limits.
-pub(super) fn look_at_limited(streams: &Streams, mut look: impl FnMut(&Stream) -> bool) {
-    let is_limited = |stream: &Stream| stream.settings().is_some_and(StreamSettings::has_limits);
-    look_at_all(streams, |stream| !is_limited(stream) || look(stream));
+/// For each age limit in milliseconds that some stream has, the ranges of records that are older.
+/// There is one range for each period of the clock.
+#[derive(Debug, Default)]
+struct OldRecords(BTreeMap<u64, Vec<LsnRange>>);
+
+impl OldRecords {
+    fn find(streams: &Streams, clock: &TrustedClock) -> Result<OldRecords, StreamError> {
+        let mut ranges_by_limit = BTreeMap::new();
+        streams.scan_limited(|stream| {
+            let limits_ms = [logged_idle_limit_ms(stream), age_limit_ms(stream)];
+            for limit_ms in limits_ms.into_iter().flatten() {
+                ranges_by_limit.insert(limit_ms, Vec::new());
+            }
+            ControlFlow::Continue(())
+        });
+        if ranges_by_limit.is_empty() {
+            return Ok(OldRecords::default());
+        }
+
+        let view = streams.view();
+        for period in clock.periods() {
+            // The first period includes the records that the log has dropped.
+            let start_lsn =
+                if period.from_ms == 0 { Lsn::NONE } else { view.lsn_at_time(period.from_ms)? };
+            for (limit_ms, ranges) in &mut ranges_by_limit {
+                let end_lsn = view.lsn_at_time(period.now_ms.saturating_sub(*limit_ms))?;
+                ranges.push(start_lsn..end_lsn);
+            }
+        }
+        Ok(OldRecords(ranges_by_limit))
+    }
+
+    /// If the record at `lsn` is older than the limit, returns the LSN up to which the following
+    /// records are too. Also returns `None` for a limit that was set after [`OldRecords::find`].
+    fn end_lsn(&self, limit_ms: u64, lsn: Lsn) -> Option<Lsn> {
+        let ranges = self.0.get(&limit_ms)?;
+        ranges.iter().filter(|range| range.contains(&lsn)).map(|range| range.end).max()
+    }
 }
 
-/// How long a stream may be idle, and how old its records may be.
-fn spans_of(stream: &Stream) -> [Option<u64>; 2] {
-    let settings = stream.settings();
-    let ms = |seconds: u64| seconds.saturating_mul(1000);
-    let idle_ms = settings.and_then(|settings| settings.expire_idle_seconds).map(|seconds| {
-        let is_renewed = stream.renewed_lsn() > stream.last_lsn;
-        ms(seconds).saturating_add(if is_renewed { ms(seconds) / RENEWAL_PARTS } else { 0 })
-    });
-    [idle_ms, settings.and_then(|settings| settings.retain_seconds).map(ms)]
+/// The maximum age of the records of a stream.
+fn age_limit_ms(stream: &Stream) -> Option<u64> {
+    stream.settings()?.retain_seconds.map(seconds_to_ms)
 }
 
-/// Whether a stream has expired, as far as that is known without the log.
-fn is_past_its_end(stream: &Stream, clock: &TrustedClock, idle_ms: Option<u64>) -> bool {
-    let Some(settings) = stream.settings() else { return false };
-    let is_idle = |seconds: u64| idle_ms.is_some_and(|ms| ms >= seconds.saturating_mul(1000));
-    settings.expire_at_ms.is_some_and(|time_ms| clock.has_passed(time_ms, stream.deadline_lsn))
-        || settings.expire_idle_seconds.is_some_and(is_idle)
+/// How old the last use of a stream in the log may be before the stream counts as idle.
+fn logged_idle_limit_ms(stream: &Stream) -> Option<u64> {
+    let limit_ms = seconds_to_ms(stream.settings()?.expire_idle_seconds?);
+    if stream.renewed_lsn() > stream.last_lsn {
+        // Reads may have followed the renewal for one renewal interval, without a trace in the log.
+        return Some(limit_ms.saturating_add(limit_ms / RENEWALS_PER_IDLE_LIMIT));
+    }
+    Some(limit_ms)
+}
+
+/// Whether the deadline of a stream has passed, or its known idle time exceeds its idle limit.
+fn is_past_limit(stream: &Stream, clock: &TrustedClock, idle_ms: Option<u64>) -> bool {
+    let Some(settings) = stream.settings() else {
+        return false;
+    };
+    if let Some(deadline_ms) = settings.expire_at_ms
+        && clock.has_passed(deadline_ms, stream.deadline_lsn)
+    {
+        return true;
+    }
+    match (idle_ms, settings.expire_idle_seconds) {
+        (Some(idle_ms), Some(limit_seconds)) => idle_ms >= seconds_to_ms(limit_seconds),
+        _ => false,
+    }
+}
+
+fn seconds_to_ms(seconds: u64) -> u64 {
+    seconds.saturating_mul(1000)
 }

@@ -1,22 +1,21 @@
-//! Finds the records of one stream: which batches hold them.
+//! The index of streams: which batches hold the records of a stream.
 //!
-//! The index is derived from the batches and proves nothing: a reader looks for the stream in the
-//! batch that it finds. It is written beside the log by background work, and never synced. Where
-//! files are missing or damaged, it is built again.
+//! The index is derived from the batches, and is only a hint: a reader looks for the stream in the
+//! batch that an entry points to. Background work writes the index beside the log, and never syncs
+//! it. If files are missing or damaged, the index is rebuilt.
 //!
-//! New entries are kept in memory in the order of the log, and are written to a file sorted by
-//! stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one size become one, so a
-//! reader looks into few files however long the log is.
+//! As in an LSM tree, new entries are kept in memory in the order of the log, and are written to a
+//! file sorted by stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one level are
+//! merged into one, so a reader searches few files however long the log is.
 //!
 //! Invariants
-//!  X1. Every record of a stream up to [`Index::end`] has an entry at or before it, which leads to
-//!      its batch.
-//!                                                                    test `every_record_is_found`
-//!  X2. The files and the entries in memory cover consecutive parts of the log.
-//!      checked in `add_file`
+//!  INDEX-1. Every record of a stream below [`Index::end_lsn`] has an entry that points to its
+//!     batch. Test: `every_record_is_found`.
+//!  INDEX-2. The files and the entries in memory cover consecutive parts of the log.
+//!     Checked in [`Index::add_file`].
 //!
-//! Bounds: the entries in memory, and one block of each file that is merged. Open files grow with
-//! the logarithm of the log.
+//! Bounds: the entries in memory, and one block of each file that is merged. The number of open
+//! files grows with the logarithm of the length of the log.
 
 mod file;
 
@@ -24,8 +23,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-use self::file::IndexFile;
 pub(super) use self::file::merge;
+use self::file::{Coverage, IndexFile};
 use crate::directory::file_names::{Name, classify};
 use crate::disk::Disk;
 use crate::format::batch::{BatchHeader, ProducerRun, RECORD_PREFIX_BYTES};
@@ -34,12 +33,12 @@ use crate::format::stream_runs::StreamRun;
 use crate::wal::scan::LogPosition;
 use crate::{Lsn, LsnRange, layout};
 
-/// Entries in memory before they are written to a file.
+/// The entries in memory are written to a file when there are this many.
 pub(super) const ENTRIES_IN_MEMORY: usize = 1 << 16;
-/// Files of one size that become one.
+/// This many files of one level are merged into one file of the next level.
 const FILES_MERGED: usize = 8;
-/// The length that a file states includes runs and a share of operations: about this much at most
-/// for each record.
+/// The byte count in a file includes runs and a share of the operations. That adds at most about
+/// this much for each record.
 const OVERHEAD_BYTES_MAX: u64 = 128;
 
 layout! {
@@ -50,12 +49,22 @@ layout! {
         pub(super) sequence: u64,
         /// The first LSN of the batch.
         pub(super) lsn: u64,
-        /// Its offset in its segment.
+        /// The byte offset of the batch in its segment.
         pub(super) offset: u64,
     }
 }
 
-/// A record that is looked for.
+/// A search for the batches of one stream.
+pub(super) struct Query {
+    pub(super) stream_id: Lsn,
+    /// The first record of interest.
+    pub(super) key: Key,
+    /// The stream has no records of interest outside of this range.
+    pub(super) lsns: LsnRange,
+    pub(super) entries_max: usize,
+}
+
+/// Identifies the record that a search begins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Key {
     Sequence(u64),
@@ -72,13 +81,36 @@ impl Key {
     }
 }
 
-/// Length of the records of streams in a part of the log.
+/// The bytes of the records of streams in one part of the log.
 #[derive(Debug)]
 struct Tally {
     lsns: LsnRange,
-    /// `None` for the part that a file covered when the index was opened.
+    /// The segment that the part is in. `None` if the count comes from an index file.
     segment: Option<u64>,
     bytes: u64,
+}
+
+impl Tally {
+    /// Estimates the bytes of the records that a file covers, without their prefixes and runs.
+    fn of_file(file: &IndexFile) -> Tally {
+        let lsns = file.start_lsn..file.end.lsn;
+        let prefix_bytes = lsns.end.since(lsns.start).saturating_mul(to_u64(RECORD_PREFIX_BYTES));
+        // Most appends have one run for their stream, and one for their producer.
+        let run_bytes = file.entries.saturating_mul(2 * to_u64(ProducerRun::BYTES));
+        let bytes = file.bytes.saturating_sub(prefix_bytes).saturating_sub(run_bytes);
+        Tally { lsns, segment: None, bytes }
+    }
+}
+
+/// Removes and returns the file that covers `lsn` and extends furthest. Several files may cover the
+/// LSN, because a merged file and its sources can both exist after a crash.
+fn take_longest_covering(files: &mut Vec<IndexFile>, lsn: Lsn) -> Option<IndexFile> {
+    let (index, _) = files
+        .iter()
+        .enumerate()
+        .filter(|(_, file)| (file.start_lsn..file.end.lsn).contains(&lsn))
+        .max_by_key(|(_, file)| file.end.lsn)?;
+    Some(files.swap_remove(index))
 }
 
 /// The share of `bytes`, spread evenly over `lsns`, that is at or after `first_lsn`.
@@ -89,73 +121,64 @@ pub(super) fn share_from(first_lsn: Lsn, lsns: &LsnRange, bytes: u64) -> u64 {
     if first_lsn >= lsns.end {
         return 0;
     }
-    let all = u128::from(lsns.end.since(lsns.start));
-    let kept = u128::from(lsns.end.since(first_lsn));
-    u64::try_from(u128::from(bytes) * kept / all).unwrap_or(bytes)
+    let all_records = u128::from(lsns.end.since(lsns.start));
+    let later_records = u128::from(lsns.end.since(first_lsn));
+    u64::try_from(u128::from(bytes) * later_records / all_records).unwrap_or(bytes)
 }
 
-/// See the module documentation.
+/// The index files of one log, and the entries that are not in a file yet.
 #[derive(Debug, Default)]
 pub(super) struct Index {
     /// Oldest first.
     files: Vec<Arc<IndexFile>>,
-    /// Entries behind the files, in the order of the log. A stream may have several for a batch.
+    /// The entries after the files, in the order of the log. A stream may have several for a batch.
     recent: Vec<Entry>,
-    /// Where they begin.
+    /// The start of the part of the log that `recent` covers.
     recent_lsn: Lsn,
-    /// Length of the records of streams from there on with their prefixes and runs, about.
+    /// The estimated bytes of the records of streams in that part, with their prefixes and runs.
     recent_bytes: u64,
-    /// For all batches that the index covers, oldest first. The log drops whole segments, so each
-    /// one has its own tally.
+    /// The byte counts for all batches that the index covers, oldest first. The log drops whole
+    /// segments, so each segment has its own tally.
     tallies: VecDeque<Tally>,
-    /// The end of the batches that the index covers; `START` if it is empty.
+    /// The end of the batches that the index covers.
     end: LogPosition,
-    /// Files to remove.
-    pub(super) useless: Vec<String>,
-    /// Number of files when a merge failed. It is tried again with another number.
-    pub(super) unmerged: usize,
+    /// The names of files that are no longer used, and should be removed.
+    obsolete_files: Vec<String>,
+    /// The number of files when a merge failed. The merge is retried when that number changes.
+    file_count_at_failed_merge: usize,
 }
 
 impl Index {
-    /// The files of this log in a directory that continue each other, from the oldest record on.
-    /// The others are of no use. `holds`: whether the log has a position.
+    /// Opens the index files that cover the log without a gap from `first_lsn` on. All other index
+    /// files become obsolete. `log_has` returns whether the log has a position.
     pub(super) fn open(
         disk: &dyn Disk,
         log_id: u128,
         first_lsn: Lsn,
-        holds: impl Fn(LogPosition) -> bool,
+        log_has: impl Fn(LogPosition) -> bool,
     ) -> io::Result<Index> {
-        let mut found = Vec::new();
         let mut index = Index::default();
+        let mut candidates = Vec::new();
         for name in disk.names()? {
             if !matches!(classify(&name), Name::StreamIndex(..)) {
                 continue;
             }
             match IndexFile::open(disk, &name, log_id) {
-                Ok(Some(file)) if file.end.lsn > first_lsn && holds(file.end) => found.push(file),
-                _ => index.useless.push(name),
+                Ok(Some(file)) if file.end.lsn > first_lsn && log_has(file.end) => {
+                    candidates.push(file);
+                }
+                _ => index.obsolete_files.push(name),
             }
         }
+
         index.restart(first_lsn);
-        // A merged file and its parts may both be there.
-        let covers = |file: &IndexFile, lsn: Lsn| file.start_lsn <= lsn && lsn < file.end.lsn;
-        while let Some(at) = (0..found.len())
-            .filter(|at| covers(&found[*at], index.end.lsn))
-            .max_by_key(|at| found[*at].end.lsn)
-        {
-            let file = found.swap_remove(at);
+        while let Some(file) = take_longest_covering(&mut candidates, index.end.lsn) {
             index.end = file.end;
             index.recent_lsn = file.end.lsn;
-            let lsns = file.start_lsn..file.end.lsn;
-            let records = lsns.end.since(lsns.start);
-            let prefix_bytes = records.saturating_mul(to_u64(RECORD_PREFIX_BYTES));
-            // Most appends have a run for their stream, and one for their producer.
-            let run_bytes = file.entries.saturating_mul(2 * to_u64(ProducerRun::BYTES));
-            let bytes = file.bytes.saturating_sub(prefix_bytes).saturating_sub(run_bytes);
-            index.tallies.push_back(Tally { lsns, segment: None, bytes });
+            index.tallies.push_back(Tally::of_file(&file));
             index.files.push(Arc::new(file));
         }
-        index.useless.extend(found.into_iter().map(|file| file.name));
+        index.obsolete_files.extend(candidates.into_iter().map(|file| file.name));
         Ok(index)
     }
 
@@ -164,32 +187,36 @@ impl Index {
         self.end.lsn
     }
 
-    /// Starts again at an LSN, because the log no longer has what the index ends with.
+    /// Discards all entries and files. The index is then rebuilt from this LSN on.
     pub(super) fn restart(&mut self, lsn: Lsn) {
         self.recent.clear();
         self.tallies.clear();
         self.recent_bytes = 0;
         self.end = LogPosition { lsn, ..LogPosition::START };
         self.recent_lsn = lsn;
-        self.useless.extend(self.files.drain(..).map(|file| file.name.clone()));
+        self.obsolete_files.extend(self.files.drain(..).map(|file| file.name.clone()));
     }
 
-    /// Adds the next batch, whose records of streams have this length.
+    /// Adds the next batch. `bytes` counts its records that belong to streams.
     pub(super) fn add(&mut self, header: &BatchHeader, runs: &[ProducerRun], bytes: u64) {
         let mut records = 0;
         for run in runs {
             let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(run) else {
                 continue;
             };
-            let stream_id = stream_id.get();
-            let sequence = first_sequence;
-            let lsn = header.base_lsn.get();
-            let offset = header.offset;
-            self.recent.push(Entry { stream_id, sequence, lsn, offset });
+            self.recent.push(Entry {
+                stream_id: stream_id.get(),
+                sequence: first_sequence,
+                lsn: header.base_lsn.get(),
+                offset: header.offset,
+            });
             records += u64::from(run.record_count);
         }
+
+        // The records of streams count with their share of the payload.
         let payload_bytes = u64::from(header.payload_bytes) * records;
         self.recent_bytes += payload_bytes / u64::from(header.record_count.max(1));
+
         let segment = Some(header.segment);
         match self.tallies.back_mut() {
             Some(tally) if tally.segment == segment => {
@@ -204,143 +231,167 @@ impl Index {
         self.end = LogPosition::after(header);
     }
 
-    /// Length of the records of streams that the log has from an LSN on, also of deleted streams.
-    /// An estimate if a file that was opened covers that LSN.
+    /// The bytes of the records of streams from `first_lsn` on, including deleted streams. This is
+    /// an estimate if the LSN is in a file that existed when the index was opened.
     pub(super) fn bytes_from(&self, first_lsn: Lsn) -> u64 {
-        let kept = self.tallies.iter().map(|tally| share_from(first_lsn, &tally.lsns, tally.bytes));
-        kept.fold(0, u64::saturating_add)
+        self.tallies
+            .iter()
+            .map(|tally| share_from(first_lsn, &tally.lsns, tally.bytes))
+            .fold(0, u64::saturating_add)
     }
 
-    /// By how much [`Index::bytes_from`] may be too high because of what files count besides
-    /// records.
+    /// By how much [`Index::bytes_from`] may be too high, because files count more than records.
     pub(super) fn uncertain_bytes_from(&self, first_lsn: Lsn) -> u64 {
-        let of_files = self.tallies.iter().filter(|tally| tally.segment.is_none());
-        let records = of_files.map(|tally| {
-            share_from(first_lsn, &tally.lsns, tally.lsns.end.since(tally.lsns.start))
-        });
-        records.sum::<u64>().saturating_mul(OVERHEAD_BYTES_MAX)
+        let mut records = 0_u64;
+        for tally in self.tallies.iter().filter(|tally| tally.segment.is_none()) {
+            records += share_from(first_lsn, &tally.lsns, tally.lsns.end.since(tally.lsns.start));
+        }
+        records.saturating_mul(OVERHEAD_BYTES_MAX)
     }
 
     /// Forgets the files and tallies that only have records below an LSN.
     pub(super) fn drop_before(&mut self, first_lsn: Lsn) {
         let dropped = self.files.partition_point(|file| file.end.lsn <= first_lsn);
-        self.useless.extend(self.files.drain(..dropped).map(|file| file.name.clone()));
+        self.obsolete_files.extend(self.files.drain(..dropped).map(|file| file.name.clone()));
         let dropped = self.tallies.partition_point(|tally| tally.lsns.end <= first_lsn);
         self.tallies.drain(..dropped);
     }
 
-    /// Passes over records that were lost.
-    pub(super) fn skip(&mut self, lsn: Lsn) {
+    /// Skips lost records, which end before this LSN.
+    pub(super) fn skip_to(&mut self, lsn: Lsn) {
         self.end = LogPosition { lsn, ..LogPosition::START };
     }
 
-    /// Entries that lead to the records of a stream from this one on, in order, at most `max`.
-    /// `within`: the stream has no others.
-    pub(super) fn find(
-        &self,
-        stream_id: Lsn,
-        key: Key,
-        within: &LsnRange,
-        max: usize,
-    ) -> io::Result<Vec<Entry>> {
-        let id = stream_id.get();
-        let mut found = Vec::new();
-        let first_file = self.files.partition_point(|file| file.end.lsn <= within.start);
-        let files = self.files[first_file..].iter();
-        for file in files.take_while(|file| file.start_lsn < within.end) {
-            let some = file.find(id, key, max)?;
-            match some.first() {
-                None => {}
-                // Only the newest entry at or before the record can lead to it.
-                Some(first) if !key.is_before(first) => found = some,
-                Some(_) if found.len() >= max => return Ok(found),
-                Some(_) => found.extend(some.into_iter().take(max - found.len())),
-            }
-        }
-        // The record may be in the middle of a batch.
-        let after = self.recent.partition_point(|entry| entry.lsn <= within.start.get());
-        let batch_lsn = after.checked_sub(1).map_or(0, |at| self.recent[at].lsn);
-        let start = self.recent.partition_point(|entry| entry.lsn < batch_lsn);
-        let end = self.recent.partition_point(|entry| entry.lsn < within.end.get());
-        let recent = self.recent.get(start..end).unwrap_or_default();
-        for entry in recent.iter().filter(|entry| entry.stream_id == id) {
-            if !key.is_before(entry) {
-                found.clear();
-            } else if found.len() >= max {
+    /// Returns the entry of the batch that may have the record of the query, and the following
+    /// entries of the stream, in order.
+    pub(super) fn find(&self, query: &Query) -> io::Result<Vec<Entry>> {
+        let stream_id = query.stream_id.get();
+        let entries_max = query.entries_max;
+        let mut matches = Vec::new();
+
+        let first_file = self.files.partition_point(|file| file.end.lsn <= query.lsns.start);
+        for file in &self.files[first_file..] {
+            if file.start_lsn >= query.lsns.end {
                 break;
             }
-            found.push(*entry);
+            let entries = file.find(stream_id, query.key, entries_max)?;
+            let Some(first) = entries.first() else {
+                continue;
+            };
+            if !query.key.is_before(first) {
+                // The record is not in an earlier file, so the matches so far are obsolete.
+                matches = entries;
+            } else if matches.len() >= entries_max {
+                return Ok(matches);
+            } else {
+                matches.extend(entries.into_iter().take(entries_max - matches.len()));
+            }
         }
-        Ok(found)
+
+        for entry in self.recent_in(&query.lsns) {
+            if entry.stream_id != stream_id {
+                continue;
+            }
+            if !query.key.is_before(entry) {
+                matches.clear();
+            } else if matches.len() >= entries_max {
+                break;
+            }
+            matches.push(*entry);
+        }
+        Ok(matches)
     }
 
-    /// The entries in memory, sorted for a file, if there are at least `due`.
-    pub(super) fn take_due(&self, due: usize) -> Option<Unwritten> {
-        if self.recent.len() < due.max(1) {
+    /// The entries in memory for the batches that overlap `lsns`.
+    fn recent_in(&self, lsns: &LsnRange) -> &[Entry] {
+        // The range may begin in the middle of a batch.
+        let begun = self.recent.partition_point(|entry| entry.lsn <= lsns.start.get());
+        let first_batch_lsn = self.recent[..begun].last().map_or(0, |entry| entry.lsn);
+
+        let start = self.recent.partition_point(|entry| entry.lsn < first_batch_lsn);
+        let end = self.recent.partition_point(|entry| entry.lsn < lsns.end.get());
+        self.recent.get(start..end).unwrap_or_default()
+    }
+
+    /// A sorted copy of the entries in memory, if there are at least `entries_min`. They stay in
+    /// memory until [`Index::add_file`].
+    pub(super) fn pending_file(&self, entries_min: usize) -> Option<PendingFile> {
+        if self.recent.is_empty() || self.recent.len() < entries_min {
             return None;
         }
         let mut entries = self.recent.clone();
         entries.sort_unstable();
         entries.dedup_by_key(|entry| (entry.stream_id, entry.lsn));
-        let taken = self.recent.len();
-        let start_lsn = self.recent_lsn;
-        let bytes = self.recent_bytes;
-        Some(Unwritten { entries, taken, bytes, start_lsn, end: self.end })
+
+        let coverage = Coverage {
+            start_lsn: self.recent_lsn,
+            end: self.end,
+            level: 0,
+            bytes: self.recent_bytes,
+        };
+        Some(PendingFile { entries, recent_count: self.recent.len(), coverage })
     }
 
-    /// Adds the file with the entries that were taken before, and drops those that only have
-    /// records below an LSN.
-    pub(super) fn add_file(&mut self, unwritten: &Unwritten, file: IndexFile, first_lsn: Lsn) {
-        if (self.recent_lsn, self.recent.len() >= unwritten.taken) != (file.start_lsn, true) {
-            // The index was restarted meanwhile.
-            self.useless.push(file.name);
+    /// Replaces entries in memory by the file that `pending` was written to. Also forgets the files
+    /// that only have records below `first_lsn`.
+    pub(super) fn add_file(&mut self, pending: &PendingFile, file: IndexFile, first_lsn: Lsn) {
+        if self.recent_lsn != file.start_lsn || self.recent.len() < pending.recent_count {
+            // The index was restarted while the file was written.
+            self.obsolete_files.push(file.name);
             return;
         }
-        self.recent.drain(..unwritten.taken);
-        self.recent_bytes = self.recent_bytes.saturating_sub(unwritten.bytes);
+        self.recent.drain(..pending.recent_count);
+        self.recent_bytes = self.recent_bytes.saturating_sub(pending.coverage.bytes);
         self.recent_lsn = file.end.lsn;
         self.files.push(Arc::new(file));
         self.drop_before(first_lsn);
     }
 
-    pub(super) fn files(&self) -> usize {
-        self.files.len()
+    /// The names of the files that the caller should remove.
+    pub(super) fn take_obsolete_files(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.obsolete_files)
     }
 
-    /// Neighbours of one size that can be merged.
-    pub(super) fn to_merge(&self) -> Option<Vec<Arc<IndexFile>>> {
-        if self.files.len() == self.unmerged {
+    /// Notes that a merge has failed. No merge is tried until the number of files changes.
+    pub(super) fn postpone_merge(&mut self) {
+        self.file_count_at_failed_merge = self.files.len();
+    }
+
+    /// The first [`FILES_MERGED`] adjacent files that have the same level.
+    pub(super) fn merge_candidates(&self) -> Option<Vec<Arc<IndexFile>>> {
+        if self.files.len() == self.file_count_at_failed_merge {
             return None;
         }
-        let mut all = self.files.windows(FILES_MERGED);
-        all.find(|some| some.iter().all(|file| file.level == some[0].level)).map(<[_]>::to_vec)
+        self.files
+            .windows(FILES_MERGED)
+            .find(|files| files.iter().all(|file| file.level == files[0].level))
+            .map(<[_]>::to_vec)
     }
 
     /// Replaces files by the one that they were merged into.
-    pub(super) fn replace(&mut self, merged: &[Arc<IndexFile>], by: IndexFile) {
-        let is_first = |file: &Arc<IndexFile>| Arc::ptr_eq(file, &merged[0]);
-        let Some(at) = self.files.iter().position(is_first) else {
-            return self.useless.push(by.name);
+    pub(super) fn replace(&mut self, sources: &[Arc<IndexFile>], merged: IndexFile) {
+        let Some(start) = self.files.iter().position(|file| Arc::ptr_eq(file, &sources[0])) else {
+            // The sources were dropped during the merge.
+            self.obsolete_files.push(merged.name);
+            return;
         };
-        let replaced = self.files.splice(at..at + merged.len(), [Arc::new(by)]);
-        self.useless.extend(replaced.map(|file| file.name.clone()));
+        let replaced = self.files.splice(start..start + sources.len(), [Arc::new(merged)]);
+        self.obsolete_files.extend(replaced.map(|file| file.name.clone()));
     }
 }
 
-/// Entries on their way to a file.
-pub(super) struct Unwritten {
+/// Sorted entries that are about to be written to a file.
+pub(super) struct PendingFile {
     entries: Vec<Entry>,
-    /// Number of entries in memory that they stand for.
-    taken: usize,
-    bytes: u64,
-    start_lsn: Lsn,
-    end: LogPosition,
+    /// The number of entries in memory that the file replaces.
+    recent_count: usize,
+    coverage: Coverage,
 }
 
-impl Unwritten {
+impl PendingFile {
     pub(super) fn write(&self, disk: &dyn Disk, log_id: u128) -> io::Result<IndexFile> {
         let entries = self.entries.iter().map(|entry| Ok(*entry));
-        IndexFile::write(disk, log_id, (self.start_lsn, self.end), (0, self.bytes), entries)
+        IndexFile::write(disk, log_id, self.coverage, entries)
     }
 }
 

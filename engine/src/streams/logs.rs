@@ -1,17 +1,18 @@
-//! The list of logs: which log a stream belongs to.
+//! The list of logs, which decides the log that a stream belongs to.
 //!
-//! A log has its own leader, directory and limits. An operator gives folders to logs: the start of
-//! stream names, up to a `/`. Log 1 has all other streams. Each log has a copy of the list in its
-//! table, and begins only the streams that it allows.
+//! Each log has its own leader, directory and limits. An operator assigns a *prefix* of stream
+//! names, which ends with a `/`, to a *group* of new logs. The stored field for the prefix is
+//! `folder`. Within a group, the hash of the next component of the name selects the log. Log 1 has
+//! all other streams. Each log has a copy of the list in its table, and creates only the streams
+//! that the list assigns to it.
 //!
 //! Invariants
-//!  L1. The name of a new stream decides its log. The longest folder counts, and of equal ones the
-//!      newest.
-//!                                                        test `the_name_decides`
-//!  L2. Names move to newer logs only, and numbers are never used again.
-//!      test `names_move_to_newer_logs_only`
-//!  L6. An append to one log is never an accident of hashing.
-//!      test `one_append_reaches_one_log`
+//!  LOGS-1. The name of a new stream decides its log. The longest prefix wins, and among equal
+//!     prefixes the newest group. Test: `the_name_decides`.
+//!  LOGS-2. Names move to newer logs only, and numbers are never reused.
+//!     Test: `names_move_to_newer_logs_only`.
+//!  LOGS-3. An append to several streams never succeeds only because their hashes select the same
+//!     log. Test: `one_append_reaches_one_log`.
 //!
 //! Bounds: [`LOGS_MAX`] logs, with numbers up to [`NUMBER_MAX`].
 
@@ -22,7 +23,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::error::StreamError;
 use crate::format::consumer::is_name;
 
-/// Most logs, log 1 included, and lost ones while others take their place.
+/// The maximum number of logs. It includes log 1, and lost logs that are being replaced.
 const LOGS_MAX: usize = 24;
 
 /// Greatest number of a log.
@@ -45,15 +46,15 @@ pub struct LogEntry {
     /// Its number: 2 or more. Never used again.
     pub number: u32,
     /// Its identity, on every replica.
-    #[serde(serialize_with = "put_hex", deserialize_with = "take_hex")]
+    #[serde(serialize_with = "serialize_hex", deserialize_with = "deserialize_hex")]
     pub log_id: u128,
-    /// Its streams begin with this text, which ends with a `/`. `None` until all members have
+    /// The prefix of its streams' names, which ends with a `/`. `None` until all members have
     /// opened the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<String>,
-    /// The first of the logs that were made together for this folder.
+    /// The number of the first log in its group: the logs that were created together for the prefix.
     pub first: u32,
-    /// Number of these logs.
+    /// The number of logs in its group.
     pub count: u32,
     /// As [`Config::retain_seconds`](crate::Config::retain_seconds), on all replicas of this log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -63,48 +64,57 @@ pub struct LogEntry {
     pub retain_bytes: Option<u64>,
 }
 
-fn put_hex<S: Serializer>(id: &u128, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_hex<S: Serializer>(id: &u128, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(&format_args!("{id:032x}"))
 }
 
-fn take_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
+fn deserialize_hex<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u128, D::Error> {
     let text = String::deserialize(deserializer)?;
     u128::from_str_radix(&text, 16).map_err(serde::de::Error::custom)
 }
 
 impl LogEntry {
-    /// The part of a name between the folder and the next `/`; `None` if the name is outside the
-    /// folder.
-    fn part<'a>(&self, stream: &'a str) -> Option<&'a str> {
+    /// The component of a name between this log's prefix and the next `/`. `None` if the name does
+    /// not have the prefix.
+    fn shard_key<'a>(&self, stream: &'a str) -> Option<&'a str> {
         stream.strip_prefix(self.folder.as_deref()?)?.split('/').next()
     }
 
-    /// Whether new streams with this part in their names are for this log, and not for one that was
-    /// made with it.
-    fn takes(&self, part: &str) -> bool {
-        let [a, b, c, d, ..] = *blake3::hash(part.as_bytes()).as_bytes();
-        u32::from_le_bytes([a, b, c, d]).checked_rem(self.count)
-            == self.number.checked_sub(self.first)
+    /// Whether the hash of a shard key selects this log within its group.
+    fn owns_shard_key(&self, key: &str) -> bool {
+        let hash = blake3::hash(key.as_bytes());
+        let first_bytes = hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
+        u32::from_le_bytes(*first_bytes).checked_rem(self.count) == self.index_in_group()
     }
 
-    fn is_possible(&self) -> bool {
-        let is_folder = |folder: &String| is_name(folder) && folder.ends_with('/');
-        let is_number = self.first > 1 && self.number <= NUMBER_MAX;
-        let place = self.number.checked_sub(self.first).filter(|_| is_number);
-        let is_together = |place| place < self.count && self.count as usize <= LOGS_MAX;
-        place.is_some_and(is_together) && self.folder.iter().all(is_folder)
+    /// `None` if the entry is invalid.
+    fn index_in_group(&self) -> Option<u32> {
+        self.number.checked_sub(self.first)
     }
 
-    /// Whether this can follow an earlier entry of the same log.
-    fn continues(&self, before: &LogEntry) -> bool {
-        let identity = |log: &LogEntry| (log.log_id, log.first, log.count);
-        identity(self) == identity(before)
-            && (before.folder.is_none() || self.folder == before.folder)
+    fn is_valid(&self) -> bool {
+        self.first > 1
+            && self.number <= NUMBER_MAX
+            && self.count as usize <= LOGS_MAX
+            && self.index_in_group().is_some_and(|index| index < self.count)
+            && self.folder.as_ref().is_none_or(|prefix| is_name(prefix) && prefix.ends_with('/'))
+    }
+
+    /// Whether this entry may replace an earlier entry for the same log. A prefix is set only once.
+    fn may_replace(&self, earlier: &LogEntry) -> bool {
+        self.log_id == earlier.log_id
+            && self.first == earlier.first
+            && self.count == earlier.count
+            && (earlier.folder.is_none() || self.folder == earlier.folder)
+    }
+
+    fn is_in_group_of(&self, other: &LogEntry) -> bool {
+        self.first == other.first && self.count == other.count && self.folder == other.folder
     }
 }
 
 impl LogList {
-    /// The log in which a new stream begins.
+    /// The number of the log in which a new stream is created.
     #[must_use]
     pub fn log_of(&self, stream: &str) -> u32 {
         self.history_of(stream).last().unwrap_or(1)
@@ -118,15 +128,18 @@ impl LogList {
         logs
     }
 
-    /// The logs after log 1 in which a new stream would have begun, as the list grew.
+    /// The logs in which the stream would have been created as the list grew, oldest first and
+    /// without log 1.
     fn history_of(&self, stream: &str) -> impl Iterator<Item = u32> {
-        let mut longest = 0;
+        let mut longest_prefix = 0;
         self.logs.iter().filter_map(move |log| {
-            let part = log.part(stream)?;
-            let length = log.folder.as_ref()?.len();
-            let is_next = length >= longest && log.takes(part);
-            longest = if is_next { length } else { longest };
-            is_next.then_some(log.number)
+            let key = log.shard_key(stream)?;
+            let prefix_length = log.folder.as_ref()?.len();
+            if prefix_length < longest_prefix || !log.owns_shard_key(key) {
+                return None;
+            }
+            longest_prefix = prefix_length;
+            Some(log.number)
         })
     }
 
@@ -147,17 +160,25 @@ impl LogList {
         Ok(log)
     }
 
-    /// Checks that streams are not in a log by chance: if it shares its folder, their names need
-    /// the same next part.
+    /// Checks that streams are not in the same log by chance (LOGS-3). If the group of the log has
+    /// several logs, all streams need the same shard key.
     pub(super) fn check_together(&self, log: u32, streams: &[&str]) -> Result<(), StreamError> {
-        let shared = self.logs.iter().find(|entry| entry.number == log && entry.count > 1);
-        let (Some(log), Some(first)) = (shared, streams.first()) else { return Ok(()) };
-        let Some(other) = streams.iter().find(|stream| log.part(stream) != log.part(first)) else {
+        let Some(entry) = self.logs.iter().find(|entry| entry.number == log && entry.count > 1)
+        else {
             return Ok(());
         };
-        let near = format!("{first}/NAME");
-        let reason = format!("{other:?} can be in another one than {first:?}, unlike {near:?}");
-        Err(StreamError::SeveralLogs(reason))
+        let Some(first) = streams.first() else {
+            return Ok(());
+        };
+
+        let key = entry.shard_key(first);
+        if let Some(other) = streams.iter().find(|stream| entry.shard_key(stream) != key) {
+            let example = format!("{first}/NAME");
+            let reason =
+                format!("{other:?} can be in another one than {first:?}, unlike {example:?}");
+            return Err(StreamError::SeveralLogs(reason));
+        }
+        Ok(())
     }
 
     /// Checks that this list can replace an older one.
@@ -165,66 +186,90 @@ impl LogList {
     /// # Errors
     /// [`StreamError::Setting`].
     pub fn check_after(&self, before: &LogList) -> Result<(), StreamError> {
-        let newest = before.logs.last().map_or(1, |log| log.number);
-        let is_known = |log: &LogEntry| {
-            let earlier = before.logs.iter().find(|earlier| earlier.number == log.number);
-            earlier.map_or(log.number > newest, |earlier| log.continues(earlier))
-        };
-        let is_possible = |log: &LogEntry| log.is_possible() && is_known(log) && self.is_whole(log);
-        let is_ordered = self.logs.is_sorted_by(|a, b| a.number < b.number);
-        let mut folders =
+        if self == before {
+            return Ok(());
+        }
+        if self.version <= before.version {
+            let reason =
+                format!("version {} of the list comes after {}", self.version, before.version);
+            return Err(StreamError::setting("logs", reason));
+        }
+        if self.logs.len() >= LOGS_MAX {
+            return Err(StreamError::setting("logs", format!("there can be {LOGS_MAX} logs")));
+        }
+        if self.version == u64::MAX || !self.has_valid_entries(before) {
+            return Err(StreamError::setting("logs", "a log has an impossible number or folder"));
+        }
+        if self.moves_names_back(before) {
+            return Err(StreamError::setting("logs", "names would go back to an older log"));
+        }
+        Ok(())
+    }
+
+    /// Whether the entries are sorted and valid, and each one is new or continues one of `before`.
+    fn has_valid_entries(&self, before: &LogList) -> bool {
+        if !self.logs.is_sorted_by(|a, b| a.number < b.number) {
+            return false;
+        }
+        self.logs.iter().all(|log| {
+            let follows = match before.logs.iter().find(|earlier| earlier.number == log.number) {
+                Some(earlier) => log.may_replace(earlier),
+                None => log.number > before.newest_number(),
+            };
+            follows && log.is_valid() && self.is_group_complete_or_replaced(log)
+        })
+    }
+
+    /// Whether this list drops the newest log of `before`, or gives a prefix to an older group.
+    fn moves_names_back(&self, before: &LogList) -> bool {
+        if self.newest_number() < before.newest_number() {
+            return true;
+        }
+        let mut prefixes =
             before.logs.iter().chain(&self.logs).filter_map(|log| log.folder.as_ref());
-        let goes_back = |folder: &String| self.owner(folder) < before.owner(folder);
-        let has_newest = self.logs.last().map_or(1, |log| log.number) >= newest;
-        let reason = if self == before {
-            return Ok(());
-        } else if self.version <= before.version {
-            format!("version {} of the list comes after {}", self.version, before.version)
-        } else if self.logs.len() >= LOGS_MAX {
-            format!("there can be {LOGS_MAX} logs")
-        } else if self.version == u64::MAX || !is_ordered || !self.logs.iter().all(is_possible) {
-            "a log has an impossible number or folder".to_owned()
-        } else if !has_newest || folders.any(goes_back) {
-            "names would go back to an older log".to_owned()
-        } else {
-            return Ok(());
-        };
-        Err(StreamError::Setting { name: "logs".to_owned(), reason })
+        prefixes.any(|prefix| self.group_of(prefix) < before.group_of(prefix))
     }
 
-    /// Whether all logs are there that were made with this one, or newer ones have their folder.
-    fn is_whole(&self, log: &LogEntry) -> bool {
-        let group = |log: &LogEntry| (log.first, log.count, log.folder.clone());
-        let together = self.logs.iter().filter(|other| group(other) == group(log)).count();
-        let is_newer = |other: &LogEntry| other.first > log.first && other.folder == log.folder;
-        together == log.count as usize || self.logs.iter().any(is_newer)
+    fn newest_number(&self) -> u32 {
+        self.logs.last().map_or(1, |log| log.number)
     }
 
-    /// The first of the logs that take the names directly below a folder.
-    fn owner(&self, folder: &str) -> u32 {
-        let above = self.logs.iter().filter_map(|log| Some((log.folder.as_deref()?, log.first)));
-        let above = above.filter(|(own, _)| folder.starts_with(own));
-        above.max_by_key(|(own, first)| (own.len(), *first)).map_or(1, |(_, first)| first)
+    /// Whether the list has all logs of this log's group, or a newer group with the same prefix.
+    fn is_group_complete_or_replaced(&self, log: &LogEntry) -> bool {
+        let group_size = self.logs.iter().filter(|other| other.is_in_group_of(log)).count();
+        group_size == log.count as usize
+            || self.logs.iter().any(|other| other.first > log.first && other.folder == log.folder)
+    }
+
+    /// The first log of the group that gets the names directly below `prefix`.
+    fn group_of(&self, prefix: &str) -> u32 {
+        self.logs
+            .iter()
+            .filter(|log| log.folder.as_ref().is_some_and(|own| prefix.starts_with(own)))
+            .max_by_key(|log| (log.folder.as_ref().map(String::len), log.first))
+            .map_or(1, |log| log.first)
     }
 }
 
-/// The list in the table of a log.
+/// The copy of the list that one log stores in its table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct KnownLogs {
     /// The number of this log.
     pub(super) number: u32,
-    /// There may be a newer list if the log is in another line.
-    pub(super) line: String,
-    #[serde(serialize_with = "put_shared", deserialize_with = "take_shared")]
+    /// The timeline on which the list was stored. On another timeline, the log may have lost a
+    /// newer list.
+    #[serde(rename = "line")]
+    pub(super) timeline: String,
+    #[serde(serialize_with = "serialize_list", deserialize_with = "deserialize_list")]
     pub(super) list: Arc<LogList>,
 }
 
-fn put_shared<S: Serializer>(list: &Arc<LogList>, serializer: S) -> Result<S::Ok, S::Error> {
+fn serialize_list<S: Serializer>(list: &Arc<LogList>, serializer: S) -> Result<S::Ok, S::Error> {
     list.as_ref().serialize(serializer)
 }
 
-fn take_shared<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<LogList>, D::Error> {
+fn deserialize_list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<LogList>, D::Error> {
     LogList::deserialize(deserializer).map(Arc::new)
 }
 
@@ -235,12 +280,13 @@ impl KnownLogs {
         own.is_some_and(|entry| entry.retain_seconds.is_some())
     }
 
-    /// Checks that a stream that this log lacks belongs to no other one.
-    pub(super) fn check(&self, name: &str) -> Result<(), StreamError> {
-        match self.list.log_of(name) {
-            log if log == self.number => Ok(()),
-            log => Err(StreamError::InLog { name: name.to_owned(), log }),
+    /// Checks that the list assigns a new stream of this name to this log.
+    pub(super) fn check_owns(&self, name: &str) -> Result<(), StreamError> {
+        let log = self.list.log_of(name);
+        if log != self.number {
+            return Err(StreamError::InLog { name: name.to_owned(), log });
         }
+        Ok(())
     }
 
     /// Checks that this can replace an earlier list of the log.
@@ -248,14 +294,14 @@ impl KnownLogs {
         self.list.check_after(before.map_or(&LogList::default(), |before| &before.list))
     }
 
-    /// Why a stream with this name cannot branch off one of this log.
-    pub(super) fn no_branch(&self, source: &str, name: &str) -> StreamError {
-        let near = format!("{source}/NAME");
-        let way = match self.check(&near) {
-            Ok(()) => format!("such as {near:?}"),
+    /// The error for a branch whose name belongs to another log than its source in this log.
+    pub(super) fn branch_name_error(&self, source: &str, name: &str) -> StreamError {
+        let example = format!("{source}/NAME");
+        let hint = match self.check_owns(&example) {
+            Ok(()) => format!("such as {example:?}"),
             Err(_) => format!("that log {} takes", self.number),
         };
-        let reason = format!("a branch of {source:?} needs a name {way}, not {name:?}");
+        let reason = format!("a branch of {source:?} needs a name {hint}, not {name:?}");
         StreamError::SeveralLogs(reason)
     }
 }
@@ -285,7 +331,7 @@ mod tests {
         LogList { version, logs: logs.collect() }
     }
 
-    /// L1.
+    /// LOGS-1.
     #[test]
     fn the_name_decides() {
         let none = LogList::default();
@@ -315,7 +361,7 @@ mod tests {
         assert_eq!(serde_json::from_str::<LogList>(&text).unwrap(), list(1, &[(2, 1, "a/")]));
     }
 
-    /// L6.
+    /// LOGS-3.
     #[test]
     fn one_append_reaches_one_log() {
         let logs = list(3, &[(2, 1, "debug/"), (3, 2, "s/")]);
@@ -337,7 +383,7 @@ mod tests {
         assert!(refused.contains("\"s/42/NAME\""), "{refused}");
     }
 
-    /// L2.
+    /// LOGS-2.
     #[test]
     fn names_move_to_newer_logs_only() {
         let may = |after: &LogList, before: &LogList| after.check_after(before).is_ok();

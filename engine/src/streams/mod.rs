@@ -8,7 +8,7 @@
 //!   gaps. Each record also has its LSN in the log.
 //! - A **name** has 1 to 1024 bytes of UTF-8 without control characters, for example
 //!   `orders/2026/eu`.
-//! - One append can write to several streams, all or nothing: see [`StreamAppend`].
+//! - One append can write to several streams atomically: see [`StreamAppend`].
 //!
 //! ```
 //! use cairnlog_engine::streams::{StreamAppend, StreamLog, StreamSettings};
@@ -18,7 +18,7 @@
 //! log.create("orders/eu", StreamSettings::default())?;
 //! log.append("orders/eu", &["two apples", "a pear"])?; // durable when this returns
 //!
-//! // To two streams, all or nothing, and only if `orders/eu` has not changed.
+//! // Atomically to two streams, and only if `orders/eu` has not changed.
 //! log.append_all(&[
 //!     StreamAppend::to("orders/eu").record("a plum").expecting(2),
 //!     StreamAppend::to("audit").record("a plum was ordered").creating(StreamSettings::default()),
@@ -34,47 +34,62 @@
 //! # }
 //! ```
 //!
-//! Inside: an operation on a stream, such as its creation, is a record of the log. `table` has the
-//! streams as a function of the log up to an LSN, and `operation` what those records say. `logs`
-//! says which of several logs a stream belongs to. `index` finds the records of one stream. It is
-//! derived from the log, and never synced.
+//! Internally, an operation on a stream, such as its creation, is a record of the log (`operation`).
+//! The state of all streams is a function of the log up to an LSN (`table`). An index finds the
+//! records of one stream (`index`). It is derived from the log, and never synced.
 
 mod append;
 mod background;
+mod batch;
+mod changes;
+mod checkpoint;
 mod clock;
 mod deletions;
 mod earlier_checkpoint;
 mod error;
 mod expiry;
 mod index;
+mod indexing;
 mod logs;
+mod lookup;
 mod operation;
 mod prefix;
 mod reading;
 mod reclaim;
+mod replay;
 mod replica_streams;
 mod settings;
 mod shared;
 mod stream_log;
+mod stream_reader;
 mod summary;
 mod table;
 
 pub use append::{StreamAppend, StreamPlace};
-#[doc(hidden)]
-pub use deletions::has_deletion;
 pub use error::StreamError;
-#[doc(hidden)]
-pub use expiry::{DueOperation, StreamUse};
 pub use logs::{LogEntry, LogList};
 pub use operation::is_operation;
-#[doc(hidden)]
-pub use prefix::FolderRecord;
-pub use reading::{StreamReader, StreamRecord, StreamRecords, StreamTail};
-#[doc(hidden)]
-pub use replica_streams::{
-    ReplicaStreams, SavedStreams, StreamChange, StreamSubmission, skip_streams,
-};
+pub use reading::{StreamRecord, StreamRecords, StreamTail};
 pub use settings::StreamSettings;
 pub use stream_log::{StreamLog, StreamTicket};
+pub use stream_reader::StreamReader;
 pub use summary::StreamsSummary;
 pub use table::{BranchInfo, ConsumerInfo, StreamInfo};
+
+/// What a server needs to run streams on a replica. [`crate::internals`] documents these items.
+pub(crate) mod server {
+    pub use super::append::StreamSubmission;
+    pub use super::changes::StreamChange;
+    pub use super::checkpoint::{SavedStreams, skip_streams};
+    pub use super::deletions::has_deletion;
+    pub use super::expiry::{DueOperation, StreamUse};
+    pub use super::prefix::FolderRecord;
+    pub use super::replica_streams::ReplicaStreams;
+}
+
+// These paths are released, and keep working.
+#[doc(hidden)]
+pub use server::{
+    DueOperation, FolderRecord, ReplicaStreams, SavedStreams, StreamChange, StreamSubmission,
+    StreamUse, has_deletion, skip_streams,
+};

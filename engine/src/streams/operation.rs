@@ -9,8 +9,8 @@ use super::logs::KnownLogs;
 use super::settings::StreamSettings;
 use crate::Lsn;
 
-/// An operation. A field or an operation that this version does not know is an error: the log needs
-/// a newer one.
+/// An operation. Decoding fails for a field or an operation that this version does not support. The
+/// log then needs a newer version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "operation", rename_all = "snake_case", deny_unknown_fields)]
 pub(crate) enum Operation {
@@ -25,7 +25,7 @@ pub(crate) enum Operation {
     },
     /// Replaces all settings.
     Set { stream: String, settings: StreamSettings },
-    /// The stream takes no more records.
+    /// The stream accepts no more records.
     Close { stream: String },
     /// Removes the records before a sequence number.
     Trim {
@@ -51,8 +51,8 @@ pub(crate) enum Operation {
         next: Option<u64>,
         time_ms: u64,
     },
-    /// The last `records` of the stream, in the same append, are the request `number` of this
-    /// producer.
+    /// The newest `records` records of the stream are the request `number` of this producer. They
+    /// are in the same append as this operation.
     Produce {
         stream: String,
         producer: String,
@@ -61,14 +61,17 @@ pub(crate) enum Operation {
         records: u64,
         time_ms: u64,
     },
-    /// The writers of the stream are at this mark. Later appends need a greater one.
+    /// An append has used this mark. Later appends with a mark need a greater one.
     Mark { stream: String, mark: String },
-    /// The stream is read: it is not idle.
+    /// A client has read the stream, so its idle time starts again.
     Renew { stream: String },
-    /// An operator accepts that a repair gave up operations below this LSN.
+    /// An operator accepts that a repair discarded operations below this LSN.
     AcceptLoss { end_lsn: u64 },
-    /// Streams expire, and their records, as long as the log is in this line.
-    Expire { line: String },
+    /// Streams and their records expire as long as the log is on this timeline.
+    Expire {
+        #[serde(rename = "line")]
+        timeline: String,
+    },
     /// Replaces the list of logs.
     Logs(KnownLogs),
 }
@@ -92,7 +95,7 @@ fn is_zero(value: &u64) -> bool {
 }
 
 /// Whether a record of a log is an operation on its streams, such as the creation of one: a line of
-/// JSON. A record of a user with exactly such a text is taken for one.
+/// JSON. The result is also true for a user's record that has exactly such a text.
 #[must_use]
 pub fn is_operation(record: &[u8]) -> bool {
     record.starts_with(br#"{"operation":"#) && Operation::decode(record).is_ok()
@@ -100,11 +103,11 @@ pub fn is_operation(record: &[u8]) -> bool {
 
 impl Operation {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("it has only texts and numbers")
+        serde_json::to_vec(self).expect("an operation has only strings and numbers")
     }
 
     /// # Errors
-    /// What this version does not know.
+    /// A message, if the record is not an operation that this version supports.
     pub(crate) fn decode(record: &[u8]) -> Result<Operation, String> {
         serde_json::from_slice(record).map_err(|error| error.to_string())
     }
@@ -184,7 +187,10 @@ mod tests {
                 r#"{"operation":"produce","stream":"é\"","producer":"p","epoch":1,"number":2,"records":3,"time_ms":7}"#,
             ),
             (Operation::AcceptLoss { end_lsn: 5 }, r#"{"operation":"accept_loss","end_lsn":5}"#),
-            (Operation::Expire { line: "ab".to_owned() }, r#"{"operation":"expire","line":"ab"}"#),
+            (
+                Operation::Expire { timeline: "ab".to_owned() },
+                r#"{"operation":"expire","line":"ab"}"#,
+            ),
         ] {
             assert_eq!(String::from_utf8(operation.encode()).unwrap(), text);
             assert_eq!(Operation::decode(text.as_bytes()), Ok(operation));

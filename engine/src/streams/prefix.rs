@@ -1,27 +1,31 @@
-//! What a server wants to know of all streams of a folder: those with work for a consumer, and
-//! their records in the order of the log. A folder is the start of names.
+//! Queries over all streams whose names begin with a prefix: which of them have work for a
+//! consumer, and their records in the order of the log.
 
 use std::sync::Arc;
 
+use super::batch::for_each_record;
 use super::error::StreamError;
 use super::reading::StreamRecord;
 use super::replica_streams::ReplicaStreams;
-use super::shared::each_record;
 use super::table::StreamTable;
+use crate::Lsn;
+use crate::epoch::Epoch;
 use crate::error::ReadError;
+use crate::format::batch::BatchHeader;
 use crate::format::consumer::is_name;
 use crate::read::Records;
 use crate::record::{BatchBytes, Record};
-use crate::{Epoch, Lsn};
 
-/// Bytes of batches that one read looks at.
-const LOOKED_BYTES: usize = 64 << 20;
+/// One read stops after scanning this many bytes of batches.
+const SCAN_BYTES_MAX: usize = 64 << 20;
+/// Each record counts for this much more than its length, against the byte limit of a read.
+const RECORD_OVERHEAD_BYTES: usize = 8;
 
-/// A record, and the name of its stream.
+/// The name of a stream, and a record of that stream.
 pub type FolderRecord = (Arc<str>, StreamRecord);
 
 impl StreamRecord {
-    /// A record of a stream that another node has read from the log.
+    /// Copies a record of a stream that another node has read from its log.
     #[doc(hidden)]
     #[must_use]
     pub fn copied(sequence: u64, lsn: Lsn, epoch: Epoch, time_ms: u64, bytes: &[u8]) -> Self {
@@ -35,115 +39,156 @@ impl ReplicaStreams {
     /// The table has all records below this LSN. On a leader, the last ones may not be committed.
     #[must_use]
     pub fn table_lsn(&self) -> Lsn {
-        self.streams.look(|_| ()).1
+        self.streams.with_table(StreamTable::end_lsn)
     }
 
-    /// Those of the next `max` streams by name that have records for a consumer. Returns also the
-    /// last name that was looked at, unless there is no further one.
+    /// Scans up to `max` streams in the order of their names, for those with records that
+    /// `consumer` has not processed. `names` is the prefix of the names, and the name after which
+    /// the scan begins.
+    ///
+    /// Returns the streams with work, and the name after which the next scan continues. That name
+    /// is `None` if the scan has reached the end.
     #[must_use]
     pub fn with_work(
         &self,
         consumer: &str,
-        (prefix, after): (&str, Option<&str>),
+        names: (&str, Option<&str>),
         max: usize,
     ) -> (Vec<Arc<str>>, Option<Arc<str>>) {
+        let (prefix, after) = names;
         let first_lsn = self.streams.view().first_lsn();
-        let find = |table: &StreamTable| {
-            let mut found = Vec::new();
-            let mut last = None;
-            let mut looked = 0;
-            for stream in table.list(prefix, after, max) {
-                last = Some(&stream.name);
-                looked = looked + 1;
-                if stream.last_lsn >= first_lsn && stream.has_work(consumer) {
-                    found.push(Arc::clone(&stream.name));
-                }
+        let live = self.streams.lock();
+
+        let mut with_work = Vec::new();
+        let mut continue_after = None;
+        for (index, stream) in live.table.list(prefix, after, max).enumerate() {
+            if stream.last_lsn >= first_lsn && stream.has_work(consumer) {
+                with_work.push(Arc::clone(&stream.name));
             }
-            (found, last.filter(|_| looked == max).cloned())
-        };
-        self.streams.look(find).0
+            if index + 1 == max {
+                continue_after = Some(Arc::clone(&stream.name));
+            }
+        }
+        (with_work, continue_after)
     }
 
+    /// Checks the name of a consumer.
+    ///
     /// # Errors
-    /// No consumer can have this name.
+    /// [`StreamError::Client`].
     pub fn check_consumer(name: &str) -> Result<(), StreamError> {
-        is_name(name).then_some(()).ok_or_else(|| StreamError::Client(name.to_owned()))
+        if is_name(name) { Ok(()) } else { Err(StreamError::Client(name.to_owned())) }
     }
 
     /// The name of the stream with this id.
     #[must_use]
     pub fn name_of(&self, id: Lsn) -> Option<Arc<str>> {
-        self.streams.look(|table| Some(Arc::clone(&table.at(table.slot_of(id)?).name))).0
+        self.streams.with_table(|table| table.find_by_id(id).map(|stream| Arc::clone(&stream.name)))
     }
 
-    /// What [`StreamAppend::claimed`](super::StreamAppend::claimed) expects of the stream with this
-    /// id.
+    /// The claim id that [`StreamAppend::claimed`](super::StreamAppend::claimed) expects for the
+    /// stream with this id.
     #[must_use]
     pub fn claim_id(&self, id: Lsn) -> String {
-        self.streams.look(|table| table.claim_id(id)).0
+        self.streams.with_table(|table| table.claim_id(id))
     }
 
-    /// The next committed records of all streams whose names begin with `prefix`, with the names:
-    /// `count` at most, and so many bytes or one longer record. Returns also the next LSN to read,
-    /// which may be before the end of the log.
+    /// Reads the committed records of all streams whose names begin with `prefix`, from `from_lsn`
+    /// on. `limits` is the maximum number of records, and of bytes. A single record may exceed the
+    /// bytes. Also returns the LSN for the next call, which may be before the end of the log.
     ///
     /// # Errors
     /// The log cannot be read.
     pub fn read_folder(
         &self,
         prefix: &str,
-        from: Lsn,
-        (count, bytes): (usize, usize),
+        from_lsn: Lsn,
+        limits: (usize, usize),
     ) -> Result<(Vec<FolderRecord>, Lsn), StreamError> {
         self.follow()?;
         let view = self.streams.view();
-        // The table may not know the streams of later records yet.
-        let end_lsn = self.streams.end_lsn().min(self.table_lsn());
-        // A new reader begins with the oldest record. Others learn that retention has removed some.
-        let from = if from == Lsn::NONE { view.first_lsn() } else { from };
-        let mut found = Vec::new();
-        let mut looked = 0;
-        let mut length = 0;
-        if from >= end_lsn {
-            return Ok((found, from));
+        // The table may not have the streams of later records yet.
+        let end_lsn = self.streams.committed_lsn().min(self.table_lsn());
+        // A new reader begins with the oldest record. Any other reader gets an error if retention
+        // has removed its next record.
+        let from_lsn = if from_lsn == Lsn::NONE { view.first_lsn() } else { from_lsn };
+        if from_lsn >= end_lsn {
+            return Ok((Vec::new(), from_lsn));
         }
-        let mut records = Records::new(view.clone(), from..end_lsn)?;
-        while looked < LOOKED_BYTES {
-            let (header, batch) = match records.next_batch() {
-                Ok(Some(next)) => next,
+
+        let (records_max, bytes_max) = limits;
+        let mut page =
+            Page { from_lsn, records_max, bytes_max, records: Vec::new(), bytes: 0, full_at: None };
+        let mut reader = Records::new(view.clone(), from_lsn..end_lsn)?;
+        let mut scanned_bytes = 0;
+        while scanned_bytes < SCAN_BYTES_MAX {
+            let (header, batch) = match reader.next_batch() {
+                Ok(Some(batch)) => batch,
                 Ok(None) => break,
-                // A repair gave them up.
                 Err(ReadError::Lost { range }) => {
-                    records = Records::new(view.clone(), range.end.min(end_lsn)..end_lsn)?;
+                    // Skip the records that a repair has discarded.
+                    reader = Records::new(view.clone(), range.end.min(end_lsn)..end_lsn)?;
                     continue;
                 }
                 Err(error) => return Err(error.into()),
             };
-            looked += batch.len();
-            let name_of = |id| {
-                let find = |table: &StreamTable| {
-                    let stream = table.at(table.slot_of(id)?);
-                    let is_in = stream.name.starts_with(prefix) && !stream.is_left_to_branches();
-                    is_in.then(|| (Arc::clone(&stream.name), stream.first_sequence))
-                };
-                self.streams.look(find).0
-            };
-            let mut full_at = None;
-            each_record(&header, &batch, name_of, |(stream, kept), record| {
-                if record.record.lsn < from || record.sequence < kept || full_at.is_some() {
-                    return;
-                }
-                length += record.len() + 8;
-                if found.len() == count || !found.is_empty() && length > bytes {
-                    full_at = Some(record.record.lsn);
-                } else {
-                    found.push((stream, record));
-                }
-            })?;
-            if let Some(next_lsn) = full_at {
-                return Ok((found, next_lsn));
+            scanned_bytes += batch.len();
+
+            self.add_batch_to_page(&mut page, prefix, &header, &batch)?;
+            if let Some(next_lsn) = page.full_at {
+                return Ok((page.records, next_lsn));
             }
         }
-        Ok((found, records.next_lsn()))
+        Ok((page.records, reader.next_lsn()))
+    }
+
+    fn add_batch_to_page(
+        &self,
+        page: &mut Page,
+        prefix: &str,
+        header: &BatchHeader,
+        batch: &BatchBytes,
+    ) -> Result<(), ReadError> {
+        let select = |stream_id| {
+            let live = self.streams.lock();
+            let stream = live.table.find_by_id(stream_id)?;
+            if !stream.name.starts_with(prefix) || stream.is_left_to_branches() {
+                return None;
+            }
+            Some((Arc::clone(&stream.name), stream.first_sequence))
+        };
+        for_each_record(header, batch, select, |(name, first_sequence), record| {
+            // The batch may have records that were trimmed from the stream.
+            if record.sequence >= first_sequence {
+                page.push(name, record);
+            }
+        })
+    }
+}
+
+/// The result of one read of a prefix, while it is collected.
+struct Page {
+    /// Earlier records are skipped. The first batch may have some.
+    from_lsn: Lsn,
+    records_max: usize,
+    bytes_max: usize,
+    records: Vec<FolderRecord>,
+    bytes: usize,
+    /// The LSN of the first record that did not fit.
+    full_at: Option<Lsn>,
+}
+
+impl Page {
+    fn push(&mut self, name: Arc<str>, record: StreamRecord) {
+        if record.record.lsn < self.from_lsn || self.full_at.is_some() {
+            return;
+        }
+        self.bytes += record.len() + RECORD_OVERHEAD_BYTES;
+        let exceeds_bytes = !self.records.is_empty() && self.bytes > self.bytes_max;
+        if self.records.len() == self.records_max || exceeds_bytes {
+            self.full_at = Some(record.record.lsn);
+        } else {
+            self.records.push((name, record));
+        }
     }
 }

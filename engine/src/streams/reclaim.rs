@@ -1,30 +1,24 @@
-//! Drops the oldest segments of a log when all their records are dead: deleted, expired or trimmed
-//! in their streams.
+//! Reclaims disk space: drops the oldest segments of a log when all their records are *dead*, that
+//! is, deleted, expired or trimmed in their streams.
 //!
-//! The newest checkpoint from before [`Config::undo_seconds`](crate::Config::undo_seconds) says
-//! what is dead (`Stream::needed_lsn`). If the disk is full, the newest one does. Consumers of the
-//! log, other replicas and the backup keep what they need.
+//! The newest checkpoint that is older than [`Config::undo_seconds`](crate::Config::undo_seconds)
+//! decides what is dead (`Stream::needed_lsn`). If the disk is full, the newest checkpoint decides.
+//! Consumers of the log, other replicas and the backup keep the records that they need.
 //!
-//! Invariants, tests in tests/streams/dead_front.rs
-//!  D1. A truncation to any moment since `undo_seconds` brings all streams of that moment back,
-//!      with their records.
-//!                                                      test
-//!                                                      `a_rollback_brings_deleted_streams_back`
-//!  D2. A branch keeps the records that it has from a deleted stream.
-//!      test `a_branch_keeps_its_source`
-//!  D3. A record that belongs to no stream keeps its segment.
-//!      test `plain_records_stay`
-//!  D4. Dead records stay as long as another replica or the backup needs them, unless the disk is
-//!      full.
-//!                                                      test `dead_records_wait_for_others` in
-//!                                                      tests/replica/keeping.rs
+//! Invariants, with tests in tests/streams/dead_front.rs
+//!  RECLAIM-1. A truncation to any moment within `undo_seconds` brings back all streams of that
+//!     moment, with their records. Test: `a_rollback_brings_deleted_streams_back`.
+//!  RECLAIM-2. A branch keeps the records that it inherits from a deleted stream.
+//!     Test: `a_branch_keeps_its_source`.
+//!  RECLAIM-3. A record that belongs to no stream keeps its segment. Test: `plain_records_stay`.
+//!  RECLAIM-4. Dead records stay as long as another replica or the backup needs them, unless the
+//!     disk is full. Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
 //!
-//! Bounds: reads [`STEP_BYTES`] of the log at once, in at most 1/[`SHARE`] of the time. A saved
-//! table is read without keeping it.
-//! Crash: nothing is stored; the next open looks again.
+//! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes take at most
+//! 1/[`TIME_SHARE_DIVISOR`] of the time. A saved table is read without keeping it in memory.
+//! Crash: nothing is stored. The next open starts again.
 
 use std::io::{self, BufReader};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::error::StreamError;
@@ -33,155 +27,248 @@ use super::table::StreamTable;
 use crate::Lsn;
 use crate::checkpoint::CheckpointReader;
 use crate::error::{IoFailure, ReadError};
+use crate::format::batch::BatchHeader;
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::{StreamRun, stream_runs};
 use crate::log::DropReason;
 use crate::log::shared::LogShared;
-use crate::segment::Segment;
+use crate::read::LogItem;
 
-/// Shortest time between two looks, and between two checkpoints. The longest time between two looks
-/// is a minute.
-const LOOK_MS: u64 = 1000;
-const STEP_BYTES: u64 = 16 << 20;
-const SHARE: u64 = 20;
-/// Checkpoints in `undo_seconds`, if the log grows. Without new ones, nothing more would count as
-/// dead.
-const CHECKPOINTS: u64 = 24;
+/// The shortest time between two passes that find nothing to read, and between two checkpoints.
+const INTERVAL_MIN_MS: u64 = 1000;
+/// The longest time between two passes.
+const INTERVAL_MAX_MS: u64 = 60_000;
+/// One pass reads this many bytes of batches.
+const SCAN_BYTES_MAX: u64 = 16 << 20;
+/// The pause after a pass is at least this many times as long as the pass.
+const TIME_SHARE_DIVISOR: u64 = 20;
+/// The number of checkpoints within `undo_seconds`, while the log grows. Records count as dead only
+/// once a checkpoint shows it.
+const CHECKPOINTS_PER_UNDO_WINDOW: u64 = 24;
 
-/// What is known of the oldest records. Times are those of `Disk::elapsed_ms`.
+/// What the passes so far have found out. Times are by `Disk::elapsed_ms`.
 #[derive(Debug, Default)]
-pub(super) struct DeadFront {
-    /// When the last look ended, how long it took, and whether it has read records.
-    looked: (u64, u64, bool),
-    /// The end of the log at some time. Needed if the clock was wrong when the log began.
-    seen: (Lsn, u64),
-    /// What was deleted before this LSN is not brought back: the disk was full, or `seen` is old
-    /// enough.
-    given_up_lsn: Lsn,
-    needed: Needed,
-    /// The records before this LSN belong to streams.
-    checked_lsn: Lsn,
+pub(super) struct ReclaimState {
+    last_pass: LastPass,
+    /// Measures `undo_seconds` without the wall clock, which may have been wrong for old records.
+    sample: EndSample,
+    /// Deletions before this LSN can no longer be undone, whatever their timestamps are: the disk
+    /// was full, or a sample has become old enough.
+    irreversible_lsn: Lsn,
+    /// The result for the last checkpoint that was read.
+    needed: NeededLsn,
+    /// All records before this LSN belong to streams.
+    scanned_lsn: Lsn,
     /// The batch at this LSN has a record that belongs to no stream.
-    pub(super) plain_lsn: Option<Lsn>,
+    plain_record_lsn: Option<Lsn>,
     /// The checkpoint at this LSN, if there is one, has no names of deleted streams.
     pub(super) names_checked_lsn: Lsn,
 }
 
+impl ReclaimState {
+    /// The LSN of the batch whose record without a stream has stopped the last scan.
+    pub(super) fn plain_record_lsn(&self) -> Option<Lsn> {
+        self.plain_record_lsn
+    }
+}
+
+#[derive(Debug, Default)]
+struct LastPass {
+    ended_ms: u64,
+    duration_ms: u64,
+    /// Whether the pass has read records. The next pass then continues without a fixed pause.
+    made_progress: bool,
+}
+
+/// The committed end of the log at some time.
+#[derive(Debug, Default)]
+struct EndSample {
+    end_lsn: Lsn,
+    time_ms: u64,
+}
+
 /// The first LSN that the streams of a checkpoint need.
 #[derive(Debug, Default)]
-struct Needed {
+struct NeededLsn {
     checkpoint_lsn: Lsn,
     /// The start of the log when the checkpoint was read.
     first_lsn: Lsn,
     lsn: Lsn,
 }
 
+/// The inputs of one pass.
+struct Pass {
+    undo_ms: u64,
+    now_ms: u64,
+    is_disk_full: bool,
+}
+
+/// Ends a scan early.
+struct StopScan;
+
+/// A batch that cannot be read ends the scan, and keeps its segment. Another replica may still be
+/// able to repair it.
+impl From<ReadError> for StopScan {
+    fn from(_: ReadError) -> StopScan {
+        StopScan
+    }
+}
+
 impl ReplicaStreams {
     /// Drops the oldest segments if all their records were removed from their streams at least
-    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago. Call it often. Returns the time
-    /// between two checkpoints that this needs while the log grows.
+    /// [`Config::undo_seconds`](crate::Config::undo_seconds) ago. Call it often.
+    ///
+    /// Returns the interval in milliseconds at which checkpoints are needed while the log grows, or
+    /// `None` if `undo_seconds` is not set.
     pub fn drop_dead(&self) -> Option<u64> {
         let shared = self.log.shared();
         let undo_ms = shared.config.undo_seconds?.saturating_mul(1000);
-        let is_full = shared.lacks_space.load(Ordering::Acquire);
-        let every_ms = if is_full { 0 } else { (undo_ms / CHECKPOINTS).max(LOOK_MS) };
-        let mut front = self.dead_front.lock();
+        let is_disk_full = shared.lacks_space.load(Ordering::Acquire);
+        let checkpoint_interval_ms = if is_disk_full {
+            0
+        } else {
+            (undo_ms / CHECKPOINTS_PER_UNDO_WINDOW).max(INTERVAL_MIN_MS)
+        };
+
+        let mut state = self.reclaim.lock();
         let now_ms = shared.disk.elapsed_ms();
-        let (looked_ms, took_ms, has_read) = front.looked;
-        let pause_ms = if has_read { 0 } else { every_ms.clamp(LOOK_MS, 60 * LOOK_MS) };
-        if now_ms >= looked_ms + pause_ms.max(SHARE * took_ms) {
-            let checked_lsn = front.checked_lsn;
-            // The log reports errors of the disk. The next look tries again.
-            let _ = self.drop_some(&mut front, (undo_ms, now_ms), is_full);
+        let fixed_pause_ms = if state.last_pass.made_progress {
+            0
+        } else {
+            checkpoint_interval_ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS)
+        };
+        let pause_ms = fixed_pause_ms.max(TIME_SHARE_DIVISOR * state.last_pass.duration_ms);
+        if now_ms >= state.last_pass.ended_ms + pause_ms {
+            let scanned_lsn = state.scanned_lsn;
+            // The log itself reports errors of the disk. The next pass retries.
+            let _ = self.run_pass(&mut state, &Pass { undo_ms, now_ms, is_disk_full });
             let ended_ms = shared.disk.elapsed_ms();
-            front.looked = (ended_ms, ended_ms - now_ms, front.checked_lsn > checked_lsn);
+            state.last_pass = LastPass {
+                ended_ms,
+                duration_ms: ended_ms - now_ms,
+                made_progress: state.scanned_lsn > scanned_lsn,
+            };
         }
-        Some(every_ms)
+        Some(checkpoint_interval_ms)
     }
 
-    fn drop_some(
-        &self,
-        front: &mut DeadFront,
-        (undo_ms, now_ms): (u64, u64),
-        is_full: bool,
-    ) -> Result<(), StreamError> {
+    fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
         let shared = self.log.shared();
-        let view = self.streams.view();
-        let checkpoints = self.log.checkpoints();
-        if now_ms - front.seen.1 >= undo_ms {
-            front.given_up_lsn = front.given_up_lsn.max(front.seen.0);
-            front.seen = (self.streams.end_lsn(), now_ms);
-        }
-        let full_lsn = checkpoints.first().copied().filter(|_| is_full).unwrap_or(Lsn::NONE);
-        front.given_up_lsn = front.given_up_lsn.max(full_lsn);
-        let old_lsn = view.lsn_at_time(shared.trusted_ms().saturating_sub(undo_ms))?;
-        let undo_lsn = old_lsn.max(front.given_up_lsn);
-        shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
-        // Otherwise only further appends would cause the checkpoint that covers the last deletion.
-        let due_lsn = if is_full { self.streams.end_lsn() } else { undo_lsn };
-        let is_saved = checkpoints.first().is_some_and(|newest_lsn| *newest_lsn >= due_lsn);
-        let unsaved_lsn = if is_saved { Lsn::NONE } else { due_lsn };
-        shared.checkpoints.unsaved_lsn.store(unsaved_lsn.get(), Ordering::Release);
-        let says = checkpoints.into_iter().find(|lsn| *lsn <= undo_lsn);
-        let (Some(says), Some(first)) = (says, shared.segments.first()) else { return Ok(()) };
-        let first_lsn = first.header.base_lsn;
-        if front.needed.checkpoint_lsn != says || front.needed.first_lsn != first_lsn {
-            let lsn = needed_lsn(shared, says, first_lsn)
+        let Some(checkpoint_lsn) = self.deciding_checkpoint(state, pass)? else {
+            return Ok(());
+        };
+        let Some(first_segment) = shared.segments.first() else {
+            return Ok(());
+        };
+
+        let first_lsn = first_segment.header.base_lsn;
+        if state.needed.checkpoint_lsn != checkpoint_lsn || state.needed.first_lsn != first_lsn {
+            let lsn = read_needed_lsn(shared, checkpoint_lsn, first_lsn)
                 .map_err(|error| IoFailure::new("read", "the checkpoint of streams", error))?;
-            front.needed = Needed { checkpoint_lsn: says, first_lsn, lsn };
+            state.needed = NeededLsn { checkpoint_lsn, first_lsn, lsn };
         }
-        // A consumer of the log may have gone back since.
-        let needed_lsn = front.needed.lsn.min(self.streams.lock().table.consumed_lsn());
-        let all = shared.segments.all();
-        let is_dead = |segment: &&Arc<Segment>| {
+        // A consumer of the log may have moved backward since the checkpoint.
+        let needed_lsn = state.needed.lsn.min(self.streams.with_table(StreamTable::consumed_lsn));
+
+        let segments = shared.segments.all();
+        let dead_segments = segments.iter().take_while(|segment| {
             segment.is_sealed()
                 && segment.extent().end_lsn <= needed_lsn
-                && (is_full || !shared.retention.keeps_dead(segment))
+                && (pass.is_disk_full || !shared.retention.keeps_dead(segment))
+        });
+        let Some(last_dead) = dead_segments.last() else {
+            return Ok(());
         };
-        let Some(last) = all.iter().take_while(is_dead).last() else { return Ok(()) };
-        self.check_until(front, last.extent().end_lsn);
-        if front.checked_lsn >= first.extent().end_lsn {
-            let dead_lsn = front.checked_lsn.min(last.extent().end_lsn);
-            shared.trim_for(dead_lsn, DropReason::Dead)?;
-            if let Some(kept) = shared.segments.first()
-                && kept.extent().end_lsn <= dead_lsn
-            {
-                shared.note_due_segment(kept.extent().end_lsn);
-            }
+
+        self.scan_for_plain_records(state, last_dead.extent().end_lsn);
+        if state.scanned_lsn < first_segment.extent().end_lsn {
+            return Ok(());
+        }
+        let dead_lsn = state.scanned_lsn.min(last_dead.extent().end_lsn);
+        shared.trim_for(dead_lsn, DropReason::Dead)?;
+        if let Some(remaining) = shared.segments.first()
+            && remaining.extent().end_lsn <= dead_lsn
+        {
+            // The trim has kept a dead segment, which waits for a checkpoint.
+            shared.note_due_segment(remaining.extent().end_lsn);
         }
         Ok(())
     }
 
-    /// Reads on in the log, up to the first record that belongs to no stream or cannot be read: a
-    /// replica may have that one.
-    fn check_until(&self, front: &mut DeadFront, end_lsn: Lsn) {
+    /// The LSN of the newest checkpoint before the records that can still be undone. Also notifies
+    /// the log of that boundary, and of a checkpoint that is missing.
+    fn deciding_checkpoint(
+        &self,
+        state: &mut ReclaimState,
+        pass: &Pass,
+    ) -> Result<Option<Lsn>, StreamError> {
+        let shared = self.log.shared();
         let view = self.streams.view();
-        let mut bytes = 0;
-        let from_lsn = front.checked_lsn.max(view.first_lsn());
-        let _: Result<(), Option<ReadError>> = view.each_batch(from_lsn..end_lsn, |found| {
-            front.checked_lsn = match found {
-                Ok((header, batch)) => {
-                    let runs = stream_runs(header, batch);
-                    let runs =
-                        runs.iter().filter(|run| StreamRun::of(run) != Some(StreamRun::Append));
-                    if runs.map(|run| run.record_count).sum::<u32>() < header.record_count {
-                        front.plain_lsn = Some(header.base_lsn);
-                        return Err(None);
+        // Newest first.
+        let checkpoints = self.log.checkpoints();
+        let newest_checkpoint = checkpoints.first().copied();
+
+        if pass.now_ms - state.sample.time_ms >= pass.undo_ms {
+            state.irreversible_lsn = state.irreversible_lsn.max(state.sample.end_lsn);
+            state.sample =
+                EndSample { end_lsn: self.streams.committed_lsn(), time_ms: pass.now_ms };
+        }
+        if pass.is_disk_full
+            && let Some(checkpoint_lsn) = newest_checkpoint
+        {
+            state.irreversible_lsn = state.irreversible_lsn.max(checkpoint_lsn);
+        }
+        let old_lsn = view.lsn_at_time(shared.trusted_ms().saturating_sub(pass.undo_ms))?;
+        let undo_lsn = old_lsn.max(state.irreversible_lsn);
+        shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
+
+        // Request the checkpoint that covers the last deletion. Otherwise only further appends
+        // would cause it.
+        let due_lsn = if pass.is_disk_full { self.streams.committed_lsn() } else { undo_lsn };
+        let is_saved = newest_checkpoint.is_some_and(|checkpoint_lsn| checkpoint_lsn >= due_lsn);
+        let unsaved_lsn = if is_saved { Lsn::NONE } else { due_lsn };
+        shared.checkpoints.unsaved_lsn.store(unsaved_lsn.get(), Ordering::Release);
+
+        Ok(checkpoints.into_iter().find(|lsn| *lsn <= undo_lsn))
+    }
+
+    /// Advances `scanned_lsn` toward `end_lsn`. Stops at the first batch that cannot be read or has
+    /// a record without a stream, and after [`SCAN_BYTES_MAX`].
+    fn scan_for_plain_records(&self, state: &mut ReclaimState, end_lsn: Lsn) {
+        let view = self.streams.view();
+        let from_lsn = state.scanned_lsn.max(view.first_lsn());
+        let mut scanned_bytes = 0;
+        let _ = view.each_batch(from_lsn..end_lsn, |item| {
+            match item {
+                LogItem::Batch { header, bytes } => {
+                    if has_plain_record(header, bytes) {
+                        state.plain_record_lsn = Some(header.base_lsn);
+                        return Err(StopScan);
                     }
-                    bytes += u64::from(header.length);
-                    header.end_lsn()
+                    scanned_bytes += u64::from(header.length);
+                    state.scanned_lsn = header.end_lsn();
                 }
-                // An operator has accepted that they are gone: otherwise no table is complete.
-                Err(lost) => lost.end,
-            };
-            if bytes < STEP_BYTES { Ok(()) } else { Err(None) }
+                // An operator has accepted this loss. Otherwise the checkpoint would need all
+                // records, and no segment would be dead.
+                LogItem::Lost(lost) => state.scanned_lsn = lost.end,
+            }
+            if scanned_bytes < SCAN_BYTES_MAX { Ok(()) } else { Err(StopScan) }
         });
     }
 }
 
-/// The first LSN that the streams of a checkpoint need, in a log that begins at `first_lsn`. 0 if
-/// that is uncertain.
-fn needed_lsn(shared: &LogShared, checkpoint_lsn: Lsn, first_lsn: Lsn) -> io::Result<Lsn> {
+/// Whether a batch has a record that is neither in a stream nor an operation on streams.
+fn has_plain_record(header: &BatchHeader, batch: &[u8]) -> bool {
+    let covered_records: u32 = stream_runs(header, batch)
+        .iter()
+        .filter(|run| StreamRun::of(run) != Some(StreamRun::Append))
+        .map(|run| run.record_count)
+        .sum();
+    covered_records < header.record_count
+}
+
+/// Reads [`StreamTable::needed_lsn`] from a checkpoint.
+fn read_needed_lsn(shared: &LogShared, checkpoint_lsn: Lsn, first_lsn: Lsn) -> io::Result<Lsn> {
     let reader = CheckpointReader::open(&*shared.disk, Kind::State, checkpoint_lsn, shared.log_id)?;
     StreamTable::needed_lsn(&mut BufReader::new(reader), first_lsn)
 }

@@ -1,99 +1,73 @@
-//! The streams of a log that this process writes: those of a replica, or of a directory, which is a
-//! cluster of one.
+//! The streams of a log that this process writes: the log of a replica, or that of a directory,
+//! which is a cluster of one.
 //!
-//! The table of a follower has the committed records only, so a truncation does not change it. That
-//! of a leader goes to the end of the log, because it decides about appends. What is not committed
-//! is taken back when the replica leads no more.
+//! Owns [`ReplicaStreams`], its change between follower and leader, and its queries. Its other
+//! methods are in `append`, `changes`, `checkpoint`, `expiry`, `prefix`, `reclaim` and `summary`.
 //!
-//! An append is checked, its records get their LSNs, and the table takes them, all under one lock.
-//! Waiting for room and for the disk comes before or after that.
+//! The table of a follower has the committed records only, so a truncation does not change it. The
+//! table of a leader extends to the end of the log, because the leader checks appends against it.
+//! Uncommitted records are rolled back when the replica stops leading.
 //!
 //! Invariants
-//!  R1. The table never keeps a record that the log has lost.
-//!      test `no_promise_is_broken` in replication/tests/cluster.rs
-//!  R2. Readers get committed records only. see `Streams::end_lsn`
+//!  STREAMS-1. The table never keeps a record that the log has lost.
+//!     Test: `no_promise_is_broken` in replication/tests/cluster.rs.
+//!  STREAMS-2. Readers get committed records only. Enforced by `Streams::committed_lsn`.
 //!
 //! Threads: any. No call waits for the disk while it holds the table, except
 //! [`ReplicaStreams::follow`] on a follower.
 
-use std::borrow::Cow;
-use std::io::{self, BufRead, Write};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use super::append::{Plan, StreamAppend, StreamPlace};
 use super::error::StreamError;
-use super::expiry::{StreamUse, Usage, line_of};
+use super::expiry::{ExpiryState, timeline_of};
 use super::index::ENTRIES_IN_MEMORY;
 use super::logs::LogList;
-use super::operation::Operation;
 use super::reading::StreamRecords;
-use super::reclaim::DeadFront;
-use super::shared::{LiveTable, Streams, follow, places_of, stored_table};
-use super::summary::Looked;
-use super::table::{ConsumerInfo, StreamInfo, StreamTable};
-use crate::error::{AppendError, ChangeError, IoFailure, ReadError};
-use crate::format::batch::ProducerRun;
-use crate::format::stream_runs::{StreamRun, stream_runs};
+use super::reclaim::ReclaimState;
+use super::replay::{Finality, StoredTable, replay};
+use super::shared::{LiveTable, Streams};
+use super::summary::SummaryState;
+use super::table::{ConsumerInfo, Expiry, StreamInfo};
+use crate::epoch::Epoch;
+use crate::error::{AppendError, ChangeError, IoFailure};
 use crate::format::version::LEVEL_STREAMS;
-use crate::log::run_of;
 use crate::log::shared::LogShared;
-use crate::read::{Records, View};
+use crate::read::View;
 use crate::replica::Replica;
 use crate::sync::plain::{Mutex, MutexGuard};
-use crate::wal::commit::Commit;
-use crate::{Epoch, Log, Lsn, LsnRange, Ticket};
+use crate::{Log, Lsn};
 
-/// Bytes of batches after which a file of the index is due.
+/// A new index file is due after this many bytes of batches.
 const INDEX_BYTES: u64 = 16 << 20;
-/// See [`ReplicaStreams::changes`].
-const LOOKED_BYTES: usize = 16 << 20;
 
-/// See the module documentation.
+/// The streams of a replica, as a server uses them.
+///
+/// A follower calls [`follow`](Self::follow) to apply committed records. A leader calls
+/// [`lead`](Self::lead) once in its epoch, and then [`submit`](Self::submit) for each append.
+/// Queries on a leader may see uncommitted records. They therefore also return an LSN: the result
+/// is final once all records below that LSN are committed.
 #[derive(Debug)]
 pub struct ReplicaStreams {
     pub(super) log: Log,
     pub(super) streams: Arc<Streams>,
-    /// Only of a leader. Taken with the lock on the table, or alone.
-    pub(super) usage: Mutex<Usage>,
-    pub(super) looked: Mutex<Looked>,
-    pub(super) dead_front: Mutex<DeadFront>,
-    /// Length of the batches written when the last file of the index was written.
+    /// Locked after the table, or alone.
+    pub(super) expiry: Mutex<ExpiryState>,
+    pub(super) summary: Mutex<SummaryState>,
+    pub(super) reclaim: Mutex<ReclaimState>,
+    /// The bytes of batches that the log had written when the newest index file was written.
     indexed_bytes: Mutex<u64>,
-    /// See [`ReplicaStreams::expect_logs`].
+    /// Set by [`ReplicaStreams::expect_logs`].
     expects_logs: AtomicBool,
 }
 
-/// The result of [`ReplicaStreams::submit`].
-#[derive(Debug)]
-pub enum StreamSubmission {
-    /// The records have their place in each stream.
-    New(Ticket, Vec<StreamPlace>),
-    /// The log has the append already, or it changes nothing. That is final once everything below
-    /// this LSN is committed.
-    Repeated(Vec<StreamPlace>, Lsn),
-    /// A condition does not hold. That is final once everything below this LSN is committed.
-    Refused(StreamError, Lsn),
-    /// The log has no room at the moment.
-    NoRoom,
-}
-
-/// A change that readers of a stream wait for.
+/// When the index entries in memory are written to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StreamChange<'a> {
-    /// The stream with this id got records.
-    Records(Lsn),
-    /// The stream with this name was closed or deleted.
-    Ended(&'a str),
-    /// The position of a consumer of this stream has changed.
-    Committed {
-        /// The name of the stream.
-        stream: &'a str,
-        /// The consumer.
-        consumer: &'a str,
-        /// The first record that it has not processed.
-        next: u64,
-    },
+pub(super) enum IndexFlush {
+    /// After [`ENTRIES_IN_MEMORY`] entries or [`INDEX_BYTES`] of batches.
+    WhenDue,
+    /// If there is any entry.
+    Now,
 }
 
 impl ReplicaStreams {
@@ -107,14 +81,15 @@ impl ReplicaStreams {
 
     pub(super) fn of(log: &Log) -> Result<ReplicaStreams, StreamError> {
         let view = View::Live(Arc::clone(log.shared()));
-        let log_id = log.shared().log_id;
-        let streams = Streams::open(view, log_id, log.newest_checkpoint()?, log.has_streams())?;
+        let stored =
+            StoredTable { checkpoint: log.newest_checkpoint()?, has_streams: log.has_streams() };
+        let streams = Streams::open(view, log.shared().log_id, stored)?;
         Ok(ReplicaStreams {
             log: log.clone(),
             streams: Arc::new(streams),
-            usage: Mutex::default(),
-            looked: Mutex::default(),
-            dead_front: Mutex::default(),
+            expiry: Mutex::default(),
+            summary: Mutex::default(),
+            reclaim: Mutex::default(),
             indexed_bytes: Mutex::default(),
             expects_logs: AtomicBool::new(false),
         })
@@ -130,7 +105,7 @@ impl ReplicaStreams {
         replica.log().has_streams()
     }
 
-    /// Notes durably that the log has streams. Versions that know none cannot open it any more.
+    /// Records durably that the log has streams. Versions without streams can no longer open it.
     ///
     /// # Errors
     /// The superblock cannot be written.
@@ -138,229 +113,163 @@ impl ReplicaStreams {
         replica.log().shared().raise_level(LEVEL_STREAMS)
     }
 
-    /// Takes the committed records into the table.
+    /// Applies the committed records to the table.
     ///
     /// # Errors
     /// The log cannot be read, or needs a newer version.
     pub fn follow(&self) -> Result<(), StreamError> {
         let mut live = self.streams.lock();
-        let committed_lsn = self.streams.end_lsn();
-        // Asked after the LSN was read: what is committed is then in this log.
-        if self.still_leads(&mut live) {
+        let committed_lsn = self.streams.committed_lsn();
+        // Leadership is checked after the LSN was read. If this replica still leads, the committed
+        // records are those that its table already has.
+        if self.confirm_leadership(&mut live) {
             live.table.advance(committed_lsn);
             live.table.settle(committed_lsn);
             return Ok(());
         }
-        self.take(&mut live, committed_lsn, true)
+        self.catch_up(&mut live, committed_lsn, Finality::Committed)
     }
 
-    fn leads(&self, epoch: Epoch) -> bool {
+    /// Whether this replica is the leader of `epoch` now.
+    pub(super) fn leads(&self, epoch: Epoch) -> bool {
+        if epoch == Epoch::NONE {
+            return false;
+        }
         let shared = self.shared();
-        // The log of a directory has no other writer.
-        let is_only = || !shared.config.is_replica;
-        let leads = || shared.epoch() == epoch && shared.lock_state().writer.leads();
-        epoch != Epoch::NONE && (is_only() || leads())
+        if !shared.config.is_replica {
+            // The log of a directory has no other writer.
+            return true;
+        }
+        shared.epoch() == epoch && shared.lock_state().writer.leads()
     }
 
-    /// Takes back what the log has refused, and what is not committed if this replica leads no
-    /// more. Returns whether it leads.
-    fn still_leads(&self, live: &mut LiveTable) -> bool {
-        let leads = self.leads(live.led);
+    /// Returns whether this replica still leads the epoch of its table. Rolls back the records
+    /// that the log has refused if it does, and all uncommitted records if it does not.
+    pub(super) fn confirm_leadership(&self, live: &mut LiveTable) -> bool {
+        let leads = self.leads(live.leader_epoch());
         if leads {
-            live.note_refused(self.shared());
+            live.roll_back_refused(self.shared());
         } else {
             live.step_down();
         }
         leads
     }
 
-    fn take(&self, live: &mut LiveTable, end_lsn: Lsn, is_final: bool) -> Result<(), StreamError> {
+    /// Applies the records below `end_lsn` that the table lacks.
+    fn catch_up(
+        &self,
+        live: &mut LiveTable,
+        end_lsn: Lsn,
+        finality: Finality,
+    ) -> Result<(), StreamError> {
         let view = self.streams.view();
         if live.table.end_lsn() < view.first_lsn() {
             // The checkpoint of another replica has replaced the log.
-            live.table = stored_table(&view, self.log.newest_checkpoint()?, true)?;
+            let checkpoint = self.log.newest_checkpoint()?;
+            live.table = StoredTable { checkpoint, has_streams: true }.load(&view)?;
         }
-        follow(&view, &mut live.table, end_lsn, is_final)
+        replay(&view, &mut live.table, end_lsn, finality)
     }
 
-    /// Lets the table go to the end of the log, for appends in an epoch that this replica leads.
-    /// All earlier records are durable or refused.
+    /// Extends the table to the end of the log, for appends in an epoch that this replica leads.
+    /// All earlier records must be durable or refused.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::follow`].
     pub fn lead(&self, epoch: Epoch) -> Result<(), StreamError> {
-        self.usage.lock().begin();
-        // The table gets newer streams.
-        self.looked.lock().next_ms = 0;
-        // Without the lock of the table, because this may wait for the disk.
-        let line = line_of(self.shared());
+        self.expiry.lock().begin_leading();
+        // The table is about to get newer streams than the summary has.
+        self.summary.lock().invalidate();
+        // This may wait for the disk, so it precedes the lock of the table.
+        let timeline = timeline_of(self.shared());
+
         let mut live = self.streams.lock();
-        live.step_down();
-        {
-            let mut state = self.shared().lock_state();
-            // Older refusals are about records that the table never had.
-            state.refused_lsn = Lsn::MAX;
-            live.refusals = state.refusals;
-            live.led = epoch;
+        live.begin_leading(self.shared(), epoch);
+        let mut result =
+            self.catch_up(&mut live, self.streams.committed_lsn(), Finality::Committed);
+        if result.is_ok() {
+            result = self.catch_up(&mut live, self.log.durable_lsn(), Finality::Uncommitted);
         }
-        let taken = self.take(&mut live, self.streams.end_lsn(), true);
-        let taken = taken.and_then(|()| self.take(&mut live, self.log.durable_lsn(), false));
-        let expects_logs = live.table.rest.logs.is_some() || self.expects_logs.load(Relaxed);
-        live.table.lineage = line.get(..8).unwrap_or_default().to_owned();
-        live.table.line = expects_logs.then_some(line);
-        taken.inspect_err(|_| live.step_down())
+
+        live.table.set_lineage(&timeline);
+        let has_other_logs = live.table.logs().is_some() || self.expects_logs.load(Relaxed);
+        live.table.require_list_of(has_other_logs.then_some(timeline));
+
+        if result.is_err() {
+            live.step_down();
+        }
+        result
     }
 
-    /// Looks up what an append needs to know. May read the disk if
-    /// [`StreamAppend::needs_preparation`].
-    ///
-    /// # Errors
-    /// The index of streams cannot be read.
-    pub fn prepare(&self, appends: &mut [StreamAppend<'_>]) -> Result<(), StreamError> {
-        appends.iter_mut().try_for_each(|append| append.prepare(&self.streams, self.shared()))
-    }
-
-    /// The committed list of logs; that of [`LogList::default`] if there is only log 1.
+    /// The committed list of logs, or [`LogList::default`] if there is only log 1.
     #[must_use]
     pub fn logs(&self) -> Arc<LogList> {
-        let committed_lsn = self.streams.end_lsn();
-        let live = self.streams.lock();
-        live.table.logs_at(committed_lsn).map(|logs| Arc::clone(&logs.list)).unwrap_or_default()
+        let committed_lsn = self.streams.committed_lsn();
+        match self.streams.lock().table.logs_at(committed_lsn) {
+            Some(logs) => Arc::clone(&logs.list),
+            None => Arc::default(),
+        }
     }
 
-    /// Whether this is the newest list that the log had. After the log was restored, cut back or
-    /// promoted, it begins no stream until the newest list is stored again.
+    /// Whether the log's list of logs is known to be the newest one. After the log was restored,
+    /// truncated or promoted, it creates no stream until the newest list is stored again.
     #[must_use]
     pub fn has_newest_logs(&self) -> bool {
-        let line = self.streams.lock().table.rest.logs.as_ref().map(|logs| logs.line.clone());
-        // Without the lock, because this may wait for the disk.
-        line.map_or(!self.expects_logs.load(Relaxed), |line| line == line_of(self.shared()))
+        let list_timeline =
+            self.streams.with_table(|table| table.logs().map(|logs| logs.timeline.clone()));
+        match list_timeline {
+            // This may wait for the disk, so the table is no longer locked.
+            Some(timeline) => timeline == timeline_of(self.shared()),
+            None => !self.expects_logs.load(Relaxed),
+        }
     }
 
-    /// Lets the log begin no stream before it has a list of logs, because there are others. Call it
-    /// before [`ReplicaStreams::lead`].
+    /// Declares that other logs exist, so that this log creates no stream before it has a list of
+    /// logs. Call it before [`ReplicaStreams::lead`].
     pub fn expect_logs(&self) {
         self.expects_logs.store(true, Relaxed);
     }
 
-    /// The table, for appends in an epoch that this replica leads.
-    pub(super) fn lock_led(&self, epoch: Epoch) -> Result<MutexGuard<'_, LiveTable>, StreamError> {
-        let live = self.streams.lock();
-        if live.led == epoch { Ok(live) } else { Err(AppendError::NotLeading.into()) }
-    }
-
-    /// Appends at the end of the log of a leader, without waiting. `number`: the producer and the
-    /// number of this append.
-    ///
-    /// # Errors
-    /// [`AppendError::NotLeading`], or the log failed.
-    pub fn submit(
+    /// Locks the table for appends in `epoch`. Fails unless this replica leads that epoch.
+    pub(super) fn lock_as_leader(
         &self,
         epoch: Epoch,
-        appends: &[StreamAppend<'_>],
-        number: Option<(u128, u64)>,
-    ) -> Result<StreamSubmission, StreamError> {
-        let run = |(producer_id, number)| run_of(producer_id, number, 1);
-        let number = number.map(run).transpose()?;
-        let mut live = self.lock_led(epoch)?;
-        let names = || appends.iter().filter_map(StreamAppend::stream_name);
-        for stream in names() {
-            self.note_use_in(&mut live, stream, StreamUse::Look)?;
+    ) -> Result<MutexGuard<'_, LiveTable>, StreamError> {
+        let live = self.streams.lock();
+        if live.leader_epoch() != epoch {
+            return Err(AppendError::NotLeading.into());
         }
-        let placed = place(&mut live, self.shared(), appends, number, LogShared::try_submit);
-        let rests_on = live.table.end_lsn();
-        match placed {
-            Ok(None) => Ok(StreamSubmission::NoRoom),
-            Ok(Some(Placed { places, pushed: Some(ticket) })) => {
-                // A refused append is no use of the stream.
-                names().for_each(|stream| self.note_append(&live, stream));
-                Ok(StreamSubmission::New(ticket, places))
-            }
-            Ok(Some(Placed { places, pushed: None })) => {
-                Ok(StreamSubmission::Repeated(places, rests_on))
-            }
-            // The caller looks again at what it knows.
-            Err(_) if live.note_refused(self.shared()) => Ok(StreamSubmission::NoRoom),
-            Err(refused) if refused.is_refusal() => {
-                Ok(StreamSubmission::Refused(refused, rests_on))
-            }
-            Err(error) => Err(error),
-        }
+        Ok(live)
     }
 
-    /// The epoch up to whose end the table goes; `NONE` while it has committed records only.
+    /// The epoch that this replica leads, or [`Epoch::NONE`] while the table has committed records
+    /// only.
     #[must_use]
     pub fn led(&self) -> Epoch {
-        self.streams.lock().led
+        self.streams.lock().leader_epoch()
     }
 
-    /// The LSNs of an append that the log has, and the places of its parts, which have so many
-    /// records. Its first record has this LSN.
-    ///
-    /// # Errors
-    /// The record cannot be read.
-    pub fn places_at(
-        &self,
-        lsn: Lsn,
-        counts: &[u32],
-    ) -> Result<(LsnRange, Vec<StreamPlace>), StreamError> {
-        let mut records = Records::new(self.streams.view(), lsn..Lsn::MAX)?;
-        let missing = || ReadError::OutOfRange { lsn, range: self.streams.view().range() };
-        let (header, batch) = records.next_batch()?.ok_or_else(missing)?;
-        let is_append = |run: &ProducerRun| StreamRun::of(run) == Some(StreamRun::Append);
-        let (whole, runs): (Vec<_>, Vec<_>) =
-            stream_runs(&header, &batch).into_iter().partition(is_append);
-        let mut next = u32::try_from(lsn.since(header.base_lsn)).unwrap_or(u32::MAX);
-        let run_at = |runs: &[ProducerRun], record: u32| {
-            let after = runs.partition_point(|run| run.first_record <= record);
-            let run =
-                runs[..after].last().filter(|run| record - run.first_record < run.record_count)?;
-            Some((StreamRun::of(run)?, *run))
-        };
-        let records = run_at(&whole, next).map_or(1, |(_, append)| append.record_count);
-        let mut places = Vec::new();
-        for count in counts {
-            if *count == 0 {
-                places.push(StreamPlace::default());
-                continue;
-            }
-            while matches!(run_at(&runs, next), Some((StreamRun::Operations, _))) {
-                next += 1;
-            }
-            let lsn = header.base_lsn.plus(next.into());
-            let first = match run_at(&runs, next) {
-                Some((StreamRun::Records { first_sequence, .. }, run)) => {
-                    first_sequence + u64::from(next - run.first_record)
-                }
-                // Records of the log itself.
-                _ => lsn.get(),
-            };
-            let sequences = first..first + u64::from(*count);
-            let last_lsn = lsn.plus(u64::from(*count) - 1);
-            places.push(StreamPlace { sequences, last_lsn, request: None });
-            next += count;
-        }
-        Ok((lsn..lsn.plus(records.into()), places))
-    }
-
-    /// Describes a stream. The answer is final once everything below the LSN is committed.
+    /// Describes a stream. The result is final once all records below the LSN are committed.
     ///
     /// # Errors
     /// [`StreamError::Unknown`] or [`StreamError::Deleted`].
     pub fn info(&self, stream: &str) -> (Result<StreamInfo, StreamError>, Lsn) {
-        let (info, lsn) = self.streams.info(stream);
-        let overruled = |table: &StreamTable| self.overruled(table.find(stream).ok()?.1);
-        (info.map(|info| StreamInfo { overruled: self.streams.look(overruled).0, ..info }), lsn)
+        let (mut result, lsn) = self.streams.info(stream);
+        if let Ok(info) = &mut result {
+            info.overruled =
+                self.streams.with_table(|table| self.overruled(table.find(stream).ok()?));
+        }
+        (result, lsn)
     }
 
     /// Whether there is a stream of this name. Never waits for the disk.
     #[must_use]
     pub fn has(&self, stream: &str) -> bool {
-        self.streams.look(|table| table.find(stream).is_ok()).0
+        self.streams.with_table(|table| table.find(stream).is_ok())
     }
 
-    /// Lists streams like [`StreamLog::list`](super::StreamLog::list), and the LSN as for
-    /// [`ReplicaStreams::info`].
+    /// Lists streams like [`StreamLog::list`](super::StreamLog::list). Also returns the LSN, as
+    /// [`ReplicaStreams::info`] does.
     ///
     /// # Errors
     /// The index of streams cannot be read.
@@ -370,8 +279,8 @@ impl ReplicaStreams {
         after: Option<&str>,
         max: usize,
     ) -> Result<(Vec<StreamInfo>, Lsn), StreamError> {
-        let (found, lsn) = self.streams.list(prefix, after, max);
-        Ok((found?, lsn))
+        let (streams, lsn) = self.streams.list(prefix, after, max);
+        Ok((streams?, lsn))
     }
 
     /// The consumers of the whole log, and the LSN as for [`ReplicaStreams::info`].
@@ -383,8 +292,8 @@ impl ReplicaStreams {
     /// Whether streams and their records expire, and the LSN as for [`ReplicaStreams::info`].
     #[must_use]
     pub fn expires(&self) -> (bool, Lsn) {
-        let line = line_of(self.shared());
-        self.streams.look(|table| table.expires_in(&line).unwrap_or(true))
+        let timeline = timeline_of(self.shared());
+        self.streams.with_table_and_lsn(|table| table.expiry_on(&timeline) != Expiry::Paused)
     }
 
     /// Number of streams.
@@ -393,69 +302,23 @@ impl ReplicaStreams {
         self.streams.lock().table.len()
     }
 
-    /// The LSN of the record before a sequence number; `None` if the log does not have it, and 0
-    /// for the first number.
+    /// The LSN of the record that precedes `sequence`. It is [`Lsn::NONE`] for sequence number 0,
+    /// and `None` if the log does not have that record.
     ///
     /// # Errors
     /// As for [`ReplicaStreams::info`], or the record cannot be read.
     pub fn lsn_before(&self, stream: &str, sequence: u64) -> Result<Option<Lsn>, StreamError> {
-        let found = self.streams.lock().table.find(stream)?.1.clone();
-        let Some(last) = sequence.checked_sub(1) else { return Ok(Some(Lsn::NONE)) };
-        self.streams.lsn_of_record(&found, last)
+        let stream = self.streams.stream(stream)?;
+        match sequence.checked_sub(1) {
+            Some(previous) => self.streams.lsn_of_record(&stream, previous),
+            None => Ok(Some(Lsn::NONE)),
+        }
     }
 
     /// Records below this LSN are committed.
     #[must_use]
     pub fn committed_lsn(&self) -> Lsn {
-        self.streams.end_lsn()
-    }
-
-    /// Tells which streams the committed records from an LSN on have changed. Returns the next LSN
-    /// to look at, which may be before the end: a look takes up to [`LOOKED_BYTES`].
-    ///
-    /// # Errors
-    /// The log cannot be read.
-    pub fn changes(
-        &self,
-        from_lsn: Lsn,
-        mut tell: impl FnMut(StreamChange<'_>),
-    ) -> Result<Lsn, StreamError> {
-        let view = self.streams.view();
-        let end_lsn = self.streams.end_lsn();
-        if from_lsn >= end_lsn {
-            return Ok(from_lsn);
-        }
-        let mut records = Records::new(view, from_lsn..end_lsn)?;
-        let mut looked = 0;
-        while looked < LOOKED_BYTES {
-            let Some((header, batch)) = records.next_batch()? else { return Ok(end_lsn) };
-            looked += batch.len();
-            let runs = stream_runs(&header, &batch);
-            for run in &runs {
-                if let Some(StreamRun::Records { stream_id, .. }) = StreamRun::of(run) {
-                    tell(StreamChange::Records(stream_id));
-                }
-            }
-            let is_operations =
-                |run: &&ProducerRun| StreamRun::of(run) == Some(StreamRun::Operations);
-            if runs.iter().any(|run| is_operations(&run)) {
-                let places = places_of(&header, &batch)?;
-                for run in runs.iter().filter(is_operations) {
-                    let text = &batch[places[run.first_record as usize].clone()];
-                    match &Operation::decode(text) {
-                        Ok(Operation::Close { stream } | Operation::Delete { stream, .. }) => {
-                            tell(StreamChange::Ended(stream));
-                        }
-                        Ok(Operation::Commit { stream: Some(stream), consumer, next, .. }) => {
-                            let next = next.unwrap_or(0);
-                            tell(StreamChange::Committed { stream, consumer, next });
-                        }
-                        _ => {}
-                    }
-                }
-            }
-        }
-        Ok(records.next_lsn())
+        self.streams.committed_lsn()
     }
 
     /// Reads the committed records of a stream from a sequence number on.
@@ -466,10 +329,11 @@ impl ReplicaStreams {
         StreamRecords::new(&self.streams, stream, sequence)
     }
 
-    /// As for [`StreamLog::sequence_at_time`](super::StreamLog::sequence_at_time).
+    /// Finds a record by its time, like
+    /// [`StreamLog::sequence_at_time`](super::StreamLog::sequence_at_time).
     ///
     /// # Errors
-    /// The same.
+    /// As for [`ReplicaStreams::read`].
     pub fn sequence_at_time(&self, stream: &str, time_ms: u64) -> Result<u64, StreamError> {
         self.streams.sequence_at_time(stream, time_ms)
     }
@@ -480,133 +344,26 @@ impl ReplicaStreams {
     /// The log or the index cannot be read or written. Call it again.
     pub fn keep_index(&self) -> Result<(), StreamError> {
         self.note_time();
-        self.write_index(false)?;
+        self.update_index(IndexFlush::WhenDue)?;
         self.summarize();
         Ok(())
     }
 
-    /// Reads the newest batches into the index. Writes a file if there are enough entries, or some
-    /// with `is_last`.
-    pub(super) fn write_index(&self, is_last: bool) -> Result<(), StreamError> {
-        self.streams.cover()?;
-        let bytes = self.shared().counters.lock().batch_bytes;
+    /// Adds the newest batches to the index, and writes its entries to a file as `flush` requests.
+    pub(super) fn update_index(&self, flush: IndexFlush) -> Result<(), StreamError> {
+        self.streams.index_new_batches()?;
+
+        let batch_bytes = self.shared().counters.lock().batch_bytes;
         let mut indexed_bytes = self.indexed_bytes.lock();
-        let is_due = is_last || bytes >= *indexed_bytes + INDEX_BYTES;
-        let written = self.streams.write_index(if is_due { 1 } else { ENTRIES_IN_MEMORY });
-        if written.map_err(|error| IoFailure::new("write", "the index of streams", error))? {
-            *indexed_bytes = bytes;
+        let is_due = flush == IndexFlush::Now || batch_bytes >= *indexed_bytes + INDEX_BYTES;
+        let entries_min = if is_due { 1 } else { ENTRIES_IN_MEMORY };
+        let has_written = self
+            .streams
+            .write_index(entries_min)
+            .map_err(|error| IoFailure::new("write", "the index of streams", error))?;
+        if has_written {
+            *indexed_bytes = batch_bytes;
         }
         Ok(())
     }
-
-    /// Begins to save the table as it is now. Save it when everything below the LSN is committed,
-    /// and [`ReplicaStreams::may_save`] agrees.
-    #[must_use]
-    pub fn begin_saving(&self) -> SavedStreams<'_> {
-        let mut live = self.streams.lock();
-        self.still_leads(&mut live);
-        let lsn = live.table.begin_saving();
-        SavedStreams { streams: &self.streams, lsn, led: live.led }
-    }
-
-    /// Whether the records of the table are those that are committed. Ask after everything below
-    /// its LSN is: another leader may have committed other records. If the log has refused some,
-    /// [`SavedStreams::write`] fails.
-    #[must_use]
-    pub fn may_save(&self, saved: &SavedStreams<'_>) -> bool {
-        saved.led == Epoch::NONE
-            || self.still_leads(&mut self.streams.lock()) && self.leads(saved.led)
-    }
-}
-
-/// A table on its way to a checkpoint.
-#[derive(Debug)]
-pub struct SavedStreams<'a> {
-    streams: &'a Streams,
-    lsn: Lsn,
-    /// The epoch in which the last records were appended here; `NONE` if all were committed.
-    led: Epoch,
-}
-
-impl SavedStreams<'_> {
-    /// The table has all records below this LSN.
-    #[must_use]
-    pub fn lsn(&self) -> Lsn {
-        self.lsn
-    }
-
-    /// Writes the table.
-    ///
-    /// # Errors
-    /// Those of `out`, and if the log has lost records of the table.
-    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
-        self.streams.save(self.lsn, out)
-    }
-}
-
-impl Drop for SavedStreams<'_> {
-    fn drop(&mut self) {
-        self.streams.lock().table.stop_saving();
-    }
-}
-
-/// Passes over the table of streams at the start of a checkpoint, if there is one.
-///
-/// # Errors
-/// Those of `input`.
-pub fn skip_streams(input: &mut dyn BufRead) -> io::Result<()> {
-    StreamTable::skip(input)
-}
-
-/// Records that have their place in the log: the first LSN and the commit that makes them durable.
-pub(super) type Pushed = (Lsn, Arc<Commit>);
-
-/// A way to give records their place in the log; `None` if it has no room.
-pub(super) type Push<R> =
-    fn(&LogShared, &[R], &[ProducerRun], Option<u64>) -> Result<Option<Pushed>, AppendError>;
-
-/// An append that has its place in the log.
-pub(super) struct Placed {
-    /// Where its records are, for each part.
-    pub(super) places: Vec<StreamPlace>,
-    /// `None` if the log had the append already.
-    pub(super) pushed: Option<Ticket>,
-}
-
-/// Gives the records of a prepared append their places, if its conditions hold; `None` if the log
-/// has no room. `number`: a run for its first record.
-pub(super) fn place<'a>(
-    live: &mut LiveTable,
-    shared: &Arc<LogShared>,
-    appends: &'a [StreamAppend<'a>],
-    number: Option<ProducerRun>,
-    push: Push<Cow<'a, [u8]>>,
-) -> Result<Option<Placed>, StreamError> {
-    let mut plan = Plan::check(&live.table, appends, shared.now_ms())?;
-    if plan.is_done && live.note_refused(shared) {
-        // The log has refused what was done.
-        plan = Plan::check(&live.table, appends, shared.now_ms())?;
-    }
-    if plan.is_done {
-        return Ok(Some(Placed { places: plan.places, pushed: None }));
-    }
-    plan.runs.extend(number);
-    let pushed = push(shared, &plan.records, &plan.runs, Some(live.refusals))?;
-    Ok(pushed.map(|pushed| {
-        plan.carry_out(&mut live.table, pushed.0);
-        let ticket = Ticket::new(shared, pushed, plan.records.len());
-        Placed { places: plan.places, pushed: Some(ticket) }
-    }))
-}
-
-/// Gives an operation its place, if it is possible.
-pub(super) fn place_operation(
-    live: &mut LiveTable,
-    shared: &LogShared,
-    operation: &Operation,
-) -> Result<Option<Pushed>, StreamError> {
-    live.table.check(operation)?;
-    let mut plan = Plan::of(operation.clone());
-    let pushed = shared.try_submit(&plan.records, &plan.runs, Some(live.refusals))?;
-    Ok(pushed.inspect(|(first, _)| plan.carry_out(&mut live.table, *first)))
 }

@@ -14,7 +14,8 @@ const CONTENT_TYPE_BYTES_MAX: usize = 256;
 ///
 /// ```
 /// # use cairnlog_engine::streams::StreamSettings;
-/// let settings = StreamSettings::default().content_type("application/json").retain_seconds(7 * 24 * 3600);
+/// let settings =
+///     StreamSettings::default().content_type("application/json").retain_seconds(7 * 24 * 3600);
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -24,9 +25,9 @@ pub struct StreamSettings {
     /// interpret it. Default: `None`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub content_type: Option<String>,
-    /// Remove the oldest records while the stream has more bytes than this, and up to a sixteenth
-    /// more. Counts the records that are appended after the limit was set. Default: `None`, keep
-    /// everything.
+    /// Remove the oldest records when the stream has more bytes than this. The stream may exceed
+    /// the limit by a sixteenth. Only records that are appended after the limit was set count.
+    /// Default: `None`, keep everything.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retain_bytes: Option<u64>,
     /// Remove records that are older than this. Default: `None`, keep everything.
@@ -72,11 +73,16 @@ impl StreamSettings {
         *self == StreamSettings::default()
     }
 
-    /// Whether records or the stream itself have to be removed some time.
+    /// Whether some setting removes records or the stream itself.
     pub(super) fn has_limits(&self) -> bool {
-        let limits =
-            [self.retain_bytes, self.retain_seconds, self.expire_idle_seconds, self.expire_at_ms];
-        limits.iter().any(Option::is_some)
+        self.retain_bytes.is_some() || self.has_time_limits()
+    }
+
+    /// Whether records or the stream itself expire with time.
+    pub(super) fn has_time_limits(&self) -> bool {
+        self.retain_seconds.is_some()
+            || self.expire_idle_seconds.is_some()
+            || self.expire_at_ms.is_some()
     }
 
     /// Checks the settings for a stream that gets them now.
@@ -86,8 +92,7 @@ impl StreamSettings {
     pub(super) fn check_at(&self, now_ms: u64) -> Result<(), StreamError> {
         self.check()?;
         if self.expire_at_ms.is_some_and(|time_ms| time_ms <= now_ms) {
-            let reason = "this time has passed".to_owned();
-            return Err(StreamError::Setting { name: "expire_at_ms".to_owned(), reason });
+            return Err(StreamError::setting("expire_at_ms", "this time has passed"));
         }
         Ok(())
     }
@@ -104,16 +109,20 @@ impl StreamSettings {
             ("expire_at_ms", self.expire_at_ms),
         ] {
             if value == Some(0) {
-                let reason = "at least 1; leave it out to keep everything".to_owned();
-                return Err(StreamError::Setting { name: name.to_owned(), reason });
+                return Err(StreamError::setting(
+                    name,
+                    "at least 1; leave it out to keep everything",
+                ));
             }
         }
-        let Some(content_type) = &self.content_type else { return Ok(()) };
-        let is_text = content_type.bytes().all(|byte| matches!(byte, b' '..=b'~'));
-        if is_text && (1..=CONTENT_TYPE_BYTES_MAX).contains(&content_type.len()) {
-            return Ok(());
+
+        if let Some(content_type) = &self.content_type {
+            let is_printable = content_type.bytes().all(|byte| matches!(byte, b' '..=b'~'));
+            if !is_printable || !(1..=CONTENT_TYPE_BYTES_MAX).contains(&content_type.len()) {
+                let reason = format!("1 to {CONTENT_TYPE_BYTES_MAX} printable ASCII characters");
+                return Err(StreamError::setting("content_type", reason));
+            }
         }
-        let reason = format!("1 to {CONTENT_TYPE_BYTES_MAX} printable ASCII characters");
-        Err(StreamError::Setting { name: "content_type".to_owned(), reason })
+        Ok(())
     }
 }

@@ -1,13 +1,14 @@
-//! A log of many streams, as embedders hold it: a cluster of one.
+//! [`StreamLog`]: a log of many streams for a program that embeds the engine.
 //!
-//! Owns [`StreamLog`]. `replica_streams` does the work, `background` what no caller waits for.
+//! It is a cluster of one that always leads. `replica_streams` does the work of each call, and
+//! `background` the work that no caller waits for. This file adds the waiting: for capacity, and
+//! until a result depends on durable records only.
 //!
-//! Invariants
-//!  S1. An append to several streams is in all of them or in none, also after a crash.
-//!                                                    test `an_append_is_whole_after_a_power_cut`
-//!                                                    in tests/streams
-//!  S2. A refusal rests on durable records only.
-//!      test `a_refusal_waits_for_what_it_rests_on` in tests/streams
+//! Invariants, with tests in tests/streams
+//!  STREAM-LOG-1. An append to several streams is atomic, also across a crash.
+//!     Test: `an_append_is_whole_after_a_power_cut`.
+//!  STREAM-LOG-2. An append is refused only because of durable records.
+//!     Test: `a_refusal_waits_for_what_it_rests_on`.
 
 use std::borrow::Cow;
 use std::ops::Range;
@@ -16,16 +17,16 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use super::append::{StreamAppend, check_json};
+use super::append::{Admitted, Enqueue, StreamAppend, admit_append, check_json};
 use super::background::Background;
 use super::error::StreamError;
 use super::reading::{StreamRecords, StreamTail};
-use super::replica_streams::{Placed, Push, Pushed, ReplicaStreams, place};
+use super::replica_streams::ReplicaStreams;
 use super::settings::StreamSettings;
 use super::shared::LiveTable;
 use super::table::{ConsumerInfo, StreamInfo, StreamTable};
 use crate::disk::Disk;
-use crate::error::OpenError;
+use crate::error::{AppendError, OpenError};
 use crate::format::bytes::to_u32;
 use crate::format::stream_runs::StreamRun;
 use crate::format::version::LEVEL_STREAMS;
@@ -33,9 +34,9 @@ use crate::log::Ticket;
 use crate::log::shared::LogShared;
 use crate::read::Waiter;
 use crate::wal::commit::Commit;
-use crate::{AppendError, Config, Log, Lsn, RecoveryReport};
+use crate::{Config, Log, Lsn, RecoveryReport};
 
-/// Changes of the table that are settled together.
+/// The durable changes of the table are settled when it has this many unsettled ones.
 const UNSETTLED_MAX: usize = 1024;
 
 /// A directory with many named streams of records. One process writes to it, from any number of
@@ -53,7 +54,7 @@ pub struct StreamLog {
     recovery: Arc<RecoveryReport>,
 }
 
-/// Records on their way to the disk, with the sequence numbers that they will have.
+/// Records that are not durable yet, with the sequence numbers that they will have.
 ///
 /// Wait with [`StreamTicket::wait`], or `.await` it in any runtime.
 #[derive(Debug)]
@@ -83,6 +84,14 @@ impl Future for StreamTicket {
     }
 }
 
+/// Records of one stream that the log has accepted.
+struct Accepted {
+    sequences: Range<u64>,
+    first_lsn: Lsn,
+    /// The commit that makes the records durable.
+    commit: Arc<Commit>,
+}
+
 impl StreamLog {
     /// Opens the streams in a directory. With [`Config::create`], creates the log if there is none.
     /// A log that has only records without streams can be opened too, and keeps them.
@@ -91,7 +100,8 @@ impl StreamLog {
     /// [`StreamError::Open`], [`StreamError::AnotherState`], [`StreamError::NoTable`] or
     /// [`StreamError::Newer`].
     pub fn open(directory: impl AsRef<Path>, config: Config) -> Result<StreamLog, StreamError> {
-        StreamLog::start(Log::open(directory, of_streams(config))?)
+        let (log, recovery) = Log::open(directory, config_for_streams(config))?;
+        StreamLog::start(&log, recovery)
     }
 
     /// Like [`StreamLog::open`], on any disk and without threads; see [`Log::open_on`].
@@ -99,7 +109,8 @@ impl StreamLog {
     /// # Errors
     /// As for [`StreamLog::open`].
     pub fn open_on(disk: Arc<dyn Disk>, config: Config) -> Result<StreamLog, StreamError> {
-        StreamLog::start(Log::open_on(disk, of_streams(config))?)
+        let (log, recovery) = Log::open_on(disk, config_for_streams(config))?;
+        StreamLog::start(&log, recovery)
     }
 
     /// Opens the streams on any disk, with the threads that [`StreamLog::open`] has.
@@ -110,11 +121,12 @@ impl StreamLog {
         disk: Arc<dyn Disk>,
         config: Config,
     ) -> Result<StreamLog, StreamError> {
-        StreamLog::start(Log::open_with_threads_on(disk, of_streams(config))?)
+        let (log, recovery) = Log::open_with_threads_on(disk, config_for_streams(config))?;
+        StreamLog::start(&log, recovery)
     }
 
-    fn start((log, recovery): (Log, RecoveryReport)) -> Result<StreamLog, StreamError> {
-        let streams = Arc::new(ReplicaStreams::of(&log)?);
+    fn start(log: &Log, recovery: RecoveryReport) -> Result<StreamLog, StreamError> {
+        let streams = Arc::new(ReplicaStreams::of(log)?);
         streams.lead(log.shared().epoch())?;
         let background = Background::start(&streams).map_err(OpenError::from)?;
         Ok(StreamLog { streams, background: Arc::new(background), recovery: Arc::new(recovery) })
@@ -136,7 +148,7 @@ impl StreamLog {
 
     /// Creates a stream. It exists durably when this returns.
     ///
-    /// The first stream of a log makes it unreadable for versions that know no streams.
+    /// The first stream of a log makes it unreadable for versions that do not support streams.
     ///
     /// # Errors
     /// [`StreamError::Name`], [`StreamError::Exists`], [`StreamError::Setting`] or
@@ -145,8 +157,8 @@ impl StreamLog {
         self.change(StreamAppend::to(stream).creating_new(settings))
     }
 
-    /// Appends records to a stream, all or none. They are durable when this returns their sequence
-    /// numbers.
+    /// Appends records to a stream atomically, and returns their sequence numbers when they are
+    /// durable.
     ///
     /// ```
     /// # use cairnlog_engine::streams::{StreamError, StreamLog};
@@ -165,9 +177,9 @@ impl StreamLog {
         stream: &str,
         records: &[R],
     ) -> Result<Range<u64>, StreamError> {
-        let (sequences, (_, commit)) = self.push(stream, records, LogShared::try_append)?;
-        self.end(&commit)?;
-        Ok(sequences)
+        let accepted = self.append_to_stream(stream, records, LogShared::try_append)?;
+        self.wait_for_commit(&accepted.commit)?;
+        Ok(accepted.sequences)
     }
 
     /// Like [`StreamLog::append`], but returns a ticket without waiting for the disk.
@@ -179,18 +191,18 @@ impl StreamLog {
         stream: &str,
         records: &[R],
     ) -> Result<StreamTicket, StreamError> {
-        let (sequences, submitted) = self.push(stream, records, LogShared::try_submit)?;
-        let ticket = Ticket::new(self.log().shared(), submitted, records.len());
-        self.background.keep_up_inline();
+        let Accepted { sequences, first_lsn, commit } =
+            self.append_to_stream(stream, records, LogShared::try_submit)?;
+        let ticket = Ticket::new(self.log().shared(), (first_lsn, commit), records.len());
+        self.background.run_inline_if_threadless();
         Ok(StreamTicket { ticket, sequences })
     }
 
-    /// Appends to several streams, all or nothing: either all records are in their streams, or
+    /// Appends to several streams atomically: either all records are in their streams, or
     /// none, also after a crash. Returns the sequence numbers for each stream.
     ///
     /// # Errors
-    /// That of the first stream that refuses its records; [`StreamError::Unexpected`] for a number
-    /// that was not expected.
+    /// The error of the first stream that refuses its part, such as [`StreamError::Unexpected`].
     pub fn append_all(&self, appends: &[StreamAppend<'_>]) -> Result<Vec<Range<u64>>, StreamError> {
         let shared = self.log().shared();
         shared.check_process().map_err(AppendError::Poisoned)?;
@@ -201,23 +213,29 @@ impl StreamLog {
         if appends.iter().any(StreamAppend::needs_preparation) {
             self.streams.prepare(appends.to_mut())?;
         }
-        let push = LogShared::try_append;
-        let places = loop {
-            let refusals = shared.lock_state().refusals;
-            let Placed { places, pushed } =
-                self.admit(|live| place(live, shared, &appends, None, push))?;
-            match pushed {
-                Some(ticket) => self.end(&ticket.commit)?,
-                // It may not be durable yet, and may still be refused.
-                None if !self.is_durable(Lsn::MAX, refusals)? => continue,
-                None => {}
+
+        let positions = loop {
+            let refusals = shared.lock_state().refusal_count();
+            let admitted = self.retry_until_admitted(|live| {
+                admit_append(live, shared, &appends, None, LogShared::try_append)
+            })?;
+            match admitted {
+                Admitted::Appended { ticket, positions } => {
+                    self.wait_for_commit(&ticket.commit)?;
+                    break positions;
+                }
+                Admitted::Noop { positions } => {
+                    // The first attempt may not be durable yet, and the log may still refuse it.
+                    if self.wait_until_durable(Lsn::MAX, refusals)? {
+                        break positions;
+                    }
+                }
             }
-            break places;
         };
-        Ok(places.into_iter().map(|place| place.sequences).collect())
+        Ok(positions.into_iter().map(|position| position.sequences).collect())
     }
 
-    /// Closes a stream: it takes no more records, and its readers get the end.
+    /// Closes a stream: it accepts no more records, and its tails end after its last record.
     ///
     /// # Errors
     /// As for [`StreamLog::append`].
@@ -252,8 +270,8 @@ impl StreamLog {
 
     /// Stores that a consumer of a stream has processed all records before `next`. To do so
     /// together with an append, use [`StreamAppend::committing`]. [`StreamLog::info`] has the
-    /// positions of all consumers. Those that have not committed for 30 days give way to a new one
-    /// if there are 1,000.
+    /// positions of all consumers. If a stream has 1,000 consumers, a new one replaces those that
+    /// have not committed for 30 days.
     ///
     /// # Errors
     /// [`StreamError::Client`], [`StreamError::OutOfRange`], [`StreamError::TooManyConsumers`], or
@@ -284,15 +302,15 @@ impl StreamLog {
     /// # Errors
     /// [`StreamError::Append`] if the log has failed.
     pub fn log_consumers(&self) -> Result<Vec<ConsumerInfo>, StreamError> {
-        self.settled(ReplicaStreams::log_consumers)
+        self.query_durable(ReplicaStreams::log_consumers)
     }
 
-    /// Whether streams and their records expire, as their settings say. After the log was restored
-    /// or cut back, they do not until [`StreamLog::resume_expiry`]: otherwise the restored data
+    /// Whether streams and their records expire, as their settings say. After the log was restored or truncated, they do not until [`StreamLog::resume_expiry`]: otherwise the restored data
     /// could be gone at once.
     #[must_use]
     pub fn expires(&self) -> bool {
-        self.streams.expires().0
+        let (expires, _) = self.streams.expires();
+        expires
     }
 
     /// Lets streams and their records expire again.
@@ -308,7 +326,7 @@ impl StreamLog {
     /// # Errors
     /// [`StreamError::Unknown`] or [`StreamError::Deleted`].
     pub fn info(&self, stream: &str) -> Result<StreamInfo, StreamError> {
-        self.settled(|streams| streams.info(stream))?
+        self.query_durable(|streams| streams.info(stream))?
     }
 
     /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
@@ -322,7 +340,7 @@ impl StreamLog {
         after: Option<&str>,
         max: usize,
     ) -> Result<Vec<StreamInfo>, StreamError> {
-        self.settled(|streams| streams.streams.list(prefix, after, max))?
+        self.query_durable(|streams| streams.streams.list(prefix, after, max))?
     }
 
     /// Number of streams.
@@ -340,7 +358,7 @@ impl StreamLog {
     }
 
     /// The number of the first record that was appended at or after a time, in milliseconds
-    /// since 1970. That of the next record if there is none.
+    /// since 1970. If there is none, the number that the next record gets.
     ///
     /// # Errors
     /// As for [`StreamLog::read`].
@@ -356,8 +374,8 @@ impl StreamLog {
         Ok(StreamTail(Waiter::new(self.log().shared(), self.read(stream, sequence)?)))
     }
 
-    /// Accepts that a repair gave up records of this log, and perhaps operations on streams:
-    /// deleted streams may be back, and sequence numbers may be given again.
+    /// Accepts that a repair discarded records of this log, and perhaps operations on streams:
+    /// deleted streams may be back, and sequence numbers may be assigned again.
     ///
     /// # Errors
     /// [`StreamError::Append`].
@@ -373,8 +391,10 @@ impl StreamLog {
     /// [`StreamError::Change`].
     pub fn drop_unused(&self) -> Result<Lsn, StreamError> {
         self.background.checkpoint()?;
-        let needed = |streams: &ReplicaStreams| streams.streams.look(StreamTable::first_needed_lsn);
-        Ok(self.log().trim(self.settled(needed)?.min(self.log().durable_lsn()))?)
+        let needed_lsn = self.query_durable(|replica| {
+            replica.streams.with_table_and_lsn(StreamTable::first_needed_lsn)
+        })?;
+        Ok(self.log().trim(needed_lsn.min(self.log().durable_lsn()))?)
     }
 
     /// Saves the state of all streams, so that the next open reads only the records after this. The
@@ -395,46 +415,53 @@ impl StreamLog {
         Ok(self.log().clone().close()?)
     }
 
-    fn end(&self, commit: &Arc<Commit>) -> Result<(), StreamError> {
+    /// Waits until the commit of an append is durable.
+    fn wait_for_commit(&self, commit: &Arc<Commit>) -> Result<(), StreamError> {
         self.log().shared().end_append(commit)?;
-        self.background.keep_up_inline();
+        self.background.run_inline_if_threadless();
         Ok(())
     }
 
-    /// Gives records their place in a stream and in the log.
-    fn push<R: AsRef<[u8]>>(
+    /// Assigns sequence numbers and LSNs to records of one stream. This is the fast path for an
+    /// append without conditions: it builds no plan.
+    fn append_to_stream<R: AsRef<[u8]>>(
         &self,
-        stream: &str,
+        name: &str,
         records: &[R],
-        push: Push<R>,
-    ) -> Result<(Range<u64>, Pushed), StreamError> {
+        enqueue: Enqueue<R>,
+    ) -> Result<Accepted, StreamError> {
         let shared = self.log().shared();
         let count = to_u32(records.len());
-        self.admit(|live| {
+        self.retry_until_admitted(|live| {
             live.table.check_complete()?;
-            let (slot, found) = live.table.find_open(stream)?;
-            if found.settings().is_some_and(StreamSettings::is_json) {
-                check_json(stream, records)?;
+            let (slot, stream) = live.table.find_open(name)?;
+            if stream.settings().is_some_and(StreamSettings::is_json) {
+                check_json(name, records)?;
             }
-            let stream_id = found.id;
-            let first_sequence = found.next_sequence;
+
+            let first_sequence = stream.next_sequence;
             let runs = [
-                StreamRun::Records { stream_id, first_sequence }.over(0, count),
+                StreamRun::Records { stream_id: stream.id, first_sequence }.over(0, count),
                 StreamRun::Append.over(0, count),
             ];
+            // A single record needs no run that keeps the append together.
             let runs = if count > 1 { &runs[..] } else { &runs[..1] };
-            let Some((first, pushed)) = push(shared, records, runs, Some(live.refusals))? else {
+            let Some((first_lsn, commit)) = enqueue(shared, records, runs, Some(live.refusals()))?
+            else {
                 return Ok(None);
             };
+
             let lengths = records.iter().map(|record| record.as_ref().len());
-            live.table.take_records(slot, first, first_sequence, lengths);
-            live.table.advance(first.plus(count.into()));
-            Ok(Some((first_sequence..first_sequence + u64::from(count), (first, pushed))))
+            live.table.apply_records(slot, first_lsn, first_sequence, lengths);
+            live.table.advance(first_lsn.plus(count.into()));
+            let sequences = first_sequence..first_sequence + u64::from(count);
+            Ok(Some(Accepted { sequences, first_lsn, commit }))
         })
     }
 
-    /// Repeats an attempt until the log has room for its records.
-    fn admit<T>(
+    /// Runs `attempt` with the table locked. The attempt returns `None` if the log has no capacity,
+    /// and is then retried. Its error is returned once the records that caused it are durable.
+    fn retry_until_admitted<T>(
         &self,
         mut attempt: impl FnMut(&mut LiveTable) -> Result<Option<T>, StreamError>,
     ) -> Result<T, StreamError> {
@@ -443,64 +470,76 @@ impl StreamLog {
         loop {
             let mut live = self.streams.streams.lock();
             if live.table.unsettled() >= UNSETTLED_MAX {
-                // Read first: what is refused later may be replaced by other records.
+                // The LSN is read before the rollback. A later value could cover other records
+                // that have replaced refused ones.
                 let durable_lsn = shared.progress.durable_lsn();
-                live.note_refused(shared);
+                live.roll_back_refused(shared);
                 live.table.settle(durable_lsn);
             }
-            let refused = match attempt(&mut live) {
-                Ok(Some(done)) => return Ok(done),
+
+            let error = match attempt(&mut live) {
+                Ok(Some(admitted)) => return Ok(admitted),
                 Ok(None) => {
                     drop(live);
                     shared.wait_for_room()?;
                     continue;
                 }
-                Err(_) if live.note_refused(shared) => continue,
-                Err(refused) => refused,
+                Err(error) => error,
             };
+            if live.roll_back_refused(shared) {
+                // The error may be based on records that the log no longer has.
+                continue;
+            }
+
             let end_lsn = live.table.end_lsn();
-            let refusals = live.refusals;
+            let refusals = live.refusals();
             drop(live);
-            if self.is_durable(end_lsn, refusals)? {
-                return Err(refused);
+            if self.wait_until_durable(end_lsn, refusals)? {
+                return Err(error);
             }
         }
     }
 
-    /// Looks at the streams, and waits until the answer rests on durable records only.
-    fn settled<T>(&self, look: impl Fn(&ReplicaStreams) -> (T, Lsn)) -> Result<T, StreamError> {
+    /// Runs a query, and waits until the records below the LSN that it returns are durable. Retries
+    /// if the log refuses some of them.
+    fn query_durable<T>(
+        &self,
+        query: impl Fn(&ReplicaStreams) -> (T, Lsn),
+    ) -> Result<T, StreamError> {
         loop {
             let refusals = {
                 let mut live = self.streams.streams.lock();
-                live.note_refused(self.log().shared());
-                live.refusals
+                live.roll_back_refused(self.log().shared());
+                live.refusals()
             };
-            let (found, end_lsn) = look(&self.streams);
-            if self.is_durable(end_lsn, refusals)? {
-                return Ok(found);
+            let (result, end_lsn) = query(&self.streams);
+            if self.wait_until_durable(end_lsn, refusals)? {
+                return Ok(result);
             }
         }
     }
 
-    /// Waits until all records below an LSN are durable. Returns false if the log has refused some
-    /// since `refusals`.
-    fn is_durable(&self, end_lsn: Lsn, refusals: u64) -> Result<bool, StreamError> {
+    /// Waits until all records below `end_lsn` are durable. Returns false if the log has refused
+    /// records since its count of refusals was `refusals`.
+    fn wait_until_durable(&self, end_lsn: Lsn, refusals: u64) -> Result<bool, StreamError> {
         let shared = self.log().shared();
-        let is_there = end_lsn <= shared.progress.durable_lsn();
-        let synced = if is_there { Ok(end_lsn) } else { self.log().sync() };
-        if shared.lock_state().refusals != refusals {
+        let is_durable = end_lsn <= shared.progress.durable_lsn();
+        let sync_result = if is_durable { Ok(end_lsn) } else { self.log().sync() };
+        // A refusal also fails the sync. The caller then retries instead of reporting that error.
+        if shared.lock_state().refusal_count() != refusals {
             return Ok(false);
         }
-        synced?;
+        sync_result?;
         Ok(true)
     }
 
     fn change(&self, change: StreamAppend<'_>) -> Result<(), StreamError> {
-        self.append_all(&[change]).map(drop)
+        self.append_all(&[change])?;
+        Ok(())
     }
 }
 
-fn of_streams(config: Config) -> Config {
-    // Streams whose creating records are gone are only in a checkpoint.
+fn config_for_streams(config: Config) -> Config {
+    // Once the record that created a stream is dropped, only a checkpoint has the stream.
     Config { trim_needs_checkpoint: true, ..config }
 }

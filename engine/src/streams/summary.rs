@@ -1,38 +1,44 @@
-//! What operators want to know about all streams together, and what they should hear: consumers
-//! that lack records, settings of the log that overrule those of a stream, and what keeps removed
+//! A periodic summary of all streams, and the warnings that operators get from it: consumers that
+//! have missed records, settings of the log that overrule those of a stream, and what keeps removed
 //! records on the disk.
 //!
-//! Bounds: a consumer is named each time it begins to lack records, and up to [`OVERRULED_MAX`]
-//! streams when their records begin to be removed early.
+//! Bounds: a consumer is reported each time it begins to miss records. At most [`OVERRULED_MAX`]
+//! streams are reported because their records are removed early.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
-use super::expiry::{look_at_all, look_at_limited};
 use super::replica_streams::ReplicaStreams;
 use super::table::{Positions, Stream};
 use crate::{Config, Lsn};
 
-/// Time between two looks at all streams.
+/// The time between two summaries.
 const SUMMARY_INTERVAL_MS: u64 = 5000;
-/// Streams that are named because the log removes their records early.
+/// A summary names at most this many streams whose records the log removes early.
 const OVERRULED_MAX: usize = 10;
-/// Consumers that are named.
-const SLOWEST: usize = 10;
+/// A summary names this many consumers with the greatest lag.
+const SLOWEST_MAX: usize = 10;
+/// A summary names at most this many consumers that have missed records.
 const MISSING_MAX: usize = 100;
-/// Streams for which the index is asked how many records the log still has.
-const CUT_MAX: usize = 100;
-/// In a log with fewer segments, removed records are worth no warning: its oldest segment alone
-/// may have half of the records.
+/// A summary searches the index for the first retained record of at most this many streams.
+const INDEX_SEARCHES_MAX: usize = 100;
+/// A log with fewer segments gets no warning about removed records, because its oldest segment
+/// alone may have half of all records.
 const HELD_SEGMENTS_MIN: usize = 4;
 /// Shortest time between two warnings about removed records that stay on the disk.
 const HELD_WARNING_INTERVAL_MS: u64 = 3600 * 1000;
 
-/// Records that were removed before a consumer had processed them, by stream, or nothing for the
-/// log, and consumer.
-type Missing = BTreeMap<(Option<String>, String), Range<u64>>;
+/// For each consumer, the records that were removed before it had processed them.
+type MissedRecords = BTreeMap<ConsumerKey, Range<u64>>;
 
-/// All streams together, and the worst ones by name.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ConsumerKey {
+    /// `None` for a consumer of the whole log.
+    stream: Option<String>,
+    consumer: String,
+}
+
+/// Totals over all streams, and the names of the streams and consumers that need attention.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StreamsSummary {
@@ -49,8 +55,8 @@ pub struct StreamsSummary {
     pub consumers: u64,
     /// Number of records that they have not processed, all together. Removed ones do not count.
     pub lag: u64,
-    /// The ten consumers with the most such records: the stream, or nothing for the log, the
-    /// consumer, and its lag.
+    /// The ten consumers with the greatest lag. Each entry has the stream, or `None` for the whole
+    /// log, the name of the consumer, and its lag.
     pub slowest: Vec<(Option<String>, String, u64)>,
     /// Whether streams and their records do not expire, as after a restore: see
     /// [`StreamLog::expires`](crate::streams::StreamLog::expires).
@@ -60,7 +66,7 @@ pub struct StreamsSummary {
     /// What keeps the oldest segment, if at least half of the bytes of all records were removed.
     pub held_back: Option<String>,
     holder: Option<Holder>,
-    missing: Missing,
+    missed: MissedRecords,
 }
 
 /// What keeps the oldest segment, and so all newer ones.
@@ -73,124 +79,208 @@ enum Holder {
 
 impl Holder {
     fn describe(&self, dead_bytes: u64) -> String {
-        let kept =
+        let effect =
             format!("keeps the oldest segment, and with it {dead_bytes} bytes of removed records");
         match self {
             Holder::Stream(name) => {
-                format!("stream {name} {kept}. To free the space, trim or delete the stream")
+                format!("stream {name} {effect}. To free the space, trim or delete the stream")
             }
             Holder::LogConsumer(name) => format!(
-                "consumer {name} of the log {kept}. To free the space, commit a later position, \
+                "consumer {name} of the log {effect}. To free the space, commit a later position, \
                  or remove the consumer"
             ),
             Holder::PlainRecord(lsn) => format!(
-                "a record without a stream, in the batch at LSN {lsn}, {kept}. To free the space, \
+                "a record without a stream, in the batch at LSN {lsn}, {effect}. To free the space, \
                  set retain_seconds or retain_bytes"
             ),
         }
     }
 }
 
-/// The last summary, and what the caller of [`ReplicaStreams::take_warnings`] was told.
+/// The last summary, and which warnings [`ReplicaStreams::take_warnings`] has already returned.
+/// Times are by `Disk::elapsed_ms`.
 #[derive(Debug, Default)]
-pub(super) struct Looked {
-    /// The next summary is due at this time, by `Disk::elapsed_ms`.
-    pub(super) next_ms: u64,
+pub(super) struct SummaryState {
+    next_summary_ms: u64,
     summary: StreamsSummary,
     /// Whether the summary is newer than the last warnings.
-    is_new: bool,
-    missing: Missing,
-    overruled: Vec<String>,
-    holder: Option<Holder>,
-    /// No other holder is named before this time.
-    next_holder_ms: u64,
+    is_unreported: bool,
+    reported_missed: MissedRecords,
+    reported_overruled: Vec<String>,
+    reported_holder: Option<Holder>,
+    /// No other holder is reported before this time.
+    next_holder_warning_ms: u64,
+}
+
+impl SummaryState {
+    /// Makes the next summary due at once.
+    pub(super) fn invalidate(&mut self) {
+        self.next_summary_ms = 0;
+    }
+
+    fn warn_of_missed_records(&mut self, warnings: &mut Vec<String>) {
+        for (key, missed) in &self.summary.missed {
+            if self.reported_missed.contains_key(key) {
+                continue;
+            }
+            let source = match &key.stream {
+                Some(name) => format!("stream {name}"),
+                None => "the log".to_owned(),
+            };
+            let first = missed.start;
+            let last = missed.end - 1;
+            let consumer = &key.consumer;
+            warnings.push(format!(
+                "records {first} to {last} of {source} were removed before consumer {consumer} had \
+                 processed them"
+            ));
+        }
+        self.reported_missed.clone_from(&self.summary.missed);
+    }
+
+    fn warn_of_overruled_settings(&mut self, warnings: &mut Vec<String>) {
+        for warning in &self.summary.overruled {
+            if !self.reported_overruled.contains(warning) {
+                warnings.push(warning.clone());
+            }
+        }
+        self.reported_overruled.clone_from(&self.summary.overruled);
+    }
+
+    fn warn_of_holder(&mut self, now_ms: u64, warnings: &mut Vec<String>) {
+        if self.summary.holder.is_none() {
+            self.reported_holder = None;
+        } else if self.summary.holder != self.reported_holder
+            && now_ms >= self.next_holder_warning_ms
+        {
+            warnings.extend(self.summary.held_back.clone());
+            self.reported_holder.clone_from(&self.summary.holder);
+            self.next_holder_warning_ms = now_ms + HELD_WARNING_INTERVAL_MS;
+        }
+    }
 }
 
 impl StreamsSummary {
-    fn add_consumers(&mut self, stream: &Stream) {
-        self.add(Some(&stream.name), &stream.consumers, &stream.sequences());
+    fn add_consumers_of(&mut self, stream: &Stream) {
+        self.add_consumers(Some(&stream.name), &stream.consumers, &stream.sequences());
     }
 
-    fn add(&mut self, stream: Option<&str>, positions: &Positions, kept: &Range<u64>) {
-        for (name, position) in positions.iter() {
-            if position.next < kept.start && self.missing.len() < MISSING_MAX {
-                let who = (stream.map(str::to_owned), name.to_string());
-                self.missing.insert(who, position.next..kept.start);
+    /// Counts the consumers of a stream, or of the log. `retained` has the records that still exist.
+    fn add_consumers(
+        &mut self,
+        stream: Option<&str>,
+        positions: &Positions,
+        retained: &Range<u64>,
+    ) {
+        for consumer in positions.iter() {
+            let next = consumer.position.next;
+            if next < retained.start && self.missed.len() < MISSING_MAX {
+                let key = ConsumerKey {
+                    stream: stream.map(str::to_owned),
+                    consumer: consumer.name.to_string(),
+                };
+                self.missed.insert(key, next..retained.start);
             }
-            let lag = position.lag(kept);
+
+            let lag = consumer.position.lag(retained);
             self.consumers += 1;
             self.lag = self.lag.saturating_add(lag);
-            let at = self.slowest.partition_point(|(.., more)| *more >= lag);
-            if lag > 0 && at < SLOWEST {
-                self.slowest.truncate(SLOWEST - 1);
-                self.slowest.insert(at, (stream.map(str::to_owned), name.to_string(), lag));
+
+            let rank = self.slowest.partition_point(|(_, _, other_lag)| *other_lag >= lag);
+            if lag > 0 && rank < SLOWEST_MAX {
+                self.slowest.truncate(SLOWEST_MAX - 1);
+                self.slowest
+                    .insert(rank, (stream.map(str::to_owned), consumer.name.to_string(), lag));
             }
         }
     }
 }
 
 impl ReplicaStreams {
-    /// What operators want to know, as it was a few seconds ago.
+    /// The last summary of all streams. It is at most a few seconds old.
     #[must_use]
     pub fn summary(&self) -> StreamsSummary {
-        self.looked.lock().summary.clone()
+        self.summary.lock().summary.clone()
     }
 
-    /// Looks at all streams, if that was not done for [`SUMMARY_INTERVAL_MS`].
+    /// Makes a new summary, if the last one is older than [`SUMMARY_INTERVAL_MS`].
     pub(super) fn summarize(&self) {
         let now_ms = self.log.shared().disk.elapsed_ms();
-        if self.looked.lock().next_ms > now_ms {
+        if self.summary.lock().next_summary_ms > now_ms {
             return;
         }
+
         let first_lsn = self.log.first_lsn();
         let mut summary = StreamsSummary::default();
-        self.streams.look(|table| {
+        self.streams.with_table(|table| {
             summary.streams = table.len() as u64;
-            let kept = first_lsn.get()..table.end_lsn().get();
-            summary.add(None, &table.rest.consumers, &kept);
+            let retained = first_lsn.get()..table.end_lsn().get();
+            summary.add_consumers(None, table.log_positions(), &retained);
         });
-        // Retention has dropped segments with the oldest records of some.
-        let mut cut = Vec::new();
-        let mut oldest_lsn = Lsn::MAX;
-        look_at_all(&self.streams, |stream| {
-            summary.bytes += stream.own_bytes_from(first_lsn);
-            let is_cut = stream.first_lsn < first_lsn && !stream.consumers.is_empty();
-            if is_cut && cut.len() < CUT_MAX {
-                cut.push(stream.clone());
-            } else {
-                summary.add_consumers(stream);
-            }
-            if let Some(lsn) = stream.needed_from(first_lsn).filter(|lsn| *lsn < oldest_lsn) {
-                oldest_lsn = lsn;
-                summary.oldest = Some(stream.name.to_string());
-            }
-            true
-        });
-        for stream in cut {
-            summary.add_consumers(&self.streams.kept(&stream).unwrap_or(stream));
-        }
+        let oldest_lsn = self.add_streams(&mut summary, first_lsn);
+
         summary.dead_bytes = self.stored_bytes().saturating_sub(summary.bytes);
         let uncertain_bytes = self.streams.index.lock().uncertain_bytes_from(first_lsn);
         if summary.dead_bytes.saturating_sub(uncertain_bytes) > summary.bytes {
             summary.holder = self.holder(summary.oldest.as_deref(), oldest_lsn);
         }
-        summary.held_back = summary.holder.as_ref().map(|by| by.describe(summary.dead_bytes));
-        summary.expiry_paused = !self.expires().0;
-        look_at_limited(&self.streams, |stream| {
+        summary.held_back =
+            summary.holder.as_ref().map(|holder| holder.describe(summary.dead_bytes));
+
+        let (expires, _) = self.expires();
+        summary.expiry_paused = !expires;
+        self.streams.scan_limited(|stream| {
             summary.overruled.extend(self.overruled(stream));
-            summary.overruled.len() < OVERRULED_MAX
+            if summary.overruled.len() < OVERRULED_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         });
-        let mut looked = self.looked.lock();
-        looked.next_ms = now_ms + SUMMARY_INTERVAL_MS;
-        looked.is_new = true;
-        looked.summary = summary;
+
+        let mut state = self.summary.lock();
+        state.next_summary_ms = now_ms + SUMMARY_INTERVAL_MS;
+        state.is_unreported = true;
+        state.summary = summary;
+    }
+
+    /// Adds the bytes and consumers of all streams to a summary, and names the oldest stream.
+    /// Returns the first LSN that this stream needs, or [`Lsn::MAX`] if no stream has records.
+    fn add_streams(&self, summary: &mut StreamsSummary, first_lsn: Lsn) -> Lsn {
+        // Streams whose oldest records were dropped with their segments. Their first retained
+        // record has to be looked up in the index, without the lock of the table.
+        let mut shortened = Vec::new();
+        let mut oldest_lsn = Lsn::MAX;
+        self.streams.scan(|stream| {
+            summary.bytes += stream.own_bytes_from(first_lsn);
+
+            let needs_search = stream.first_lsn < first_lsn && !stream.consumers.is_empty();
+            if needs_search && shortened.len() < INDEX_SEARCHES_MAX {
+                shortened.push(stream.clone());
+            } else {
+                summary.add_consumers_of(stream);
+            }
+
+            if let Some(lsn) = stream.needed_from(first_lsn)
+                && lsn < oldest_lsn
+            {
+                oldest_lsn = lsn;
+                summary.oldest = Some(stream.name.to_string());
+            }
+            ControlFlow::Continue(())
+        });
+
+        for stream in shortened {
+            summary.add_consumers_of(&self.streams.retained(&stream).unwrap_or(stream));
+        }
+        oldest_lsn
     }
 
     /// Length of the records of streams that the log has, removed or not.
     fn stored_bytes(&self) -> u64 {
         let segments = self.log.shared().segments.all();
         let Some(first) = segments.first() else { return 0 };
-        // The figure of the index may be an estimate.
+        // The count of the index may be an estimate, so the size of the segments caps it.
         let batch_bytes = segments.iter().map(|segment| segment.extent().end_offset).sum();
         self.streams.index.lock().bytes_from(first.header.base_lsn).min(batch_bytes)
     }
@@ -199,49 +289,37 @@ impl ReplicaStreams {
     /// the stream that needs the lowest LSN.
     fn holder(&self, oldest: Option<&str>, oldest_lsn: Lsn) -> Option<Holder> {
         let segments = &self.log.shared().segments;
-        let first = segments.first().filter(|_| segments.len() >= HELD_SEGMENTS_MIN)?;
+        let first = segments.first()?;
+        if segments.len() < HELD_SEGMENTS_MIN {
+            return None;
+        }
         let lsns = first.header.base_lsn..first.extent().end_lsn;
-        if let Some(name) = oldest.filter(|_| oldest_lsn < lsns.end) {
+
+        if let Some(name) = oldest
+            && oldest_lsn < lsns.end
+        {
             return Some(Holder::Stream(name.to_owned()));
         }
         let (consumers, _) = self.streams.log_consumers();
-        if let Some(slow) = consumers.into_iter().find(|consumer| consumer.next < lsns.end.get()) {
-            return Some(Holder::LogConsumer(slow.name));
+        if let Some(consumer) =
+            consumers.into_iter().find(|consumer| consumer.next < lsns.end.get())
+        {
+            return Some(Holder::LogConsumer(consumer.name));
         }
-        let plain_lsn = self.dead_front.lock().plain_lsn;
-        plain_lsn.filter(|lsn| lsns.contains(lsn)).map(Holder::PlainRecord)
+        let plain_lsn = self.reclaim.lock().plain_record_lsn()?;
+        lsns.contains(&plain_lsn).then_some(Holder::PlainRecord(plain_lsn))
     }
 
     /// Warnings for operators since the last call.
     #[must_use]
     pub fn take_warnings(&self) -> Vec<String> {
-        let mut looked = self.looked.lock();
+        let mut state = self.summary.lock();
         let mut warnings = Vec::new();
-        if !std::mem::take(&mut looked.is_new) {
-            return warnings;
-        }
-        let missing = looked.summary.missing.clone();
-        for (who, lost) in missing.iter().filter(|(who, _)| !looked.missing.contains_key(who)) {
-            let of = who.0.as_ref().map_or("the log".to_owned(), |name| format!("stream {name}"));
-            let first = lost.start;
-            let last = lost.end - 1;
-            let consumer = &who.1;
-            warnings.push(format!(
-                "records {first} to {last} of {of} were removed before consumer {consumer} had processed them"
-            ));
-        }
-        looked.missing = missing;
-        let overruled = looked.summary.overruled.clone();
-        let new = overruled.iter().filter(|warning| !looked.overruled.contains(warning));
-        warnings.extend(new.cloned());
-        looked.overruled = overruled;
-        let now_ms = self.log.shared().disk.elapsed_ms();
-        if looked.summary.holder.is_none() {
-            looked.holder = None;
-        } else if looked.summary.holder != looked.holder && now_ms >= looked.next_holder_ms {
-            warnings.extend(looked.summary.held_back.clone());
-            looked.holder = looked.summary.holder.clone();
-            looked.next_holder_ms = now_ms + HELD_WARNING_INTERVAL_MS;
+        if state.is_unreported {
+            state.is_unreported = false;
+            state.warn_of_missed_records(&mut warnings);
+            state.warn_of_overruled_settings(&mut warnings);
+            state.warn_of_holder(self.log.shared().disk.elapsed_ms(), &mut warnings);
         }
         warnings
     }
@@ -251,42 +329,74 @@ impl ReplicaStreams {
         let shared = self.log.shared();
         let first = shared.segments.first()?;
         let last = shared.segments.last()?;
-        // In a shorter log, the oldest records were not removed by `retain_bytes`.
+        // `retain_bytes` has removed records only if one more segment would exceed it.
         let bytes = (last.number() + 2 - first.number()) * shared.config.segment_bytes;
         let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);
-        let first_lsn = if is_full { first.header.base_lsn } else { Lsn::NONE };
-        let first = (first_lsn, first.extent().first_time_ms);
-        overruling(stream, &shared.config, first, shared.now_ms())
+        let size_cutoff = is_full.then(|| SizeCutoff {
+            lsn: first.header.base_lsn,
+            time_ms: first.extent().first_time_ms,
+        });
+        overruling(stream, &shared.config, size_cutoff, shared.now_ms())
     }
 }
 
-/// Which setting of the log removes records that the settings of the stream keep. `first`: LSN and
-/// time of the oldest record in the log.
-fn overruling(stream: &Stream, log: &Config, first: (Lsn, u64), now_ms: u64) -> Option<String> {
-    let settings = stream.settings()?;
-    // The log has dropped records of its time that were not older.
-    let was_early = |seconds: u64| {
-        stream.id < first.0 && now_ms < first.1.saturating_add(seconds.saturating_mul(1000))
-    };
-    let of_stream = (settings.retain_seconds, settings.retain_bytes);
-    let (setting, kept) = match (of_stream, log.retain_seconds, log.retain_bytes) {
-        ((Some(own), _), Some(all), _) if all < own => {
-            (format!("retain_seconds ({})", span(all)), format!("them for {}", span(own)))
-        }
-        ((_, Some(own)), _, Some(all)) if all < own => {
-            (format!("retain_bytes ({all})"), format!("{own} bytes"))
-        }
-        ((Some(own), _), _, Some(all)) if was_early(own) => {
-            (format!("retain_bytes ({all})"), format!("them for {}", span(own)))
-        }
-        _ => return None,
-    };
-    Some(format!("{setting} removes records of {}, which keeps {kept}", stream.name))
+/// The oldest record of a log from which `retain_bytes` has removed the earlier ones.
+#[derive(Clone, Copy)]
+struct SizeCutoff {
+    lsn: Lsn,
+    time_ms: u64,
 }
 
-/// A time in the largest unit that fits.
-fn span(seconds: u64) -> String {
-    let units = [(86_400, "d"), (3600, "h"), (60, "min")];
-    let unit = units.into_iter().find(|(unit, _)| seconds.is_multiple_of(*unit));
-    unit.map_or(format!("{seconds} s"), |(unit, name)| format!("{} {name}", seconds / unit))
+/// Describes the setting of the log that removes records which the stream's settings would keep.
+fn overruling(
+    stream: &Stream,
+    config: &Config,
+    size_cutoff: Option<SizeCutoff>,
+    now_ms: u64,
+) -> Option<String> {
+    let settings = stream.settings()?;
+    let name = &stream.name;
+
+    if let Some(stream_seconds) = settings.retain_seconds
+        && let Some(log_seconds) = config.retain_seconds
+        && log_seconds < stream_seconds
+    {
+        return Some(format!(
+            "retain_seconds ({}) removes records of {name}, which keeps them for {}",
+            format_seconds(log_seconds),
+            format_seconds(stream_seconds)
+        ));
+    }
+
+    let log_bytes = config.retain_bytes?;
+    if let Some(stream_bytes) = settings.retain_bytes
+        && log_bytes < stream_bytes
+    {
+        return Some(format!(
+            "retain_bytes ({log_bytes}) removes records of {name}, which keeps {stream_bytes} bytes"
+        ));
+    }
+
+    // The log may have dropped records of the stream before they reached its age limit.
+    let stream_seconds = settings.retain_seconds?;
+    let cutoff = size_cutoff?;
+    if stream.id < cutoff.lsn
+        && now_ms < cutoff.time_ms.saturating_add(stream_seconds.saturating_mul(1000))
+    {
+        return Some(format!(
+            "retain_bytes ({log_bytes}) removes records of {name}, which keeps them for {}",
+            format_seconds(stream_seconds)
+        ));
+    }
+    None
+}
+
+/// Formats a duration in the largest unit that divides it.
+fn format_seconds(seconds: u64) -> String {
+    for (unit_seconds, unit) in [(86_400, "d"), (3600, "h"), (60, "min")] {
+        if seconds.is_multiple_of(unit_seconds) {
+            return format!("{} {unit}", seconds / unit_seconds);
+        }
+    }
+    format!("{seconds} s")
 }

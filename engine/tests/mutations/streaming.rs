@@ -16,25 +16,25 @@ pub(super) const STREAMING: &[Mutation] = &[
         what: "streams: a refusal does not wait for the disk",
         edits: &[(
             "streams/stream_log.rs",
-            "if self.is_durable(end_lsn, refusals)? {\n                return Err(refused);",
-            "if end_lsn < Lsn::MAX || refusals < u64::MAX {\n                return Err(refused);",
+            "if self.wait_until_durable(end_lsn, refusals)? { return Err(error);",
+            "if end_lsn < Lsn::MAX || refusals < u64::MAX { return Err(error);",
         )],
         test: "all::streams::a_refusal_waits_for_what_it_rests_on",
     },
     Mutation {
         what: "streams: the expected number is ignored",
         edits: &[(
-            "streams/append/plan.rs",
-            "filter(|expected| *expected != next_sequence)",
-            "filter(|_| false)",
+            "streams/append/conditions.rs",
+            "&& expected != next_sequence",
+            "&& expected != next_sequence && false",
         )],
         test: "all::streams::each_refusal_says_what_to_do",
     },
     Mutation {
         what: "streams: a trim is forgotten by the next open",
         edits: &[(
-            "streams/table.rs",
-            "self.change(lsn, stream, |stream| stream.trim(*first_sequence, first_lsn));",
+            "streams/table/apply.rs",
+            "self.change_stream(lsn, stream, |stream| stream.trim(*first_sequence, first_lsn));",
             "let _ = (lsn, stream, first_sequence, first_lsn);",
         )],
         test: "all::streams::trimmed_records_are_gone",

@@ -1,14 +1,18 @@
-//! What an append did, found out after it was stored. A leader needs that to answer a retry as it
-//! would have answered the first attempt.
+//! Reconstructs what a stored append did. A leader needs this to respond to a retry as it would
+//! have responded to the first attempt.
 
 use super::{Change, StreamAppend, StreamPlace};
-use crate::Lsn;
+use crate::error::ReadError;
+use crate::format::batch::ProducerRun;
+use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::read::Records;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Operation;
 use crate::streams::replica_streams::ReplicaStreams;
+use crate::{Lsn, LsnRange};
 
 impl StreamAppend<'_> {
-    /// The place of a stored part without records, as far as the part itself proves it. It is
+    /// The position of a stored part without records, as far as the part itself proves it. It is
     /// exact if the part expects a sequence number. Otherwise the stream may have been longer.
     #[doc(hidden)]
     #[must_use]
@@ -16,20 +20,22 @@ impl StreamAppend<'_> {
         if self.stream.is_none() {
             return StreamPlace::default();
         }
-        let positions = self.changes.iter().filter_map(|change| match change {
+        // The stream had reached each sequence number that an accepted change refers to.
+        let reached = self.changes.iter().filter_map(|change| match change {
             Change::Commit(_, next) => *next,
             Change::Advance(_, next) => Some(*next),
             Change::CommitFrom(_, range) => Some(range.start.max(range.end)),
             Change::Trim { first_sequence, .. } => Some(*first_sequence),
             _ => None,
         });
-        let tail = self.expected.or(positions.max()).unwrap_or(0);
-        StreamPlace::new(tail..tail, Lsn::NONE, None)
+        let tail = self.expected.or(reached.max()).unwrap_or(0);
+        StreamPlace::empty_at(tail, Lsn::NONE)
     }
 }
 
 impl ReplicaStreams {
-    /// The end of a stream when the log ended before `lsn`, as the place of a part without records.
+    /// The end of a stream at the time when the log ended before `lsn`, as the position of a part
+    /// without records.
     ///
     /// `None` if the stream was deleted since, or if its first record at or after `lsn` was trimmed
     /// or is not committed yet.
@@ -37,20 +43,72 @@ impl ReplicaStreams {
     /// # Errors
     /// The log or the index of streams cannot be read.
     pub fn tail_before(&self, name: &str, lsn: Lsn) -> Result<Option<StreamPlace>, StreamError> {
-        let (found, _) = self.streams.look(|table| Some(table.find(name).ok()?.1.clone()));
-        let Some(stream) = found.filter(|stream| stream.id < lsn) else { return Ok(None) };
-        if stream.last_lsn < lsn {
-            let tail = stream.next_sequence;
-            return Ok(Some(StreamPlace::new(tail..tail, stream.last_lsn, None)));
-        }
-        let tail = self.streams.sequence_at(&stream, lsn)?;
-        // The index has committed records only.
-        if tail == stream.next_sequence {
+        let Ok(stream) = self.streams.stream(name) else {
+            return Ok(None);
+        };
+        if stream.id >= lsn {
+            // This is a later stream of the same name.
             return Ok(None);
         }
-        let Some(last) = tail.checked_sub(1) else { return Ok(Some(StreamPlace::default())) };
-        let last_lsn = self.streams.lsn_of_record(&stream, last)?;
-        Ok(last_lsn.map(|last_lsn| StreamPlace::new(tail..tail, last_lsn, None)))
+        if stream.last_lsn < lsn {
+            return Ok(Some(StreamPlace::empty_at(stream.next_sequence, stream.last_lsn)));
+        }
+
+        let tail = self.streams.sequence_at(&stream, lsn)?;
+        if tail == stream.next_sequence {
+            // The stream has a record at or after `lsn`, but the index has committed records only.
+            return Ok(None);
+        }
+        let Some(last_sequence) = tail.checked_sub(1) else {
+            return Ok(Some(StreamPlace::default()));
+        };
+        let last_lsn = self.streams.lsn_of_record(&stream, last_sequence)?;
+        Ok(last_lsn.map(|last_lsn| StreamPlace::empty_at(tail, last_lsn)))
+    }
+
+    /// Reads the stored append whose first record is at `lsn`. `record_counts` has the number of
+    /// records in each of its parts. Returns the LSNs of the append and the position of each part.
+    ///
+    /// # Errors
+    /// The record cannot be read.
+    pub fn places_at(
+        &self,
+        lsn: Lsn,
+        record_counts: &[u32],
+    ) -> Result<(LsnRange, Vec<StreamPlace>), StreamError> {
+        let mut records = Records::new(self.streams.view(), lsn..Lsn::MAX)?;
+        let Some((header, batch)) = records.next_batch()? else {
+            return Err(ReadError::OutOfRange { lsn, range: self.streams.view().range() }.into());
+        };
+        let (append_runs, content_runs): (Vec<_>, Vec<_>) = stream_runs(&header, &batch)
+            .into_iter()
+            .partition(|run| StreamRun::of(run) == Some(StreamRun::Append));
+
+        // The index of the next record in the batch.
+        let mut index = u32::try_from(lsn.since(header.base_lsn)).unwrap_or(u32::MAX);
+        // An append of a single record has no run of its own.
+        let append_records = run_covering(&append_runs, index).map_or(1, |run| run.record_count);
+
+        let mut positions = Vec::new();
+        for &count in record_counts {
+            if count == 0 {
+                positions.push(StreamPlace::default());
+                continue;
+            }
+            while let Some(run) = run_covering(&content_runs, index)
+                && StreamRun::of(run) == Some(StreamRun::Operations)
+            {
+                index += 1;
+            }
+
+            let first_lsn = header.base_lsn.plus(index.into());
+            // Records that belong to no stream are numbered by their LSNs.
+            let first = sequence_in_batch(&content_runs, index).unwrap_or(first_lsn.get());
+            let last_lsn = first_lsn.plus(u64::from(count) - 1);
+            positions.push(StreamPlace::new(first..first + u64::from(count), last_lsn, None));
+            index += count;
+        }
+        Ok((lsn..lsn.plus(append_records.into()), positions))
     }
 
     /// When a stream was created, in milliseconds since 1970, if this record creates one.
@@ -61,4 +119,19 @@ impl ReplicaStreams {
             _ => None,
         }
     }
+}
+
+/// The run that covers the record with this index in its batch. `runs` is sorted.
+fn run_covering(runs: &[ProducerRun], index: u32) -> Option<&ProducerRun> {
+    let started = runs.partition_point(|run| run.first_record <= index);
+    runs[..started].last().filter(|run| index - run.first_record < run.record_count)
+}
+
+/// The sequence number of the record with this index in its batch, if it belongs to a stream.
+fn sequence_in_batch(runs: &[ProducerRun], index: u32) -> Option<u64> {
+    let run = run_covering(runs, index)?;
+    let StreamRun::Records { first_sequence, .. } = StreamRun::of(run)? else {
+        return None;
+    };
+    Some(first_sequence + u64::from(index - run.first_record))
 }

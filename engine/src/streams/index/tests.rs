@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::Epoch;
 use crate::disk::sim::SimDisk;
+use crate::epoch::Epoch;
 use crate::format::batch::Kind;
 
 fn header(base_lsn: u64, records: u32) -> BatchHeader {
@@ -29,19 +29,28 @@ fn header(base_lsn: u64, records: u32) -> BatchHeader {
     }
 }
 
+fn query(stream_id: u64, sequence: u64, entries_max: usize) -> Query {
+    Query {
+        stream_id: Lsn::new(stream_id),
+        key: Key::Sequence(sequence),
+        lsns: Lsn::FIRST..Lsn::MAX,
+        entries_max,
+    }
+}
+
 /// Writes and merges files as the background work does.
 fn write(index: &mut Index, disk: &SimDisk, due: usize) {
-    let Some(unwritten) = index.take_due(due) else { return };
+    let Some(unwritten) = index.pending_file(due) else { return };
     let file = unwritten.write(disk, 7).unwrap();
     index.add_file(&unwritten, file, Lsn::FIRST);
-    while let Some(files) = index.to_merge() {
+    while let Some(files) = index.merge_candidates() {
         let merged = merge(disk, 7, &files, Lsn::FIRST).unwrap();
         index.replace(&files, merged);
     }
-    index.useless.drain(..).for_each(|name| disk.remove(&name).unwrap());
+    index.obsolete_files.drain(..).for_each(|name| disk.remove(&name).unwrap());
 }
 
-/// X1.
+/// INDEX-1.
 #[test]
 fn every_record_is_found() {
     let disk = SimDisk::new(1);
@@ -77,9 +86,7 @@ fn every_record_is_found() {
             for sequence in (0..*end).step_by(7) {
                 let of_record = batches.partition_point(|(first, _)| *first <= sequence) - 1;
                 for max in [1, 5, 10_000] {
-                    let found = index
-                        .find(Lsn::new(*id), Key::Sequence(sequence), &(Lsn::FIRST..Lsn::MAX), max)
-                        .unwrap();
+                    let found = index.find(&query(*id, sequence, max)).unwrap();
                     let mut found: Vec<_> = found.iter().map(|e| e.lsn).collect();
                     found.dedup();
                     let expected: Vec<u64> = batches[of_record..]
@@ -97,13 +104,13 @@ fn every_record_is_found() {
     assert!(index.files.len() > 3 && index.files.iter().any(|file| file.level > 0));
     write(&mut index, &disk, 1);
     let reopened = Index::open(&disk, 7, Lsn::FIRST, |_| true).unwrap();
-    assert_eq!((reopened.end, &reopened.useless), (index.end, &vec![]));
+    assert_eq!((reopened.end, &reopened.obsolete_files), (index.end, &vec![]));
     check(&reopened);
     assert_eq!(disk.files().len(), reopened.files.len());
     // A file that leads to records of another log is of no use, and so are those behind it.
     let second = reopened.files[1].end;
     let cut = Index::open(&disk, 7, Lsn::FIRST, |end| end != second).unwrap();
-    assert_eq!((cut.files.len(), cut.useless.len()), (1, reopened.files.len() - 1));
+    assert_eq!((cut.files.len(), cut.obsolete_files.len()), (1, reopened.files.len() - 1));
 }
 
 #[test]
@@ -117,15 +124,11 @@ fn a_damaged_file_is_noticed() {
     }
     write(&mut index, &disk, 1);
     let name = disk.files().remove(0);
-    let find = |index: &Index| {
-        index
-            .find(Lsn::new(1), Key::Sequence(400), &(Lsn::FIRST..Lsn::MAX), 10)
-            .map(|found| found.len())
-    };
+    let find = |index: &Index| index.find(&query(1, 400, 10)).map(|found| found.len());
     assert_eq!(find(&index).unwrap(), 10);
     disk.flip_bit(&name, 8 * (4 * 4096 + 9));
     find(&index).unwrap_err();
     disk.flip_bit(&name, 8 * 9);
     let opened = Index::open(&disk, 7, Lsn::FIRST, |_| true).unwrap();
-    assert_eq!((opened.files.len(), opened.useless), (0, vec![name]));
+    assert_eq!((opened.files.len(), opened.obsolete_files), (0, vec![name]));
 }

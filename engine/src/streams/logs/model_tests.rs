@@ -86,10 +86,12 @@ struct OneLog {
     /// That of a replica that is behind.
     behind: StreamTable,
     line: String,
+    /// Whether the leader begins no stream without a list of logs.
+    requires_list: bool,
 }
 
 fn list_of(table: &StreamTable) -> Arc<LogList> {
-    table.rest.logs.as_ref().map(|logs| Arc::clone(&logs.list)).unwrap_or_default()
+    table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default()
 }
 
 fn has(table: &StreamTable, name: &str) -> bool {
@@ -100,7 +102,7 @@ fn has(table: &StreamTable, name: &str) -> bool {
 fn follow(table: &mut StreamTable, operations: &[Operation], end_lsn: Lsn) {
     while table.end_lsn() < end_lsn {
         let lsn = table.end_lsn();
-        table.take_operation(lsn, &operations[usize::try_from(lsn.get()).unwrap() - 1]);
+        table.apply_operation(lsn, &operations[usize::try_from(lsn.get()).unwrap() - 1]);
         table.advance(lsn.next());
     }
     table.settle(end_lsn);
@@ -110,37 +112,45 @@ impl OneLog {
     fn new(number: u32) -> OneLog {
         let [mut leader, committed, behind] = [1, 2, 3].map(|_| StreamTable::new(Lsn::FIRST));
         let line = "0".to_owned();
-        leader.line = Some(line.clone()).filter(|_| number > 1);
-        OneLog { number, operations: Vec::new(), leader, committed, behind, line }
+        leader.require_list_of(Some(line.clone()).filter(|_| number > 1));
+        OneLog {
+            number,
+            operations: Vec::new(),
+            leader,
+            committed,
+            behind,
+            line,
+            requires_list: number > 1,
+        }
     }
 
     fn push(&mut self, operation: Operation) {
         let lsn = self.leader.end_lsn();
-        self.leader.take_operation(lsn, &operation);
+        self.leader.apply_operation(lsn, &operation);
         self.leader.advance(lsn.next());
         self.operations.push(operation);
     }
 
     fn append(&mut self, appends: &[StreamAppend<'_>]) -> Result<(), StreamError> {
-        let mut plan = Plan::check(&self.leader, appends, 0)?;
+        let mut plan = Plan::build(&self.leader, appends, 0)?;
         let decode = |record: &std::borrow::Cow<'_, [u8]>| Operation::decode(record).unwrap();
-        self.operations.extend(plan.records.iter().map(decode));
+        self.operations.extend(plan.records().iter().map(decode));
         let end_lsn = self.leader.end_lsn();
-        plan.carry_out(&mut self.leader, end_lsn);
+        plan.apply(&mut self.leader, end_lsn);
         Ok(())
     }
 
     /// Stores a list, if it is new here.
     fn set_logs(&mut self, list: Arc<LogList>) {
-        let logs = KnownLogs { number: self.number, line: self.line.clone(), list };
-        let known = self.leader.rest.logs.as_ref();
+        let logs = KnownLogs { number: self.number, timeline: self.line.clone(), list };
+        let known = self.leader.logs();
         if known != Some(&logs) && logs.check_after(known).is_ok() {
             self.push(Operation::Logs(logs));
         }
     }
 
     fn has_newest_list(&self, table: &StreamTable) -> bool {
-        table.rest.logs.as_ref().map_or(self.leader.line.is_none(), |logs| logs.line == self.line)
+        table.logs().map_or(!self.requires_list, |logs| logs.timeline == self.line)
     }
 
     /// Whether this log never has a stream again, as far as a table knows. A newer log must have
@@ -152,7 +162,7 @@ impl OneLog {
     /// Loses what is not committed.
     fn fail_over(&mut self) {
         let end_lsn = self.committed.end_lsn();
-        self.leader.take_back(end_lsn);
+        self.leader.roll_back(end_lsn);
         self.operations.truncate(usize::try_from(end_lsn.get()).unwrap() - 1);
         assert_eq!(self.leader, self.committed, "nothing is left of the lost records");
     }
@@ -167,7 +177,8 @@ impl OneLog {
         for table in [&mut self.leader, &mut self.committed, &mut self.behind] {
             follow(table, &self.operations, end_lsn);
         }
-        self.leader.line = Some(line.clone());
+        self.leader.require_list_of(Some(line.clone()));
+        self.requires_list = true;
         self.line = line;
     }
 }
@@ -230,13 +241,15 @@ impl World {
             list.logs.pop();
             let number = 1;
             let line = first.line.clone();
-            let logs = KnownLogs { number, line, list: Arc::new(list) };
+            let logs = KnownLogs { number, timeline: line, list: Arc::new(list) };
             self.log(1).push(Operation::Logs(logs));
             return;
         }
         if let Some(at) = list.logs.iter().position(|log| self.lost.contains(&log.number)) {
             let lost = list.logs.remove(at).folder.unwrap();
-            (folder, count) = FOLDERS.into_iter().find(|(folder, _)| *folder == lost).unwrap();
+            let entry = FOLDERS.into_iter().find(|(folder, _)| *folder == lost).unwrap();
+            folder = entry.0;
+            count = entry.1;
         }
         let first = newest + 1;
         list.logs.extend((first..first + count).map(|number| LogEntry {
@@ -255,10 +268,12 @@ impl World {
     fn copy_list(&mut self) {
         let first = &self.logs[&1];
         let is_behind = self.random.is(2);
-        let table = match self.has_fault(Fault::ListIsNotCommitted) {
-            true => &first.leader,
-            false if is_behind => &first.behind,
-            false => &first.committed,
+        let table = if self.has_fault(Fault::ListIsNotCommitted) {
+            &first.leader
+        } else if is_behind {
+            &first.behind
+        } else {
+            &first.committed
         };
         let list = list_of(table);
         if !first.has_newest_list(table) || list.logs.is_empty() {
@@ -508,8 +523,8 @@ fn a_name_is_in_one_log() {
     let mut logs = 0;
     for seed in 0..SEEDS {
         let of_run = run(seed, None).unwrap();
-        begun = begun + of_run.0;
-        logs = logs + of_run.1;
+        begun += of_run.0;
+        logs += of_run.1;
     }
     // Otherwise the runs prove nothing.
     assert!(begun > 2000 && logs > 1200, "{begun} streams in {logs} logs");

@@ -12,48 +12,50 @@ use crate::read::{NextRecord, READ_AHEAD_BYTES, Reader, Waiter};
 use crate::streams::error::StreamError;
 use crate::sync::Instant;
 
-/// A batch from the disk may keep this many bytes around it in memory.
-const AROUND_BATCH_BYTES: usize = 128 << 10;
+/// A batch that was read from the disk may keep a buffer alive that is this much longer.
+const BUFFER_OVERHEAD_BYTES: usize = 128 << 10;
 
 impl StreamRecords {
     /// Whether the next record is in memory. Drops the records before it.
     fn has_next_in_memory(&mut self) -> bool {
-        while self.batch.front().is_some_and(|record| record.sequence < self.next_sequence) {
-            self.batch.pop_front();
+        while self.buffer.front().is_some_and(|record| record.sequence < self.next_sequence) {
+            self.buffer.pop_front();
         }
-        self.batch.front().is_some_and(|record| record.sequence == self.next_sequence)
+        self.buffer.front().is_some_and(|record| record.sequence == self.next_sequence)
     }
 
     /// Reads batches until the next record is in memory. Returns false if there is none.
-    fn enter_next(&mut self) -> Result<bool, StreamError> {
+    fn load_next(&mut self) -> Result<bool, StreamError> {
         while !self.has_next_in_memory() {
-            if let Some(later) = self.batch.front() {
-                return Err(self.gap(later.sequence));
+            if let Some(later) = self.buffer.front() {
+                return Err(self.gap_error(later.sequence));
             }
-            let end_lsn = self.streams.end_lsn();
-            if !self.enter_batch()? {
-                self.searched_lsn = end_lsn;
+            let committed_lsn = self.streams.committed_lsn();
+            if !self.read_next_batch()? {
+                self.searched_lsn = committed_lsn;
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Adds the records of further batches whose places are known. An error is left for the read
-    /// that gets there.
-    fn read_known_places(&mut self) {
-        let end_lsn = self.streams.end_lsn();
+    /// Buffers the records of further batches whose index entries are known. Stops at an error,
+    /// which the reader meets again when it reaches that batch.
+    fn prefetch(&mut self) {
+        let committed_lsn = self.streams.committed_lsn();
         let mut bytes = 0;
         while bytes < READ_AHEAD_BYTES
-            && let Some(place) = self.places.front().filter(|place| place.lsn < end_lsn.get())
-            && let Ok((read_lsn, records)) = self.streams.records_at(self.part().0, place)
+            && let Some(entry) = self.entries.front()
+            && entry.lsn < committed_lsn.get()
+            && let Ok(batch) = self.streams.read_records(self.current_extent().stream_id, entry)
         {
-            let batch_bytes = records.front().map_or(0, |first| first.record.batch.len());
-            bytes += batch_bytes + AROUND_BATCH_BYTES;
-            self.places.pop_front();
-            self.batch.extend(records);
-            self.read_lsn = read_lsn;
-            self.from_lsn = read_lsn;
+            let batch_bytes = batch.records.front().map_or(0, |first| first.record.batch.len());
+            bytes += batch_bytes + BUFFER_OVERHEAD_BYTES;
+
+            self.entries.pop_front();
+            self.buffer.extend(batch.records);
+            self.read_lsn = batch.end_lsn;
+            self.from_lsn = batch.end_lsn;
         }
     }
 }
@@ -81,23 +83,28 @@ impl Reader for StreamRecords {
         if self.has_next_in_memory() {
             return Ok(NextRecord::InMemory);
         }
-        if self.batch.is_empty() && self.places.is_empty() {
-            let records_end = self.records_end().inspect_err(|_| self.has_failed = true)?;
-            if records_end.is_none() {
+        if self.buffer.is_empty() && self.entries.is_empty() {
+            let records_end = self.unread_records_end();
+            self.has_failed = records_end.is_err();
+            if records_end?.is_none() {
                 return Ok(NextRecord::Absent);
             }
         }
-        // The table also has records that are not durable yet.
-        if self.batch.is_empty() && self.searched_lsn == self.streams.end_lsn() {
+        // The table may have a next record that is not committed. Search again only after a commit.
+        if self.buffer.is_empty() && self.searched_lsn == self.streams.committed_lsn() {
             return Ok(NextRecord::Absent);
         }
-        // Even for the newest batches: the index is locked while its files are read.
+        // Even a cached batch may block, because the index is locked while its files are read.
         Ok(NextRecord::OnDisk)
     }
 
     fn read_ahead(&mut self) -> Result<(), StreamError> {
-        if self.enter_next().inspect_err(|_| self.has_failed = true)? {
-            self.read_known_places();
+        let has_next = self.load_next();
+        if has_next.is_err() {
+            self.has_failed = true;
+        }
+        if has_next? {
+            self.prefetch();
         }
         Ok(())
     }
@@ -117,8 +124,8 @@ impl StreamTail {
         self.0.position()
     }
 
-    /// Whether the tail has reported an error, or that the stream or the log was closed. Tells
-    /// that `None` from the one of a timeout.
+    /// Whether the tail has reported an error, or that the stream or the log was closed. Use it to
+    /// distinguish the end from a timeout, which both return `None`.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.0.has_ended()

@@ -1,157 +1,180 @@
 //! Streams that branch off another one.
 //!
-//! A branch has the records of its source up to a point without a copy, and its own records after
-//! that. It does not depend on what happens to the source later. A source that is deleted keeps its
-//! name until its last branch is deleted.
+//! A branch shares the records of its source up to a point, without a copy, and has its own records
+//! after that. It does not depend on what happens to the source later. A source that is deleted is
+//! *left to its branches*: it keeps its name until its last branch is deleted.
 //!
-//! Bounds: [`PARTS_MAX`] streams whose records one branch has.
+//! Bounds: a branch has records of at most [`EXTENTS_MAX`] streams.
 
 use serde::{Deserialize, Serialize};
 
+use super::StreamTable;
 use super::consumers::Positions;
-use super::encoding::DeletedName;
-use super::stream::{More, Stream};
-use super::{StreamTable, Undo};
+use super::stream::{Extras, Stream};
 use crate::Lsn;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Branch;
 
-/// Most streams from which a branch has records: its source, the source of that one, and so on.
-const PARTS_MAX: usize = 1000;
+/// The maximum number of streams whose records a branch has: itself, its source, the source of that
+/// one, and so on.
+const EXTENTS_MAX: usize = 1000;
 
-/// What a branch has from other streams.
+/// Consecutive records of a stream that were all appended under the same stream id. An extent
+/// begins where the previous one ends. Checkpoints store it as a pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredExtent", into = "StoredExtent")]
+pub(in crate::streams) struct Extent {
+    /// The id under which the log and the index have these records.
+    pub(in crate::streams) stream_id: Lsn,
+    /// The first sequence number after the extent. `u64::MAX` for the stream's own records.
+    pub(in crate::streams) end_sequence: u64,
+}
+
+/// An [`Extent`] as a JSON array of its two fields.
+#[derive(Serialize, Deserialize)]
+struct StoredExtent(Lsn, u64);
+
+impl From<StoredExtent> for Extent {
+    fn from(stored: StoredExtent) -> Extent {
+        let StoredExtent(stream_id, end_sequence) = stored;
+        Extent { stream_id, end_sequence }
+    }
+}
+
+impl From<Extent> for StoredExtent {
+    fn from(extent: Extent) -> StoredExtent {
+        StoredExtent(extent.stream_id, extent.end_sequence)
+    }
+}
+
+/// What a branch inherits from other streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(in crate::streams) struct Inherited {
-    pub(in crate::streams) branch: Branch,
-    /// Length of the inherited records, about.
+pub(super) struct Inherited {
+    pub(super) branch: Branch,
+    /// The estimated bytes of the inherited records.
     pub(super) bytes: u64,
-    /// The streams whose records it has, in order, each with the first number that is not from it.
-    parts: Vec<(Lsn, u64)>,
+    /// The inherited records, in order.
+    #[serde(rename = "parts")]
+    extents: Vec<Extent>,
 }
 
 impl Stream {
-    pub(in crate::streams) fn inherited(&self) -> Option<&Inherited> {
-        self.more.as_ref()?.inherited.as_deref()
+    pub(super) fn inherited(&self) -> Option<&Inherited> {
+        self.extras.as_ref()?.inherited.as_deref()
     }
 
-    /// Whether it was deleted, and only its branches need it.
+    /// The id of the stream from which this one branches off, if it is a branch.
+    pub(super) fn source_id(&self) -> Option<Lsn> {
+        self.inherited().map(|inherited| inherited.branch.source_id)
+    }
+
+    /// Whether the stream was deleted, and stays in the table only for its branches.
     pub(in crate::streams) fn is_left_to_branches(&self) -> bool {
-        self.more.as_ref().is_some_and(|more| more.is_left_to_branches)
+        self.extras.as_ref().is_some_and(|extras| extras.is_left_to_branches)
     }
 
-    /// The streams that hold its records, in order, each with the first number that is not in it.
-    pub(in crate::streams) fn parts(&self) -> impl Iterator<Item = (Lsn, u64)> {
-        let inherited = self.inherited().into_iter().flat_map(|inherited| &inherited.parts);
-        inherited.copied().chain([(self.id, u64::MAX)])
+    /// The extents of the stream in order: the inherited ones, then that of its own records.
+    pub(in crate::streams) fn extents(&self) -> impl Iterator<Item = Extent> {
+        let inherited = self.inherited().into_iter().flat_map(|inherited| &inherited.extents);
+        inherited.copied().chain([Extent { stream_id: self.id, end_sequence: u64::MAX }])
     }
 
-    /// The stream that holds a record, and the first number that is not in it.
-    pub(in crate::streams) fn part_of(&self, sequence: u64) -> (Lsn, u64) {
-        self.parts().find(|(_, end)| sequence < *end).unwrap_or((self.id, u64::MAX))
+    /// The id under which the log has the record with this sequence number.
+    pub(in crate::streams) fn owner_of(&self, sequence: u64) -> Lsn {
+        let extent = self.extents().find(|extent| sequence < extent.end_sequence);
+        extent.map_or(self.id, |extent| extent.stream_id)
     }
 
-    /// Gives a new stream the records of its source. Without the source, which a lost record may
-    /// have created, it has none.
-    fn inherit(&mut self, source: Option<&Stream>, branch: Branch) {
-        let end = branch.next_sequence;
-        self.first_sequence = end;
-        self.next_sequence = end;
+    /// Checks that a branch of this stream would not exceed [`EXTENTS_MAX`].
+    pub(in crate::streams) fn check_branch_depth(&self) -> Result<(), StreamError> {
+        if self.extents().count() >= EXTENTS_MAX {
+            let reason = format!("{EXTENTS_MAX} streams branch off each other already");
+            return Err(StreamError::setting("branch", reason));
+        }
+        Ok(())
+    }
+
+    /// Gives a new stream the records of its source. `source` is `None` if the record that created
+    /// the source was lost. The branch then inherits no records.
+    pub(super) fn inherit(&mut self, source: Option<&Stream>, branch: Branch) {
+        let end_sequence = branch.next_sequence;
+        self.first_sequence = end_sequence;
+        self.next_sequence = end_sequence;
         self.last_lsn = branch.last_lsn;
-        let mut bytes = 0;
-        let mut parts = Vec::new();
-        if let Some(source) = source.filter(|source| source.first_sequence < end) {
-            let first = source.first_sequence;
-            let next = source.next_sequence;
-            self.first_sequence = first;
+
+        let mut inherited = Inherited { branch, bytes: 0, extents: Vec::new() };
+        if let Some(source) = source
+            && source.first_sequence < end_sequence
+        {
+            self.first_sequence = source.first_sequence;
             self.first_lsn = source.first_lsn;
-            let share = u128::from(source.bytes) * u128::from(end - first);
-            bytes = u64::try_from(share / u128::from(next.max(end) - first)).unwrap_or(u64::MAX);
-            let mut begin = first;
-            for (id, part_end) in source.parts() {
-                let part_end = part_end.min(end);
-                if part_end > begin {
-                    parts.push((id, part_end));
-                    begin = part_end;
-                }
+            inherited.bytes = source.estimate_bytes_before(end_sequence);
+            inherited.extents = source.extents_before(end_sequence);
+        }
+        self.bytes = inherited.bytes;
+        self.change_extras(|extras| extras.inherited = Some(Box::new(inherited)));
+    }
+
+    /// Estimates the bytes of the records before `end_sequence`, as if all had the same length.
+    /// `end_sequence` must be greater than the first sequence number.
+    fn estimate_bytes_before(&self, end_sequence: u64) -> u64 {
+        let records_before = u128::from(end_sequence - self.first_sequence);
+        let all_records = u128::from(self.next_sequence.max(end_sequence) - self.first_sequence);
+        u64::try_from(u128::from(self.bytes) * records_before / all_records).unwrap_or(u64::MAX)
+    }
+
+    /// The extents of the retained records before `end_sequence`.
+    fn extents_before(&self, end_sequence: u64) -> Vec<Extent> {
+        let mut extents = Vec::new();
+        let mut start_sequence = self.first_sequence;
+        for mut extent in self.extents() {
+            extent.end_sequence = extent.end_sequence.min(end_sequence);
+            if extent.end_sequence > start_sequence {
+                extents.push(extent);
+                start_sequence = extent.end_sequence;
             }
         }
-        self.bytes = bytes;
-        let inherited = Inherited { branch, bytes, parts };
-        self.change_more(|more| more.inherited = Some(Box::new(inherited)));
+        extents
+    }
+
+    /// Drops the settings and clients of a deleted stream that still has branches.
+    pub(super) fn leave_to_branches(&mut self) {
+        let inherited = self.extras.take().and_then(|extras| extras.inherited);
+        let extras = Extras { inherited, is_left_to_branches: true, ..Extras::default() };
+        self.consumers = Positions::default();
+        self.extras = Some(Box::new(extras));
     }
 }
 
 impl StreamTable {
-    /// Checks that a stream with this id can get one more branch.
-    pub(in crate::streams) fn check_branch(&self, source: &Stream) -> Result<(), StreamError> {
-        if source.parts().count() < PARTS_MAX {
-            return Ok(());
-        }
-        let reason = format!("{PARTS_MAX} streams branch off each other already");
-        Err(StreamError::Setting { name: "branch".to_owned(), reason })
+    pub(super) fn has_branches(&self, stream: &Stream) -> bool {
+        self.branch_counts.contains_key(&stream.id)
     }
 
-    /// Makes a new stream a branch.
-    pub(super) fn add_branch(&mut self, created: &mut Stream, branch: Branch) {
-        created.inherit(self.slot_of(branch.source_id).map(|slot| self.at(slot)), branch);
-        self.count_branch(created);
-    }
-
-    /// Counts a stream as a branch of its source, if it is one.
-    pub(super) fn count_branch(&mut self, stream: &Stream) {
-        if let Some(inherited) = stream.inherited() {
-            *self.branches.entry(inherited.branch.source_id).or_default() += 1;
+    /// Counts a stream as a branch of its source, if it is a branch.
+    pub(super) fn register_branch(&mut self, stream: &Stream) {
+        if let Some(source_id) = stream.source_id() {
+            *self.branch_counts.entry(source_id).or_default() += 1;
         }
     }
 
-    pub(super) fn discount_branch(&mut self, stream: &Stream) {
-        let Some(source_id) = stream.inherited().map(|inherited| inherited.branch.source_id) else {
+    /// Reverses [`StreamTable::register_branch`].
+    pub(super) fn unregister_branch(&mut self, stream: &Stream) {
+        let Some(source_id) = stream.source_id() else {
             return;
         };
-        let count = self.branches.get_mut(&source_id).expect("it was counted");
+        let count = self.branch_counts.get_mut(&source_id).expect("the branch was registered");
         *count -= 1;
         if *count == 0 {
-            self.branches.remove(&source_id);
+            self.branch_counts.remove(&source_id);
         }
     }
 
-    /// Deletes a stream, or leaves it to its branches. With the last branch, the deleted streams go
-    /// that only it needed.
-    pub(super) fn delete(&mut self, lsn: Lsn, name: &str, is_expired: bool) {
-        let Some(slot) = self.by_name.get(name).copied() else { return };
-        if self.branches.contains_key(&self.at(slot).id) {
-            self.change(lsn, name, |stream| {
-                let inherited = stream.more.take().and_then(|more| more.inherited);
-                let more = More { inherited, is_left_to_branches: true, ..More::default() };
-                stream.consumers = Positions::default();
-                stream.more = Some(Box::new(more));
-            });
-            return;
-        }
-        let mut next = Some(slot);
-        while let Some(slot) = next {
-            let source_id = self.at(slot).inherited().map(|inherited| inherited.branch.source_id);
-            self.remove(lsn, slot, is_expired);
-            next = source_id.and_then(|id| self.slot_of(id)).filter(|slot| {
-                let source = self.at(*slot);
-                source.is_left_to_branches() && !self.branches.contains_key(&source.id)
-            });
-        }
-    }
-
-    /// Removes the stream in this slot, and its name.
-    pub(super) fn remove(&mut self, lsn: Lsn, slot: u32, is_expired: bool) {
-        let stream = self.at_mut(slot);
-        stream.is_deleted = true;
-        let stream = stream.clone();
-        self.discount_branch(&stream);
-        self.by_name.remove(&stream.name);
-        self.names.remove(&stream.name);
-        let deleted = &mut self.rest.deleted;
-        deleted.push_back(DeletedName { name: stream.name.to_string(), is_expired, lsn });
-        let is_full = deleted.len() > super::DELETED_NAMES;
-        let forgotten = if is_full { deleted.pop_front() } else { None };
-        self.undo.push_back((lsn, Undo::Deleted(slot, forgotten)));
+    /// The slot of the stream with this id, if it was left to its branches and has none any more.
+    pub(super) fn slot_of_abandoned_source(&self, id: Lsn) -> Option<u32> {
+        let slot = self.slot_of(id)?;
+        let source = self.at(slot);
+        (source.is_left_to_branches() && !self.has_branches(source)).then_some(slot)
     }
 }

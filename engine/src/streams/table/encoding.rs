@@ -1,185 +1,190 @@
 //! The encoding of the table in a checkpoint. Layout: FORMAT.md, "Streams".
 //!
-//! The table is written in steps, between which it can change: a stream that changes before its
-//! turn is kept as it was.
+//! The table is saved in chunks, and may change between two chunks. A stream that changes before
+//! its chunk is written is copied first, so that the result is the table at one LSN (TABLE-3).
 //!
-//! Invariant E1: decoding never panics, and allocates at most a small multiple of the input. test
-//! `any_bytes`
+//! Invariants
+//!  ENCODING-1. Decoding never panics, and allocates at most a small multiple of the input.
+//!     Test: `any_bytes`.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::HashMap;
 use std::io::{self, BufRead, Read};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::consumers::Positions;
-use super::stream::More;
+use super::metadata::Metadata;
+use super::stream::Extras;
 use super::{STREAMS_MAX, Stream, StreamTable};
-use crate::Lsn;
 use crate::format::COUNT_MAX;
 use crate::format::bytes::to_u32;
 use crate::format::consumer::is_name;
 use crate::format::layout::{Decoder, Layout, put};
-use crate::streams::logs::KnownLogs;
+use crate::{Lsn, layout};
 
-/// The last byte is the version.
+/// The start of a saved table. The last byte is the version.
 const MAGIC: [u8; 8] = *b"CLstrm\0\x01";
-/// What a stream has before its name: its id and sequence numbers, its LSNs, its length and date,
-/// whether it is closed, and the lengths of its name and of what most streams do not have.
-type Fixed = ((Lsn, u64, u64), (Lsn, Lsn), (u64, u64), bool, (u16, u32));
-/// That, the name, and what most streams do not have.
-type Stored = (Fixed, Vec<u8>, Vec<u8>);
-const FIXED_BYTES: usize = <Fixed as Layout>::BYTES_MIN;
-/// Longest part that is JSON. The names of deleted streams take the most.
+/// The length of the magic without the version.
+const SIGNATURE_BYTES: usize = MAGIC.len() - 1;
+/// Follows the last stream, in place of the id of another one.
+const END_MARKER: [u8; 8] = [0; 8];
+/// The longest JSON part. The metadata is the longest one, because of the names of deleted streams.
 const JSON_BYTES_MAX: u32 = 8 << 20;
 
-/// A table that is being saved.
-#[derive(Debug)]
-pub(super) struct Saving {
-    pub(super) lsn: Lsn,
-    rest: Rest,
-    /// The next slot, and the number of them when saving began.
-    next: u32,
-    slots: u32,
-    /// Streams that have changed since, as they were.
-    before: HashMap<u32, Stream>,
+layout! {
+    /// Follows the magic. It is followed by the metadata as JSON, and then by the streams.
+    struct TableHeader {
+        end_lsn: Lsn,
+        metadata_bytes: u32,
+    }
 }
 
-impl Saving {
-    /// Keeps a stream that is about to change.
-    pub(super) fn keep(&mut self, slot: u32, stream: &Stream) {
-        if (self.next..self.slots).contains(&slot) {
-            self.before.entry(slot).or_insert_with(|| stream.clone());
+layout! {
+    /// The fixed part of a saved [`Stream`]. It is followed by the name, and the extras as JSON.
+    struct StreamHeader {
+        id: Lsn,
+        first_sequence: u64,
+        next_sequence: u64,
+        first_lsn: Lsn,
+        last_lsn: Lsn,
+        bytes: u64,
+        created_ms: u64,
+        is_closed: bool,
+        name_bytes: u16,
+        extras_bytes: u32,
+    }
+}
+
+/// The state of a table that is being saved.
+#[derive(Debug)]
+pub(super) struct SaveProgress {
+    /// The end of the table when saving began.
+    lsn: Lsn,
+    /// The metadata when saving began.
+    metadata: Metadata,
+    /// The first slot that is not written yet.
+    next_slot: u32,
+    /// The number of slots when saving began.
+    slot_count: u32,
+    /// By slot, the original state of the unwritten streams that have changed since.
+    originals: HashMap<u32, Stream>,
+}
+
+impl SaveProgress {
+    pub(super) fn lsn(&self) -> Lsn {
+        self.lsn
+    }
+
+    /// Copies a stream that is about to change, if it still has to be written.
+    pub(super) fn preserve(&mut self, slot: u32, stream: &Stream) {
+        if (self.next_slot..self.slot_count).contains(&slot) {
+            self.originals.entry(slot).or_insert_with(|| stream.clone());
         }
     }
 }
 
-/// The name of a deleted stream, for a better error. Stored as the pair of its first two fields.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "(String, bool)", into = "(String, bool)")]
-pub(super) struct DeletedName {
-    pub(super) name: String,
-    pub(super) is_expired: bool,
-    /// The record that deleted the stream. For a name from a checkpoint: its last record, which
-    /// is in the same segment.
-    pub(super) lsn: Lsn,
-}
-
-impl From<(String, bool)> for DeletedName {
-    fn from((name, is_expired): (String, bool)) -> DeletedName {
-        DeletedName { name, is_expired, lsn: Lsn::NONE }
-    }
-}
-
-impl From<DeletedName> for (String, bool) {
-    fn from(deleted: DeletedName) -> (String, bool) {
-        (deleted.name, deleted.is_expired)
-    }
-}
-
-/// What a table has besides its streams.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct Rest {
-    /// The newest deleted streams, oldest first.
-    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
-    pub(super) deleted: VecDeque<DeletedName>,
-    /// The consumers of the whole log.
-    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
-    pub(crate) consumers: Positions,
-    /// Streams expire while the log is in this line.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) expiring: Option<String>,
-    /// Operations in these records were lost, and no operator has accepted that: the first one, and
-    /// the one after the last.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lost: Option<(Lsn, Lsn)>,
-    /// `None` if there is only log 1.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(in crate::streams) logs: Option<KnownLogs>,
+/// The encoding of consecutive streams.
+pub(crate) struct Chunk {
+    pub(crate) bytes: Vec<u8>,
+    /// Whether this chunk completes the table.
+    pub(crate) is_last: bool,
 }
 
 impl StreamTable {
     /// Begins to save the table as it is now, and returns its LSN.
     pub(crate) fn begin_saving(&mut self) -> Lsn {
-        let lsn = self.end_lsn;
-        let slots = u32::try_from(self.streams.len()).unwrap_or(u32::MAX);
-        let rest = self.rest.clone();
-        self.saving = Some(Saving { lsn, rest, next: 0, slots, before: HashMap::new() });
-        lsn
+        self.saving = Some(SaveProgress {
+            lsn: self.end_lsn,
+            metadata: self.metadata.clone(),
+            next_slot: 0,
+            slot_count: self.next_slot(),
+            originals: HashMap::new(),
+        });
+        self.end_lsn
     }
 
-    /// The first part of the table that is being saved. `None` if its records have left the log.
+    /// Encodes what precedes the streams. Returns `None` if a rollback has cancelled the save.
     ///
-    /// `segment_lsn` is the start of the segment with the LSN of the table. Names that were
+    /// `segment_lsn` is the start of the segment that has the LSN of the table. Names that were
     /// deleted before it are left out, because the checkpoint outlives their segments.
     pub(crate) fn save_head(&mut self, segment_lsn: Lsn) -> Option<Vec<u8>> {
         let saving = self.saving.as_mut()?;
-        saving.rest.deleted.retain(|deleted| deleted.lsn >= segment_lsn);
-        let rest = to_json(&saving.rest);
+        saving.metadata.deleted.retain(|deleted| deleted.lsn >= segment_lsn);
+        let metadata = to_json(&saving.metadata);
+
         let mut out = MAGIC.to_vec();
-        put(&(saving.lsn, to_u32(rest.len())), &mut out);
-        out.extend_from_slice(&rest);
+        put(&TableHeader { end_lsn: saving.lsn, metadata_bytes: to_u32(metadata.len()) }, &mut out);
+        out.extend_from_slice(&metadata);
         Some(out)
     }
 
-    /// Saves the table in one step; see [`StreamTable::save_head`].
-    pub(crate) fn into_saved(mut self, segment_lsn: Lsn) -> Vec<u8> {
-        self.begin_saving();
-        let head = self.save_head(segment_lsn).expect("saving has just begun");
-        let (mut saved, _) = self.save_some(u32::MAX).expect("saving has just begun");
-        saved.splice(..0, head);
-        saved
-    }
-
-    /// The next part, of up to `streams_max` streams, and whether it is the last one. `None` if the
-    /// records of the table have left the log.
-    pub(crate) fn save_some(&mut self, streams_max: u32) -> Option<(Vec<u8>, bool)> {
+    /// Encodes up to `streams_max` more streams. Returns `None` if a rollback has cancelled the save.
+    pub(crate) fn save_chunk(&mut self, streams_max: u32) -> Option<Chunk> {
         let saving = self.saving.as_mut()?;
-        let mut out = Vec::new();
-        let end = saving.slots.min(saving.next.saturating_add(streams_max));
-        for slot in saving.next..end {
-            let before = saving.before.remove(&slot);
-            let stream = before.as_ref().unwrap_or(&self.streams[slot as usize]);
+        let end_slot = saving.slot_count.min(saving.next_slot.saturating_add(streams_max));
+
+        let mut bytes = Vec::new();
+        for slot in saving.next_slot..end_slot {
+            let original = saving.originals.remove(&slot);
+            let stream = original.as_ref().unwrap_or(&self.streams[slot as usize]);
             if !stream.is_deleted {
-                put_stream(&mut out, stream);
+                encode_stream(stream, &mut bytes);
             }
         }
-        saving.next = end;
-        let is_last = end == saving.slots;
+        saving.next_slot = end_slot;
+
+        let is_last = end_slot == saving.slot_count;
         if is_last {
-            out.extend_from_slice(&0_u64.to_le_bytes());
+            bytes.extend_from_slice(&END_MARKER);
             self.saving = None;
         }
-        Some((out, is_last))
+        Some(Chunk { bytes, is_last })
     }
 
-    /// Ends saving before its end.
+    /// Cancels the save that is in progress, if there is one.
     pub(crate) fn stop_saving(&mut self) {
         self.saving = None;
     }
 
-    /// Reads a table. `None` if the bytes are the state of another program.
-    ///
-    /// # Errors
-    /// Those of `input`, and `InvalidData` if the table is damaged or of a newer version.
-    pub(crate) fn read(input: &mut dyn Read) -> io::Result<Option<StreamTable>> {
-        StreamTable::read_with(input, StreamTable::restore)
+    /// Encodes the whole table at once. [`StreamTable::save_head`] explains `segment_lsn`.
+    pub(crate) fn into_saved(mut self, segment_lsn: Lsn) -> Vec<u8> {
+        self.begin_saving();
+        let head = self.save_head(segment_lsn).expect("saving has just begun");
+        let mut bytes = self.save_chunk(u32::MAX).expect("saving has just begun").bytes;
+        bytes.splice(..0, head);
+        bytes
     }
 
-    /// The first LSN that a saved table needs in a log that begins at `first_lsn`, without keeping
-    /// its streams. 0 if it lacks operations that were lost.
+    /// Reads a saved table. Returns `None` if the bytes are the state of another program.
+    ///
+    /// # Errors
+    /// `input` fails, or `InvalidData` if the table is damaged or of a newer version.
+    pub(crate) fn read(input: &mut dyn Read) -> io::Result<Option<StreamTable>> {
+        StreamTable::read_with(input, StreamTable::insert_saved)
+    }
+
+    /// The first LSN that a saved table needs in a log that begins at `first_lsn`. Does not keep
+    /// the streams in memory. Returns [`Lsn::NONE`], which keeps all records, if `input` is not a
+    /// table or if the table lacks operations that were lost.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
     pub(crate) fn needed_lsn(input: &mut dyn Read, first_lsn: Lsn) -> io::Result<Lsn> {
-        let mut needed = Lsn::MAX;
+        let mut needed_by_streams = Lsn::MAX;
         let table = StreamTable::read_with(input, |_, stream| {
-            needed = needed.min(stream.needed_from(first_lsn).unwrap_or(Lsn::MAX));
+            if let Some(lsn) = stream.needed_from(first_lsn) {
+                needed_by_streams = needed_by_streams.min(lsn);
+            }
             Ok(())
         })?;
-        let table = table.filter(|table| table.check_complete().is_ok());
-        Ok(table.map_or(Lsn::NONE, |table| needed.min(table.first_needed_lsn())))
+        match table {
+            Some(table) if table.check_complete().is_ok() => {
+                Ok(needed_by_streams.min(table.first_needed_lsn()))
+            }
+            _ => Ok(Lsn::NONE),
+        }
     }
 
     /// Whether `input` begins with a table that has names of deleted streams.
@@ -188,159 +193,182 @@ impl StreamTable {
     /// As for [`StreamTable::read`].
     pub(crate) fn has_deleted_names(input: &mut dyn Read) -> io::Result<bool> {
         let table = StreamTable::read_with(input, |_, _| Ok(()))?;
-        Ok(table.is_some_and(|table| !table.rest.deleted.is_empty()))
+        Ok(table.is_some_and(|table| !table.metadata.deleted.is_empty()))
     }
 
-    /// Reads a table, and passes its streams on.
-    fn read_with(
-        input: &mut dyn Read,
-        mut take: impl FnMut(&mut StreamTable, Stream) -> io::Result<()>,
-    ) -> io::Result<Option<StreamTable>> {
-        let mut magic = [0; 8];
-        match input.read_exact(&mut magic) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-            read => read?,
-        }
-        if magic != MAGIC {
-            return if magic[..7] == MAGIC[..7] {
-                Err(invalid("a newer version"))
-            } else {
-                Ok(None)
-            };
-        }
-        let (end_lsn, rest) = head(input)?;
-        let mut table = StreamTable::new(end_lsn);
-        table.rest = of_json(&rest)?;
-        for deleted in &mut table.rest.deleted {
-            deleted.lsn = Lsn::new(end_lsn.get() - 1);
-        }
-        while let Some((fixed, name, more)) = next_stream(input)? {
-            let ((id, first_sequence, next_sequence), (first_lsn, last_lsn), ..) = fixed;
-            let (_, _, (bytes, created_ms), is_closed, _) = fixed;
-            let name = std::str::from_utf8(&name).map_err(|_| invalid("a name that is no text"))?;
-            let more: Option<Box<More>> =
-                if more.is_empty() { None } else { Some(of_json(&more)?) };
-            let mut stream = Stream {
-                id,
-                name: Arc::from(name),
-                first_sequence,
-                next_sequence,
-                first_lsn,
-                last_lsn,
-                bytes,
-                created_ms,
-                deadline_lsn: id,
-                is_closed,
-                is_deleted: false,
-                consumers: Positions::default(),
-                more,
-            };
-            stream.consumers = stream.change_more(|more| std::mem::take(&mut more.consumers));
-            take(&mut table, stream)?;
-        }
-        Ok(Some(table))
-    }
-
-    /// Passes over a table, if `input` begins with one.
+    /// Skips a table, if `input` begins with one.
     ///
     /// # Errors
     /// As for [`StreamTable::read`].
     pub(crate) fn skip(input: &mut dyn BufRead) -> io::Result<()> {
-        if input.fill_buf()?.starts_with(&MAGIC[..7]) {
-            exactly(input, to_u32(MAGIC.len()))?;
-            head(input)?;
-            while next_stream(input)?.is_some() {}
+        if input.fill_buf()?.starts_with(&MAGIC[..SIGNATURE_BYTES]) {
+            read_bytes(input, to_u32(MAGIC.len()))?;
+            read_head(input)?;
+            while EncodedStream::read(input)?.is_some() {}
         }
         Ok(())
     }
 
-    fn restore(&mut self, mut stream: Stream) -> io::Result<()> {
-        stream.consumers.share(&mut self.consumer_names);
-        let last = self.streams.last().map_or(Lsn::NONE, |last| last.id);
-        let is_possible = last < stream.id
+    /// Reads a saved table, and hands each stream to `on_stream` instead of inserting it.
+    fn read_with(
+        input: &mut dyn Read,
+        mut on_stream: impl FnMut(&mut StreamTable, Stream) -> io::Result<()>,
+    ) -> io::Result<Option<StreamTable>> {
+        let mut magic = [0; MAGIC.len()];
+        match input.read_exact(&mut magic) {
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+            Err(error) => return Err(error),
+        }
+        if magic[..SIGNATURE_BYTES] != MAGIC[..SIGNATURE_BYTES] {
+            return Ok(None);
+        }
+        if magic != MAGIC {
+            return Err(invalid("a newer version"));
+        }
+
+        let (end_lsn, metadata) = read_head(input)?;
+        let mut table = StreamTable::new(end_lsn);
+        table.metadata = from_json(&metadata)?;
+        for deleted in &mut table.metadata.deleted {
+            deleted.lsn = Lsn::new(end_lsn.get() - 1);
+        }
+
+        while let Some(encoded) = EncodedStream::read(input)? {
+            on_stream(&mut table, encoded.decode()?)?;
+        }
+        Ok(Some(table))
+    }
+
+    /// Validates a stream from a checkpoint, and adds it to the table.
+    fn insert_saved(&mut self, mut stream: Stream) -> io::Result<()> {
+        let previous_id = self.streams.last().map_or(Lsn::NONE, |previous| previous.id);
+        let is_valid = previous_id < stream.id
             && stream.id < self.end_lsn
-            && is_lsn(stream.first_lsn)
+            && is_valid_lsn(stream.first_lsn)
             && stream.last_lsn < self.end_lsn
             && stream.first_sequence <= stream.next_sequence
             && self.streams.len() < STREAMS_MAX
-            && is_name(&stream.name);
-        let slot = u32::try_from(self.streams.len()).unwrap_or(u32::MAX);
-        if !is_possible || self.by_name.insert(Arc::clone(&stream.name), slot).is_some() {
+            && is_name(&stream.name)
+            && !self.slots_by_name.contains_key(&stream.name);
+        if !is_valid {
             return Err(invalid("an impossible stream"));
         }
-        self.names.insert(Arc::clone(&stream.name), slot);
-        self.count_branch(&stream);
+
+        stream.consumers.intern_names(&mut self.consumer_names);
+        self.insert_name(Arc::clone(&stream.name), self.next_slot());
+        self.register_branch(&stream);
         self.streams.push(stream);
         Ok(())
     }
 }
 
-fn put_stream(out: &mut Vec<u8>, stream: &Stream) {
-    let Stream { id, first_sequence, next_sequence, first_lsn, last_lsn, .. } = *stream;
-    let name_bytes = u16::try_from(stream.name.len()).expect("a name has at most 1024 bytes");
-    let more = stream.more.as_deref().cloned().unwrap_or_default();
-    let more = More { consumers: stream.consumers.clone(), ..more };
-    let more = if more == More::default() { Vec::new() } else { to_json(&more) };
-    let fixed: Fixed = (
-        (id, first_sequence, next_sequence),
-        (first_lsn, last_lsn),
-        (stream.bytes, stream.created_ms),
-        stream.is_closed,
-        (name_bytes, to_u32(more.len())),
-    );
-    put(&fixed, out);
+fn encode_stream(stream: &Stream, out: &mut Vec<u8>) {
+    let mut extras = stream.extras.as_deref().cloned().unwrap_or_default();
+    extras.consumers = stream.consumers.clone();
+    let extras_json = if extras == Extras::default() { Vec::new() } else { to_json(&extras) };
+
+    let header = StreamHeader {
+        id: stream.id,
+        first_sequence: stream.first_sequence,
+        next_sequence: stream.next_sequence,
+        first_lsn: stream.first_lsn,
+        last_lsn: stream.last_lsn,
+        bytes: stream.bytes,
+        created_ms: stream.created_ms,
+        is_closed: stream.is_closed,
+        name_bytes: u16::try_from(stream.name.len()).expect("a name has at most 1024 bytes"),
+        extras_bytes: to_u32(extras_json.len()),
+    };
+    put(&header, out);
     out.extend_from_slice(stream.name.as_bytes());
-    out.extend_from_slice(&more);
+    out.extend_from_slice(&extras_json);
 }
 
-/// The LSN of a table, and what it has besides its streams.
-fn head(input: &mut dyn Read) -> io::Result<(Lsn, Vec<u8>)> {
-    let mut head = [0; 12];
-    input.read_exact(&mut head)?;
-    let (end_lsn, rest_bytes) = Decoder::new(&head).take()?;
-    if !is_lsn(end_lsn) {
+/// A saved stream whose name and extras are not decoded yet.
+struct EncodedStream {
+    header: StreamHeader,
+    name: Vec<u8>,
+    /// Empty if the stream has no extras.
+    extras_json: Vec<u8>,
+}
+
+impl EncodedStream {
+    /// Reads the next stream. Returns `None` at the end marker.
+    fn read(input: &mut dyn Read) -> io::Result<Option<EncodedStream>> {
+        let mut bytes = [0; <StreamHeader as Layout>::BYTES_MIN];
+        let (id, other_fields) = bytes.split_at_mut(END_MARKER.len());
+        input.read_exact(id)?;
+        if *id == END_MARKER {
+            return Ok(None);
+        }
+        input.read_exact(other_fields)?;
+
+        let header: StreamHeader = Decoder::new(&bytes).take()?;
+        let name = read_bytes(input, header.name_bytes.into())?;
+        let extras_json = read_bytes(input, header.extras_bytes)?;
+        Ok(Some(EncodedStream { header, name, extras_json }))
+    }
+
+    fn decode(self) -> io::Result<Stream> {
+        let EncodedStream { header, name, extras_json } = self;
+        let name = std::str::from_utf8(&name).map_err(|_| invalid("a name that is no text"))?;
+        let extras = if extras_json.is_empty() { None } else { Some(from_json(&extras_json)?) };
+
+        let mut stream = Stream {
+            id: header.id,
+            name: Arc::from(name),
+            first_sequence: header.first_sequence,
+            next_sequence: header.next_sequence,
+            first_lsn: header.first_lsn,
+            last_lsn: header.last_lsn,
+            bytes: header.bytes,
+            created_ms: header.created_ms,
+            deadline_lsn: header.id,
+            is_closed: header.is_closed,
+            is_deleted: false,
+            consumers: Positions::default(),
+            extras,
+        };
+        stream.consumers = stream.change_extras(|extras| std::mem::take(&mut extras.consumers));
+        Ok(stream)
+    }
+}
+
+/// Reads the LSN of a table and the JSON of its metadata.
+fn read_head(input: &mut dyn Read) -> io::Result<(Lsn, Vec<u8>)> {
+    let mut bytes = [0; <TableHeader as Layout>::BYTES_MIN];
+    input.read_exact(&mut bytes)?;
+    let header: TableHeader = Decoder::new(&bytes).take()?;
+    if !is_valid_lsn(header.end_lsn) {
         return Err(invalid("an LSN"));
     }
-    Ok((end_lsn, exactly(input, rest_bytes)?))
+    Ok((header.end_lsn, read_bytes(input, header.metadata_bytes)?))
 }
 
-/// The next stream; `None` after the last one.
-fn next_stream(input: &mut dyn Read) -> io::Result<Option<Stored>> {
-    let mut fixed = [0; FIXED_BYTES];
-    input.read_exact(&mut fixed[..8])?;
-    if fixed[..8] == [0; 8] {
-        return Ok(None);
+/// Reads exactly `count` bytes. Allocates only for the bytes that the input really has.
+fn read_bytes(input: &mut dyn Read, count: u32) -> io::Result<Vec<u8>> {
+    if count > JSON_BYTES_MAX {
+        return Err(invalid("a length"));
     }
-    input.read_exact(&mut fixed[8..])?;
-    let fixed: Fixed = Decoder::new(&fixed).take()?;
-    let (name_bytes, more_bytes) = fixed.4;
-    Ok(Some((fixed, exactly(input, name_bytes.into())?, exactly(input, more_bytes)?)))
+    let mut bytes = Vec::new();
+    input.take(count.into()).read_to_end(&mut bytes)?;
+    if to_u32(bytes.len()) != count {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes)
 }
 
-fn is_lsn(lsn: Lsn) -> bool {
+fn is_valid_lsn(lsn: Lsn) -> bool {
     (1..COUNT_MAX).contains(&lsn.get())
 }
 
 fn to_json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("it has only texts and numbers")
+    serde_json::to_vec(value).expect("the table has only strings and numbers")
 }
 
-fn of_json<T: for<'a> Deserialize<'a>>(json: &[u8]) -> io::Result<T> {
+fn from_json<T: DeserializeOwned>(json: &[u8]) -> io::Result<T> {
     serde_json::from_slice(json).map_err(|error| invalid(&error.to_string()))
-}
-
-/// Reads this many bytes, and allocates only for those that are there.
-fn exactly(input: &mut dyn Read, count: u32) -> io::Result<Vec<u8>> {
-    if count > JSON_BYTES_MAX {
-        return Err(invalid("a length"));
-    }
-    let mut content = Vec::new();
-    input.take(count.into()).read_to_end(&mut content)?;
-    if to_u32(content.len()) == count {
-        Ok(content)
-    } else {
-        Err(io::ErrorKind::UnexpectedEof.into())
-    }
 }
 
 fn invalid(what: &str) -> io::Error {

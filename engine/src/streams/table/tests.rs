@@ -14,7 +14,8 @@ impl PartialEq for StreamTable {
             let streams = table.streams.iter().filter(|stream| !stream.is_deleted);
             streams.map(|stream| Stream { deadline_lsn: stream.id, ..stream.clone() }).collect()
         };
-        let rest = |table: &StreamTable| serde_json::to_string(&table.rest).expect("it is JSON");
+        let rest =
+            |table: &StreamTable| serde_json::to_string(&table.metadata).expect("it is JSON");
         self.end_lsn == other.end_lsn
             && rest(self) == rest(other)
             && streams(self) == streams(other)
@@ -28,12 +29,12 @@ fn apply(table: &mut StreamTable, choice: u8) {
     if matches!(table.find(&stream), Err(StreamError::LeftToBranches(_))) {
         return;
     }
-    let known = table.find(&stream).map(|(slot, found)| (slot, found.clone()));
+    let known = table.find_slot(&stream).map(|slot| (slot, table.at(slot).clone()));
     let operation = match (choice / 5 % 8, &known) {
         (_, Err(_)) => {
             let settings = StreamSettings::default()
                 .retain_bytes(Some(50).filter(|_| choice.is_multiple_of(2)));
-            let source = table.find(&format!("s{}", choice % 7 % 5)).ok().map(|(_, found)| found);
+            let source = table.find(&format!("s{}", choice % 7 % 5)).ok();
             let branch = source.filter(|_| !choice.is_multiple_of(3)).map(|source| Branch {
                 source_id: source.id,
                 next_sequence: source.first_sequence.midpoint(source.next_sequence),
@@ -49,11 +50,11 @@ fn apply(table: &mut StreamTable, choice: u8) {
             Operation::Trim { stream, first_sequence, first_lsn: found.last_lsn.get().max(1) }
         }
         (3, _) => {
-            table.take_loss(lsn..lsn.plus(3));
+            table.apply_loss(lsn..lsn.plus(3));
             return;
         }
         (4, _) if lsn.get().is_multiple_of(3) => Operation::AcceptLoss { end_lsn: lsn.get() },
-        (4, _) if lsn.get() % 3 == 1 => Operation::Expire { line: lsn.to_string() },
+        (4, _) if lsn.get() % 3 == 1 => Operation::Expire { timeline: lsn.to_string() },
         (4, _) if lsn.get().is_multiple_of(5) => Operation::Renew { stream },
         (4, _) => {
             let producer = format!("p{}", choice % 2);
@@ -70,12 +71,12 @@ fn apply(table: &mut StreamTable, choice: u8) {
             Operation::Commit { consumer, stream, next: next.filter(|next| *next > 0), time_ms }
         }
         (_, Ok((slot, found))) => {
-            table.take_records(*slot, lsn, found.next_sequence, [5, 5].into_iter());
+            table.apply_records(*slot, lsn, found.next_sequence, [5, 5].into_iter());
             table.advance(lsn.plus(2));
             return;
         }
     };
-    table.take_operation(lsn, &operation);
+    table.apply_operation(lsn, &operation);
     table.advance(lsn.next());
 }
 
@@ -85,9 +86,9 @@ fn save(table: &mut StreamTable, mut between: impl FnMut(&mut StreamTable)) -> V
     let mut bytes = table.save_head(Lsn::FIRST).expect("nothing was taken back");
     loop {
         between(table);
-        let (some, is_last) = table.save_some(2).expect("nothing was taken back");
-        bytes.extend(some);
-        if is_last {
+        let chunk = table.save_chunk(2).expect("nothing was taken back");
+        bytes.extend(chunk.bytes);
+        if chunk.is_last {
             return bytes;
         }
     }
@@ -106,14 +107,14 @@ fn table_of(choices: &[u8]) -> StreamTable {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
-    /// T2.
+    /// TABLE-2.
     #[test]
     fn refused_records_leave_no_trace(kept: Vec<u8>, refused: Vec<u8>) {
         let mut table = table_of(&kept);
         table.settle(table.end_lsn());
         let end_lsn = table.end_lsn();
         refused.iter().for_each(|choice| apply(&mut table, *choice));
-        table.take_back(end_lsn);
+        table.roll_back(end_lsn);
         prop_assert_eq!(table.unsettled(), 0);
         prop_assert_eq!(&table, &table_of(&kept));
         // Its names and slots are as before too.
@@ -122,7 +123,7 @@ proptest! {
         prop_assert_eq!(table, table_of(&all));
     }
 
-    /// T3.
+    /// TABLE-3.
     #[test]
     fn a_saved_table_is_that_of_one_lsn(before: Vec<u8>, meanwhile: Vec<u8>) {
         let mut table = table_of(&before);
@@ -133,7 +134,7 @@ proptest! {
         prop_assert_eq!(read(&bytes), table_of(&before));
     }
 
-    /// E1 of `saved`.
+    /// ENCODING-1.
     #[test]
     fn any_bytes(choices: Vec<u8>, at: usize, byte: u8) {
         let mut bytes = save(&mut table_of(&choices), |_| ());
@@ -152,11 +153,11 @@ fn a_table_does_not_depend_on_how_records_are_grouped() {
         let settings = StreamSettings::default().retain_bytes(100);
         let stream = "a".to_owned();
         let create = Operation::Create { stream, time_ms: 0, settings, branch: None };
-        table.take_operation(Lsn::FIRST, &create);
+        table.apply_operation(Lsn::FIRST, &create);
         let mut sequence = 0;
         for group in groups {
             let lsn = Lsn::new(2 + sequence);
-            table.take_records(0, lsn, sequence, std::iter::repeat_n(7, *group));
+            table.apply_records(0, lsn, sequence, std::iter::repeat_n(7, *group));
             sequence += *group as u64;
             table.advance(lsn.plus(*group as u64));
         }
@@ -174,9 +175,9 @@ fn a_stream_with_a_reserved_name_stays_usable() {
     let stream = "__cairnlog/notes".to_owned();
     let create = Operation::Create { stream, time_ms: 0, settings: settings.clone(), branch: None };
     let append = [StreamAppend::to("__cairnlog/notes").creating(settings).record("a plum")];
-    let refused = |table: &StreamTable| Plan::check(table, &append, 0).err();
+    let refused = |table: &StreamTable| Plan::build(table, &append, 0).err();
     assert!(matches!(refused(&table), Some(StreamError::Name(_))));
-    table.take_operation(Lsn::FIRST, &create);
+    table.apply_operation(Lsn::FIRST, &create);
     assert_eq!(refused(&table), None);
 }
 
@@ -187,26 +188,26 @@ fn deleted_streams_leave_memory() {
         let stream = format!("{n}");
         let settings = StreamSettings::default();
         let lsn = table.end_lsn();
-        table.take_operation(
+        table.apply_operation(
             lsn,
             &Operation::Create { stream: stream.clone(), time_ms: 0, settings, branch: None },
         );
         if n % 10 > 0 {
-            table.take_operation(lsn.next(), &Operation::delete(&stream));
+            table.apply_operation(lsn.next(), &Operation::delete(&stream));
         }
         table.advance(lsn.plus(2));
         // The last ones may still leave the log.
         table.settle(Lsn::new(table.end_lsn().get().saturating_sub(100)));
     }
     assert!(table.len() == 500 && table.streams.len() <= 2024 + 1, "{}", table.streams.len());
-    assert!(table.list("", None, 1000).all(|s| table.find(&s.name).unwrap().1.id == s.id));
+    assert!(table.list("", None, 1000).all(|s| table.find(&s.name).unwrap().id == s.id));
     assert_eq!(
-        table.slot_of(table.find("4990").unwrap().1.id),
-        Some(table.find("4990").unwrap().0)
+        table.slot_of(table.find("4990").unwrap().id),
+        Some(table.find_slot("4990").unwrap())
     );
     // Each stream has taken two LSNs.
-    table.take_back(Lsn::new(1 + 2 * 4965));
-    let is_there = |name: &str| table.find(name).is_ok_and(|(_, found)| *found.name == *name);
+    table.roll_back(Lsn::new(1 + 2 * 4965));
+    let is_there = |name: &str| table.find(name).is_ok_and(|found| *found.name == *name);
     assert!(is_there("4960") && !is_there("4970") && !is_there("4964"));
     assert_eq!(table.len(), 497);
 }

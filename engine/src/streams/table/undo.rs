@@ -1,91 +1,119 @@
-//! Takes back changes whose records left the log again, because the disk was full or another
-//! replica leads.
+//! Rolls back changes whose records have left the log again, because the disk was full or another
+//! replica leads. Also compacts the table, which renumbers the slots in the undo log.
 
 use std::sync::Arc;
 
 use super::StreamTable;
-use super::consumers::{Name, Position};
-use super::encoding::{DeletedName, Rest};
-use super::stream::{Marks, Stream};
+use super::consumers::{ConsumerName, Position, Positions};
+use super::metadata::{DeletedName, Metadata};
+use super::size_marks::SizeMarks;
+use super::stream::Stream;
 use crate::Lsn;
 
-/// What a record has changed.
+/// The table is compacted when deleted streams outnumber the others by more than this.
+const COMPACTION_SLACK: usize = 1024;
+
+/// How to roll back a change that the record at `lsn` has made.
+#[derive(Debug)]
+pub(super) struct UndoEntry {
+    pub(super) lsn: Lsn,
+    pub(super) undo: Undo,
+}
+
+/// A change of the table, with the state before it.
 #[derive(Debug)]
 pub(super) enum Undo {
-    /// Records were added to the stream in this slot. These are its fields before that.
+    /// Records were appended to the stream in `slot`. The other fields have its previous values.
     Records {
         slot: u32,
         next_sequence: u64,
         first_lsn: Lsn,
         last_lsn: Lsn,
         bytes: u64,
-        marks: Option<Box<Marks>>,
+        /// `None` unless the stream has a size limit.
+        size_marks: Option<Box<SizeMarks>>,
     },
-    /// The newest stream was created.
+    /// The stream in the last slot was created.
     Created,
-    Changed(u32, Box<Stream>),
-    /// The stream in this slot was deleted, and an older deleted one was forgotten.
-    Deleted(u32, Option<DeletedName>),
-    /// A consumer of the stream in this slot has committed, or one of the log. It had this
-    /// position.
-    Consumer(Option<u32>, Name, Option<Position>),
-    /// Something besides the streams was changed.
-    Rest(Box<Rest>),
+    /// An operation changed the stream in `slot`.
+    Changed { slot: u32, before: Box<Stream> },
+    /// The stream in `slot` was deleted. Its name may have evicted the oldest deleted name.
+    Deleted { slot: u32, evicted: Option<DeletedName> },
+    /// A consumer has committed. `slot` is its stream, or `None` for the whole log.
+    Position { slot: Option<u32>, consumer: ConsumerName, before: Option<Position> },
+    /// The metadata of the table was changed.
+    Metadata { before: Box<Metadata> },
 }
 
 impl Undo {
-    /// The slot that it is about, unless that is the newest one.
-    fn slot_mut(&mut self) -> Option<&mut u32> {
-        match self {
-            Undo::Records { slot, .. } | Undo::Changed(slot, _) | Undo::Deleted(slot, _) => {
-                Some(slot)
+    /// Captures the fields that an append to the stream in `slot` changes.
+    pub(super) fn of_records(slot: u32, stream: &Stream) -> Undo {
+        let Stream { next_sequence, first_lsn, last_lsn, bytes, .. } = *stream;
+        let size_marks = match &stream.extras {
+            Some(extras) if extras.settings.retain_bytes.is_some() => {
+                Some(Box::new(extras.size_marks.clone()))
             }
-            Undo::Consumer(slot, ..) => slot.as_mut(),
-            Undo::Created | Undo::Rest(_) => None,
-        }
+            _ => None,
+        };
+        Undo::Records { slot, next_sequence, first_lsn, last_lsn, bytes, size_marks }
     }
 
-    pub(super) fn records(slot: u32, stream: &Stream) -> Undo {
-        let Stream { next_sequence, first_lsn, last_lsn, bytes, .. } = *stream;
-        let more = stream.more.as_ref().filter(|more| more.settings.retain_bytes.is_some());
-        let marks = more.map(|more| more.marks.clone().into());
-        Undo::Records { slot, next_sequence, first_lsn, last_lsn, bytes, marks }
+    /// The slot that the change refers to, if it stores one.
+    fn slot_mut(&mut self) -> Option<&mut u32> {
+        match self {
+            Undo::Records { slot, .. }
+            | Undo::Changed { slot, .. }
+            | Undo::Deleted { slot, .. } => Some(slot),
+            Undo::Position { slot, .. } => slot.as_mut(),
+            Undo::Created | Undo::Metadata { .. } => None,
+        }
     }
 }
 
 impl StreamTable {
-    /// Number of changes whose records may leave the log.
-    pub(crate) fn unsettled(&self) -> usize {
-        self.undo.len()
+    pub(super) fn push_undo(&mut self, lsn: Lsn, undo: Undo) {
+        self.undo_log.push_back(UndoEntry { lsn, undo });
     }
 
-    /// Notes that records below this LSN never leave the log.
+    /// The number of changes that may still be rolled back.
+    pub(crate) fn unsettled(&self) -> usize {
+        self.undo_log.len()
+    }
+
+    /// Notes that the records below this LSN never leave the log, and drops their undo entries.
     pub(crate) fn settle(&mut self, lsn: Lsn) {
-        while self.undo.front().is_some_and(|(changed_lsn, _)| *changed_lsn < lsn) {
-            self.undo.pop_front();
+        while self.undo_log.front().is_some_and(|entry| entry.lsn < lsn) {
+            self.undo_log.pop_front();
         }
         self.settled_lsn = self.settled_lsn.max(lsn.min(self.end_lsn));
         self.compact();
     }
 
-    /// Takes back everything that records from this LSN on have changed.
-    pub(crate) fn take_back(&mut self, lsn: Lsn) {
-        while self.undo.back().is_some_and(|(changed_lsn, _)| *changed_lsn >= lsn) {
-            let (_, undo) = self.undo.pop_back().expect("looked at above");
-            self.undo(undo);
+    /// Rolls back the changes of all records that are not settled.
+    pub(crate) fn roll_back_unsettled(&mut self) {
+        self.roll_back(self.settled_lsn);
+    }
+
+    /// Rolls back the changes of the records from this LSN on.
+    pub(crate) fn roll_back(&mut self, lsn: Lsn) {
+        while self.undo_log.back().is_some_and(|entry| entry.lsn >= lsn) {
+            let entry = self.undo_log.pop_back().expect("the undo log has an entry");
+            self.revert(entry.undo);
         }
         self.end_lsn = self.end_lsn.min(lsn);
-        if self.saving.as_ref().is_some_and(|saving| saving.lsn > lsn) {
+
+        // A snapshot that includes rolled-back records must not be completed.
+        if self.saving.as_ref().is_some_and(|saving| saving.lsn() > lsn) {
             self.saving = None;
         }
     }
 
-    fn undo(&mut self, undo: Undo) {
+    fn revert(&mut self, undo: Undo) {
         match undo {
-            Undo::Records { slot, next_sequence, first_lsn, last_lsn, bytes, marks } => {
+            Undo::Records { slot, next_sequence, first_lsn, last_lsn, bytes, size_marks } => {
                 let stream = self.at_mut(slot);
-                if let Some(marks) = marks {
-                    stream.change_more(|more| more.marks = *marks);
+                if let Some(size_marks) = size_marks {
+                    stream.change_extras(|extras| extras.size_marks = *size_marks);
                 }
                 stream.next_sequence = next_sequence;
                 stream.bytes = bytes;
@@ -93,73 +121,70 @@ impl StreamTable {
                 stream.last_lsn = last_lsn;
             }
             Undo::Created => {
-                let stream = self.streams.pop().expect("it was created");
-                self.names.remove(&stream.name);
-                self.by_name.remove(&stream.name);
-                self.discount_branch(&stream);
+                let stream = self.streams.pop().expect("the created stream is in the last slot");
+                self.remove_name(&stream.name);
+                self.unregister_branch(&stream);
             }
-            Undo::Changed(slot, before) => *self.at_mut(slot) = *before,
-            Undo::Deleted(slot, forgotten) => {
+            Undo::Changed { slot, before } => *self.at_mut(slot) = *before,
+            Undo::Deleted { slot, evicted } => {
                 let stream = self.at_mut(slot);
                 stream.is_deleted = false;
                 let stream = stream.clone();
-                self.count_branch(&stream);
-                self.by_name.insert(Arc::clone(&stream.name), slot);
-                self.names.insert(stream.name, slot);
-                self.rest.deleted.pop_back();
-                if let Some(forgotten) = forgotten {
-                    self.rest.deleted.push_front(forgotten);
+                self.register_branch(&stream);
+                self.insert_name(Arc::clone(&stream.name), slot);
+
+                self.metadata.deleted.pop_back();
+                if let Some(evicted) = evicted {
+                    self.metadata.deleted.push_front(evicted);
                 }
             }
-            Undo::Consumer(slot, consumer, before) => {
-                self.set_position(slot, &consumer, before);
+            Undo::Position { slot, consumer, before } => {
+                self.positions_mut(slot).set(&consumer, before);
             }
-            Undo::Rest(before) => self.rest = *before,
+            Undo::Metadata { before } => self.metadata = *before,
         }
     }
 
-    /// Stores or removes the position of a consumer of the stream in a slot, or of the log. Returns
-    /// the one before.
-    pub(super) fn set_position(
-        &mut self,
-        slot: Option<u32>,
-        consumer: &Name,
-        position: Option<Position>,
-    ) -> Option<Position> {
-        let positions = match slot {
+    /// The positions of the consumers of the stream in `slot`, or of the log if that is `None`.
+    pub(super) fn positions_mut(&mut self, slot: Option<u32>) -> &mut Positions {
+        match slot {
             Some(slot) => &mut self.at_mut(slot).consumers,
-            None => &mut self.rest.consumers,
-        };
-        positions.set(consumer, position)
+            None => &mut self.metadata.consumers,
+        }
     }
 
-    /// Removes deleted streams from memory, once there are more of them than others. Those that may
-    /// come back stay.
+    /// Frees the slots of deleted streams once these outnumber the others. A deleted stream stays
+    /// while the undo log refers to it.
     fn compact(&mut self) {
-        if self.saving.is_some() || self.streams.len() <= 2 * self.names.len() + 1024 {
+        if self.saving.is_some() || self.streams.len() <= 2 * self.len() + COMPACTION_SLACK {
             return;
         }
-        let mut is_kept: Vec<bool> = self.streams.iter().map(|s| !s.is_deleted).collect();
-        for slot in self.undo.iter_mut().filter_map(|(_, undo)| undo.slot_mut()) {
+
+        let mut is_kept: Vec<bool> = self.streams.iter().map(|stream| !stream.is_deleted).collect();
+        for slot in self.undo_log.iter_mut().filter_map(|entry| entry.undo.slot_mut()) {
             is_kept[*slot as usize] = true;
         }
-        let mut next = 0;
-        let places: Vec<u32> = is_kept
-            .iter()
-            .map(|is_kept| {
-                let place = next;
-                next += u32::from(*is_kept);
-                place
-            })
-            .collect();
-        let mut kept = is_kept.iter();
-        self.streams.retain(|_| kept.next() == Some(&true));
-        self.streams.shrink_to_fit();
-        for slot in self.undo.iter_mut().filter_map(|(_, undo)| undo.slot_mut()) {
-            *slot = places[*slot as usize];
+
+        // The new slot of each stream, indexed by its old slot.
+        let mut new_slots = Vec::with_capacity(is_kept.len());
+        let mut kept_count = 0_u32;
+        for &keep in &is_kept {
+            new_slots.push(kept_count);
+            if keep {
+                kept_count += 1;
+            }
         }
-        for slot in self.by_name.values_mut().chain(self.names.values_mut()) {
-            *slot = places[*slot as usize];
+
+        // `retain` visits the streams in order.
+        let mut decisions = is_kept.iter();
+        self.streams.retain(|_| decisions.next() == Some(&true));
+        self.streams.shrink_to_fit();
+
+        for slot in self.undo_log.iter_mut().filter_map(|entry| entry.undo.slot_mut()) {
+            *slot = new_slots[*slot as usize];
+        }
+        for slot in self.slots_by_name.values_mut().chain(self.sorted_slots.values_mut()) {
+            *slot = new_slots[*slot as usize];
         }
     }
 }

@@ -1,0 +1,212 @@
+//! The conditions under which a stream accepts a part of an append. `planner` calls these checks.
+
+use serde::de::IgnoredAny;
+
+use super::{BranchPoint, StreamAppend};
+use crate::Lsn;
+use crate::format::consumer::NAME_BYTES_MAX;
+use crate::streams::error::StreamError;
+use crate::streams::operation::Branch;
+use crate::streams::settings::{StreamSettings, UNKNOWN_TYPE};
+use crate::streams::table::{Stream, StreamTable};
+
+/// The longest mark of a writer.
+const MARK_BYTES_MAX: usize = 1024;
+
+/// The stream that a part appends to.
+#[derive(Clone, Copy)]
+pub(super) enum Target<'a> {
+    Existing(&'a Stream),
+    /// The part creates the stream.
+    New {
+        settings: &'a StreamSettings,
+        branch: Option<Branch>,
+    },
+}
+
+impl Target<'_> {
+    /// The sequence number that the next record gets.
+    pub(super) fn next_sequence(&self) -> u64 {
+        match self {
+            Target::Existing(stream) => stream.next_sequence,
+            Target::New { branch: Some(branch), .. } => branch.next_sequence,
+            Target::New { branch: None, .. } => 0,
+        }
+    }
+
+    /// The LSN of the newest record, or [`Lsn::NONE`] if there is none.
+    pub(super) fn last_lsn(&self) -> Lsn {
+        match self {
+            Target::Existing(stream) => stream.last_lsn,
+            Target::New { branch: Some(branch), .. } => branch.last_lsn,
+            Target::New { branch: None, .. } => Lsn::NONE,
+        }
+    }
+
+    /// `None` stands for the default settings.
+    fn settings(&self) -> Option<&StreamSettings> {
+        match self {
+            Target::Existing(stream) => stream.settings(),
+            Target::New { settings, .. } => Some(settings),
+        }
+    }
+}
+
+/// Checks the length of each name, and that all streams of the append belong to one log.
+pub(super) fn check_names(
+    table: &StreamTable,
+    parts: &[StreamAppend<'_>],
+) -> Result<(), StreamError> {
+    // The length comes first, so that no other error quotes an oversized name.
+    for name in parts.iter().flat_map(StreamAppend::referenced_streams) {
+        if name.len() > NAME_BYTES_MAX {
+            return Err(StreamError::Name(name.to_owned()));
+        }
+    }
+    if let Some(logs) = table.logs() {
+        let names: Vec<&str> = parts.iter().flat_map(StreamAppend::referenced_streams).collect();
+        logs.list.check_together(logs.number, &names)?;
+    }
+    Ok(())
+}
+
+/// Checks that the stream is still the one for which the claim of a part was made.
+pub(super) fn check_claim(
+    table: &StreamTable,
+    name: &str,
+    part: &StreamAppend<'_>,
+) -> Result<(), StreamError> {
+    let Some(claim_id) = part.claim_id.as_deref() else {
+        return Ok(());
+    };
+    let current_id = match table.find(name) {
+        Ok(stream) => Some(table.claim_id(stream.id)),
+        Err(error) if error.is_absent_stream() => None,
+        Err(error) => return Err(error),
+    };
+    if current_id.as_deref() != Some(claim_id) {
+        return Err(StreamError::Claim {
+            name: name.to_owned(),
+            id: claim_id.to_owned(),
+            found: current_id,
+        });
+    }
+    Ok(())
+}
+
+/// Checks what a part and its stream require of each other.
+pub(super) fn check_conditions(
+    table: &StreamTable,
+    name: &str,
+    part: &StreamAppend<'_>,
+    target: Target<'_>,
+) -> Result<(), StreamError> {
+    if matches!(target, Target::Existing(_)) && part.needs_open_stream() {
+        table.find_open(name)?;
+    }
+    if part.mark.as_ref().is_some_and(|mark| mark.len() > MARK_BYTES_MAX) {
+        return Err(StreamError::setting("mark", format!("at most {MARK_BYTES_MAX} bytes")));
+    }
+    check_content_type(name, part, target.settings())?;
+
+    if let Some(mark) = part.mark.as_deref()
+        && let Target::Existing(stream) = target
+        && let Some(newest) = stream.mark()
+        && mark <= newest
+    {
+        return Err(StreamError::Mark {
+            name: name.to_owned(),
+            mark: mark.to_owned(),
+            newest: newest.to_owned(),
+        });
+    }
+
+    let next_sequence = target.next_sequence();
+    if let Some(expected) = part.expected
+        && expected != next_sequence
+    {
+        return Err(StreamError::Unexpected { name: name.to_owned(), expected, next_sequence });
+    }
+    Ok(())
+}
+
+/// Checks that the records of a part have the content type of their stream.
+fn check_content_type(
+    name: &str,
+    part: &StreamAppend<'_>,
+    settings: Option<&StreamSettings>,
+) -> Result<(), StreamError> {
+    let Some(declared_type) = part.content_type.as_deref() else {
+        // A caller that declares the type has validated the records. This caller has not.
+        if settings.is_some_and(StreamSettings::is_json) {
+            check_json(name, &part.records)?;
+        }
+        return Ok(());
+    };
+
+    let defaults = StreamSettings::default();
+    let settings = settings.unwrap_or(&defaults);
+    if !settings.has_type(declared_type) {
+        let content_type = settings.content_type.as_deref().unwrap_or(UNKNOWN_TYPE).to_owned();
+        return Err(StreamError::ContentType { name: name.to_owned(), content_type });
+    }
+    Ok(())
+}
+
+/// Checks that each record is one JSON value.
+pub(in crate::streams) fn check_json<R: AsRef<[u8]>>(
+    name: &str,
+    records: &[R],
+) -> Result<(), StreamError> {
+    for (index, record) in records.iter().enumerate() {
+        if let Err(error) = serde_json::from_slice::<IgnoredAny>(record.as_ref()) {
+            return Err(StreamError::NotJson {
+                name: name.to_owned(),
+                record: index,
+                reason: error.to_string(),
+            });
+        }
+    }
+    Ok(())
+}
+
+/// If the name of a new branch belongs to another log, returns an error that suggests a name in
+/// the log of the source. Returns any other error unchanged.
+pub(super) fn explain_for_branch(
+    table: &StreamTable,
+    part: &StreamAppend<'_>,
+    error: StreamError,
+) -> StreamError {
+    if let StreamError::InLog { name, .. } = &error
+        && let Some(point) = &part.branch
+        && let Some(logs) = table.logs()
+    {
+        return logs.branch_name_error(&point.source, name);
+    }
+    error
+}
+
+/// Checks that a new stream can branch off at `point`.
+pub(super) fn resolve_branch(
+    table: &StreamTable,
+    point: &BranchPoint<'_>,
+) -> Result<Branch, StreamError> {
+    let source = table.find(&point.source)?;
+    if point.source_id.is_some_and(|id| id != source.id) {
+        return Err(StreamError::Deleted(point.source.to_string()));
+    }
+
+    let range = source.sequences();
+    let next_sequence = point.sequence.unwrap_or(range.end);
+    if !(range.start..=range.end).contains(&next_sequence) {
+        return Err(StreamError::out_of_range(&point.source, next_sequence, range));
+    }
+    source.check_branch_depth()?;
+
+    let last_lsn = if next_sequence == range.end {
+        source.last_lsn
+    } else {
+        point.last_lsn.unwrap_or(Lsn::NONE)
+    };
+    Ok(Branch { source_id: source.id, next_sequence, last_lsn, copied_bytes: point.copied_bytes })
+}

@@ -1,0 +1,373 @@
+//! Checks the conditions of an append against the table of streams, and builds its [`Plan`].
+//!
+//! Changes nothing and performs no I/O. If several conditions fail, the client gets the error of
+//! the first one, so the order of the checks is part of the interface.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use super::conditions::{
+    Target, check_claim, check_conditions, check_names, explain_for_branch, resolve_branch,
+};
+use super::duplicates::find_duplicate;
+use super::plan::{Plan, StreamRef};
+use super::{BranchPoint, Change, StreamAppend, StreamPlace};
+use crate::Lsn;
+use crate::streams::error::StreamError;
+use crate::streams::logs::KnownLogs;
+use crate::streams::operation::Operation;
+use crate::streams::settings::StreamSettings;
+use crate::streams::table::{ProposedCommit, STREAMS_MAX, StreamTable};
+
+impl<'a> Plan<'a> {
+    /// Plans an append at the end of the table's log.
+    ///
+    /// # Errors
+    /// The first condition that does not hold.
+    pub(in crate::streams) fn build(
+        table: &StreamTable,
+        parts: &'a [StreamAppend<'a>],
+        now_ms: u64,
+    ) -> Result<Plan<'a>, StreamError> {
+        if parts.iter().any(|part| part.stream.is_some()) {
+            table.check_complete()?;
+        }
+        check_names(table, parts)?;
+        if let Some(positions) = find_duplicate(table, parts, now_ms)? {
+            return Ok(Plan::of_duplicate(positions));
+        }
+
+        let mut planner = Planner { table, now_ms, plan: Plan::default(), created_streams: 0 };
+        let mut names = HashSet::new();
+        for part in parts {
+            let name = part.stream_name();
+            if !names.insert(name) {
+                return Err(StreamError::Twice(name.unwrap_or_default().to_owned()));
+            }
+            match name {
+                Some(name) => planner.add_stream_part(name, part)?,
+                None => planner.add_log_part(part)?,
+            }
+        }
+        Ok(planner.plan.finish())
+    }
+}
+
+/// Adds the parts of one append to a plan.
+struct Planner<'a, 't> {
+    /// The table before the append. It does not reflect the parts that were already added.
+    table: &'t StreamTable,
+    now_ms: u64,
+    plan: Plan<'a>,
+    /// The number of streams that the plan creates so far.
+    created_streams: usize,
+}
+
+/// What the changes of one part have in common.
+struct PartContext<'a> {
+    /// `None` for the log itself.
+    stream: Option<&'a str>,
+    /// The number of records that the part appends to its stream.
+    record_count: u64,
+    /// The number of commits that the caller requested and that are already in the plan.
+    commit_count: usize,
+    /// The time that the commits of this part store.
+    commit_time_ms: u64,
+}
+
+impl<'a> PartContext<'a> {
+    fn new(stream: Option<&'a str>, record_count: u64, now_ms: u64) -> PartContext<'a> {
+        PartContext { stream, record_count, commit_count: 0, commit_time_ms: now_ms }
+    }
+
+    /// The name of the stream, which is empty for the log itself.
+    fn name(&self) -> &'a str {
+        self.stream.unwrap_or_default()
+    }
+}
+
+impl<'a: 't, 't> Planner<'a, 't> {
+    /// Adds a part that addresses the log itself.
+    fn add_log_part(&mut self, part: &'a StreamAppend<'a>) -> Result<(), StreamError> {
+        let has_condition = part.expected.is_some()
+            || part.content_type.is_some()
+            || part.mark.is_some()
+            || part.branch.is_some();
+        if has_condition || !part.changes.iter().all(Change::applies_to_log) {
+            let reason = "the log itself takes records and positions only";
+            return Err(StreamError::setting("to_log", reason));
+        }
+
+        self.plan.push_log_part(&part.records);
+        let mut context = PartContext::new(None, 0, self.now_ms);
+        for change in &part.changes {
+            self.add_change(&mut context, change)?;
+        }
+        Ok(())
+    }
+
+    /// Adds a part that addresses the stream `name`.
+    fn add_stream_part(
+        &mut self,
+        name: &'a str,
+        part: &'a StreamAppend<'a>,
+    ) -> Result<(), StreamError> {
+        check_claim(self.table, name, part)?;
+        let target = self.resolve_target(name, part)?;
+        check_conditions(self.table, name, part, target)?;
+
+        let stream_ref = match target {
+            Target::Existing(stream) => StreamRef::Existing { id: stream.id },
+            Target::New { settings, branch } => {
+                self.created_streams += 1;
+                let record = self.plan.push_operation(Operation::Create {
+                    stream: name.to_owned(),
+                    time_ms: self.now_ms,
+                    settings: settings.clone(),
+                    branch,
+                });
+                StreamRef::CreatedBy { record }
+            }
+        };
+
+        let record_count = part.records.len() as u64;
+        let mut context = PartContext::new(Some(name), record_count, self.now_ms);
+        for change in part.changes.iter().filter(|change| change.precedes_records()) {
+            self.add_change(&mut context, change)?;
+        }
+
+        let first_sequence = target.next_sequence();
+        let position = StreamPlace::new(
+            first_sequence..first_sequence + record_count,
+            target.last_lsn(),
+            part.request().map(|request| request.number),
+        );
+        self.plan.push_stream_part(name, stream_ref, position, &part.records);
+
+        if let Some(mark) = &part.mark {
+            let operation = Operation::Mark { stream: name.to_owned(), mark: mark.to_string() };
+            self.plan.push_operation(operation);
+        }
+        for change in part.changes.iter().filter(|change| !change.precedes_records()) {
+            self.add_change(&mut context, change)?;
+        }
+        Ok(())
+    }
+
+    /// Finds the stream of a part, or checks that the part can create it.
+    fn resolve_target(
+        &self,
+        name: &str,
+        part: &'a StreamAppend<'a>,
+    ) -> Result<Target<'t>, StreamError> {
+        let creation = part.creation();
+        match self.table.find(name) {
+            Ok(stream) => {
+                if creation.is_some_and(|creation| creation.must_be_new) {
+                    return Err(StreamError::Exists(name.to_owned()));
+                }
+                if part.stream_id.is_some_and(|id| id != stream.id) {
+                    return Err(StreamError::Deleted(name.to_owned()));
+                }
+                Ok(Target::Existing(stream))
+            }
+            Err(error) => match creation {
+                Some(creation) if error.is_absent_stream() => {
+                    self.new_target(name, creation.settings, part.branch.as_ref())
+                }
+                _ => Err(explain_for_branch(self.table, part, error)),
+            },
+        }
+    }
+
+    /// Checks that a stream can be created.
+    fn new_target(
+        &self,
+        name: &str,
+        settings: &'a StreamSettings,
+        branch_point: Option<&BranchPoint<'_>>,
+    ) -> Result<Target<'t>, StreamError> {
+        self.table.check_new(name)?;
+        settings.check_at(self.now_ms)?;
+        if self.table.len() + self.created_streams >= STREAMS_MAX {
+            return Err(StreamError::TooMany(STREAMS_MAX));
+        }
+
+        let branch = match branch_point {
+            Some(point) => Some(resolve_branch(self.table, point)?),
+            None => None,
+        };
+        Ok(Target::New { settings, branch })
+    }
+
+    /// Checks a change, and adds its operations to the plan.
+    fn add_change(
+        &mut self,
+        context: &mut PartContext<'_>,
+        change: &Change<'_>,
+    ) -> Result<(), StreamError> {
+        let name = context.name();
+        match change {
+            // `add_stream_part` has added the creation.
+            Change::Create(_) | Change::CreateNew(_) => Ok(()),
+            // The next two were checked with the part. The table cannot check them again, because
+            // it lacks a stream that this append creates.
+            Change::Close => {
+                self.plan.push_operation(Operation::Close { stream: name.to_owned() });
+                Ok(())
+            }
+            Change::Produce(request) => {
+                self.plan.push_operation(Operation::Produce {
+                    stream: name.to_owned(),
+                    producer: request.producer.to_string(),
+                    epoch: request.epoch,
+                    number: request.number,
+                    records: context.record_count,
+                    time_ms: self.now_ms,
+                });
+                Ok(())
+            }
+            Change::Set(settings) => {
+                settings.check_at(self.now_ms)?;
+                let settings = settings.clone();
+                self.add_operation(Operation::Set { stream: name.to_owned(), settings })
+            }
+            Change::Trim { first_sequence, first_lsn } => {
+                self.add_trim(name, *first_sequence, *first_lsn)
+            }
+            Change::Commit(consumer, next) => self.add_commit(context, consumer, *next),
+            Change::Advance(consumer, next) => self.add_forward_commit(context, consumer, *next),
+            Change::CommitFrom(consumer, range) => {
+                self.add_conditional_commit(context, consumer, range)
+            }
+            Change::Delete => self.add_operation(Operation::delete(name)),
+            Change::AcceptLoss => {
+                self.add_operation(Operation::AcceptLoss { end_lsn: self.table.end_lsn().get() })
+            }
+            Change::ResumeExpiry { timeline } => {
+                self.add_operation(Operation::Expire { timeline: timeline.clone() })
+            }
+            Change::SetLogs(logs) => self.add_log_list(logs),
+        }
+    }
+
+    /// Adds an operation, if the table allows it.
+    fn add_operation(&mut self, operation: Operation) -> Result<(), StreamError> {
+        self.table.check(&operation)?;
+        self.plan.push_operation(operation);
+        Ok(())
+    }
+
+    fn add_trim(
+        &mut self,
+        name: &str,
+        first_sequence: u64,
+        first_lsn: Option<Lsn>,
+    ) -> Result<(), StreamError> {
+        let stream = self.table.find(name)?;
+        if first_sequence > stream.next_sequence {
+            return Err(StreamError::out_of_range(name, first_sequence, stream.sequences()));
+        }
+
+        let first_lsn = first_lsn.unwrap_or(stream.first_lsn).get();
+        self.add_operation(Operation::Trim { stream: name.to_owned(), first_sequence, first_lsn })
+    }
+
+    /// Adds a commit that is refused if the consumer is already past `next`.
+    fn add_forward_commit(
+        &mut self,
+        context: &mut PartContext<'_>,
+        consumer: &str,
+        next: u64,
+    ) -> Result<(), StreamError> {
+        let position = self.table.position(context.stream, consumer).unwrap_or(0);
+        if next < position {
+            return Err(StreamError::Behind { consumer: consumer.to_owned(), next, position });
+        }
+        self.add_commit(context, consumer, Some(next))
+    }
+
+    /// Adds a commit of `range.end` that is refused unless the consumer is at `range.start`.
+    fn add_conditional_commit(
+        &mut self,
+        context: &mut PartContext<'_>,
+        consumer: &str,
+        range: &Range<u64>,
+    ) -> Result<(), StreamError> {
+        let stream_end = self.table.find(context.name())?.next_sequence;
+        let position = self.table.position(context.stream, consumer).unwrap_or(0);
+        if position != range.start {
+            return Err(StreamError::Position {
+                name: context.name().to_owned(),
+                consumer: consumer.to_owned(),
+                expected: range.start,
+                position,
+            });
+        }
+        if range.end == range.start || range.end > stream_end {
+            let reason =
+                format!("from {position}, a commit goes to another number up to {stream_end}");
+            return Err(StreamError::setting("to", reason));
+        }
+
+        // An end of 0 removes the consumer.
+        let next = if range.end == 0 { None } else { Some(range.end) };
+        self.add_commit(context, consumer, next)
+    }
+
+    /// Adds a commit of the position `next`. `None` removes the consumer.
+    fn add_commit(
+        &mut self,
+        context: &mut PartContext<'_>,
+        consumer: &str,
+        next: Option<u64>,
+    ) -> Result<(), StreamError> {
+        self.table.check_commit(&ProposedCommit {
+            stream: context.stream,
+            consumer,
+            next,
+            time_ms: self.now_ms,
+            pending_records: context.record_count,
+            pending_commits: context.commit_count,
+        })?;
+
+        if context.commit_count == 0 {
+            self.renew_idle_consumers(context, consumer);
+        }
+        context.commit_count += 1;
+        self.add_operation(Operation::Commit {
+            consumer: consumer.to_owned(),
+            stream: context.stream.map(str::to_owned),
+            next,
+            time_ms: context.commit_time_ms,
+        })
+    }
+
+    /// Commits the positions of idle consumers again, because the table would otherwise forget
+    /// them when `consumer` commits. Also sets the time for all commits of the part.
+    fn renew_idle_consumers(&mut self, context: &mut PartContext<'_>, consumer: &str) {
+        let Some(positions) = self.table.positions(context.stream) else {
+            return;
+        };
+        let renewal = positions.idle_to_renew(consumer, self.now_ms);
+        context.commit_time_ms = renewal.time_ms;
+        for idle in renewal.consumers {
+            self.plan.push_operation(Operation::Commit {
+                consumer: idle.name.to_string(),
+                stream: context.stream.map(str::to_owned),
+                next: Some(idle.position.next),
+                time_ms: renewal.time_ms,
+            });
+        }
+    }
+
+    /// Replaces the list of logs, unless the table has this list already.
+    fn add_log_list(&mut self, logs: &KnownLogs) -> Result<(), StreamError> {
+        let current = self.table.logs();
+        if current != Some(logs) {
+            logs.check_after(current)?;
+            self.plan.push_operation(Operation::Logs(logs.clone()));
+        }
+        Ok(())
+    }
+}

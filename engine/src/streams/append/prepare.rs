@@ -1,0 +1,66 @@
+//! Looks up what an append needs from the disk, before the table of streams is locked for it.
+
+use super::{BranchPoint, Change, StreamAppend};
+use crate::format::version::LEVEL_LOGS;
+use crate::log::shared::LogShared;
+use crate::streams::error::StreamError;
+use crate::streams::expiry::timeline_of;
+use crate::streams::shared::Streams;
+
+impl StreamAppend<'_> {
+    /// Whether something has to be looked up before the append, perhaps on the disk.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn needs_preparation(&self) -> bool {
+        let change_needs_lookup = self.changes.iter().any(|change| {
+            matches!(change, Change::Trim { .. } | Change::ResumeExpiry { .. } | Change::SetLogs(_))
+        });
+        change_needs_lookup || self.branch.as_ref().is_some_and(|point| point.sequence.is_some())
+    }
+
+    /// Fills in the fields whose lookup needs the disk or another lock than that of the table.
+    ///
+    /// A missing stream is not an error here. The planner refuses the append later.
+    pub(in crate::streams) fn prepare(
+        &mut self,
+        streams: &Streams,
+        shared: &LogShared,
+    ) -> Result<(), StreamError> {
+        if let Some(point) = &mut self.branch {
+            point.prepare(streams)?;
+        }
+
+        for change in &mut self.changes {
+            match change {
+                Change::Trim { first_sequence, first_lsn } => {
+                    if let Some(name) = &self.stream
+                        && let Ok(stream) = streams.stream(name)
+                    {
+                        *first_lsn = Some(streams.batch_lsn_of(&stream, *first_sequence)?);
+                    }
+                }
+                Change::ResumeExpiry { timeline } => *timeline = timeline_of(shared),
+                Change::SetLogs(logs) => {
+                    logs.timeline = timeline_of(shared);
+                    streams.with_table(|table| logs.check_after(table.logs()))?;
+                    shared.raise_level(LEVEL_LOGS)?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl BranchPoint<'_> {
+    /// Looks up the LSN of the last record that the branch inherits.
+    fn prepare(&mut self, streams: &Streams) -> Result<(), StreamError> {
+        if let Some(sequence) = self.sequence
+            && let Some(last_sequence) = sequence.checked_sub(1)
+            && let Ok(source) = streams.stream(&self.source)
+        {
+            self.last_lsn = streams.lsn_of_record(&source, last_sequence)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! Assigns LSNs to the records of an append, and applies them to the table of streams.
+//!
+//! The conditions are checked, the LSNs are assigned and the table is changed under one lock, that
+//! of the table. Callers wait for capacity and for the disk without that lock.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::plan::Plan;
+use super::{StreamAppend, StreamPlace};
+use crate::epoch::Epoch;
+use crate::error::AppendError;
+use crate::format::batch::ProducerRun;
+use crate::log::run_of;
+use crate::log::shared::LogShared;
+use crate::streams::error::StreamError;
+use crate::streams::expiry::StreamUse;
+use crate::streams::operation::Operation;
+use crate::streams::replica_streams::ReplicaStreams;
+use crate::streams::shared::LiveTable;
+use crate::wal::commit::Commit;
+use crate::{Lsn, Ticket};
+
+/// The result of [`ReplicaStreams::submit`].
+#[derive(Debug)]
+pub enum StreamSubmission {
+    /// The log has accepted the records. There is one position for each part of the append.
+    New(Ticket, Vec<StreamPlace>),
+    /// The log has the append already, or the append changes nothing. This result is final once
+    /// all records below the LSN are committed.
+    Repeated(Vec<StreamPlace>, Lsn),
+    /// A condition does not hold. This result is final once all records below the LSN are
+    /// committed.
+    Refused(StreamError, Lsn),
+    /// The log has no capacity at the moment. Retry the append.
+    NoRoom,
+}
+
+/// Hands records to the log: [`LogShared::try_submit`] or [`LogShared::try_append`]. Returns their
+/// first LSN and the commit that makes them durable, or `None` if the log has no capacity.
+pub(in crate::streams) type Enqueue<R> = fn(
+    &LogShared,
+    &[R],
+    &[ProducerRun],
+    Option<u64>,
+) -> Result<Option<(Lsn, Arc<Commit>)>, AppendError>;
+
+/// An append whose conditions hold. Each variant has one position for each part.
+pub(in crate::streams) enum Admitted {
+    /// The records have their LSNs. They are durable when the ticket completes.
+    Appended { ticket: Ticket, positions: Vec<StreamPlace> },
+    /// Nothing was written: the append is a duplicate, or changes nothing.
+    Noop { positions: Vec<StreamPlace> },
+}
+
+impl ReplicaStreams {
+    /// Looks up what an append needs to know. May read the disk if
+    /// [`StreamAppend::needs_preparation`].
+    ///
+    /// # Errors
+    /// The index of streams cannot be read.
+    pub fn prepare(&self, appends: &mut [StreamAppend<'_>]) -> Result<(), StreamError> {
+        for part in appends {
+            part.prepare(&self.streams, self.log.shared())?;
+        }
+        Ok(())
+    }
+
+    /// Appends at the end of a leader's log, without waiting. `producer` makes the whole append
+    /// idempotent: it is the id of the producer and the number of this append.
+    ///
+    /// # Errors
+    /// [`AppendError::NotLeading`], or the log has failed.
+    pub fn submit(
+        &self,
+        epoch: Epoch,
+        appends: &[StreamAppend<'_>],
+        producer: Option<(u128, u64)>,
+    ) -> Result<StreamSubmission, StreamError> {
+        let shared = self.log.shared();
+        let producer_run = match producer {
+            Some((producer_id, number)) => Some(run_of(producer_id, number, 1)?),
+            None => None,
+        };
+
+        let mut live = self.lock_as_leader(epoch)?;
+        // Delete expired streams first, so that the append does not revive them.
+        for name in appends.iter().filter_map(StreamAppend::stream_name) {
+            self.note_use_locked(&mut live, name, StreamUse::Look)?;
+        }
+
+        let result = admit_append(&mut live, shared, appends, producer_run, LogShared::try_submit);
+        let decided_at_lsn = live.table.end_lsn();
+        match result {
+            Ok(Some(Admitted::Appended { ticket, positions })) => {
+                // Only an accepted append counts as a use of its streams.
+                for name in appends.iter().filter_map(StreamAppend::stream_name) {
+                    self.note_append(&live, name);
+                }
+                Ok(StreamSubmission::New(ticket, positions))
+            }
+            Ok(Some(Admitted::Noop { positions })) => {
+                Ok(StreamSubmission::Repeated(positions, decided_at_lsn))
+            }
+            Ok(None) => Ok(StreamSubmission::NoRoom),
+            Err(error) => {
+                if live.roll_back_refused(shared) {
+                    // The error may be based on records that the log no longer has. The caller
+                    // retries against the corrected table.
+                    Ok(StreamSubmission::NoRoom)
+                } else if error.is_refusal() {
+                    Ok(StreamSubmission::Refused(error, decided_at_lsn))
+                } else {
+                    Err(error)
+                }
+            }
+        }
+    }
+}
+
+/// Checks a prepared append, assigns LSNs to its records and applies them to the table. Returns
+/// `None` if the log has no capacity. `producer_run` covers the first record.
+pub(in crate::streams) fn admit_append<'a>(
+    live: &mut LiveTable,
+    shared: &Arc<LogShared>,
+    parts: &'a [StreamAppend<'a>],
+    producer_run: Option<ProducerRun>,
+    enqueue: Enqueue<Cow<'a, [u8]>>,
+) -> Result<Option<Admitted>, StreamError> {
+    let mut plan = Plan::build(&live.table, parts, shared.now_ms())?;
+    if plan.is_noop() && live.roll_back_refused(shared) {
+        // The records that made this append a no-op may be among those that the log has refused.
+        plan = Plan::build(&live.table, parts, shared.now_ms())?;
+    }
+    if plan.is_noop() {
+        return Ok(Some(Admitted::Noop { positions: plan.into_positions() }));
+    }
+
+    if let Some(run) = producer_run {
+        plan.push_producer_run(run);
+    }
+    let Some((first_lsn, commit)) =
+        enqueue(shared, plan.records(), plan.runs(), Some(live.refusals()))?
+    else {
+        return Ok(None);
+    };
+
+    plan.apply(&mut live.table, first_lsn);
+    let ticket = Ticket::new(shared, (first_lsn, commit), plan.records().len());
+    Ok(Some(Admitted::Appended { ticket, positions: plan.into_positions() }))
+}
+
+/// Checks one operation, appends it and applies it to the table. Returns false if the log has no
+/// capacity.
+pub(in crate::streams) fn admit_operation(
+    live: &mut LiveTable,
+    shared: &LogShared,
+    operation: &Operation,
+) -> Result<bool, StreamError> {
+    live.table.check(operation)?;
+    let mut plan = Plan::of_operation(operation.clone());
+    let Some((first_lsn, _)) =
+        shared.try_submit(plan.records(), plan.runs(), Some(live.refusals()))?
+    else {
+        return Ok(false);
+    };
+    plan.apply(&mut live.table, first_lsn);
+    Ok(true)
+}

@@ -1,0 +1,90 @@
+//! Finds the records of streams inside one batch. Performs no I/O.
+
+use std::ops::Range;
+
+use super::reading::StreamRecord;
+use crate::Lsn;
+use crate::error::{Corruption, ReadError};
+use crate::format::batch::{
+    BatchHeader, HEADER_BYTES, ProducerRun, RECORD_PREFIX_BYTES, record_places,
+};
+use crate::format::bytes::to_u64;
+use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::record::{BatchBytes, KeptBytes};
+
+/// The byte range of each record in a batch.
+pub(super) fn record_ranges(
+    header: &BatchHeader,
+    batch: &[u8],
+) -> Result<Vec<Range<usize>>, ReadError> {
+    record_places(header, batch).map_err(|fault| {
+        ReadError::from(Corruption {
+            segment: header.segment,
+            offset: header.offset + HEADER_BYTES as u64,
+            lsn: header.base_lsn,
+            fault,
+        })
+    })
+}
+
+/// The bytes of the records in a batch that belong to streams. Operations do not count.
+pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerRun]) -> u64 {
+    let record_runs =
+        runs.iter().filter(|run| matches!(StreamRun::of(run), Some(StreamRun::Records { .. })));
+    let count: u64 = record_runs.clone().map(|run| u64::from(run.record_count)).sum();
+    if count == 0 {
+        return 0;
+    }
+    if count == u64::from(header.record_count) {
+        // All records count, so the header has enough information.
+        let prefix_bytes = count * to_u64(RECORD_PREFIX_BYTES);
+        let run_bytes = u64::from(header.producer_run_count) * to_u64(ProducerRun::BYTES);
+        return u64::from(header.payload_bytes).saturating_sub(prefix_bytes + run_bytes);
+    }
+
+    // If the lengths are invalid, the batch counts as empty. Its readers report the corruption.
+    let ranges = record_places(header, batch).unwrap_or_default();
+    let mut bytes = 0;
+    for run in record_runs {
+        let records = ranges.iter().skip(run.first_record as usize).take(run.record_count as usize);
+        bytes += to_u64(records.map(Range::len).sum());
+    }
+    bytes
+}
+
+/// Visits the records of selected streams in a batch, in the order of the log.
+///
+/// `select` gets the id of a stream, and returns `None` to skip the stream. Otherwise `visit` gets
+/// the returned value with each record of the stream.
+pub(super) fn for_each_record<T: Clone>(
+    header: &BatchHeader,
+    batch: &BatchBytes,
+    select: impl Fn(Lsn) -> Option<T>,
+    mut visit: impl FnMut(T, StreamRecord),
+) -> Result<(), ReadError> {
+    // Decoded when the first selected stream needs them.
+    let mut ranges = Vec::new();
+    for run in stream_runs(header, batch) {
+        let Some(StreamRun::Records { stream_id, first_sequence }) = StreamRun::of(&run) else {
+            continue;
+        };
+        let Some(selection) = select(stream_id) else {
+            continue;
+        };
+        if ranges.is_empty() {
+            ranges = record_ranges(header, batch)?;
+        }
+
+        let run_ranges = &ranges[run.first_record as usize..][..run.record_count as usize];
+        let (Some(first), Some(last)) = (run_ranges.first(), run_ranges.last()) else {
+            continue;
+        };
+        let bytes = KeptBytes::of(batch, first.start..last.end);
+        let first_lsn = header.base_lsn.plus(run.first_record.into());
+        for (index, range) in (0..).zip(run_ranges) {
+            let record = bytes.record(header, first_lsn.plus(index), range.clone());
+            visit(selection.clone(), StreamRecord { sequence: first_sequence + index, record });
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! Reports which streams the committed records have changed, so that a server can wake the readers
+//! that wait for them.
+
+use super::batch::record_ranges;
+use super::error::StreamError;
+use super::operation::Operation;
+use super::replica_streams::ReplicaStreams;
+use crate::Lsn;
+use crate::error::ReadError;
+use crate::format::batch::{BatchHeader, ProducerRun};
+use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::read::Records;
+
+/// One call of [`ReplicaStreams::changes`] stops after this many bytes of batches.
+const SCAN_BYTES_MAX: usize = 16 << 20;
+
+/// A change that readers of a stream wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StreamChange<'a> {
+    /// The stream with this id got records.
+    Records(Lsn),
+    /// The stream with this name was closed or deleted.
+    Ended(&'a str),
+    /// The position of a consumer of this stream has changed.
+    Committed {
+        /// The name of the stream.
+        stream: &'a str,
+        /// The consumer.
+        consumer: &'a str,
+        /// The first record that the consumer has not processed.
+        next: u64,
+    },
+}
+
+impl ReplicaStreams {
+    /// Reports the changes that the committed records from `from_lsn` on have made. Returns the LSN
+    /// for the next call. It may be before the end of the log, because a call scans about 16 MiB.
+    ///
+    /// # Errors
+    /// The log cannot be read.
+    pub fn changes(
+        &self,
+        from_lsn: Lsn,
+        mut report: impl FnMut(StreamChange<'_>),
+    ) -> Result<Lsn, StreamError> {
+        let view = self.streams.view();
+        let end_lsn = self.streams.committed_lsn();
+        if from_lsn >= end_lsn {
+            return Ok(from_lsn);
+        }
+
+        let mut records = Records::new(view, from_lsn..end_lsn)?;
+        let mut scanned_bytes = 0;
+        while scanned_bytes < SCAN_BYTES_MAX {
+            let Some((header, batch)) = records.next_batch()? else {
+                return Ok(end_lsn);
+            };
+            scanned_bytes += batch.len();
+            report_batch(&header, &batch, &mut report)?;
+        }
+        Ok(records.next_lsn())
+    }
+}
+
+/// Reports the changes of one batch: first the new records, then the operations.
+fn report_batch(
+    header: &BatchHeader,
+    batch: &[u8],
+    report: &mut impl FnMut(StreamChange<'_>),
+) -> Result<(), ReadError> {
+    let runs = stream_runs(header, batch);
+    for run in &runs {
+        if let Some(StreamRun::Records { stream_id, .. }) = StreamRun::of(run) {
+            report(StreamChange::Records(stream_id));
+        }
+    }
+    if !runs.iter().any(is_operation_run) {
+        return Ok(());
+    }
+
+    let ranges = record_ranges(header, batch)?;
+    for run in runs.iter().filter(|run| is_operation_run(run)) {
+        let record = &batch[ranges[run.first_record as usize].clone()];
+        match &Operation::decode(record) {
+            Ok(Operation::Close { stream } | Operation::Delete { stream, .. }) => {
+                report(StreamChange::Ended(stream));
+            }
+            Ok(Operation::Commit { stream: Some(stream), consumer, next, .. }) => {
+                report(StreamChange::Committed { stream, consumer, next: next.unwrap_or(0) });
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+fn is_operation_run(run: &ProducerRun) -> bool {
+    StreamRun::of(run) == Some(StreamRun::Operations)
+}

@@ -1,0 +1,200 @@
+//! Finds the records of one stream by sequence number, LSN or time. The index points to batches,
+//! and the batches have the records.
+//!
+//! Threads: any. These calls may read the disk, so the table must not be locked.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use super::batch::for_each_record;
+use super::error::StreamError;
+use super::index::{Entry, Key, Query};
+use super::reading::StreamRecord;
+use super::shared::Streams;
+use super::table::Stream;
+use crate::error::{IoFailure, ReadError};
+use crate::format::batch::BatchHeader;
+use crate::read::View;
+use crate::record::BatchBytes;
+use crate::segment::batches::read_batch;
+use crate::{Lsn, LsnRange};
+
+/// How long a client of a replica waits for the index. After a restore, the index is locked while
+/// it is rebuilt from the whole log.
+const INDEX_WAIT: Duration = Duration::from_secs(1);
+/// A damaged index is rebuilt once for a search.
+const SEARCH_ATTEMPTS: usize = 2;
+
+/// The records of one stream in one batch.
+pub(super) struct BatchRecords {
+    pub(super) records: VecDeque<StreamRecord>,
+    /// The LSN after the last record of the batch.
+    pub(super) end_lsn: Lsn,
+}
+
+impl Streams {
+    /// Runs [`Index::find`](super::index::Index::find) on an index that is up to date.
+    pub(super) fn search_index(&self, query: &Query) -> Result<Vec<Entry>, StreamError> {
+        let view = self.view();
+        let mut index = match &view {
+            // A client of a server retries. Meanwhile, other clients can use its memory budget.
+            View::Live(shared) if shared.config.is_replica => {
+                self.index.try_lock_for(INDEX_WAIT).ok_or_else(|| {
+                    index_error(ErrorKind::TimedOut, "it is being built from the log")
+                })?
+            }
+            _ => self.index.lock(),
+        };
+
+        for _ in 0..SEARCH_ATTEMPTS {
+            if index.end_lsn() < query.lsns.end {
+                // The index takes whole batches, and the range of the query may end inside of one.
+                self.extend_index(&mut index, &view, self.committed_lsn())?;
+            }
+            match index.find(query) {
+                Ok(entries) => return Ok(entries),
+                // A file is damaged. The next attempt rebuilds the index from the log.
+                Err(_) => index.restart(view.first_lsn()),
+            }
+        }
+        Err(index_error(ErrorKind::Other, "it is damaged again after it was built"))
+    }
+
+    /// A copy of the stream without the records whose segments the log has dropped.
+    pub(super) fn retained(&self, stream: &Stream) -> Result<Stream, StreamError> {
+        let first_lsn = self.view().first_lsn();
+        let mut stream = stream.clone();
+        if stream.first_lsn < first_lsn && !stream.sequences().is_empty() {
+            let first_sequence = if stream.last_lsn < first_lsn {
+                stream.next_sequence
+            } else {
+                self.sequence_at(&stream, first_lsn)?
+            };
+            stream.trim(first_sequence, first_lsn);
+        }
+        Ok(stream)
+    }
+
+    /// The sequence number of the first record of a stream at or after `lsn`. If there is none,
+    /// the number that the next record gets.
+    pub(super) fn sequence_at(&self, stream: &Stream, lsn: Lsn) -> Result<u64, StreamError> {
+        for extent in stream.extents() {
+            // The record is in the last batch that begins at or before the LSN, or in the next one.
+            let entries = self.search_index(&Query {
+                stream_id: extent.stream_id,
+                key: Key::Lsn(lsn),
+                lsns: self.committed_range(stream),
+                entries_max: 2,
+            })?;
+
+            // The index may point to segments that retention has dropped.
+            let first_lsn = self.view().first_lsn().get();
+            for entry in entries.iter().filter(|entry| entry.lsn >= first_lsn) {
+                let records = self.read_records(extent.stream_id, entry)?.records;
+                let Some(record) = records.iter().find(|record| record.record.lsn >= lsn) else {
+                    continue;
+                };
+                if record.sequence < extent.end_sequence {
+                    return Ok(record.sequence.max(stream.first_sequence));
+                }
+                // The stream has branched off before this record, so try its next extent.
+                break;
+            }
+        }
+        Ok(stream.next_sequence)
+    }
+
+    /// Like [`Streams::sequence_at`], for a time in milliseconds since 1970.
+    pub(super) fn sequence_at_time(&self, name: &str, time_ms: u64) -> Result<u64, StreamError> {
+        let stream = self.stream(name)?;
+        let lsn = self.view().lsn_at_time(time_ms)?;
+        self.sequence_at(&stream, lsn)
+    }
+
+    /// The LSN of a committed record. `None` if the stream does not have the record.
+    pub(super) fn lsn_of_record(
+        &self,
+        stream: &Stream,
+        sequence: u64,
+    ) -> Result<Option<Lsn>, StreamError> {
+        if sequence.checked_add(1) == Some(stream.next_sequence) {
+            // The table has the LSN of the newest record.
+            return Ok((stream.last_lsn > Lsn::NONE).then_some(stream.last_lsn));
+        }
+        if !stream.sequences().contains(&sequence) {
+            return Ok(None);
+        }
+
+        let first_lsn = self.view().first_lsn().get();
+        let entry = match self.entry_of(stream, sequence)? {
+            Some(entry) if entry.lsn >= first_lsn => entry,
+            _ => return Ok(None),
+        };
+        let records = self.read_records(stream.owner_of(sequence), &entry)?.records;
+        let record = records.iter().find(|record| record.sequence == sequence);
+        Ok(record.map(|record| record.record.lsn))
+    }
+
+    /// A lower bound for the LSN of a record: the start of its batch, if the index has that.
+    pub(super) fn batch_lsn_of(&self, stream: &Stream, sequence: u64) -> Result<Lsn, StreamError> {
+        let entry = self.entry_of(stream, sequence)?;
+        Ok(entry.map_or(stream.first_lsn, |entry| Lsn::new(entry.lsn)))
+    }
+
+    /// Reads the records of a stream in the batch that an index entry points to.
+    pub(super) fn read_records(
+        &self,
+        stream_id: Lsn,
+        entry: &Entry,
+    ) -> Result<BatchRecords, ReadError> {
+        let (header, batch) = self.read_batch(entry)?;
+        let mut records = VecDeque::new();
+        for_each_record(
+            &header,
+            &batch,
+            |id| (id == stream_id).then_some(()),
+            |(), record| records.push_back(record),
+        )?;
+        Ok(BatchRecords { records, end_lsn: header.end_lsn() })
+    }
+
+    /// The index entry of the batch that has a record.
+    fn entry_of(&self, stream: &Stream, sequence: u64) -> Result<Option<Entry>, StreamError> {
+        let entries = self.search_index(&Query {
+            stream_id: stream.owner_of(sequence),
+            key: Key::Sequence(sequence),
+            lsns: self.committed_range(stream),
+            entries_max: 1,
+        })?;
+        Ok(entries.first().copied())
+    }
+
+    /// The part of the log that has the committed records of a stream.
+    fn committed_range(&self, stream: &Stream) -> LsnRange {
+        stream.first_lsn..self.committed_lsn().min(stream.records_end())
+    }
+
+    /// Reads a batch from the cache of the newest batches, or else from its segment.
+    fn read_batch(&self, entry: &Entry) -> Result<(BatchHeader, BatchBytes), ReadError> {
+        let view = self.view();
+        let lsn = Lsn::new(entry.lsn);
+        if let View::Live(shared) = &view
+            && let Some(cached) = shared.tail_cache.find(lsn)
+        {
+            let header = BatchHeader::decode(&cached.bytes).expect("a cached batch was verified");
+            return Ok((header, BatchBytes::Hot(cached.bytes)));
+        }
+
+        let segments = view.segments();
+        let Some(segment) = segments.find(lsn) else {
+            return Err(ReadError::OutOfRange { lsn, range: view.range() });
+        };
+        let load_index = || segments.index(&segment, view.disk()).ok().flatten();
+        read_batch(view.disk(), &segment, view.way(), load_index, (lsn, entry.offset))
+    }
+}
+
+fn index_error(kind: ErrorKind, reason: &'static str) -> StreamError {
+    IoFailure::new("read", "the index of streams", io::Error::new(kind, reason)).into()
+}

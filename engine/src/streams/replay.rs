@@ -1,0 +1,128 @@
+//! Builds the table of streams from a checkpoint and the records after it.
+
+use std::io::BufReader;
+use std::ops::Range;
+
+use super::batch::record_ranges;
+use super::error::StreamError;
+use super::operation::Operation;
+use super::table::StreamTable;
+use crate::Lsn;
+use crate::checkpoint::CheckpointReader;
+use crate::error::IoFailure;
+use crate::format::batch::BatchHeader;
+use crate::format::stream_runs::{StreamRun, stream_runs};
+use crate::read::LogItem;
+use crate::read::View;
+
+/// The point from which a table is built.
+pub(super) struct StoredTable {
+    /// `None` if the log has no checkpoint.
+    pub(super) checkpoint: Option<CheckpointReader>,
+    /// Whether the log has or had streams.
+    pub(super) has_streams: bool,
+}
+
+impl StoredTable {
+    /// Reads the table from the checkpoint, or returns an empty table if the log needs none. The
+    /// table may have more records than the log.
+    ///
+    /// # Errors
+    /// [`StreamError::AnotherState`], [`StreamError::NoTable`], or the checkpoint cannot be read.
+    pub(super) fn load(self, view: &View) -> Result<StreamTable, StreamError> {
+        let first_lsn = view.first_lsn();
+        let Some(mut checkpoint) = self.checkpoint else {
+            // Only a log without streams may drop segments without a checkpoint.
+            if first_lsn > Lsn::FIRST && self.has_streams {
+                return Err(StreamError::NoTable { first_lsn });
+            }
+            return Ok(StreamTable::new(first_lsn));
+        };
+
+        let checkpoint_lsn = checkpoint.lsn();
+        let table = StreamTable::read(&mut BufReader::new(&mut checkpoint))
+            .map_err(|error| IoFailure::new("read", "the checkpoint of streams", error))?;
+
+        // A `StreamLog` would replace the checkpoint of another program, so it must refuse one.
+        // The checkpoints of replicas have a table only once there are streams.
+        let is_stream_log = matches!(view, View::Live(shared) if !shared.config.is_replica);
+        match table {
+            Some(table) if table.end_lsn() >= checkpoint_lsn => Ok(table),
+            None if !is_stream_log => Ok(StreamTable::new(checkpoint_lsn)),
+            _ => Err(StreamError::AnotherState),
+        }
+    }
+}
+
+/// Whether replayed records can still leave the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finality {
+    /// The records never leave the log, so the table settles them.
+    Committed,
+    /// The table must be able to roll the records back.
+    Uncommitted,
+}
+
+/// Applies the records from the end of the table up to `end_lsn`.
+pub(super) fn replay(
+    view: &View,
+    table: &mut StreamTable,
+    end_lsn: Lsn,
+    finality: Finality,
+) -> Result<(), StreamError> {
+    view.each_batch(table.end_lsn()..end_lsn, |item| {
+        match item {
+            LogItem::Batch { header, bytes } => apply_batch(table, header, bytes)?,
+            LogItem::Lost(lost) => table.apply_loss(lost.start.max(table.end_lsn())..lost.end),
+        }
+        if finality == Finality::Committed {
+            table.settle(table.end_lsn());
+        }
+        Ok(())
+    })
+}
+
+/// Applies the records of a batch that the table does not have yet.
+fn apply_batch(
+    table: &mut StreamTable,
+    header: &BatchHeader,
+    batch: &[u8],
+) -> Result<(), StreamError> {
+    let runs = stream_runs(header, batch);
+    let ranges = if runs.is_empty() { Vec::new() } else { record_ranges(header, batch)? };
+    // A checkpoint may end inside of a batch.
+    let applied_count = u32::try_from(table.end_lsn().since(header.base_lsn)).unwrap_or(u32::MAX);
+
+    for run in runs {
+        // The records of the run that the table lacks, as indices into the batch.
+        let start = run.first_record.max(applied_count);
+        let end = run.first_record + run.record_count;
+        if start >= end {
+            continue;
+        }
+
+        match StreamRun::of(&run) {
+            Some(StreamRun::Records { stream_id, first_sequence }) => {
+                // The stream may have been deleted.
+                let Some(slot) = table.slot_of(stream_id) else {
+                    continue;
+                };
+                let lsn = header.base_lsn.plus(start.into());
+                let sequence = first_sequence.saturating_add((start - run.first_record).into());
+                let lengths = ranges[start as usize..end as usize].iter().map(Range::len);
+                table.apply_records(slot, lsn, sequence, lengths);
+            }
+            Some(StreamRun::Operations) => {
+                for index in start..end {
+                    let lsn = header.base_lsn.plus(index.into());
+                    let operation = Operation::decode(&batch[ranges[index as usize].clone()])
+                        .map_err(|reason| StreamError::Newer { lsn, reason })?;
+                    table.apply_operation(lsn, &operation);
+                }
+            }
+            Some(StreamRun::Append) | None => {}
+        }
+    }
+    table.advance(header.end_lsn());
+    Ok(())
+}

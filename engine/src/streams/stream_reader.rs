@@ -1,0 +1,188 @@
+//! Reads the streams of a log that another process writes, or that is closed.
+
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::error::StreamError;
+use super::logs::{KnownLogs, LogList};
+use super::reading::StreamRecords;
+use super::replay::StoredTable;
+use super::settings::StreamSettings;
+use super::shared::Streams;
+use super::table::{ConsumerInfo, StreamInfo};
+use crate::Lsn;
+use crate::checkpoint::newest;
+use crate::directory::superblock::SuperblockStore;
+use crate::disk::Disk;
+use crate::format::checkpoint::Kind;
+use crate::format::version::{LEVEL_LOGS, LEVEL_STREAMS};
+use crate::read::{LogReader, View};
+
+/// The streams of a log, as they were at the last `open` or `refresh`.
+///
+/// It keeps the table of all streams in memory. To read a log again and again, keep the reader, and
+/// refresh it.
+#[derive(Clone, Debug)]
+pub struct StreamReader {
+    reader: LogReader,
+    streams: Arc<Streams>,
+}
+
+impl StreamReader {
+    /// Opens the log in a directory.
+    ///
+    /// # Errors
+    /// As for [`LogReader::open`] and [`StreamLog::open`](super::StreamLog::open).
+    pub fn open(directory: impl AsRef<Path>) -> Result<StreamReader, StreamError> {
+        StreamReader::over(LogReader::open(directory)?)
+    }
+
+    /// Like [`StreamReader::open`], on any disk.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::open`].
+    pub fn open_on(disk: Arc<dyn Disk>) -> Result<StreamReader, StreamError> {
+        StreamReader::over(LogReader::open_on(disk)?)
+    }
+
+    /// Whether streams or records of the log in a directory expire, by their settings or by an age
+    /// limit in the list of logs. Returns quickly for a log without streams.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::open`].
+    pub fn some_expire(directory: impl AsRef<Path>) -> Result<bool, StreamError> {
+        let reader = LogReader::open(directory)?;
+        if SuperblockStore::read_needs(&*reader.snapshot().disk).level < LEVEL_STREAMS {
+            return Ok(false);
+        }
+        let reader = StreamReader::over(reader)?;
+        if reader.streams.with_table(|table| table.logs().is_some_and(KnownLogs::limits_age)) {
+            return Ok(true);
+        }
+
+        let mut some_expire = false;
+        reader.streams.scan_limited(|stream| {
+            some_expire = stream.settings().is_some_and(StreamSettings::has_time_limits);
+            if some_expire { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        Ok(some_expire)
+    }
+
+    /// The list of logs that the log in a directory has. Quick if there is none.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::open`].
+    #[doc(hidden)]
+    pub fn logs_in(directory: impl AsRef<Path>) -> Result<Arc<LogList>, StreamError> {
+        let reader = LogReader::open(directory)?;
+        if SuperblockStore::read_needs(&*reader.snapshot().disk).level < LEVEL_LOGS {
+            return Ok(Arc::default());
+        }
+        let reader = StreamReader::over(reader)?;
+        let live = reader.streams.lock();
+        Ok(live.table.logs().map(|logs| Arc::clone(&logs.list)).unwrap_or_default())
+    }
+
+    fn over(reader: LogReader) -> Result<StreamReader, StreamError> {
+        let stored = newest_stored_table(&reader)?;
+        let view = View::Snapshot(Arc::clone(reader.snapshot()));
+        let log_id = reader.snapshot().superblock.log_id;
+        let streams = Arc::new(Streams::open(view, log_id, stored)?);
+        Ok(StreamReader { reader, streams })
+    }
+
+    /// Reads the state of the directory again. Existing [`StreamRecords`] see the new records too.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::open`].
+    pub fn refresh(&mut self) -> Result<(), StreamError> {
+        self.reader.refresh()?;
+        let view = View::Snapshot(Arc::clone(self.reader.snapshot()));
+        let is_trimmed = self.streams.lock().table.end_lsn() < view.first_lsn();
+        if is_trimmed {
+            // The log has dropped records that the table lacks, so the table is loaded anew.
+            let table = newest_stored_table(&self.reader)?.load(&view)?;
+            self.streams.lock().table = table;
+        }
+        self.streams.set_view(view)
+    }
+
+    /// Describes a stream.
+    ///
+    /// # Errors
+    /// [`StreamError::Unknown`] or [`StreamError::Deleted`].
+    pub fn info(&self, stream: &str) -> Result<StreamInfo, StreamError> {
+        let (info, _) = self.streams.info(stream);
+        info
+    }
+
+    /// The sequence number of the first record at or after an LSN. If there is none, the number
+    /// that the next record gets.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::read`].
+    #[doc(hidden)]
+    pub fn sequence_at(&self, stream: &str, lsn: Lsn) -> Result<u64, StreamError> {
+        self.streams.sequence_at(&self.streams.stream(stream)?, lsn)
+    }
+
+    /// The name of the stream with this id, if it exists.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn name_of(&self, id: Lsn) -> Option<String> {
+        let live = self.streams.lock();
+        live.table.find_by_id(id).map(|stream| stream.name.to_string())
+    }
+
+    /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
+    /// ones, pass the last name as `after`.
+    ///
+    /// # Errors
+    /// The index of streams cannot be read.
+    pub fn list(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<StreamInfo>, StreamError> {
+        let (streams, _) = self.streams.list(prefix, after, max);
+        streams
+    }
+
+    /// The number of the first record that was appended at or after a time, in milliseconds
+    /// since 1970. If there is none, the number that the next record gets.
+    ///
+    /// # Errors
+    /// As for [`StreamReader::read`].
+    pub fn sequence_at_time(&self, stream: &str, time_ms: u64) -> Result<u64, StreamError> {
+        self.streams.sequence_at_time(stream, time_ms)
+    }
+
+    /// The consumers of the whole log.
+    #[must_use]
+    pub fn log_consumers(&self) -> Vec<ConsumerInfo> {
+        let (consumers, _) = self.streams.log_consumers();
+        consumers
+    }
+
+    /// Reads a stream from a sequence number on.
+    ///
+    /// # Errors
+    /// [`StreamError::Unknown`], [`StreamError::Deleted`] or [`StreamError::OutOfRange`].
+    pub fn read(&self, stream: &str, sequence: u64) -> Result<StreamRecords, StreamError> {
+        StreamRecords::new(&self.streams, stream, sequence)
+    }
+}
+
+/// Finds the newest checkpoint that fits the snapshot of a reader.
+fn newest_stored_table(reader: &LogReader) -> Result<StoredTable, StreamError> {
+    let snapshot = reader.snapshot();
+    let disk = &*snapshot.disk;
+    let mut lsns = reader.checkpoints()?;
+    // Newer checkpoints cover records that the snapshot does not have.
+    lsns.retain(|lsn| *lsn <= snapshot.end_lsn);
+    let (checkpoint, _) = newest(disk, Kind::State, &lsns, snapshot.superblock.log_id, &|| ());
+    let has_streams = SuperblockStore::read_needs(disk).level >= LEVEL_STREAMS;
+    Ok(StoredTable { checkpoint, has_streams })
+}

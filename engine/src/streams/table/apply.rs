@@ -1,0 +1,235 @@
+//! Applies records and operations to the table. Each change also records how to roll it back.
+//!
+//! Nothing here fails, because the records are already in the log. An operation that refers to a
+//! missing stream is ignored: a repair may have discarded the record that created the stream.
+
+use std::sync::Arc;
+
+use super::consumers::Position;
+use super::metadata::{DeletedName, LostRange, Metadata};
+use super::producers::StoredRequest;
+use super::undo::Undo;
+use super::{Stream, StreamTable};
+use crate::streams::logs::KnownLogs;
+use crate::streams::operation::{Branch, Operation};
+use crate::streams::settings::StreamSettings;
+use crate::{Lsn, LsnRange};
+
+/// The table remembers the names of this many deleted streams, to report a better error.
+const DELETED_NAMES_MAX: usize = 1024;
+
+/// Why a stream is deleted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum DeletionCause {
+    Requested,
+    Expired,
+}
+
+impl StreamTable {
+    /// Applies consecutive records of the stream in `slot`. `lengths` has the bytes of each one.
+    /// The result does not depend on how many records are applied at once (TABLE-1).
+    pub(in crate::streams) fn apply_records(
+        &mut self,
+        slot: u32,
+        first_lsn: Lsn,
+        first_sequence: u64,
+        lengths: impl Iterator<Item = usize>,
+    ) {
+        let stream = self.at_mut(slot);
+        let undo = Undo::of_records(slot, stream);
+        stream.append(first_lsn, first_sequence, lengths);
+        self.push_undo(first_lsn, undo);
+    }
+
+    /// Applies the operation in the record at `lsn`.
+    pub(in crate::streams) fn apply_operation(&mut self, lsn: Lsn, operation: &Operation) {
+        match operation {
+            Operation::Create { stream, time_ms, settings, branch } => {
+                self.create(lsn, stream, *time_ms, settings, *branch);
+            }
+            Operation::Set { stream, settings } => {
+                self.change_stream(lsn, stream, |stream| stream.set_settings(lsn, settings));
+            }
+            Operation::Close { stream } => {
+                self.change_stream(lsn, stream, |stream| stream.close(lsn));
+            }
+            Operation::Trim { stream, first_sequence, first_lsn } => {
+                let first_lsn = Lsn::new(*first_lsn);
+                self.change_stream(lsn, stream, |stream| stream.trim(*first_sequence, first_lsn));
+            }
+            Operation::Delete { stream, is_expired } => {
+                let cause =
+                    if *is_expired { DeletionCause::Expired } else { DeletionCause::Requested };
+                self.delete(lsn, stream, cause);
+            }
+            Operation::Commit { consumer, stream, next, time_ms } => {
+                self.commit(lsn, consumer, stream.as_deref(), *next, *time_ms);
+            }
+            Operation::Produce { stream, producer, epoch, number, records, time_ms } => {
+                self.change_stream(lsn, stream, |stream| {
+                    // The records of the request precede this operation, so they end the stream.
+                    let request = StoredRequest {
+                        epoch: *epoch,
+                        number: *number,
+                        first_sequence: stream.next_sequence.saturating_sub(*records),
+                        end_sequence: stream.next_sequence,
+                        time_ms: *time_ms,
+                    };
+                    stream.change_extras(|extras| extras.producers.insert(producer, request));
+                });
+            }
+            Operation::Mark { stream, mark } => {
+                self.change_stream(lsn, stream, |stream| {
+                    stream.change_extras(|extras| extras.mark = Some(mark.clone()));
+                });
+            }
+            Operation::Renew { stream } => {
+                self.change_stream(lsn, stream, |stream| stream.renew(lsn));
+            }
+            Operation::AcceptLoss { end_lsn } => {
+                self.change_metadata(lsn, |metadata| {
+                    if metadata.lost.is_some_and(|lost| lost.end.get() <= *end_lsn) {
+                        metadata.lost = None;
+                    }
+                });
+            }
+            Operation::Expire { timeline } => {
+                self.change_metadata(lsn, |metadata| {
+                    metadata.expiring_timeline = Some(timeline.clone());
+                });
+            }
+            Operation::Logs(logs) => self.replace_logs(lsn, logs),
+        }
+    }
+
+    /// Notes that a repair has discarded these records.
+    pub(in crate::streams) fn apply_loss(&mut self, lost: LsnRange) {
+        self.change_metadata(lost.start, |metadata| {
+            let start = metadata.lost.map_or(lost.start, |earlier| earlier.start);
+            metadata.lost = Some(LostRange { start, end: lost.end });
+        });
+        self.advance(lost.end);
+    }
+
+    fn create(
+        &mut self,
+        lsn: Lsn,
+        name: &str,
+        time_ms: u64,
+        settings: &StreamSettings,
+        branch: Option<Branch>,
+    ) {
+        if let Some(&slot) = self.slots_by_name.get(name) {
+            // The record that deleted the previous stream of this name was lost.
+            self.remove(lsn, slot, DeletionCause::Requested);
+        }
+
+        let name: Arc<str> = Arc::from(name);
+        let mut stream = Stream::new(lsn, Arc::clone(&name), time_ms, settings);
+        if let Some(branch) = branch {
+            stream.inherit(self.find_by_id(branch.source_id), branch);
+            self.register_branch(&stream);
+        }
+
+        let slot = self.next_slot();
+        self.streams.push(stream);
+        self.insert_name(name, slot);
+        self.push_undo(lsn, Undo::Created);
+    }
+
+    /// Deletes a stream. A stream that has branches is left to them instead, and is removed with
+    /// its last branch.
+    fn delete(&mut self, lsn: Lsn, name: &str, cause: DeletionCause) {
+        let Some(&slot) = self.slots_by_name.get(name) else {
+            return;
+        };
+        if self.has_branches(self.at(slot)) {
+            self.change_stream(lsn, name, Stream::leave_to_branches);
+            return;
+        }
+
+        let mut next_slot = Some(slot);
+        while let Some(slot) = next_slot {
+            let source_id = self.at(slot).source_id();
+            self.remove(lsn, slot, cause);
+            next_slot = source_id.and_then(|id| self.slot_of_abandoned_source(id));
+        }
+    }
+
+    /// Removes the stream in this slot, and remembers its name as deleted.
+    fn remove(&mut self, lsn: Lsn, slot: u32, cause: DeletionCause) {
+        let stream = self.at_mut(slot);
+        stream.is_deleted = true;
+        let stream = stream.clone();
+        self.unregister_branch(&stream);
+        self.remove_name(&stream.name);
+
+        let deleted = &mut self.metadata.deleted;
+        let is_expired = cause == DeletionCause::Expired;
+        deleted.push_back(DeletedName { name: stream.name.to_string(), is_expired, lsn });
+        let evicted = if deleted.len() > DELETED_NAMES_MAX { deleted.pop_front() } else { None };
+        self.push_undo(lsn, Undo::Deleted { slot, evicted });
+    }
+
+    /// Stores the position of a consumer of a stream, or of the log if `stream` is `None`. If
+    /// `next` is `None`, removes the consumer. Also forgets the consumers that are idle.
+    fn commit(
+        &mut self,
+        lsn: Lsn,
+        consumer: &str,
+        stream: Option<&str>,
+        next: Option<u64>,
+        time_ms: u64,
+    ) {
+        let slot = match stream {
+            Some(name) => match self.slots_by_name.get(name) {
+                Some(&slot) => Some(slot),
+                None => return,
+            },
+            None => None,
+        };
+
+        if self.positions(stream).is_some_and(|positions| positions.has_idle(time_ms)) {
+            if let Some(name) = stream {
+                self.change_stream(lsn, name, |stream| stream.consumers.remove_idle(time_ms));
+            } else {
+                self.change_metadata(lsn, |metadata| metadata.consumers.remove_idle(time_ms));
+            }
+        }
+
+        let consumer = self.consumer_names.intern(consumer);
+        let position = next.map(|next| Position { next, time_ms });
+        let before = self.positions_mut(slot).set(&consumer, position);
+        self.push_undo(lsn, Undo::Position { slot, consumer, before });
+    }
+
+    fn replace_logs(&mut self, lsn: Lsn, logs: &KnownLogs) {
+        self.change_metadata(lsn, |metadata| {
+            let Some(previous) = metadata.logs.replace(logs.clone()) else {
+                return;
+            };
+            // A restored log stores the list again by itself. That must not resume its expiry.
+            if previous.timeline != logs.timeline && (previous.limits_age() || logs.limits_age()) {
+                metadata.expiring_timeline.get_or_insert(previous.timeline);
+            }
+        });
+        self.logs_lsn = lsn;
+    }
+
+    /// Changes the stream with this name, if there is one, and keeps a copy for a rollback.
+    fn change_stream(&mut self, lsn: Lsn, name: &str, change: impl FnOnce(&mut Stream)) {
+        let Some(&slot) = self.slots_by_name.get(name) else {
+            return;
+        };
+        let stream = self.at_mut(slot);
+        let before = Box::new(stream.clone());
+        change(stream);
+        self.push_undo(lsn, Undo::Changed { slot, before });
+    }
+
+    /// Changes the metadata. Such changes are rare, so a full copy is kept for a rollback.
+    fn change_metadata(&mut self, lsn: Lsn, change: impl FnOnce(&mut Metadata)) {
+        self.push_undo(lsn, Undo::Metadata { before: Box::new(self.metadata.clone()) });
+        change(&mut self.metadata);
+    }
+}

@@ -1,0 +1,129 @@
+//! The public descriptions of a stream and its consumers.
+
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize};
+
+use super::stream::Stream;
+use crate::Lsn;
+use crate::streams::operation::Branch;
+use crate::streams::settings::StreamSettings;
+
+/// A stream, as [`StreamLog::info`](crate::streams::StreamLog::info) describes it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StreamInfo {
+    /// Its name.
+    pub name: String,
+    /// The LSN of the record that created it. In this log, no other stream has it.
+    pub id: Lsn,
+    /// The sequence numbers of its records.
+    #[serde(flatten, with = "Sequences")]
+    pub sequences: Range<u64>,
+    /// The LSN of its newest record; 0 if there never was one.
+    pub last_lsn: Lsn,
+    /// Length of its records in bytes. An estimate after a trim.
+    pub bytes: u64,
+    /// When it was created, in milliseconds since 1970.
+    pub created_ms: u64,
+    /// Whether it accepts no more records.
+    #[serde(rename = "closed")]
+    pub is_closed: bool,
+    /// Its settings.
+    pub settings: StreamSettings,
+    /// Its consumers, by name.
+    pub consumers: Vec<ConsumerInfo>,
+    /// Where it branches off another stream, if it does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub branch: Option<BranchInfo>,
+    /// A warning, if a setting of the log removes records that the stream's settings would keep.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overruled: Option<String>,
+    /// The number of the log that has the stream, where 0 also means log 1. Only set for programs in
+    /// the process of a server with several logs.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub log: u32,
+}
+
+/// Where a stream branches off another one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct BranchInfo {
+    /// The id of the source stream, which may have been deleted.
+    pub source_id: Lsn,
+    /// The first sequence number that is not inherited from the source.
+    pub next_sequence: u64,
+    /// The first own record of the branch repeats this many bytes of the source's next record.
+    pub copied_bytes: u64,
+}
+
+/// The position of a consumer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConsumerInfo {
+    /// Its name.
+    pub name: String,
+    /// The first record that it has not processed.
+    pub next: u64,
+    /// Number of records that it has not processed, without those that were removed.
+    pub lag: u64,
+    /// When it last committed, in milliseconds since 1970.
+    pub time_ms: u64,
+}
+
+impl StreamInfo {
+    /// The sequence number at which a consumer continues: the first record that it has not
+    /// processed. If the consumer is new or that record was removed, it is the oldest record; see
+    /// [`StreamInfo::missing_of`].
+    #[must_use]
+    pub fn next_of(&self, consumer: &str) -> u64 {
+        let position = self.position_of(consumer).unwrap_or(0);
+        position.max(self.sequences.start)
+    }
+
+    /// Records that were removed before this consumer had processed them. `None` if it has missed
+    /// none, or is new.
+    #[must_use]
+    pub fn missing_of(&self, consumer: &str) -> Option<Range<u64>> {
+        let missing = self.position_of(consumer)?..self.sequences.start;
+        if missing.is_empty() { None } else { Some(missing) }
+    }
+
+    fn position_of(&self, name: &str) -> Option<u64> {
+        let consumer = self.consumers.iter().find(|consumer| consumer.name == name)?;
+        Some(consumer.next)
+    }
+}
+
+impl From<&Stream> for StreamInfo {
+    fn from(stream: &Stream) -> StreamInfo {
+        StreamInfo {
+            name: stream.name.to_string(),
+            id: stream.id,
+            sequences: stream.sequences(),
+            last_lsn: stream.last_lsn,
+            bytes: stream.bytes,
+            created_ms: stream.created_ms,
+            is_closed: stream.is_closed,
+            settings: stream.settings().cloned().unwrap_or_default(),
+            consumers: stream.consumers.describe(&stream.sequences()),
+            branch: stream.inherited().map(|inherited| {
+                let Branch { source_id, next_sequence, copied_bytes, .. } = inherited.branch;
+                BranchInfo { source_id, next_sequence, copied_bytes }
+            }),
+            overruled: None,
+            log: 0,
+        }
+    }
+}
+
+/// Serializes a range as two fields of the enclosing JSON object.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Range<u64>")]
+struct Sequences {
+    #[serde(rename = "first_sequence")]
+    start: u64,
+    #[serde(rename = "next_sequence")]
+    end: u64,
+}

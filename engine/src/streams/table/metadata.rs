@@ -1,0 +1,78 @@
+//! The part of the table that belongs to no single stream. Checkpoints store it as JSON.
+
+use std::collections::VecDeque;
+
+use serde::{Deserialize, Serialize};
+
+use super::consumers::Positions;
+use crate::Lsn;
+use crate::streams::logs::KnownLogs;
+
+/// What a table has besides its streams.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Metadata {
+    /// The most recently deleted streams, oldest first.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub(super) deleted: VecDeque<DeletedName>,
+    /// The consumers of the whole log.
+    #[serde(default, skip_serializing_if = "Positions::is_empty")]
+    pub(super) consumers: Positions,
+    /// Streams expire while the log is on this timeline.
+    #[serde(rename = "expiring", default, skip_serializing_if = "Option::is_none")]
+    pub(super) expiring_timeline: Option<String>,
+    /// Records that a repair has discarded, until an operator accepts the loss.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lost: Option<LostRange>,
+    /// The list of logs. `None` if there is only log 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) logs: Option<KnownLogs>,
+}
+
+/// The name of a deleted stream. Checkpoints store the pair of the first two fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredDeletedName", into = "StoredDeletedName")]
+pub(super) struct DeletedName {
+    pub(super) name: String,
+    pub(super) is_expired: bool,
+    /// The record that deleted the stream. For a name that was loaded from a checkpoint, this is
+    /// the last record of the checkpoint, which is in the same segment.
+    pub(super) lsn: Lsn,
+}
+
+/// A [`DeletedName`] as a JSON array: the name, and whether the stream has expired.
+#[derive(Serialize, Deserialize)]
+struct StoredDeletedName(String, bool);
+
+impl From<StoredDeletedName> for DeletedName {
+    fn from(stored: StoredDeletedName) -> DeletedName {
+        let StoredDeletedName(name, is_expired) = stored;
+        DeletedName { name, is_expired, lsn: Lsn::NONE }
+    }
+}
+
+impl From<DeletedName> for StoredDeletedName {
+    fn from(deleted: DeletedName) -> StoredDeletedName {
+        StoredDeletedName(deleted.name, deleted.is_expired)
+    }
+}
+
+/// A half-open range of LSNs that includes all lost records. Checkpoints store it as a pair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "[Lsn; 2]", into = "[Lsn; 2]")]
+pub(super) struct LostRange {
+    pub(super) start: Lsn,
+    pub(super) end: Lsn,
+}
+
+impl From<[Lsn; 2]> for LostRange {
+    fn from([start, end]: [Lsn; 2]) -> LostRange {
+        LostRange { start, end }
+    }
+}
+
+impl From<LostRange> for [Lsn; 2] {
+    fn from(lost: LostRange) -> [Lsn; 2] {
+        [lost.start, lost.end]
+    }
+}
