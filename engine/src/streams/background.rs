@@ -101,7 +101,8 @@ impl Background {
         let was_stopping = self.work.is_stopping.swap(true, Ordering::SeqCst);
         self.work.signal.raise();
         match thread.take() {
-            // The background thread has dropped the last clone of the log, in a waker that it called.
+            // The background thread has dropped the last clone of the log, in a waker that it
+            // called.
             // It cannot join itself.
             Some(thread) if thread.thread().id() == thread::current().id() => {}
             // A panic of the thread was already reported, and the next open repeats its work.
@@ -132,7 +133,8 @@ impl Work {
         self.finish();
     }
 
-    /// Writes the index and a checkpoint. If that fails, the next open only replays more of the log.
+    /// Writes the index and a checkpoint. If that fails, the next open only replays more of the
+    /// log.
     fn finish(&self) {
         let _ = self.streams.update_index(IndexFlush::Now);
         let _ = self.checkpoint(&mut self.schedule.lock());

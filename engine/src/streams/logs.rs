@@ -52,7 +52,8 @@ pub struct LogEntry {
     /// opened the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub folder: Option<String>,
-    /// The number of the first log in its group: the logs that were created together for the prefix.
+    /// The number of the first log in its group: the logs that were created together for the
+    /// prefix.
     pub first: u32,
     /// The number of logs in its group.
     pub count: u32,

@@ -305,7 +305,8 @@ impl StreamLog {
         self.query_durable(ReplicaStreams::log_consumers)
     }
 
-    /// Whether streams and their records expire, as their settings say. After the log was restored or truncated, they do not until [`StreamLog::resume_expiry`]: otherwise the restored data
+    /// Whether streams and their records expire, as their settings say. After the log was restored
+    /// or truncated, they do not until [`StreamLog::resume_expiry`]: otherwise the restored data
     /// could be gone at once.
     #[must_use]
     pub fn expires(&self) -> bool {

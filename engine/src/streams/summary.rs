@@ -165,7 +165,8 @@ impl StreamsSummary {
         self.add_consumers(Some(&stream.name), &stream.consumers, &stream.sequences());
     }
 
-    /// Counts the consumers of a stream, or of the log. `retained` has the records that still exist.
+    /// Counts the consumers of a stream, or of the log. `retained` has the records that still
+    /// exist.
     fn add_consumers(
         &mut self,
         stream: Option<&str>,

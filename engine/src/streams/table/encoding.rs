@@ -120,7 +120,8 @@ impl StreamTable {
         Some(out)
     }
 
-    /// Encodes up to `streams_max` more streams. Returns `None` if a rollback has cancelled the save.
+    /// Encodes up to `streams_max` more streams. Returns `None` if a rollback has cancelled the
+    /// save.
     pub(crate) fn save_chunk(&mut self, streams_max: u32) -> Option<Chunk> {
         let saving = self.saving.as_mut()?;
         let end_slot = saving.slot_count.min(saving.next_slot.saturating_add(streams_max));

@@ -39,8 +39,8 @@ pub struct StreamInfo {
     /// A warning, if a setting of the log removes records that the stream's settings would keep.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overruled: Option<String>,
-    /// The number of the log that has the stream, where 0 also means log 1. Only set for programs in
-    /// the process of a server with several logs.
+    /// The number of the log that has the stream, where 0 also means log 1. Only set for programs
+    /// in the process of a server with several logs.
     #[doc(hidden)]
     #[serde(skip)]
     pub log: u32,

@@ -44,8 +44,8 @@ pub(crate) struct Stream {
 pub(super) struct Extras {
     #[serde(default, skip_serializing_if = "StreamSettings::is_default")]
     pub(super) settings: StreamSettings,
-    /// Holds [`Stream::consumers`] in a checkpoint. It is empty in memory, because many streams have
-    /// consumers and no other extras.
+    /// Holds [`Stream::consumers`] in a checkpoint. It is empty in memory, because many streams
+    /// have consumers and no other extras.
     #[serde(default, skip_serializing_if = "Positions::is_empty")]
     pub(super) consumers: Positions,
     #[serde(default, skip_serializing_if = "Producers::is_empty")]
@@ -98,7 +98,8 @@ impl Stream {
         self.change_extras(|extras| extras.settings = settings.clone());
     }
 
-    /// Changes the extras. Default extras are stored as `None`, so that equal streams compare equal.
+    /// Changes the extras. Default extras are stored as `None`, so that equal streams compare
+    /// equal.
     pub(super) fn change_extras<T>(&mut self, change: impl FnOnce(&mut Extras) -> T) -> T {
         let mut extras = self.extras.take().unwrap_or_default();
         let result = change(&mut extras);
