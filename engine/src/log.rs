@@ -531,6 +531,16 @@ impl Ticket {
         self.lsns.clone()
     }
 
+    /// The time that the log stores with the records, in milliseconds since 1970.
+    ///
+    /// Returns `None` while their batch still accepts other records. The time is known at the
+    /// latest when the records are durable. A ticket of a replica for an epoch start, or for
+    /// batches of its leader, has no time.
+    #[must_use]
+    pub fn time_ms(&self) -> Option<u64> {
+        self.commit.time_ms()
+    }
+
     /// Waits until the records are durable, and returns the LSN of the first one.
     ///
     /// # Errors

@@ -30,6 +30,8 @@ const WAITED: u32 = 4;
 pub(crate) struct Commit {
     state: Futex,
     failure: OnceLock<AppendError>,
+    /// The time in the header of the batch. It is set when the writer closes the batch.
+    time_ms: OnceLock<u64>,
     tasks: Mutex<Vec<Waker>>,
 }
 
@@ -50,6 +52,16 @@ impl Commit {
             FAILED => Some(Err(self.failure.get().expect("stored before the state").clone())),
             _ => None,
         }
+    }
+
+    /// The time in the header of the batch; `None` unless this log has closed it as a leader.
+    pub(crate) fn time_ms(&self) -> Option<u64> {
+        self.time_ms.get().copied()
+    }
+
+    pub(super) fn set_time_ms(&self, time_ms: u64) {
+        // A batch is closed once, so the cell is empty.
+        let _ = self.time_ms.set(time_ms);
     }
 
     /// Blocks until the batch ends or a waiting thread is asked to write it.

@@ -370,6 +370,7 @@ impl Writer {
         header.producer_run_count = to_u32(open.runs.len());
         finish_for(self.level, self.buffer.open_mut(), payload, &mut header);
         let bytes = self.buffer.freeze();
+        open.commit.set_time_ms(header.time_ms);
         let placed = self.add_batch(&place, &header, bytes);
         placed.commit = Some(open.commit);
         placed.waiters = open.waiters;

@@ -86,6 +86,19 @@ fn acks_are_in_order() {
 }
 
 #[test]
+fn a_commit_has_the_time_of_its_batch() {
+    let mut writer = writer();
+    let (_, commit) = push(&mut writer, 100);
+    assert_eq!(commit.time_ms(), None, "the batch is open");
+    writer.close(7).unwrap();
+    assert_eq!(commit.time_ms(), Some(7));
+
+    let (_, commit) = push(&mut writer, 100);
+    writer.close(3).unwrap();
+    assert_eq!(commit.time_ms(), Some(7), "the time of batches never goes back");
+}
+
+#[test]
 fn poison_is_final() {
     let mut writer = writer();
     let mut durable = Vec::new();
