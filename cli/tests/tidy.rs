@@ -17,7 +17,7 @@ const ENGINE: &str = "setters sync lsn epoch stats disk format config error dire
     offline raft_log sim";
 const REPLICATION: &str =
     "setters layout protocol wire transport coordination events driver producers admission status
-    lineage backup client node server frontend sim";
+    lineage backup node client server frontend sim";
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")

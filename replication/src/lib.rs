@@ -142,13 +142,16 @@ pub use events::{Event, EventKind};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use frontend::{
-    FolderPlace, FolderReader, FolderRecord, NodeStreams, StreamPart, StreamRecords, StreamUse,
-    StreamWatch,
+    NodeStreams, PrefixPosition as FolderPlace, ReadProgress as StreamPart, StreamUse, StreamWatch,
+    released::FolderRecord, superseded::FolderReader,
 };
 #[cfg(feature = "server")]
 pub use node::ServerError;
 #[cfg(feature = "server")]
 pub use node::config::{Coordination, ServerConfig};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use node::read::cursor::RecordCursor as StreamRecords;
 pub use protocol::members::MembershipChange;
 pub use protocol::node_id::NodeId;
 #[cfg(feature = "server")]

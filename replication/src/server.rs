@@ -13,6 +13,7 @@ mod group;
 pub(crate) mod handle;
 pub(crate) mod logs;
 mod memory;
+pub(crate) mod node_client;
 mod peers;
 mod reading;
 mod renewal;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 
 use cairnlog_engine::streams::LogEntry;
 
-use crate::node::Node;
+use crate::node::LocalNode;
 use crate::status::report::{LogStatus, Role, Status};
 use logs::Logs;
 use memory::ClientMemory;
@@ -35,7 +36,7 @@ pub use crate::node::config::Coordination;
 /// State that the tasks of a server share.
 pub(crate) struct Process {
     /// The node of log 1, or of the log that a client has connected to.
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<LocalNode>,
     /// The memory of clients.
     memory: Arc<ClientMemory>,
     /// The logs besides log 1.
@@ -48,7 +49,7 @@ impl Process {
         if self.node.log().is_some() {
             status.counters.extend(self.memory.counters());
         }
-        if self.node.site.endpoint.log() == 1 {
+        if self.node.site.log_number() == 1 {
             status.logs = match status.role {
                 Role::Witness => self.witnessed_logs(),
                 _ => self.log_statuses(),
@@ -84,10 +85,10 @@ impl Process {
     fn witnessed_logs(&self) -> Vec<LogStatus> {
         let mut logs = Vec::new();
         for (node, _) in self.logs.nodes() {
-            if node.site.control.get().is_none() && !node.is_closed() {
+            if node.site.quorum_store().is_none() && !node.is_closed() {
                 continue;
             }
-            let number = node.site.endpoint.log();
+            let number = node.site.log_number();
             let entry = LogEntry {
                 number,
                 log_id: 0,

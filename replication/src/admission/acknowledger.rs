@@ -52,6 +52,9 @@ pub(crate) struct Acknowledgement {
     pub(crate) level: ReachedLevel,
     /// For an append to streams, the position of each part in its stream.
     pub(crate) positions: Option<Vec<StreamPlace>>,
+    /// When the records were appended, in milliseconds since 1970. `None` unless the response has
+    /// waited for their write: for a duplicate, at the level `buffered`, and without records.
+    pub(crate) time_ms: Option<u64>,
 }
 
 /// The result of the write of one append, for
@@ -106,6 +109,8 @@ struct Waiter<C> {
     effect: Effect,
     /// From [`Basis::RecordsInFlight`].
     earlier_records: Option<OrderedAppender>,
+    /// Set when the write of the records has succeeded.
+    time_ms: Option<u64>,
 }
 
 impl<C: Caller> Acknowledger<C> {
@@ -122,7 +127,7 @@ impl<C: Caller> Acknowledger<C> {
     pub(crate) fn add(&mut self, append: PendingAppend, caller: C) {
         let PendingAppend { target, effect, basis } = append;
         let epoch = target.epoch;
-        let mut waiter = Waiter { caller, target, effect, earlier_records: None };
+        let mut waiter = Waiter { caller, target, effect, earlier_records: None, time_ms: None };
         match basis {
             Basis::Write(write) if waiter.target.ack == Ack::Buffered => {
                 self.writes.push_back(WriteInFlight { write, epoch, waiter: None });
@@ -149,10 +154,11 @@ impl<C: Caller> Acknowledger<C> {
         let WriteInFlight { write, epoch, waiter } =
             self.writes.pop_front().expect("the result belongs to the oldest write");
         let is_durable = result.is_ok();
-        if let Some(waiter) = waiter {
+        if let Some(mut waiter) = waiter {
             match result {
                 Ok(first_lsn) => {
                     assert_eq!(first_lsn, waiter.target.lsns.start, "ACKNOWLEDGER-1");
+                    waiter.time_ms = write.ticket.time_ms();
                     self.wait_for_level(waiter);
                 }
                 Err(error) => {
@@ -217,7 +223,7 @@ impl<C> Waiter<C> {
 
     /// The response, now that the level is reached or never will be.
     fn reply(self, level: Result<ReachedLevel, Rejection>) -> Reply<C> {
-        let Waiter { caller, target, effect, earlier_records } = self;
+        let Waiter { caller, target, effect, earlier_records, time_ms } = self;
         let result = level.and_then(|level| {
             if let Some(appender) = earlier_records {
                 appender.check_refusals().map_err(Rejection::EarlierRecordsRefused)?;
@@ -227,7 +233,13 @@ impl<C> Waiter<C> {
                 Effect::Streams(positions) => Some(positions),
                 Effect::Refusal(error) => return Err(Rejection::Stream(error)),
             };
-            Ok(Acknowledgement { lsns: target.lsns, epoch: target.epoch, level, positions })
+            Ok(Acknowledgement {
+                lsns: target.lsns,
+                epoch: target.epoch,
+                level,
+                positions,
+                time_ms,
+            })
         });
         Reply { caller, result }
     }

@@ -24,7 +24,7 @@
 mod address;
 pub(crate) mod append;
 pub(crate) mod appender;
-mod claims;
+pub(crate) mod claims;
 mod cluster;
 mod cursor;
 pub(crate) mod error;

@@ -24,7 +24,7 @@ use super::config::{Coordination, ServerConfig};
 use super::operator::backup;
 use super::peers::{PeerEvent, PeerHandler};
 use super::peers::{clocks, dial};
-use super::{Log, Node, ServerError, stopped, tables, work};
+use super::{LocalNode, Log, ServerError, tables, work};
 use crate::coordination::ConfigStore;
 use crate::coordination::quorum::{Exchange, Keeper, QuorumStore};
 use crate::driver::event_loop::start;
@@ -60,7 +60,7 @@ pub(crate) type NodeTask = Arc<Mutex<Option<JoinHandle<Result<(), StorageError>>
 
 /// Starts the node when its log is open.
 pub(crate) struct Opening {
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<LocalNode>,
     pub(crate) failing: FailureReporter,
     pub(crate) task: NodeTask,
     /// Whether the nodes may create the log together. Otherwise one of them must have it.
@@ -264,9 +264,7 @@ impl Opening {
     }
 
     fn set_waiting_reason(&self, text: String) {
-        let event = Event::new(EventKind::WaitsForOthers).text("reason", text.clone());
-        self.node.site.event_sink.emit(event);
-        *self.node.waits_for.lock() = format!("waiting for {text}");
+        self.node.set_waiting_for(&text);
     }
 
     /// Asks all other nodes whether one has continued this log in a later lineage. If so, replaces
@@ -284,7 +282,7 @@ impl Opening {
         let mut adoption = Adoption::new(&mine, &lineage_file::load(&site.config.directory));
         let others = || site.config.replicas().filter(|node| *node != site.config.node);
         let lineage_id = loop {
-            let event = match site.endpoint.log() {
+            let event = match site.log_number() {
                 1 => events.recv().await,
                 _ => match timeout_at(until, events.recv()).await {
                     Ok(event) => event,
@@ -391,17 +389,16 @@ impl Opening {
         let handler = PeerHandler::Node(handle.clone(), control.clone());
         let ids = (identity.log_id, identity.incarnation);
         self.node.site.peers.set_handler(handler, Some(ids));
-        let (log, answering) = Log::new(&self.node.site, storage, handle);
+        let (log, answering) = Log::start(&self.node.site, storage, handle);
         tokio::spawn(tables::run(Arc::clone(&log)));
         backup::spawn(&log)?;
-        let is_first = self.node.log.set(log).is_ok();
-        assert!(is_first, "the log is opened once");
+        self.node.set_log(log);
         tokio::spawn(work::passing::follow_leaders(Arc::downgrade(&self.node)));
         let failing = self.failing.clone();
         tokio::spawn(async move {
             // After a panic, no append would be answered.
             if answering.await.is_err() {
-                failing.report(stopped()).await;
+                failing.report(ServerError::task_ended()).await;
             }
         });
         Ok(())
@@ -451,8 +448,7 @@ impl Opening {
             folder: config.directory.join(CONTROL_DIRECTORY),
         };
         let control = Arc::new(QuorumStore::start(keeper, exchange));
-        let is_first = self.node.site.control.set(Arc::clone(&control)).is_ok();
-        assert!(is_first, "the register is started once");
+        self.node.site.set_quorum_store(Arc::clone(&control));
         Some(control)
     }
 
@@ -471,7 +467,7 @@ impl Opening {
             let Some(task) = task else { return };
             let ended = match task.await {
                 Ok(Err(error)) => ServerError::Storage(error),
-                _ => stopped(),
+                _ => ServerError::task_ended(),
             };
             failing.report(ended).await;
         });

@@ -1,248 +1,321 @@
-//! What appends and reads of streams need besides the log.
+//! The table of streams and the list of logs, as appends, reads and claims need them.
 //!
 //! Invariants
-//!  W1. The log gets its first stream only when every other node has said that it knows streams.
-//!      `switch_on_streams`
-//!  W2. A log begins a stream, or calls it missing, only if no older log has it. `Log::elsewhere`
+//!  NODESTREAMS-1. The log gets its first stream only when every other node has reported a version
+//!      that supports streams. See `Log::switch_on_streams`.
+//!  NODESTREAMS-2. A log creates a stream, or reports it as missing, only if no older log has it.
+//!      See `Log::redirect_to_other_log`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use cairnlog_engine::Epoch;
 use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamError};
 
-use super::read::look::Stopped;
+use super::error::RequestError;
+use super::other_nodes::RemoteError;
 use super::{Log, failure};
 use crate::admission::{Append, Content, Rejection};
-use crate::client::error::ClientError;
 use crate::driver::node_status::list_of;
 use crate::protocol::node_id::NodeId;
 use crate::transport::STREAMS_VERSION;
 use crate::wire::request::{Ack, Failure, Outcome, Reason, Response, Visibility};
 
-/// Whether this says that the log does not have a stream.
-fn is_missing(error: &StreamError) -> bool {
-    use StreamError::{Deleted, Expired, InLog, Unknown};
-    matches!(error, Unknown(_) | Deleted(_) | Expired(_) | InLog { .. })
-}
+/// An upper bound for the memory that the append of a list of logs needs.
+const LIST_BYTES_MAX: usize = 16 << 10;
 
-/// More than a list of logs takes.
-const LIST_BYTES: usize = 16 << 10;
-
+/// The table of streams.
 impl Log {
+    /// Whether the log has ever had a stream. Its table may not be loaded yet.
+    pub(crate) fn has_streams(&self) -> bool {
+        ReplicaStreams::are_on(self.replica())
+    }
+
+    /// Whether the log has this stream, as far as this node knows.
+    pub(crate) fn has_stream(&self, name: &str) -> bool {
+        self.streams.get().is_some_and(|streams| streams.has(name))
+    }
+
+    /// Waits until the table is loaded. That happens soon after the log is open, or has got its
+    /// first stream.
+    pub(super) async fn loaded_streams(&self) -> Result<&ReplicaStreams, Failure> {
+        self.wait_until(|| Ok(self.streams.get())).await
+    }
+
+    /// The epoch and the table of this leader. Waits until the table of a new leader has reached
+    /// the end of the log.
+    pub(super) async fn led_streams(&self) -> Result<(Epoch, &ReplicaStreams), Failure> {
+        let epoch = self.led().ok_or_else(|| self.not_leading())?;
+        let complete = self.wait_until(|| {
+            if self.led() != Some(epoch) {
+                return Err(self.not_leading());
+            }
+            Ok(self.streams.get().filter(|streams| streams.led() == epoch))
+        });
+        Ok((epoch, complete.await?))
+    }
+
+    /// Runs `work` with the table, in a thread that may wait for the disk.
+    pub(crate) async fn with_streams<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        self.loaded_streams().await?;
+        let result = self.in_thread(|log| work(log.streams.get().expect("the table is loaded")));
+        result.await?.map_err(|error| self.request_error(error))
+    }
+
     /// Looks up what the appends need to know, in a thread that may wait for the disk.
     pub(super) async fn prepare<'a>(
         self: &Arc<Self>,
         appends: &[StreamAppend<'a>],
     ) -> Result<Vec<StreamAppend<'a>>, Failure> {
-        let invalid = |text: String| failure(Outcome::Final, Reason::Invalid, text);
-        // The thread gets copies without the records.
-        let described = appends.iter().map(|append| StreamAppend::described(&append.description()));
-        let mut described: Vec<StreamAppend<'static>> =
-            described.collect::<Result<_, _>>().map_err(invalid)?;
-        let prepared = self.with_streams(move |streams| {
-            streams.prepare(&mut described)?;
-            Ok(described)
+        // The thread cannot borrow the records, so it gets copies of the appends without them.
+        let mut copies: Vec<StreamAppend<'static>> = Vec::with_capacity(appends.len());
+        for append in appends {
+            let copy = StreamAppend::described(&append.description());
+            copies.push(copy.map_err(|text| failure(Outcome::Final, Reason::Invalid, text))?);
+        }
+        let copies = self.with_streams(move |streams| {
+            streams.prepare(&mut copies)?;
+            Ok(copies)
         });
-        let with_records = |(prepared, append): (StreamAppend<'a>, &StreamAppend<'a>)| {
-            append.record_bytes().iter().fold(prepared, |part, record| part.record(*record))
-        };
-        Ok(prepared.await?.into_iter().zip(appends).map(with_records).collect())
+        let mut prepared: Vec<StreamAppend<'a>> = Vec::with_capacity(appends.len());
+        for (copy, append) in copies.await?.into_iter().zip(appends) {
+            let mut part: StreamAppend<'a> = copy;
+            for record in append.record_bytes() {
+                part = part.record(*record);
+            }
+            prepared.push(part);
+        }
+        Ok(prepared)
+    }
+
+    /// Separates the refusals of streams from the failures of this node.
+    pub(super) fn request_error(&self, error: StreamError) -> RequestError {
+        if error.is_refusal() {
+            RequestError::Refused(error)
+        } else {
+            RequestError::Failed(self.stream_failure(&error))
+        }
     }
 
     /// The failure for an error that is not the fault of the request.
-    pub(crate) fn not_done(&self, error: &StreamError) -> Failure {
+    pub(crate) fn stream_failure(&self, error: &StreamError) -> Failure {
         self.failure_of(&Rejection::of_stream_table(error.clone()))
     }
 
-    /// The committed list of logs, as this log has it.
+    /// Prepares the log for an append that may create streams. Returns the refusal of the append if
+    /// an older log has one of them.
+    pub(super) async fn begin_streams(
+        self: &Arc<Self>,
+        content: Content<'_>,
+    ) -> Result<Option<StreamError>, Failure> {
+        let Content::Streams(appends) = content else { return Ok(None) };
+        for append in appends {
+            if !append.may_begin_streams() {
+                continue;
+            }
+            if !self.leads() {
+                return Err(self.not_leading());
+            }
+            self.switch_on_streams().await?;
+            // No log is older than log 1.
+            if self.number() > 1
+                && let Some(name) = append.stream_name()
+                && let Some(redirect) = self.redirect_to_other_log(name).await?
+            {
+                return Ok(Some(redirect));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lets the log have streams. From then on, versions without streams can neither open it nor
+    /// join its cluster.
+    async fn switch_on_streams(self: &Arc<Self>) -> Result<(), Failure> {
+        if self.has_streams() {
+            return Ok(());
+        }
+        self.require_version(STREAMS_VERSION, self.site.config.witness, "streams")?;
+        let switched = self.in_thread(|log| ReplicaStreams::switch_on(log.replica())).await?;
+        switched
+            .map_err(|error| failure(Outcome::Retryable, Reason::Storage, error.to_string()))?;
+        self.streams_on.notify_one();
+        Ok(())
+    }
+
+    /// Checks that all other nodes besides `except` have reported at least this protocol version,
+    /// which is the first that supports `feature`.
+    pub(crate) fn require_version(
+        &self,
+        version: u8,
+        except: Option<NodeId>,
+        feature: &str,
+    ) -> Result<(), Failure> {
+        let config = &self.site.config;
+        let mut others: BTreeSet<NodeId> = self.protocol_status().members.into_iter().collect();
+        others.extend(config.peers.keys());
+        others.retain(|node| *node != config.node && Some(*node) != except);
+
+        let lacking = self.site.peers.lacking_version(version, others);
+        if lacking.is_empty() {
+            return Ok(());
+        }
+        let text = format!(
+            "the log cannot have {feature} yet: {} must be connected, with a version that knows \
+             {feature}. Start or upgrade what is missing, then try again",
+            list_of(&lacking)
+        );
+        Err(failure(Outcome::Final, Reason::Busy, text))
+    }
+}
+
+/// The list of logs, and the streams of other logs.
+impl Log {
+    /// The committed list of logs in this log. `None` while the table of streams is not loaded.
     pub(crate) fn logs(&self) -> Option<Arc<LogList>> {
         self.streams.get().map(ReplicaStreams::logs)
     }
 
-    /// The same on the leader, and whether this is the newest list that the log had.
+    /// On the leader: the committed list of logs, and whether that is the newest list that the log
+    /// ever had.
     pub(crate) async fn newest_logs(self: &Arc<Self>) -> Result<(LogList, bool), Failure> {
-        let look = |streams: &ReplicaStreams| (streams.has_newest_logs(), streams.expires().1);
-        let Some(is_newest) = self.settled(look).await? else {
-            return Ok((LogList::default(), true));
-        };
-        // Only after the wait: a list that was in flight, also one of the last leader, is committed
-        // now. A change that is derived from the list before it would be refused.
+        let is_newest = self.leader_view(|streams| {
+            let is_newest = streams.has_newest_logs();
+            let (_, changed_lsn) = streams.expires();
+            (is_newest, changed_lsn)
+        });
+        let Some(is_newest) = is_newest.await? else { return Ok((LogList::default(), true)) };
+        // The list is read only after the wait. A list that was in flight, also one of the previous
+        // leader, is committed now. A change that is derived from an older list would be refused.
         let list = self.logs().unwrap_or_default();
         Ok((LogList::clone(&list), is_newest))
     }
 
-    /// Whether this log must get the list before it begins further streams.
-    pub(crate) fn needs_logs(&self, list: &LogList) -> bool {
-        let (own, is_newest) = &*self.site.logs.borrow();
-        !is_newest || own.version < list.version
+    /// As [`Log::newest_logs`], but a new leader first waits for its first commit. Until then it
+    /// may not know that the newest list is committed.
+    pub(crate) async fn committed_logs(self: &Arc<Self>) -> Result<(LogList, bool), Failure> {
+        if !self.has_committed() {
+            self.commit_point().await?;
+        }
+        self.newest_logs().await
     }
 
-    /// Stores the list of logs in this one.
+    /// Whether this log must get the list before it creates further streams.
+    pub(crate) fn needs_logs(&self, list: &LogList) -> bool {
+        let (own_list, is_newest) = &*self.site.logs.borrow();
+        !is_newest || own_list.version < list.version
+    }
+
+    /// Stores the list of logs in this log.
     pub(crate) async fn set_logs(self: &Arc<Self>, list: &LogList) -> Result<(), Failure> {
-        let content = [StreamAppend::set_logs(self.site.endpoint.log(), list)];
-        let ack = Ack::Quorum;
-        let content = Content::Streams(&content);
-        let append = Append { ack, sequence: None, content, bytes: LIST_BYTES };
-        match self.append(self.responder(), append).await {
+        let parts = [StreamAppend::set_logs(self.number(), list)];
+        let append = Append {
+            ack: Ack::Quorum,
+            sequence: None,
+            content: Content::Streams(&parts),
+            bytes: LIST_BYTES_MAX,
+        };
+        match self.append(self.responder(), append).await.response {
             Response::Failed(failure) => Err(failure),
             Response::StreamRefused(text) => Err(failure(Outcome::Final, Reason::Invalid, text)),
             _ => Ok(()),
         }
     }
 
-    /// Whether the log has a stream, as far as this node knows.
-    pub(crate) fn has_stream(&self, name: &str) -> bool {
-        self.streams.get().is_some_and(|streams| streams.has(name))
+    /// The error that a client gets for a refusal. If this log lacks the stream, the error names
+    /// the other log that has it.
+    pub(super) async fn refusal_of(
+        self: &Arc<Self>,
+        refusal: StreamError,
+    ) -> Result<StreamError, Failure> {
+        use StreamError::{Deleted, Expired, Unknown};
+        let (Unknown(name) | Deleted(name) | Expired(name)) = &refusal else { return Ok(refusal) };
+        Ok(self.redirect_to_other_log(name).await?.unwrap_or(refusal))
     }
 
-    /// What to answer about a stream that this log lacks: the log that has it, or would begin it.
-    /// `None` if that is this one.
-    async fn elsewhere(self: &Arc<Self>, name: &str) -> Result<Option<StreamError>, Failure> {
+    /// The error that directs a client to the older log that has a stream, or that would create it.
+    /// `None` if this log is responsible for the name.
+    async fn redirect_to_other_log(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<StreamError>, Failure> {
         if !self.has_streams() {
-            // A new log gets the list soon. Until then, an older one may have the stream.
-            let is_first = self.site.endpoint.log() == 1;
-            return is_first.then_some(None).ok_or_else(|| self.not_done(&StreamError::OldList));
+            if self.number() == 1 {
+                return Ok(None);
+            }
+            // A new log gets the list soon. Until then, an older log may have the stream.
+            return Err(self.stream_failure(&StreamError::OldList));
         }
-        // Then the list is known, too.
+        // The complete table also has the list of logs.
         self.led_streams().await?;
         if self.has_stream(name) {
             return Ok(None);
         }
-        let own = self.site.endpoint.log();
         let (list, is_newest) = self.site.logs.borrow().clone();
         if !is_newest {
-            return Err(self.not_done(&StreamError::OldList));
+            return Err(self.stream_failure(&StreamError::OldList));
         }
-        let mut has_it = Some(list.log_of(name)).filter(|log| *log < own);
-        // The table names a newer log itself, unless it has this very append.
-        let older = list.logs_with(name).into_iter().skip(1).filter(|_| list.log_of(name) == own);
-        for log in older {
-            if has_it.is_none() && self.is_in(log, name).await? {
-                has_it = Some(log);
-            }
-        }
-        Ok(has_it.map(|log| StreamError::InLog { name: name.to_owned(), log }))
-    }
 
-    /// Prepares the log for an append that may begin streams. Returns why it must not: an older log
-    /// has one of them.
-    pub(super) async fn begin_streams(
-        self: &Arc<Self>,
-        content: Content<'_>,
-    ) -> Result<Option<StreamError>, Failure> {
-        let Content::Streams(appends) = content else { return Ok(None) };
-        for append in appends.iter().filter(|append| append.may_begin_streams()) {
-            self.led().ok_or_else(|| self.not_leading())?;
-            self.switch_on_streams().await?;
-            // Log 1 has no older ones.
-            if let Some(name) = append.stream_name().filter(|_| self.site.endpoint.log() > 1)
-                && let Some(error) = self.elsewhere(name).await?
-            {
-                return Ok(Some(error));
+        let creating_log = list.log_of(name);
+        if creating_log < self.number() {
+            return Ok(Some(StreamError::InLog { name: name.to_owned(), log: creating_log }));
+        }
+        if creating_log > self.number() {
+            // The table names the newer log itself, unless it has this very append.
+            return Ok(None);
+        }
+        for older_log in list.logs_with(name).into_iter().skip(1) {
+            if self.has_older_log_stream(older_log, name).await? {
+                return Ok(Some(StreamError::InLog { name: name.to_owned(), log: older_log }));
             }
         }
         Ok(None)
     }
 
-    /// Whether an older log has a stream.
-    async fn is_in(&self, log: u32, name: &str) -> Result<bool, Failure> {
-        let older =
-            (self.site.siblings)(log).ok_or_else(|| self.not_done(&StreamError::OldList))?;
-        if let Some(copy) = older.log().filter(|copy| copy.has_streams()) {
-            let stream = name.to_owned();
-            let led = copy.led();
-            let looked = copy.with_streams(move |streams| {
-                streams.follow()?;
-                Ok(streams.info(&stream))
-            });
-            // If the copy has the list that gave the name away, what is absent there stays absent.
-            if let Ok((Err(StreamError::InLog { log: newer, .. }), lsn)) = looked.await
-                && newer > log
-                && copy.wait_for(lsn, Visibility::Committed).await
-                && copy.led() == led
-            {
-                return Ok(false);
-            }
+    /// Whether the older log with this number has a stream.
+    async fn has_older_log_stream(&self, number: u32, name: &str) -> Result<bool, Failure> {
+        let Some(older) = self.site.sibling(number) else {
+            return Err(self.stream_failure(&StreamError::OldList));
+        };
+        if let Some(copy) = older.log()
+            && copy.has_streams()
+            && copy.has_ceded_name(name).await
+        {
+            return Ok(false);
         }
-        let why = match older.leader_has(name).await {
-            Err(ClientError::Stream(StreamError::InLog { log: newer, .. })) if newer > log => {
+
+        let error = match older.other_nodes().find_stream(&older, name).await {
+            Ok(()) => return Ok(true),
+            Err(RemoteError::Refused(StreamError::InLog { log, .. })) if log > number => {
                 return Ok(false);
             }
-            Err(ClientError::Stream(error)) if !is_missing(&error) => return Ok(true),
-            Ok(()) => return Ok(true),
+            Err(RemoteError::Refused(refusal)) if !is_missing(&refusal) => return Ok(true),
             Err(error) => error,
         };
-        let text = format!("it is not known yet whether log {log} has {name:?}: {why}");
+        let text = format!("it is not known yet whether log {number} has {name:?}: {error}");
         Err(failure(Outcome::Retryable, Reason::Busy, text))
     }
 
-    /// What a request gets that a stream refuses. A stream that this log lacks may be in another
-    /// one.
-    pub(super) async fn refusal_of(
-        self: &Arc<Self>,
-        error: StreamError,
-    ) -> Result<StreamError, Failure> {
-        use StreamError::{Deleted, Expired, Unknown};
-        let (Unknown(name) | Deleted(name) | Expired(name)) = &error else { return Ok(error) };
-        Ok(self.elsewhere(name).await?.unwrap_or(error))
+    /// Whether this copy proves that its log lacks a stream and will never create it, because a
+    /// committed list of logs gives the name to a newer log.
+    async fn has_ceded_name(self: &Arc<Self>, name: &str) -> bool {
+        let name = name.to_owned();
+        let led_before = self.led();
+        let lookup = self.with_streams(move |streams| {
+            streams.follow()?;
+            Ok(streams.info(&name))
+        });
+        let Ok((Err(StreamError::InLog { log, .. }), lsn)) = lookup.await else { return false };
+        log > self.number()
+            && self.wait_until_visible(lsn, Visibility::Committed).await
+            && self.led() == led_before
     }
+}
 
-    pub(super) fn stopped(&self, error: StreamError) -> Stopped {
-        match error.is_refusal() {
-            true => Stopped::Refused(error),
-            false => Stopped::Failed(self.not_done(&error)),
-        }
-    }
-
-    pub(crate) fn has_streams(&self) -> bool {
-        ReplicaStreams::are_on(self.storage.replica())
-    }
-
-    /// Runs something with the streams in a thread that may wait for the disk.
-    pub(crate) async fn with_streams<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
-    ) -> Result<T, Stopped> {
-        // They are there soon after the log is open, or has got its first stream.
-        self.wait_until(|| Ok(self.streams.get().map(|_| ()))).await?;
-        let worked = self.in_thread(|log| work(log.streams.get().expect("they are open")));
-        worked.await?.map_err(|error| self.stopped(error))
-    }
-
-    /// Checks that all other nodes but one have said that they have this version, which knows
-    /// `what`.
-    pub(crate) fn require_version(
-        &self,
-        version: u8,
-        except: Option<NodeId>,
-        what: &str,
-    ) -> Result<(), Failure> {
-        let config = &self.site.config;
-        let mut others: BTreeSet<NodeId> = self.handle.status().members.into_iter().collect();
-        others.extend(config.peers.keys());
-        others.retain(|node| *node != config.node && Some(*node) != except);
-        let silent = self.site.peers.without(version, others.into_iter());
-        if silent.is_empty() {
-            return Ok(());
-        }
-        let text = format!(
-            "the log cannot have {what} yet: {} must be connected, with a version that knows {what}. Start or upgrade what is \
-             missing, then try again",
-            list_of(&silent)
-        );
-        Err(failure(Outcome::Final, Reason::Busy, text))
-    }
-
-    /// Lets the log have streams. From then on, versions without them cannot open it, nor join.
-    async fn switch_on_streams(self: &Arc<Self>) -> Result<(), Failure> {
-        if self.has_streams() {
-            return Ok(());
-        }
-        self.require_version(STREAMS_VERSION, self.site.config.witness, "streams")?;
-        let switched = self.in_thread(|log| ReplicaStreams::switch_on(log.storage.replica()));
-        let refused = |error| failure(Outcome::Retryable, Reason::Storage, format!("{error}"));
-        switched.await?.map_err(refused)?;
-        self.streams_on.notify_one();
-        Ok(())
-    }
+/// Whether this error reports that a log does not have a stream.
+fn is_missing(error: &StreamError) -> bool {
+    use StreamError::{Deleted, Expired, InLog, Unknown};
+    matches!(error, Unknown(_) | Deleted(_) | Expired(_) | InLog { .. })
 }

@@ -26,12 +26,13 @@ use super::group::Group;
 use super::memory::{Client, Holds, RequestBudget};
 use super::session::receive;
 use crate::admission::{Append, Content};
-use crate::node::append::{SubmittedAppend, no_response};
+use crate::node::append::{SubmittedAppend, TimedResponse, no_response};
 use crate::node::{Log, failure};
 use crate::transport::{LaneReceiver, LaneSender, TransportError};
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
 use crate::wire::request_codec::{decode_request, encode_response};
 use crate::wire::streams::StreamPart;
+use crate::wire::timed::{ResponseFormat, TimedAppended};
 
 /// The most groups of one lane that wait for their responses.
 const PENDING_GROUPS_MAX: usize = 4096;
@@ -50,7 +51,7 @@ struct Received {
 enum PendingResponse {
     Refused(Failure),
     Submitted {
-        response: oneshot::Receiver<Response>,
+        response: oneshot::Receiver<TimedResponse>,
         /// For each append of the group, the number of its records.
         record_counts: Vec<usize>,
     },
@@ -68,11 +69,13 @@ pub(super) async fn serve(
     client: &Arc<Client>,
     request: Request,
     budget: RequestBudget,
+    format: ResponseFormat,
     sender: LaneSender,
     mut receiver: LaneReceiver,
 ) -> Result<(), TransportError> {
     let (queue, queue_receiver) = channel(PENDING_GROUPS_MAX);
-    let responding = tokio::spawn(send_responses(Arc::clone(client), sender, queue_receiver));
+    let responding =
+        tokio::spawn(send_responses(Arc::clone(client), format, sender, queue_receiver));
     let mut ending = log.site.ending.subscribe();
     let limits = &log.site.config.engine;
     let mut lane = Lane { log, appender: log.new_lane(), refusal: None };
@@ -241,6 +244,7 @@ fn parse_part(part: &StreamPart) -> Result<StreamAppend<'_>, Failure> {
 /// Sends the responses of a lane in order. Those that are ready at the same time go together.
 async fn send_responses(
     client: Arc<Client>,
+    format: ResponseFormat,
     mut sender: LaneSender,
     mut queue: Receiver<QueuedResponse>,
 ) -> Result<(), TransportError> {
@@ -272,7 +276,11 @@ async fn send_responses(
                     }
                     received => received.ok(),
                 };
-                let response = received.unwrap_or_else(|| Response::Failed(no_response()));
+                let TimedResponse { mut response, time_ms } =
+                    received.unwrap_or_else(|| no_response().into());
+                if let (ResponseFormat::Timed, Some(time_ms)) = (format, time_ms) {
+                    response = TimedAppended::add_time(response, time_ms);
+                }
                 split_response(response, &record_counts)
             }
         };

@@ -164,7 +164,7 @@ impl Process {
         let site = &self.node.site;
         // A closed log has its files.
         let mut with_copy = site.directories().contains(&lost).then_some(site.config.node);
-        for member in self.node.log().map(|log| log.handle.status().members).unwrap_or_default() {
+        for member in self.node.log().map(|log| log.protocol_status().members).unwrap_or_default() {
             if member != site.config.node {
                 let address = site.address_of(member).unwrap_or_default();
                 let copy = node.copied_bytes(&address).await.map_err(|error| {
@@ -217,12 +217,12 @@ impl Process {
 
     /// Log 1, which this node leads, and its list.
     async fn newest_list(&self) -> Result<(&Arc<Log>, LogList), Failure> {
-        if self.node.site.endpoint.log() != 1 {
+        if self.node.site.log_number() != 1 {
             return Err(refused("only log 1 has the list of logs"));
         }
         let log = self.node.log().ok_or_else(|| self.node.not_leading())?;
         let (list, is_newest) = log.newest_logs().await?;
-        is_newest.then_some((log, list)).ok_or_else(|| log.not_done(&StreamError::OldList))
+        is_newest.then_some((log, list)).ok_or_else(|| log.stream_failure(&StreamError::OldList))
     }
 
     async fn change_list(&self, log: &Arc<Log>, list: &mut LogList) -> Result<(), Failure> {
@@ -241,7 +241,7 @@ impl Process {
         // Right after a start, the list may not be known yet.
         let has_others =
             !self.logs.list().logs.is_empty() || !self.node.site.directories().is_empty();
-        if log.site.endpoint.log() == 1 && has_others {
+        if log.site.log_number() == 1 && has_others {
             if let Err(failure) = log.check_member(wish) {
                 return Response::Failed(failure);
             }
@@ -259,7 +259,7 @@ impl Process {
             let asked: JoinSet<_> = begun
                 .map(|(_, node)| async move {
                     let changed = node.client().have_member_changed(wish).await;
-                    changed.map_err(|error| (node.site.endpoint.log(), error))
+                    changed.map_err(|error| (node.site.log_number(), error))
                 })
                 .collect();
             if let Some((log, error)) = asked.join_all().await.into_iter().find_map(Result::err) {
@@ -296,7 +296,7 @@ impl Process {
             wish.confirm.is_none_or(|first| first == next),
             &format!("the next log is log {next}: look first what it would do"),
         )?;
-        let members = log.handle.status().members;
+        let members = log.protocol_status().members;
         let peers = config.replicas().collect::<Vec<_>>();
         check(
             members.len() < 2 || members == peers,
@@ -317,7 +317,7 @@ impl Process {
         )?;
         let is_possible = match config.coordination {
             Coordination::Manual => {
-                config.peers.len() < 2 && log.handle.status().connected.is_empty()
+                config.peers.len() < 2 && log.protocol_status().connected.is_empty()
             }
             Coordination::Quorum => true,
             Coordination::Register(_) => false,
@@ -343,7 +343,7 @@ impl Process {
             let readers = streams.log_consumers().0.into_iter().map(|reader| reader.name);
             ((below, readers.collect::<Vec<_>>().join(", ")), streams.expires().1)
         };
-        let (mut below, readers) = log.settled(look).await?.unwrap_or_default();
+        let (mut below, readers) = log.leader_view(look).await?.unwrap_or_default();
         for (node, _) in self.logs.nodes() {
             let Some(log) = node.log().filter(|log| log.has_streams()) else { continue };
             let prefix = wish.folder.clone();

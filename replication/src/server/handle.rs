@@ -8,20 +8,20 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::Lsn;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{JoinHandle, JoinSet};
 
 use super::logs::Logs;
 use super::memory::ClientMemory;
+use super::node_client::NodeClient;
 use super::{Process, ServerError, logs, renewal, session};
-use crate::driver::handle;
 use crate::driver::storage::{Storage, StorageError};
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
 use crate::lineage;
-use crate::node::Node;
 use crate::node::config::ServerConfig;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_if_there};
+use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
 use crate::transport::Endpoint;
 
@@ -33,7 +33,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(40);
 const LAST_ANSWERS: Duration = Duration::from_secs(3);
 
 /// The log of a node that has stopped, and the task of its loop.
-type Stopped = (Option<Arc<Storage>>, Option<JoinHandle<Result<(), StorageError>>>);
+type StoppedNode = (Option<Arc<Storage>>, Option<JoinHandle<Result<(), StorageError>>>);
 
 /// A running server. Clones are cheap and refer to the same server.
 #[derive(Clone)]
@@ -81,8 +81,12 @@ impl Server {
         endpoint.warnings().iter().for_each(|_| event_sink.count(EventKind::Warning));
         event_sink.count(EventKind::Serving);
         let lanes = Arc::new(Semaphore::new(usize::try_from(LANES_MAX).unwrap_or(usize::MAX)));
-        let siblings = Box::new(|_| None);
-        let node = Node::new(config, endpoint, Arc::clone(&event_sink), (lanes, siblings));
+        let host = Host {
+            request_permits: lanes,
+            siblings: Box::new(|_| None),
+            other_nodes: Box::new(NodeClient::default()),
+        };
+        let node = LocalNode::new(config, endpoint, Arc::clone(&event_sink), host);
         let logs = Arc::new(Logs::beside(&node));
         let memory = Arc::new(ClientMemory::new(&node.site.config, logs.known.clone()));
         let process = Arc::new(Process { node: Arc::new(node), memory, logs });
@@ -125,7 +129,7 @@ impl Server {
     }
 
     /// The nodes of all logs, that of log 1 first.
-    fn nodes(&self) -> Vec<(Arc<Node>, NodeTask)> {
+    fn nodes(&self) -> Vec<(Arc<LocalNode>, NodeTask)> {
         let first = (Arc::clone(&self.process.node), Arc::clone(&self.task));
         [first].into_iter().chain(self.process.logs.nodes()).collect()
     }
@@ -141,11 +145,7 @@ impl Server {
         let site = Arc::clone(&self.process.node.site);
         let event_sink = Arc::clone(&site.event_sink);
         event_sink.emit(Event::new(EventKind::Stopping));
-        let hand_over = |(node, _): &(Arc<Node>, NodeTask)| {
-            let (asked, answered) = oneshot::channel();
-            node.log()?.handle.tell(handle::Event::HandOver(asked));
-            Some(answered)
-        };
+        let hand_over = |(node, _): &(Arc<LocalNode>, NodeTask)| Some(node.log()?.begin_handover());
         let handed_over: Vec<_> = self.nodes().iter().filter_map(hand_over).collect();
         for answered in handed_over {
             // Clients are served meanwhile. The response is the end of the channel.
@@ -160,21 +160,22 @@ impl Server {
         let nodes = self.nodes();
         nodes.iter().for_each(|(node, _)| _ = node.site.ending.send_replace(true));
         // Readers that follow the log, and appends without a quorum, would not end.
-        drop(tokio::time::timeout(LAST_ANSWERS, site.lanes.acquire_many(LANES_MAX)).await);
-        let stop = |(node, task): &(Arc<Node>, NodeTask)| {
+        drop(
+            tokio::time::timeout(LAST_ANSWERS, site.request_permits.acquire_many(LANES_MAX)).await,
+        );
+        let stop = |(node, task): &(Arc<LocalNode>, NodeTask)| {
             let storage = node.log().map(|log| {
                 // Before the connections close: otherwise one of two replicas would try to continue
                 // alone.
-                log.handle.tell(handle::Event::Stop);
-                Arc::clone(&log.storage)
+                log.stop();
+                Arc::clone(log.storage())
             });
             (storage, task.lock().take())
         };
         let stopped: Vec<_> = nodes.iter().map(stop).collect();
         site.endpoint.close().await;
-        let controls = nodes.iter().filter_map(|(node, _)| node.site.control.get().cloned());
-        let closing: JoinSet<()> =
-            controls.map(|control| async move { control.close().await }).collect();
+        let stores = nodes.iter().filter_map(|(node, _)| node.site.quorum_store().cloned());
+        let closing: JoinSet<()> = stores.map(|store| async move { store.close().await }).collect();
         // Limited, because the disk may not answer.
         drop(tokio::time::timeout(LAST_ANSWERS, closing.join_all()).await);
         self.process.logs.forget();
@@ -229,7 +230,7 @@ fn bind(config: &ServerConfig) -> Result<Endpoint, ServerError> {
 }
 
 /// Waits for the loop of a node, and closes its log. Returns its end.
-async fn end((storage, task): Stopped) -> Result<Option<Lsn>, ServerError> {
+async fn end((storage, task): StoppedNode) -> Result<Option<Lsn>, ServerError> {
     if let Some(task) = task {
         task.await.map_err(std::io::Error::other)??;
     }

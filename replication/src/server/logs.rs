@@ -19,7 +19,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -29,11 +28,12 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::node_client::NodeClient;
 use super::{Process, ServerError};
 use crate::events::queue::EventSink;
 use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_if_there};
-use crate::node::{KnownLogs, Log, Node};
+use crate::node::{Host, KnownLogs, LocalNode, Log, UNKNOWN_BYTES};
 use crate::status::report::{LogStatus, Role};
 
 /// Interval between two looks at the logs, if there are several.
@@ -46,7 +46,7 @@ const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 const APPEND_MAX: Duration = Duration::from_secs(5);
 
 /// By the number of the log.
-type Nodes = BTreeMap<u32, (Arc<Node>, NodeTask)>;
+type Nodes = BTreeMap<u32, (Arc<LocalNode>, NodeTask)>;
 
 /// See the module documentation.
 pub(crate) struct Logs {
@@ -61,7 +61,7 @@ pub(crate) struct Logs {
 
 impl Logs {
     /// Those of a process with this node of log 1.
-    pub(super) fn beside(first: &Node) -> Logs {
+    pub(super) fn beside(first: &LocalNode) -> Logs {
         let (nodes, changing) = Default::default();
         // Log 1 names them when its streams are known.
         let late = Mutex::new(first.site.directories().into_iter().collect());
@@ -74,7 +74,7 @@ impl Logs {
         Arc::clone(&self.known.borrow().0)
     }
 
-    pub(super) fn nodes(&self) -> Vec<(Arc<Node>, NodeTask)> {
+    pub(super) fn nodes(&self) -> Vec<(Arc<LocalNode>, NodeTask)> {
         self.nodes.lock().values().cloned().collect()
     }
 
@@ -103,8 +103,8 @@ impl Process {
 
     /// Whether log 1 says that there is no such log.
     pub(super) fn is_unknown(&self) -> bool {
-        let number = self.node.site.endpoint.log();
-        let Some(first) = (self.node.site.siblings)(1) else { return false };
+        let number = self.node.site.log_number();
+        let Some(first) = self.node.site.sibling(1) else { return false };
         let Some(log) = first.log().filter(|_| first.status().is_ready) else { return false };
         // After a start, the table of streams may not be there yet.
         let list = if log.has_streams() { log.logs() } else { Some(Arc::default()) };
@@ -112,10 +112,10 @@ impl Process {
     }
 
     /// The node that another one has called. A witness then begins its register of that log.
-    pub(super) fn called_node(&self, log: u32) -> Arc<Node> {
+    pub(super) fn called_node(&self, log: u32) -> Arc<LocalNode> {
         let node = self.node_of(log);
         let _nodes = self.logs.nodes.lock();
-        if log > 1 && node.site.config.is_witness() && node.site.control.get().is_none() {
+        if log > 1 && node.site.config.is_witness() && node.site.quorum_store().is_none() {
             let failing = FailureReporter { sender: mpsc::channel(1).0, event_sink: None };
             let node = Arc::clone(&node);
             let task = NodeTask::default();
@@ -127,7 +127,7 @@ impl Process {
     }
 
     /// The node of a log. One that is not open here only reaches the other nodes.
-    pub(crate) fn node_of(&self, log: u32) -> Arc<Node> {
+    pub(crate) fn node_of(&self, log: u32) -> Arc<LocalNode> {
         if log <= 1 {
             return Arc::clone(&self.node);
         }
@@ -141,7 +141,7 @@ impl Process {
 
 /// The process, unless it ends.
 fn running(process: &Weak<Process>) -> Option<Arc<Process>> {
-    process.upgrade().filter(|now| !*now.node.site.ending.borrow())
+    process.upgrade().filter(|now| !now.node.site.is_ending())
 }
 
 /// Follows the list until the process ends.
@@ -156,7 +156,8 @@ pub(super) async fn follow(process: Weak<Process>, mut known: watch::Receiver<Kn
     while let Some(now) = running(&process) {
         let list = now.logs.list();
         now.logs.late.lock().retain(|log| list.logs.iter().any(|entry| entry.number == *log));
-        let is_newer = |(node, _): (Arc<Node>, _)| node.site.logs.borrow().0.version > list.version;
+        let is_newer =
+            |(node, _): (Arc<LocalNode>, _)| node.site.logs.borrow().0.version > list.version;
         if !known.borrow().1 || now.logs.nodes().into_iter().any(is_newer) {
             now.renew_list(&mut opened, &process).await;
         }
@@ -176,7 +177,7 @@ pub(super) async fn follow(process: Weak<Process>, mut known: watch::Receiver<Kn
         if !opened.is_empty() {
             let others = now.logs.nodes().into_iter().map(|(node, _)| node);
             for node in others.chain([Arc::clone(&now.node)]) {
-                let log = node.site.endpoint.log();
+                let log = node.site.log_number();
                 node.spread(spreading.entry(log).or_default());
             }
         }
@@ -186,8 +187,12 @@ pub(super) async fn follow(process: Weak<Process>, mut known: watch::Receiver<Kn
 }
 
 /// Opens a log, and keeps its list and its limits as log 1 has them. Tries again after a failure.
-async fn run(process: Weak<Process>, (mut node, mut task): (Arc<Node>, NodeTask), may_begin: bool) {
-    let number = node.site.endpoint.log();
+async fn run(
+    process: Weak<Process>,
+    (mut node, mut task): (Arc<LocalNode>, NodeTask),
+    may_begin: bool,
+) {
+    let number = node.site.log_number();
     let log_id = node.site.config.engine.log_id;
     loop {
         let (ended, has_begun) = match open(&node, &task, may_begin).await {
@@ -204,8 +209,8 @@ async fn run(process: Weak<Process>, (mut node, mut task): (Arc<Node>, NodeTask)
         let directory = node.site.config.directory.clone();
         let left = tokio::task::spawn_blocking(move || segment_bytes(&directory));
         // A disk that hangs has a copy, too.
-        let left = timeout(PAUSE, left).await.map_or(1, Result::unwrap_or_default);
-        node.left_bytes.store(left, Ordering::Relaxed);
+        let left = timeout(PAUSE, left).await.map_or(UNKNOWN_BYTES, Result::unwrap_or_default);
+        node.set_closed_bytes(left);
         node.close(error.to_string());
         if keeps_directory {
             return;
@@ -225,7 +230,7 @@ fn segment_bytes(directory: &Path) -> u64 {
 /// Keeps an open log until it fails. Returns the reason, or `None` if the process ends.
 async fn serve(
     process: &Weak<Process>,
-    node: &Arc<Node>,
+    node: &Arc<LocalNode>,
     mut failed: mpsc::Receiver<ServerError>,
 ) -> Option<ServerError> {
     let begun = Instant::now();
@@ -239,7 +244,7 @@ async fn serve(
         // A node without a copy does not know the leader.
         let needs_copy = has_waited && node.log().is_none() && node.newest_logs().await.is_some();
         if status.is_ready || (has_waited && !needs_copy) {
-            now.logs.late.lock().remove(&node.site.endpoint.log());
+            now.logs.late.lock().remove(&node.site.log_number());
         }
         if let Some(log) = node.log() {
             now.keep(log).await;
@@ -250,7 +255,7 @@ async fn serve(
 /// Opens the log of a node, or has it created if it `may_begin`. Returns the receiver of its
 /// failure.
 async fn open(
-    node: &Arc<Node>,
+    node: &Arc<LocalNode>,
     task: &NodeTask,
     may_begin: bool,
 ) -> Result<mpsc::Receiver<ServerError>, ServerError> {
@@ -261,7 +266,7 @@ async fn open(
         return Err(ServerError::Config(text.to_owned()));
     }
     let found = open_if_there(config, &node.site.event_sink, may_begin).await?;
-    node.left_bytes.store(found.is_some().into(), Ordering::Relaxed);
+    node.set_closed_bytes(if found.is_some() { UNKNOWN_BYTES } else { 0 });
     if found.is_none() && config.replicas().count() <= 1 {
         return Err(ServerError::Config(format!(
             "there is no log in {}, but this server had one there. Mount its disk, copy the directory back, or restore this log from the backup (`restore --log`)",
@@ -298,7 +303,7 @@ impl Process {
         nodes: &mut Nodes,
         number: u32,
         log_id: Option<u128>,
-    ) -> (Arc<Node>, NodeTask) {
+    ) -> (Arc<LocalNode>, NodeTask) {
         let mut config = self.node.site.config.clone();
         config.directory = config.directory.join(LOGS_DIRECTORY).join(number.to_string());
         config.engine.log_id = log_id;
@@ -314,8 +319,12 @@ impl Process {
         let event_sink = Arc::new(EventSink::of_log(config.events.clone(), number));
         let first = &self.node.site;
         let endpoint = first.endpoint.for_log(number);
-        let lanes = Arc::clone(&first.lanes);
-        let node = Node::new(config, endpoint, event_sink, (lanes, Box::new(siblings)));
+        let host = Host {
+            request_permits: Arc::clone(&first.request_permits),
+            siblings: Box::new(siblings),
+            other_nodes: Box::new(NodeClient::default()),
+        };
+        let node = LocalNode::new(config, endpoint, event_sink, host);
         let begun = (Arc::new(node), NodeTask::default());
         nodes.insert(number, begun.clone());
         begun
@@ -331,7 +340,7 @@ impl Process {
     /// After log 1 was restored, cut back or promoted, it gets the newest list from the logs that
     /// have a directory here.
     async fn renew_list(&self, opened: &mut BTreeSet<u32>, process: &Weak<Process>) {
-        let Some(log) = self.node.log().filter(|log| log.led().is_some()) else { return };
+        let Some(log) = self.node.log().filter(|log| log.leads()) else { return };
         let numbers = self.node.site.directories();
         for number in numbers.iter().filter(|number| opened.insert(**number)) {
             let begun = self.begin_node(&mut self.logs.nodes.lock(), *number, None);
@@ -372,7 +381,7 @@ impl Process {
     /// Copies the list into a log that this node leads, and sets the limits of the log.
     async fn keep(&self, log: &Arc<Log>) {
         let list = self.logs.list();
-        let number = log.site.endpoint.log();
+        let number = log.site.log_number();
         let Some(entry) = list.logs.iter().find(|entry| entry.number == number) else { return };
         // A node that was away, or still copies log 1, may have an old list.
         let first = self.node.status();
@@ -384,8 +393,8 @@ impl Process {
             seconds = None;
         }
         // The list has no impossible limits.
-        let _ = log.storage.replica().log().set_retention(bytes, seconds);
-        if log.led().is_none() || !log.needs_logs(&list) {
+        let _ = log.engine().set_retention(bytes, seconds);
+        if !log.leads() || !log.needs_logs(&list) {
             return;
         }
         // This node's copy of log 1 may be behind, and the log may have been cut back.

@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::handle::Server;
-use crate::node::Node;
+use crate::node::LocalNode;
 use crate::protocol::node_id::NodeId;
 
 impl Server {
@@ -22,7 +22,7 @@ impl Server {
         time_limit: Duration,
     ) -> BTreeMap<NodeId, Result<Value, String>> {
         let mut requests = JoinSet::new();
-        for peer in self.process.node.other_nodes() {
+        for peer in self.process.node.known_peers() {
             let node = Arc::clone(&self.process.node);
             requests.spawn(async move { (peer, status_of(&node, peer, time_limit).await) });
         }
@@ -30,11 +30,11 @@ impl Server {
     }
 }
 
-impl Node {
+impl LocalNode {
     /// The other members, the witness, and the learners that are connected.
-    fn other_nodes(&self) -> BTreeSet<NodeId> {
+    fn known_peers(&self) -> BTreeSet<NodeId> {
         let config = &self.site.config;
-        let seen = self.log().map(|log| log.handle.status()).unwrap_or_default();
+        let seen = self.log().map(|log| log.protocol_status()).unwrap_or_default();
         let mut nodes: BTreeSet<NodeId> = seen.members.into_iter().collect();
         // `peers` may still have nodes that were removed, so it counts only without members.
         if nodes.is_empty() {
@@ -47,7 +47,11 @@ impl Node {
     }
 }
 
-async fn status_of(node: &Arc<Node>, peer: NodeId, time_limit: Duration) -> Result<Value, String> {
+async fn status_of(
+    node: &Arc<LocalNode>,
+    peer: NodeId,
+    time_limit: Duration,
+) -> Result<Value, String> {
     // A request to a dead node would take the whole time limit.
     let address = node.site.address_of(peer).filter(|_| node.site.is_connected(peer));
     let address = address.ok_or("it is not connected to this node")?;

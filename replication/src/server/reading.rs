@@ -19,8 +19,10 @@ use cairnlog_engine::{Lsn, RecordRef};
 
 use super::memory::{Client, Holds, PART_BYTES, ResponseBudget};
 use super::session::{answer, while_connected};
-use crate::node::read::look::{Stopped, json};
-use crate::node::read::{Cursor, Reached, Supply, Take, out_of_range};
+use crate::node::error::RequestError;
+use crate::node::read::cursor::{ReadEnd, ReadStep, RecordCursor, Visit};
+use crate::node::read::visibility::{StallDetector, out_of_range};
+use crate::node::requests::json;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::request::{Failure, Outcome, Reason, Response, Visibility};
@@ -45,12 +47,12 @@ pub(super) struct ReadRequest {
 
 /// Why a read ends before its end.
 pub(super) enum End {
-    Stopped(Stopped),
+    Stopped(RequestError),
     Gone(TransportError),
 }
 
-impl From<Stopped> for End {
-    fn from(stopped: Stopped) -> End {
+impl From<RequestError> for End {
+    fn from(stopped: RequestError) -> End {
         End::Stopped(stopped)
     }
 }
@@ -85,7 +87,7 @@ pub(super) async fn read(
 ) -> Result<Lsn, End> {
     let ReadRequest { from, to, visibility, follows, .. } = wanted;
     match visibility {
-        Visibility::Linearizable => log.confirm().await?,
+        Visibility::Linearizable => log.confirm_leadership().await?,
         // A read that follows does not end.
         Visibility::Committed if !follows => log.catch_up(to).await?,
         _ => {}
@@ -93,15 +95,15 @@ pub(super) async fn read(
     // A start behind the end is an error, unless this node only lags.
     let may_lag = follows && visibility != Visibility::Durable;
     let min_lsn = wanted.min_lsn.max(from.filter(|_| may_lag));
-    let own = log.storage.replica().log();
+    let own = log.engine();
     let mut next = from;
     let mut left = wanted.count.unwrap_or(u64::MAX);
     let last = to.unwrap_or(Lsn::MAX);
-    let mut supply = Supply::new();
+    let mut stall = StallDetector::new();
     loop {
         // The progress is read first, so `seen` covers everything that was committed by then.
-        let has_committed = log.handle.ack_progress().borrow().has_committed;
-        let seen = supply.check(log, visibility, min_lsn)?;
+        let has_committed = log.has_committed();
+        let seen = stall.check(log, visibility, min_lsn)?;
         if let Some(min_lsn) = min_lsn.filter(|min_lsn| *min_lsn > seen) {
             log.check_not_lost(from, min_lsn, visibility).await?;
             wait(log, min_lsn, visibility, sender).await?;
@@ -114,7 +116,7 @@ pub(super) async fn read(
             // Only a leader that has committed a batch knows whether the record exists.
             return Err(log.not_leading().into());
         }
-        let is_behind_end = start > own.end_lsn() && log.led().is_some();
+        let is_behind_end = start > own.end_lsn() && log.leads();
         if start < range.start || (start > range.end && (!follows || is_behind_end)) {
             return Err(out_of_range(start, range, "").into());
         }
@@ -126,20 +128,21 @@ pub(super) async fn read(
             wait(log, start.next(), visibility, sender).await?;
             continue;
         }
-        match send_all((log, client), Cursor::of_log(start..end), &mut left, sender).await {
+        match send_all((log, client), RecordCursor::of_log(start..end), &mut left, sender).await {
             Ok((cursor, _)) if cursor.next_lsn() > Some(start) => next = cursor.next_lsn(),
             Ok(_) => {
                 let text = "the log was truncated meanwhile";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text).into());
             }
             // The oldest record was deleted meanwhile.
-            Err(End::Stopped(Stopped::Failed(Failure {
-                reason: Reason::OutOfRange(_), ..
+            Err(End::Stopped(RequestError::Failed(Failure {
+                reason: Reason::OutOfRange(_),
+                ..
             }))) if next.is_none() && left == wanted.count.unwrap_or(u64::MAX) => {}
             Err(ended) => return Err(ended),
         }
         // Sending may have taken long.
-        supply.renew();
+        stall.renew();
     }
 }
 
@@ -156,15 +159,15 @@ pub(super) async fn read_stream(
         log.catch_up(None).await?;
     }
     // A leader that lacks these records will never get them.
-    let may_get = |lsn: &Lsn| log.led().is_none() || *lsn <= log.storage.replica().log().end_lsn();
+    let may_get = |lsn: &Lsn| !log.leads() || *lsn <= log.engine().end_lsn();
     let min_lsn = wanted.min_lsn.filter(may_get);
-    let mut supply = Supply::new();
+    let mut stall = StallDetector::new();
     let mut left = wanted.count.unwrap_or(u64::MAX);
     // Once everything below this LSN is committed, the stream is closed for good.
     let mut ended_lsn = None;
     let mut open = None;
     loop {
-        let seen = supply.check(log, Visibility::Committed, min_lsn)?;
+        let seen = stall.check(log, Visibility::Committed, min_lsn)?;
         if let Some(min_lsn) = min_lsn.filter(|min_lsn| *min_lsn > seen) {
             wait(log, min_lsn, Visibility::Committed, sender).await?;
             continue;
@@ -172,7 +175,7 @@ pub(super) async fn read_stream(
         let Some(cursor) = open.take() else {
             let begins = find(log, wanted.clone()).await?;
             answer(sender, &Response::Json(json(&begins))).await?;
-            open = Some(Cursor::of_stream(&wanted.stream, begins.id, begins.first_sequence));
+            open = Some(RecordCursor::of_stream(&wanted.stream, begins.id, begins.first_sequence));
             continue;
         };
         if left == 0 {
@@ -180,17 +183,17 @@ pub(super) async fn read_stream(
         }
         let before = left;
         let (cursor, reached) = match send_all((log, client), cursor, &mut left, sender).await {
-            Err(End::Stopped(Stopped::Refused(error))) => {
-                return Err(log.refuse(error).await.into());
+            Err(End::Stopped(RequestError::Refused(error))) => {
+                return Err(log.committed_refusal(error).await.into());
             }
             sent => sent?,
         };
         open = Some(cursor);
         if left < before {
             // Sending may have taken long.
-            supply.renew();
+            stall.renew();
         }
-        let Reached::End(ended) = reached else { continue };
+        let ReadEnd::Exhausted { closed_at: ended } = reached else { continue };
         ended_lsn = ended.map(|lsn| ended_lsn.unwrap_or(lsn));
         if !follows || left == 0 || ended_lsn.is_some_and(|lsn| log.committed_lsn() >= lsn) {
             return Ok(seen);
@@ -201,14 +204,14 @@ pub(super) async fn read_stream(
 }
 
 /// Finds the first record of a stream.
-async fn find(log: &Arc<Log>, wanted: StreamRead) -> Result<StreamReadBegins, Stopped> {
+async fn find(log: &Arc<Log>, wanted: StreamRead) -> Result<StreamReadBegins, RequestError> {
     let StreamRead { stream, id, mut from, .. } = wanted;
     if !log.has_streams() {
-        return Err(log.refuse(StreamError::Unknown(stream)).await);
+        return Err(log.committed_refusal(StreamError::Unknown(stream)).await);
     }
-    if from == StreamStart::End && log.led().is_some() {
+    if from == StreamStart::End && log.leads() {
         // The last records may not be committed, and others may get their numbers.
-        let info = log.look(&stream, StreamUse::Look).await?;
+        let info = log.describe_stream(&stream, StreamUse::Look).await?;
         from = StreamStart::Sequence(info.sequences.end);
     }
     let found = log.with_streams(move |streams| {
@@ -229,7 +232,7 @@ async fn find(log: &Arc<Log>, wanted: StreamRead) -> Result<StreamReadBegins, St
         Ok(StreamReadBegins { id: info.id, first_sequence })
     });
     match found.await {
-        Err(Stopped::Refused(error)) => Err(log.refuse(error).await),
+        Err(RequestError::Refused(error)) => Err(log.committed_refusal(error).await),
         found => found,
     }
 }
@@ -237,7 +240,7 @@ async fn find(log: &Arc<Log>, wanted: StreamRead) -> Result<StreamReadBegins, St
 /// Waits until everything below an LSN is visible, unless the client disconnects.
 async fn wait(log: &Log, lsn: Lsn, visibility: Visibility, sender: &LaneSender) -> Result<(), End> {
     // The caller checks the result.
-    while_connected(sender, log.wait_for(lsn, visibility)).await?;
+    while_connected(sender, log.wait_until_visible(lsn, visibility)).await?;
     Ok(())
 }
 
@@ -245,14 +248,14 @@ async fn wait(log: &Log, lsn: Lsn, visibility: Visibility, sender: &LaneSender) 
 /// memory for both; otherwise this returns after one answer.
 async fn send_all(
     (log, client): (&Arc<Log>, &Client),
-    cursor: Cursor,
+    cursor: RecordCursor,
     left: &mut u64,
     sender: &mut LaneSender,
-) -> Result<(Cursor, Reached), End> {
+) -> Result<(RecordCursor, ReadEnd), End> {
     let mut space = while_connected(sender, client.response_budget()).await?;
     let mut read = read_some((log, client), cursor, *left, &space).await?;
     loop {
-        let (mut cursor, answer, reached) = read;
+        let ReadStep { mut cursor, state: answer, end: reached } = read;
         let frame = match answer {
             Answer::Empty => return Ok((cursor, reached)),
             Answer::TooLong(bytes) => {
@@ -266,7 +269,7 @@ async fn send_all(
         };
         *left -= (frame.count() as u64).min(*left);
         let sending = send(client, &space, frame.finish(), sender);
-        let is_over = reached != Reached::Enough || *left == 0 || *log.site.ending.borrow();
+        let is_over = reached != ReadEnd::Paused || *left == 0 || log.site.is_ending();
         let reads_ahead = space.holds == Holds::Answers;
         if is_over || !reads_ahead {
             if !reads_ahead {
@@ -308,10 +311,10 @@ enum Answer {
 /// Reads the records of one answer.
 async fn read_some(
     (log, client): (&Arc<Log>, &Client),
-    cursor: Cursor,
+    cursor: RecordCursor,
     count_max: u64,
     space: &ResponseBudget,
-) -> Result<(Cursor, Answer, Reached), Stopped> {
+) -> Result<ReadStep<Answer>, RequestError> {
     let records_max = usize::try_from(count_max).unwrap_or(usize::MAX).min(ANSWER_RECORDS);
     let answer_bytes = space.answer_bytes;
     let bytes_max = 2 * space.answer_bytes;
@@ -322,18 +325,18 @@ async fn read_some(
         if matches!(answer, Answer::Empty) {
             if RECORD_OVERHEAD + record.len() > bytes_max {
                 *answer = Answer::TooLong(record.len());
-                return Take::Not;
+                return Visit::Decline;
             }
             let capacity = answer_bytes + answer_bytes / 8;
             *answer = Answer::Records(RecordsFrame::with_capacity(capacity));
         }
-        let Answer::Records(frame) = answer else { return Take::Not };
+        let Answer::Records(frame) = answer else { return Visit::Decline };
         if frame.bytes() + RECORD_OVERHEAD + record.len() > bytes_max {
-            return Take::Not;
+            return Visit::Decline;
         }
         frame.push(record.lsn, record.epoch, record.time_ms, record.bytes());
         let is_full = frame.count() >= records_max || frame.bytes() >= answer_bytes;
-        if is_full { Take::AndStop } else { Take::AndMore }
+        if is_full { Visit::Stop } else { Visit::Continue }
     };
     log.read(cursor, Answer::Empty, take).await
 }

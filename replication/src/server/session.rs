@@ -10,15 +10,13 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::memory::{Client, Holds, PART_BYTES, RequestBudget};
 use super::{Process, appending, copying, reading};
-use crate::driver::handle;
 use crate::events::{Event, EventKind};
 use crate::node::peers::dial::lifetime;
-use crate::node::read::look::json;
+use crate::node::requests::json;
 use crate::node::{Log, failure};
 use crate::protocol::lineages::Lineages;
 use crate::transport::{
@@ -29,7 +27,7 @@ use crate::wire::prefix::PrefixRequest;
 use crate::wire::request::{Failure, Outcome, Reason, Request, Response};
 use crate::wire::request_codec::{decode_request, encode_response};
 use crate::wire::streams::{Committed, LogChange, StreamRequest};
-use crate::wire::timed::take_time_request;
+use crate::wire::timed::take_response_format;
 
 /// Maximum wait of a new lane for memory. Later lanes of the same connection wait behind it.
 const LANE_WAIT: Duration = Duration::from_secs(2);
@@ -101,7 +99,7 @@ async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &
         let connection = connection.clone();
         tokio::spawn(async move {
             let _memory = memory;
-            let Ok(_lane) = process.node.site.lanes.acquire().await else { return };
+            let Ok(_lane) = process.node.site.request_permits.acquire().await else { return };
             if let Err(TransportError::Frame(fault)) = serve_lane(&process, &client, lane).await {
                 connection.close(&format!("malformed frame: {fault}"));
             }
@@ -159,7 +157,7 @@ async fn serve_lane(
         Ok(None) => return Ok(()),
         Err(busy) => return answer_once(&mut sender, &Response::Failed(busy)).await,
     };
-    take_time_request(&mut frame);
+    let format = take_response_format(&mut frame);
     let request = decode_request(&frame).map_err(TransportError::Frame)?;
     drop(frame);
     let Some(log) = process.node.log() else {
@@ -170,7 +168,7 @@ async fn serve_lane(
     };
     let response = match request {
         request @ (Request::Append { .. } | Request::AppendToStreams { .. }) => {
-            return appending::serve(log, client, request, held, sender, receiver).await;
+            return appending::serve(log, client, request, held, format, sender, receiver).await;
         }
         Request::Read { from, to, count, min_lsn, visibility, follows } => {
             let wanted = reading::ReadRequest { from, to, count, min_lsn, visibility, follows };
@@ -198,7 +196,7 @@ async fn serve_lane(
 /// The answer of a node without a log. `None` if it has nothing to tell.
 fn without_log(process: &Process, request: &Request) -> Option<Response> {
     if process.is_unknown() {
-        let text = format!("there is no log {}", process.node.site.endpoint.log());
+        let text = format!("there is no log {}", process.node.site.log_number());
         return Some(Response::Failed(failure(Outcome::Final, Reason::Invalid, text)));
     }
     let needs_leader = match request {
@@ -241,12 +239,12 @@ async fn answer_about_streams(
         }
         Ok(StreamRequest::AddLogs(wish)) => changed(process.add_logs(&wish).await),
         Ok(StreamRequest::SetLog(wish)) => changed(process.set_log(&wish).await),
-        Ok(request) => {
-            while_connected(sender, log.ask(request)).await?.unwrap_or_else(Response::from)
-        }
+        Ok(request) => while_connected(sender, log.respond_about_streams(request))
+            .await?
+            .unwrap_or_else(Response::from),
         Err(error) => match serde_json::from_str::<ClaimRequest>(request) {
             Ok(request) => {
-                let asked = log.ask_about_claims(request);
+                let asked = log.respond_about_claims(request);
                 while_connected(sender, asked).await?.unwrap_or_else(Response::from)
             }
             Err(_) => {
@@ -266,7 +264,7 @@ fn changed(done: Result<LogChange, Failure>) -> Response {
 async fn tell_commits(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
     let mut ending = log.site.ending.subscribe();
     let mut last = None;
-    let mut progress = log.handle.ack_progress();
+    let mut progress = log.ack_progress();
     loop {
         let led = progress.borrow_and_update().led;
         let Some(epoch) = led else { return Ok(()) };
@@ -287,7 +285,7 @@ async fn tell_commits(log: &Log, sender: &mut LaneSender) -> Result<(), Transpor
 /// node shuts down.
 async fn watch_leader(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
     let mut ending = log.site.ending.subscribe();
-    let mut leaders = log.handle.leaders();
+    let mut leaders = log.leaders();
     loop {
         let led = *leaders.borrow_and_update();
         let address = led.and_then(|(_, node)| log.site.address_of(node));
@@ -305,11 +303,9 @@ async fn watch_leader(log: &Log, sender: &mut LaneSender) -> Result<(), Transpor
 
 /// Takes what a client knows of the log's lineages, and answers with what this node knows.
 async fn lineages(log: &Log, theirs: Lineages) -> Response {
-    let (answer, answered) = oneshot::channel();
-    log.handle.tell(handle::Event::Lineages(theirs, answer));
-    match answered.await {
-        Ok(known) => Response::Lineages(known),
-        Err(_) => {
+    match log.exchange_lineages(theirs).await {
+        Some(known) => Response::Lineages(known),
+        None => {
             let text = "this node is shutting down";
             Response::Failed(failure(Outcome::Retryable, Reason::ShuttingDown, text))
         }

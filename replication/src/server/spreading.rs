@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use cairnlog_engine::Epoch;
 
 use crate::driver::node_status::{FollowerStatus, NodeStatus};
-use crate::node::Node;
+use crate::node::LocalNode;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
@@ -30,15 +30,15 @@ pub(super) struct Spreading {
     wait: Duration,
 }
 
-impl Node {
+impl LocalNode {
     /// Hands the log over if another node should lead it.
     pub(super) fn spread(&self, spreading: &mut Spreading) {
         let (Some(log), site) = (self.log(), &self.site) else { return };
-        let own = (site.endpoint.log(), site.config.node);
+        let own = (site.log_number(), site.config.node);
         let led = (log.led(), log.is_promoted());
-        log.storage.share();
+        log.storage().share();
         let now = (Instant::now(), site.config.spreads_after);
-        let next = spreading.next_leader(own, led, &log.handle.status(), now);
+        let next = spreading.next_leader(own, led, &log.protocol_status(), now);
         if let Some(next) = next {
             site.peers.send(next, Message::HandOver);
         }

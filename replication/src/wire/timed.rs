@@ -22,6 +22,13 @@ pub(crate) const TIMED_VERSION: u8 = 9;
 const PLAIN_KIND: u32 = 42;
 const TIMED_KIND: u32 = 44;
 
+/// Whether the responses to the appends of a lane include the time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ResponseFormat {
+    Plain,
+    Timed,
+}
+
 /// Turns the frame of an append to streams, with its length, into the timed request.
 pub(crate) fn request_time(frame: &mut [u8]) {
     replace_kind(&mut frame[LENGTH_BYTES..], PLAIN_KIND, TIMED_KIND);
@@ -36,6 +43,12 @@ pub(crate) fn requests_time(frame: &[u8]) -> bool {
 /// frame, and leaves that frame unchanged.
 pub(crate) fn take_time_request(frame: &mut [u8]) -> bool {
     replace_kind(frame, TIMED_KIND, PLAIN_KIND)
+}
+
+/// Returns the responses that the first frame of a lane requests. The frame, without its length,
+/// becomes a plain request.
+pub(crate) fn take_response_format(frame: &mut [u8]) -> ResponseFormat {
+    if take_time_request(frame) { ResponseFormat::Timed } else { ResponseFormat::Plain }
 }
 
 fn replace_kind(frame: &mut [u8], old_kind: u32, new_kind: u32) -> bool {

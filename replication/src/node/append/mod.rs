@@ -36,14 +36,14 @@ use tokio::time::timeout_at;
 use self::latencies::Latencies;
 pub(crate) use self::latencies::Quantiles;
 use self::responder::ResponseSender;
-pub(crate) use self::responder::{Responder, ResponderTask, no_response};
+pub(crate) use self::responder::{Responder, ResponderTask, TimedResponse, no_response};
 use super::{Log, failure};
 use crate::admission::{
     AckTarget, Admission, Admitter, Append, Content, EndedWrite, LeaderLog, PendingAppend,
     ReachedLevel, Rejection, must_confirm_leadership,
 };
 use crate::producers::ProducerTable;
-use crate::wire::request::{Ack, Failure, Outcome, Reason, Response};
+use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 /// Maximum wait for the tables of a new leader, or for the write of an earlier attempt.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -69,7 +69,7 @@ pub(super) struct Appends {
 
 /// An append that waits for its ack level.
 pub(crate) struct SubmittedAppend {
-    pub(crate) response: oneshot::Receiver<Response>,
+    pub(crate) response: oneshot::Receiver<TimedResponse>,
     /// Whether the response will be the refusal of a stream.
     pub(crate) is_refused: bool,
 }
@@ -160,7 +160,7 @@ impl Log {
 
     /// A handle that keeps the order of the appends of one client, for [`Log::submit`].
     pub(crate) fn new_lane(&self) -> OrderedAppender {
-        self.storage.replica().log().in_order()
+        self.engine().in_order()
     }
 
     /// Appends, and waits for the ack level. `responder` runs in the caller's runtime.
@@ -168,12 +168,12 @@ impl Log {
         self: &Arc<Self>,
         responder: &Responder,
         append: Append<'_>,
-    ) -> Response {
+    ) -> TimedResponse {
         let submitted = match self.submit(responder, &self.new_lane(), append).await {
             Ok(submitted) => submitted,
-            Err(failure) => return Response::Failed(failure),
+            Err(failure) => return failure.into(),
         };
-        submitted.response.await.unwrap_or_else(|_| Response::Failed(no_response()))
+        submitted.response.await.unwrap_or_else(|_| no_response().into())
     }
 
     /// Admits an append without waiting for its ack level. Fails if the log has refused records
@@ -215,7 +215,7 @@ impl Log {
 
         // The event loop may have started another epoch since the check in `try_admit`. Then the
         // records belong to that one, and the progress of `epoch` says nothing about them.
-        if has_write && self.storage.replica().epoch() != epoch {
+        if has_write && self.replica().epoch() != epoch {
             let text = "the epoch ended while the records were appended: they may be stored or not";
             return Err(failure(Outcome::Unknown, Reason::NotLeading(None), text));
         }
@@ -274,7 +274,7 @@ impl Log {
         if self.led() != Some(epoch) {
             return Err(Rejection::NotLeading);
         }
-        let replica = self.storage.replica();
+        let replica = self.replica();
         admitter.admit(&LeaderLog { epoch, replica, streams: self.streams.get(), lane }, append)
     }
 
@@ -290,8 +290,8 @@ impl Log {
             self.handle.tell_appended();
             pending.replace_refusal(self.refusal_of(error).await?);
         }
-        if must_confirm_leadership(ack, &self.handle.ack_progress().borrow()) {
-            self.confirm().await?;
+        if must_confirm_leadership(ack, &self.ack_progress().borrow()) {
+            self.confirm_leadership().await?;
         }
         Ok(pending)
     }
@@ -301,11 +301,11 @@ impl Log {
         if !rejection.depends_on_log() {
             return self.failure_of(&rejection);
         }
-        let progress = self.handle.ack_progress().borrow().clone();
+        let progress = self.ack_progress().borrow().clone();
         if !must_confirm_leadership(ack, &progress) {
             return self.failure_of(&rejection.unconfirmed(ack, &progress));
         }
-        match self.confirm().await {
+        match self.confirm_leadership().await {
             Err(unconfirmed) => unconfirmed,
             Ok(()) if self.led() != Some(epoch) => self.not_leading(),
             Ok(()) => self.failure_of(&rejection),
@@ -328,7 +328,7 @@ impl Log {
     /// Waits until records have reached their ack level, or are durable on a leader in degraded
     /// mode. Fails if the epoch ends first.
     pub(super) async fn wait_for_level(&self, target: &AckTarget) -> Result<ReachedLevel, Failure> {
-        let mut progress = self.handle.ack_progress();
+        let mut progress = self.ack_progress();
         loop {
             let checked = target.check(&progress.borrow_and_update(), self.site.config.node);
             if let Some(level) = checked.map_err(|rejection| rejection.to_failure())? {

@@ -41,7 +41,7 @@ impl Log {
         if ack >= Ack::Quorum {
             // A newer leader may have later records of this producer. It would take new records
             // with the same numbers for duplicates.
-            self.confirm().await?;
+            self.confirm_leadership().await?;
         }
         if self.led() == Some(epoch) { Ok(next_sequence) } else { Err(self.not_leading()) }
     }
@@ -53,7 +53,7 @@ impl Log {
         let search = self.in_thread(move |log| {
             // The thread owns the permit, because it continues if the client disconnects.
             let _permit = permit;
-            log.storage.replica().log().next_sequence(producer_id)
+            log.engine().next_sequence(producer_id)
         });
         match search.await? {
             Ok(None) => Ok(()),

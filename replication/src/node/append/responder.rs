@@ -12,7 +12,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
 use crate::admission::{Acknowledgement, Acknowledger, Caller, PendingAppend, Rejection, Reply};
-use crate::node::read::look::Stopped;
+use crate::node::error::RequestError;
 use crate::node::{Log, failure};
 use crate::wire::request::{Failure, Outcome, Reason, Response};
 
@@ -52,7 +52,21 @@ struct QueuedAppend {
 pub(super) struct ResponseSender {
     /// When the request arrived, for the latency.
     pub(super) arrived: Instant,
-    pub(super) sender: oneshot::Sender<Response>,
+    pub(super) sender: oneshot::Sender<TimedResponse>,
+}
+
+/// The response to an append, with what the released responses on the network cannot carry.
+#[derive(Debug)]
+pub(crate) struct TimedResponse {
+    pub(crate) response: Response,
+    /// As [`Acknowledgement::time_ms`].
+    pub(crate) time_ms: Option<u64>,
+}
+
+impl From<Failure> for TimedResponse {
+    fn from(failure: Failure) -> TimedResponse {
+        TimedResponse { response: Response::Failed(failure), time_ms: None }
+    }
 }
 
 impl Caller for ResponseSender {
@@ -105,7 +119,7 @@ impl ResponderTask {
         let Some(log) = weak_log.upgrade() else { return };
         let mut acknowledger = Acknowledger::new(log.site.config.node);
         let mut log_changes = log.handle.append_checks();
-        let mut progress = log.handle.ack_progress();
+        let mut progress = log.ack_progress();
         drop(log);
 
         let mut has_responders = true;
@@ -178,21 +192,24 @@ fn send(log: &Log, reply: Reply<ResponseSender>) {
     }
     let response = match result {
         Ok(acknowledgement) => response_of(acknowledgement),
-        Err(Rejection::Stream(error)) => Stopped::Refused(error).into(),
-        Err(rejection) => Response::Failed(log.failure_of(&rejection)),
+        Err(Rejection::Stream(error)) => {
+            TimedResponse { response: RequestError::Refused(error).into(), time_ms: None }
+        }
+        Err(rejection) => log.failure_of(&rejection).into(),
     };
     // The caller may have gone.
     let _ = caller.sender.send(response);
 }
 
-fn response_of(acknowledgement: Acknowledgement) -> Response {
-    let Acknowledgement { lsns, epoch, level, positions } = acknowledgement;
+fn response_of(acknowledgement: Acknowledgement) -> TimedResponse {
+    let Acknowledgement { lsns, epoch, level, positions, time_ms } = acknowledgement;
     let ack = level.ack;
     let replicas = level.replicas;
-    match positions {
+    let response = match positions {
         None => Response::Appended { lsns, epoch, ack, replicas },
         Some(places) => Response::AppendedToStreams { lsns, epoch, ack, replicas, places },
-    }
+    };
+    TimedResponse { response, time_ms }
 }
 
 /// The failure for an append whose responder has ended.

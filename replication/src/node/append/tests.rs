@@ -7,7 +7,7 @@ use super::*;
 use crate::Server;
 use crate::admission::{Acknowledger, ProducerState};
 use crate::server::handle::tests::{RECORD_BYTES, leads, log, record, start_on};
-use crate::wire::request::Sequence;
+use crate::wire::request::{Response, Sequence};
 
 /// An append whose write has started. The admitter does not learn the result by itself.
 pub(crate) struct StartedWrite(Acknowledger<ResponseSender>);
@@ -32,7 +32,7 @@ impl UnreportedWrite {
     }
 }
 
-fn caller() -> (ResponseSender, oneshot::Receiver<Response>) {
+fn caller() -> (ResponseSender, oneshot::Receiver<TimedResponse>) {
     let (sender, response) = oneshot::channel();
     (ResponseSender { arrived: Instant::now(), sender }, response)
 }
@@ -116,7 +116,7 @@ fn to_streams<'a>(parts: &'a [StreamAppend<'a>]) -> Append<'a> {
 async fn response_to(log: &Log, pending: PendingAppend) -> Response {
     let (caller, response) = caller();
     log.responder().add(log, pending, caller);
-    response.await.expect("the responder runs")
+    response.await.expect("the responder runs").response
 }
 
 /// ACKNOWLEDGER-2: the log may refuse the first attempt later, and assign its LSNs again.
@@ -127,10 +127,10 @@ async fn a_retry_is_not_answered_for_refused_records() {
     leads(&server).await;
     let log = log(&server);
     let creation = [StreamAppend::to("a").creating(StreamSettings::default())];
-    let created = log.append(log.responder(), to_streams(&creation)).await;
+    let created = log.append(log.responder(), to_streams(&creation)).await.response;
     assert!(matches!(created, Response::AppendedToStreams { .. }), "{created:?}");
     let idempotent = [StreamAppend::to("a").record(b"once").by_producer("shop", 0, 0)];
-    let first = log.append(log.responder(), to_streams(&idempotent)).await;
+    let first = log.append(log.responder(), to_streams(&idempotent)).await.response;
     assert!(matches!(first, Response::AppendedToStreams { .. }), "{first:?}");
 
     let retry = admit(&server, to_streams(&idempotent)).await.expect("the log has free space");
@@ -149,7 +149,7 @@ async fn a_retry_is_not_answered_for_refused_records() {
     for bytes in 1 << 30.. {
         let settings = StreamSettings::default().retain_bytes(bytes);
         let change = [StreamAppend::to("a").setting(settings)];
-        let response = log.append(log.responder(), to_streams(&change)).await;
+        let response = log.append(log.responder(), to_streams(&change)).await.response;
         if matches!(response, Response::Failed(_)) {
             break;
         }

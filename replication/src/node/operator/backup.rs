@@ -44,7 +44,7 @@ const NICE: i32 = 10;
 
 /// What this node knows of the backup.
 #[derive(Clone, Debug, Default)]
-pub(in crate::node) struct Known {
+pub(in crate::node) struct BackupState {
     pub(in crate::node) copied: Copied,
     /// When the server began to back up.
     pub(in crate::node) since_ms: u64,
@@ -71,14 +71,14 @@ fn run(weak: &Weak<Log>, url: &BackupUrl, interval: Duration) {
     loop {
         sleep(interval.min(STEP_MAX));
         let Some(log) = running(weak) else { return };
-        let leads = log.led().is_some();
+        let leads = log.leads();
         if Instant::now() < due && (leads == led || !leads) {
             continue;
         }
         led = leads;
         let place = BackupPlace::new(log.storage.identity().lineage_id, url);
         let directory = log.site.config.directory.clone();
-        let number = log.site.endpoint.log();
+        let number = log.site.log_number();
         let packs = log.site.config.engine.pack;
         let is_told = log.site.peers.know_backup(&place.mark());
         drop(log);
@@ -105,7 +105,7 @@ fn run(weak: &Weak<Log>, url: &BackupUrl, interval: Duration) {
 
 /// The log, unless the server ends.
 fn running(log: &Weak<Log>) -> Option<Arc<Log>> {
-    log.upgrade().filter(|log| !*log.site.ending.borrow())
+    log.upgrade().filter(|log| !log.site.is_ending())
 }
 
 /// Copies or looks. `is_known`: there is or was a backup.
@@ -174,7 +174,7 @@ struct ServerSource {
 impl ServerSource {
     /// Log 1 of the same server.
     fn of_first(&self) -> ServerSource {
-        let first = self.log.upgrade().and_then(|log| (log.site.siblings)(1));
+        let first = self.log.upgrade().and_then(|log| log.site.sibling(1));
         let log = first.and_then(|node| node.log().map(Arc::downgrade)).unwrap_or_default();
         ServerSource { log, reading: Reading::default() }
     }

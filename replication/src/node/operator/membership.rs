@@ -28,14 +28,14 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 impl Log {
     /// Checks whether this leader would change the members.
     pub(crate) fn check_member(&self, change: MembershipChange) -> Result<(), Failure> {
-        let seen = self.handle.status();
+        let seen = self.protocol_status();
         if seen.role != RoleKind::Leader {
             return Err(self.not_leading());
         }
         let refusal = refusal(&self.site.config, &seen, change);
         let text = refusal.filter(|_| seen.members.contains(&change.node) != change.counts);
         // A new node opens the other logs after log 1.
-        let is_first = self.site.endpoint.log() == 1;
+        let is_first = self.site.log_number() == 1;
         let outcome = if is_first { Outcome::Final } else { Outcome::Retryable };
         text.map_or(Ok(()), |text| Err(failure(outcome, Reason::Invalid, text)))
     }
@@ -44,16 +44,16 @@ impl Log {
     pub(crate) async fn change_member(&self, change: MembershipChange) -> Response {
         let deadline = Instant::now() + ANSWER_MAX;
         // Only the latest request counts.
-        let number = self.changes.fetch_add(1, Ordering::SeqCst) + 1;
-        let is_settled = || self.site.control.get().is_none_or(|control| control.is_settled());
+        let number = self.newest_member_request.fetch_add(1, Ordering::SeqCst) + 1;
+        let is_settled = || self.site.quorum_store().is_none_or(|control| control.is_settled());
         let leaves = change.node == self.site.config.node && !change.counts;
         let is_done = |seen: &NodeStatus| seen.members.contains(&change.node) == change.counts;
         loop {
-            if self.changes.load(Ordering::SeqCst) != number {
+            if self.newest_member_request.load(Ordering::SeqCst) != number {
                 let text = "another change has replaced this one";
                 return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
             }
-            let seen = self.handle.status();
+            let seen = self.protocol_status();
             match seen.role {
                 // The removed node still votes, and may be needed until the voters have changed.
                 RoleKind::Leader if is_done(&seen) && !is_settled() => {}
@@ -65,7 +65,7 @@ impl Log {
                     return Response::Json(json!({ "members": members }).to_string());
                 }
                 // In log 1, the operator chooses the next leader.
-                RoleKind::Leader if leaves && self.site.endpoint.log() > 1 => {
+                RoleKind::Leader if leaves && self.site.log_number() > 1 => {
                     self.hand_over(&seen, deadline.saturating_duration_since(Instant::now()));
                 }
                 RoleKind::Leader => {

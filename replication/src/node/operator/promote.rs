@@ -27,7 +27,7 @@ impl Log {
         self.handle.tell(Event::Stand(asked));
         match tokio::time::timeout(ANSWER_MAX, answered).await {
             Ok(Ok(Ok(epoch))) => {
-                self.promoted.store(epoch.get(), Ordering::Relaxed);
+                self.promoted_epoch.store(epoch.get(), Ordering::Relaxed);
                 Response::Json(json!({ "leads": true, "epoch": epoch.get() }).to_string())
             }
             Ok(Ok(Err(because))) => {
@@ -43,13 +43,13 @@ impl Log {
 
     /// Whether an operator chose this leader.
     pub(crate) fn is_promoted(&self) -> bool {
-        self.led().is_some_and(|epoch| epoch.get() == self.promoted.load(Ordering::Relaxed))
+        self.led().is_some_and(|epoch| epoch.get() == self.promoted_epoch.load(Ordering::Relaxed))
     }
 
     /// The expected result of a promotion, as far as this node knows.
     fn predict(&self) -> serde_json::Value {
         let status = self.status();
-        let seen = self.handle.status();
+        let seen = self.protocol_status();
         let connected = seen.connected.iter().filter(|node| seen.members.contains(node)).count();
         let nodes = seen.members.len().max(1);
         let needed = vote_quorum(nodes);

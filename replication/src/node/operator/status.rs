@@ -3,7 +3,6 @@
 //! Owns the content of the status, and the decision whether the server is ready, that is, does what
 //! its role promises. `status` defines the names.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use cairnlog_engine::streams::ReplicaStreams;
@@ -15,7 +14,8 @@ use crate::driver::node_status::{MISSED_HEARTBEATS, NodeStatus};
 use crate::events::now_ms;
 use crate::node::config::Coordination;
 use crate::node::opening::{ALONE_HEARTBEATS, LEASE_HEARTBEATS, in_ms};
-use crate::node::{Log, Node, Site, UNLED, failure};
+use crate::node::site::NO_LEADER;
+use crate::node::{LocalNode, Log, Site, failure};
 use crate::protocol::anti_entropy::Mismatch;
 use crate::protocol::lease::DRIFT;
 use crate::protocol::members::commit_quorum;
@@ -28,7 +28,7 @@ use crate::wire::request::{Failure, Outcome, Reason};
 /// The event loop runs at least ten times a second. After this time without a run it is stuck.
 const STUCK: Duration = Duration::from_secs(5);
 
-impl Node {
+impl LocalNode {
     pub(crate) fn status(&self) -> Status {
         match self.log() {
             Some(log) => log.status(),
@@ -47,7 +47,7 @@ impl Node {
 
     fn why_no_log(&self) -> String {
         let because = self.status_without_log().not_ready_because.unwrap_or_default();
-        match self.site.endpoint.log() {
+        match self.site.log_number() {
             1 => format!("this node has no log yet: {because}"),
             log => format!("log {log} is not open on this node: {because}"),
         }
@@ -56,8 +56,8 @@ impl Node {
     /// The same for a request to the leader.
     pub(crate) fn not_leading(&self) -> Failure {
         let leader = self.site.known_leader().and_then(|(_, leader)| leader);
-        self.site.led_by(leader, || match self.site.config.is_witness() {
-            true => UNLED.to_owned(),
+        self.site.redirect(leader, || match self.site.config.is_witness() {
+            true => NO_LEADER.to_owned(),
             false => self.why_no_log(),
         })
     }
@@ -72,7 +72,7 @@ impl Node {
 
     fn witness_status(&self) -> Status {
         let (epoch, leader) = self.site.known_leader().unwrap_or_default();
-        let is_settled = self.site.control.get().is_some_and(|control| control.is_settled());
+        let is_settled = self.site.quorum_store().is_some_and(|control| control.is_settled());
         let unsettled = "not all nodes can vote yet";
         Status {
             role: Role::Witness,
@@ -87,9 +87,9 @@ impl Node {
     }
 
     fn status_without_log(&self) -> Status {
-        let waits_for = || self.with_missing(&self.waits_for.lock());
+        let waits_for = || self.with_missing(&self.waiting_reason());
         let waits_for = self.site.number_taken().unwrap_or_else(waits_for);
-        let waits_for = self.closed.lock().clone().unwrap_or(waits_for);
+        let waits_for = self.closed_reason().unwrap_or(waits_for);
         let certificates = self.site.certificates();
         Status {
             node_id: self.site.config.node.get(),
@@ -100,7 +100,7 @@ impl Node {
             is_live: true,
             not_ready_because: refused_certificate(&certificates).or(Some(waits_for)),
             record_bytes_max: self.site.record_bytes_max(),
-            log_bytes: self.left_bytes.load(Ordering::Relaxed),
+            log_bytes: self.closed_bytes(),
             certificates,
             events: self.site.event_sink.counts(),
             ..Status::default()
@@ -144,7 +144,7 @@ impl Site {
 
     /// The newest epoch and its leader, as a witness knows them.
     pub(in crate::node) fn known_leader(&self) -> Option<(Epoch, Option<NodeId>)> {
-        let Register { epoch, leader, is_active, .. } = self.control.get()?.heard()?;
+        let Register { epoch, leader, is_active, .. } = self.quorum_store()?.heard()?;
         Some((epoch, NodeId::new(leader.node).filter(|_| is_active)))
     }
 
@@ -155,8 +155,8 @@ impl Site {
 
 impl Log {
     pub(in crate::node) fn status(&self) -> Status {
-        let seen = self.handle.status();
-        let stats = self.storage.replica().log().stats();
+        let seen = self.protocol_status();
+        let stats = self.engine().stats();
         let works = self.storage.check().is_ok() && seen.at.is_some_and(|at| at.elapsed() < STUCK);
         let latencies = self.appends.latency();
         let certificates = self.site.certificates();
@@ -183,7 +183,7 @@ impl Log {
             log_id: Some(self.storage.identity().log_id),
             first_lsn: stats.first_lsn.get(),
             durable_lsn: stats.durable_lsn.get(),
-            commit_lsn: self.storage.replica().commit_lsn().get(),
+            commit_lsn: self.replica().commit_lsn().get(),
             end_lsn: stats.end_lsn.get(),
             degraded: seen.degraded,
             degraded_because: seen.degraded_because().map(str::to_owned),
@@ -198,12 +198,12 @@ impl Log {
             record_bytes_max: self.site.record_bytes_max(),
             append_p50_ms: latencies.map(|latency| latency.p50_ms),
             append_p99_ms: latencies.map(|latency| latency.p99_ms),
-            damaged_segments: self.storage.replica().damaged_segments(),
+            damaged_segments: self.replica().damaged_segments(),
             mismatches: seen.mismatches.iter().map(mismatch).collect(),
             missing_lsn: seen.missing_lsn.map(Lsn::get),
             followers: seen.followers.iter().map(follower).collect(),
             certificates,
-            archive: Some(self.storage.replica().log().archive()),
+            archive: Some(self.engine().archive()),
             backup: self.backup_status(),
             streams: self.streams.get().map(ReplicaStreams::summary),
             logs: Vec::new(),
@@ -261,12 +261,10 @@ impl Log {
             }
             Role::Candidate => Some("election in progress".to_owned()),
             _ if seen.leader.is_none() || !self.site.hears_leader(seen) => {
-                Some(self.leaderless(seen))
+                Some(self.explain_no_leader(seen))
             }
             // Rolling restarts and replacements wait for this.
-            Role::Follower
-                if self.site.control.get().is_some_and(|control| !control.is_settled()) =>
-            {
+            Role::Follower if self.site.are_voters_changing() => {
                 Some("the node cannot vote yet, or removed nodes still can".to_owned())
             }
             Role::Follower if seen.lacks_lsn.is_some() => Some(format!(
@@ -312,12 +310,12 @@ impl Log {
     }
 
     /// The text for a node that knows no leader: why, and the next step.
-    pub(in crate::node) fn leaderless(&self, seen: &NodeStatus) -> String {
+    pub(in crate::node) fn explain_no_leader(&self, seen: &NodeStatus) -> String {
         let because = match seen.members[..] {
             [] => self.memberless(),
             _ => seen.leaderless_because(self.site.config.node, &self.site.unreachable()),
         };
-        let of_log = match self.site.endpoint.log() {
+        let of_log = match self.site.log_number() {
             1 => String::new(),
             log => format!(". This is about log {log} alone: commands need `--log {log}`"),
         };
@@ -338,7 +336,7 @@ impl Log {
             let missing = not_connected_yet(&unreachable);
             return format!("this node has not formed or joined a cluster yet: {missing}");
         }
-        if self.storage.replica().log().end_lsn() > Lsn::FIRST {
+        if self.engine().end_lsn() > Lsn::FIRST {
             return "the cluster is not formed yet. This log has records, and so has that of another node. One of them can \
                     become the first node: keep the others' directories elsewhere, and start them with empty ones"
                 .to_owned();
@@ -348,7 +346,7 @@ impl Log {
 
     /// Whether this is the only replica, as far as this node knows.
     pub(in crate::node) fn is_only_replica(&self) -> bool {
-        let seen = self.handle.status();
+        let seen = self.protocol_status();
         self.site.config.replicas().count() <= 1
             && seen.members.len() <= 1
             && seen.connected.is_empty()
@@ -360,7 +358,7 @@ impl Log {
     fn failover_ms(&self, seen: &NodeStatus) -> Option<u64> {
         let register_ms = seen.register_ms.filter(|_| seen.role == RoleKind::Leader)?;
         // A new member gets its vote in the register some seconds after it counts in the log.
-        if self.site.control.get().is_some_and(|control| !control.is_settled()) {
+        if self.site.are_voters_changing() {
             return None;
         }
         let keeps_register = match self.site.config.coordination {

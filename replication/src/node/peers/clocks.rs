@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use crate::driver::event_loop::Clock;
 use crate::events::{Event, EventKind, now_ms as system_ms};
-use crate::node::{Log, Node};
+use crate::node::{LocalNode, Log};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
@@ -164,7 +164,7 @@ impl Clocks {
 }
 
 /// Starts the task that compares the clocks.
-pub(in crate::node) fn spawn(node: &Arc<Node>) {
+pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
     let node = Arc::clone(node);
     tokio::spawn(async move {
         let site = &node.site;
@@ -194,7 +194,7 @@ pub(in crate::node) fn spawn(node: &Arc<Node>) {
 impl Log {
     /// How far the newest record is dated ahead of now.
     pub(in crate::node) fn dates_ahead_ms(&self) -> u64 {
-        let newest_ms = self.storage.replica().log().newest_time_ms();
+        let newest_ms = self.engine().newest_time_ms();
         newest_ms.saturating_sub(self.site.peers.clocks.now_ms())
     }
 }

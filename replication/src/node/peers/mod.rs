@@ -160,6 +160,11 @@ impl Peers {
         }
     }
 
+    /// Closes all connections, and refuses new ones.
+    pub(super) fn refuse_all(&self) {
+        self.set_handler(PeerHandler::None, None);
+    }
+
     /// Sends a message to a peer; `false` without a connection.
     pub(crate) fn send(&self, to: NodeId, message: Message) -> bool {
         let connection = self.state.lock().connections.get(&to).map(|to| to.connection.clone());
@@ -213,9 +218,16 @@ impl Peers {
     }
 
     /// Those of the nodes that have not said yet that they have this version.
-    pub(super) fn without(&self, version: u8, nodes: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
+    pub(super) fn lacking_version(
+        &self,
+        version: u8,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) -> Vec<NodeId> {
         let state = self.state.lock();
-        nodes.filter(|node| state.versions.get(node).is_none_or(|own| *own < version)).collect()
+        nodes
+            .into_iter()
+            .filter(|node| state.versions.get(node).is_none_or(|own| *own < version))
+            .collect()
     }
 
     /// A connected node with an older version than this. The version of a witness does not matter:

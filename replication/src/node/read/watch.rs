@@ -1,11 +1,11 @@
-//! Wakes the readers of a stream when it has new records, or has ended.
+//! Wakes the readers of a stream when the stream has new records, or has ended.
 //!
-//! One task looks at each committed batch once, however many readers wait. So a reader costs
-//! nothing while others append.
+//! One task examines each committed batch once, however many readers wait. So a waiting reader
+//! costs nothing while other streams get records.
 //!
-//! Invariant W1. No reader misses a record that was committed after it began to watch.
-//!                                          test `a_watch_is_woken_by_its_stream` in
-//!                                          tests/node_streams.rs
+//! Invariants
+//!  WATCH-1. No reader misses a record that was committed after it began to watch.
+//!      Test: `a_watch_is_woken_by_its_stream` in tests/node_streams.rs.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -16,178 +16,219 @@ use cairnlog_engine::streams::{ReplicaStreams, StreamChange, StreamInfo};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::node::Node;
+use crate::node::{LocalNode, Log};
 
-/// Pause after an error, and before the log is open.
-const PAUSE: Duration = Duration::from_millis(200);
+/// While this node cannot find the changes in its own copy, it wakes all readers this often.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The streams that readers watch.
+/// The streams of one log that readers watch.
 #[derive(Debug)]
 pub(crate) struct StreamWatches {
-    node: Weak<Node>,
-    watched: Mutex<Watched>,
-    /// Notified when the first reader comes.
-    begun: Notify,
-    /// Whether there are readers that wait for this node.
-    pub(crate) has_readers: watch::Sender<bool>,
+    node: Weak<LocalNode>,
+    table: Mutex<WatchTable>,
+    /// Notified when a reader begins to watch, and there was none before.
+    first_reader: Notify,
+    /// Whether readers wait for the copy of this node.
+    has_readers: watch::Sender<bool>,
 }
 
 #[derive(Debug, Default)]
-struct Watched {
-    by_id: HashMap<Lsn, Arc<Notify>>,
+struct WatchTable {
+    /// Wakes the readers of a stream, by the id of the stream.
+    notifiers: HashMap<Lsn, Arc<Notify>>,
+    /// The id of the newest watched stream of each name.
     ids: HashMap<String, Lsn>,
-    /// The next record to look at.
+    /// The next record to examine.
     next_lsn: Lsn,
 }
 
-/// Wakes one reader of a stream.
+/// Wakes one reader of a stream. [`NodeStreams::watch`](crate::frontend::NodeStreams::watch)
+/// returns it.
 #[derive(Debug)]
 pub struct StreamWatch {
     watches: Arc<StreamWatches>,
     id: Lsn,
     name: String,
-    changed: Arc<Notify>,
+    notifier: Arc<Notify>,
 }
 
 impl StreamWatch {
-    /// Returns when the stream has changed after this was called.
+    /// Returns a future that completes when the stream has changed after this call: it has new
+    /// records, or was closed or deleted. The future may also complete without a change, for
+    /// example when the node shuts down.
     pub fn changed(&self) -> impl Future<Output = ()> + Send + use<> {
-        let changed = Arc::clone(&self.changed);
-        let mut woken = Box::pin(changed.notified_owned());
-        // Counts from now on, not from the first poll.
-        woken.as_mut().enable();
-        woken
+        let mut notified = Box::pin(Arc::clone(&self.notifier).notified_owned());
+        // Changes count from now on, not from the first poll.
+        notified.as_mut().enable();
+        notified
     }
 }
 
 impl Drop for StreamWatch {
     fn drop(&mut self) {
-        let mut watched = self.watches.watched.lock();
-        // Under the lock, because other threads drop their clones, too. The last one is in the map.
-        drop(std::mem::take(&mut self.changed));
-        if watched.by_id.get(&self.id).is_some_and(|changed| Arc::strong_count(changed) == 1) {
-            watched.by_id.remove(&self.id);
-            if watched.ids.get(&self.name) == Some(&self.id) {
-                watched.ids.remove(&self.name);
+        let mut table = self.watches.table.lock();
+        // The reference is dropped under the lock, because other threads drop theirs too.
+        drop(std::mem::take(&mut self.notifier));
+
+        let notifier = table.notifiers.get(&self.id);
+        let was_last_reader = notifier.is_some_and(|notifier| Arc::strong_count(notifier) == 1);
+        if was_last_reader {
+            table.notifiers.remove(&self.id);
+            if table.ids.get(&self.name) == Some(&self.id) {
+                table.ids.remove(&self.name);
             }
         }
     }
 }
 
+/// How one round of the task has ended.
+enum WakeRound {
+    /// The readers of all changed streams were woken, or the first reader has come.
+    Done,
+    /// This node has no copy with streams, or cannot read it.
+    Unavailable,
+    NodeEnded,
+}
+
 impl StreamWatches {
-    pub(crate) fn spawn(node: &Arc<Node>) -> Arc<StreamWatches> {
-        let node = Arc::downgrade(node);
-        let has_readers = watch::channel(false).0;
-        let watched = Mutex::default();
-        let begun = Notify::new();
-        let watches = Arc::new(StreamWatches { node, watched, begun, has_readers });
-        tokio::spawn(run(Arc::downgrade(&watches)));
+    /// Creates the table, and starts the task that wakes its readers.
+    pub(crate) fn spawn(node: &Arc<LocalNode>) -> Arc<StreamWatches> {
+        let watches = Arc::new(StreamWatches {
+            node: Arc::downgrade(node),
+            table: Mutex::default(),
+            first_reader: Notify::new(),
+            has_readers: watch::Sender::new(false),
+        });
+        tokio::spawn(wake_readers(Arc::downgrade(&watches)));
         watches
     }
 
+    /// Subscribes to whether readers wait for the copy of this node.
+    pub(crate) fn has_readers(&self) -> watch::Receiver<bool> {
+        self.has_readers.subscribe()
+    }
+
     pub(crate) fn watch(self: &Arc<Self>, info: &StreamInfo) -> StreamWatch {
-        let mut watched = self.watched.lock();
-        if watched.by_id.is_empty() {
+        let mut table = self.table.lock();
+        if table.notifiers.is_empty() {
             let node = self.node.upgrade();
-            let log = node.as_ref().and_then(|node| node.log());
-            watched.next_lsn = log.map_or(Lsn::FIRST, |log| log.committed_lsn());
-            self.begun.notify_one();
+            table.next_lsn = match node.as_ref().and_then(|node| node.log()) {
+                Some(log) => log.committed_lsn(),
+                None => Lsn::FIRST,
+            };
+            self.first_reader.notify_one();
         }
-        // A reader of a deleted stream may come later than those of the new one.
-        let newest = watched.ids.entry(info.name.clone()).or_insert(info.id);
-        *newest = info.id.max(*newest);
-        let changed = Arc::clone(watched.by_id.entry(info.id).or_default());
-        let id = info.id;
-        let name = info.name.clone();
-        StreamWatch { watches: Arc::clone(self), id, name, changed }
+        // A reader of a deleted stream may come later than the readers of its successor.
+        let newest_id = table.ids.entry(info.name.clone()).or_insert(info.id);
+        *newest_id = info.id.max(*newest_id);
+
+        StreamWatch {
+            watches: Arc::clone(self),
+            id: info.id,
+            name: info.name.clone(),
+            notifier: Arc::clone(table.notifiers.entry(info.id).or_default()),
+        }
+    }
+
+    /// Waits for the next commit, or for the first reader, and wakes the readers that it concerns.
+    async fn run_round(self: &Arc<Self>) -> WakeRound {
+        let Some(node) = self.node.upgrade() else { return WakeRound::NodeEnded };
+        let mut ending = node.site.ending.subscribe();
+        let next_lsn = self.next_lsn_if_watched();
+        let log = node.log().filter(|log| log.has_streams());
+
+        let has_readers = log.is_some() && next_lsn.is_some();
+        self.has_readers.send_if_modified(|had| std::mem::replace(had, has_readers) != has_readers);
+
+        let Some(log) = log else { return WakeRound::Unavailable };
+        let Some(next_lsn) = next_lsn else {
+            return tokio::select! {
+                () = self.first_reader.notified() => WakeRound::Done,
+                _ = ending.wait_for(|ending| *ending) => WakeRound::NodeEnded,
+            };
+        };
+
+        let mut progress = log.ack_progress();
+        let has_grown = tokio::select! {
+            grown = progress.wait_for(|_| log.committed_lsn() > next_lsn) => grown.is_ok(),
+            _ = ending.wait_for(|ending| *ending) => false,
+        };
+        if !has_grown {
+            return WakeRound::NodeEnded;
+        }
+        self.examine_commits(log, next_lsn).await
+    }
+
+    /// The next record to examine. `None` if no reader watches.
+    fn next_lsn_if_watched(&self) -> Option<Lsn> {
+        let table = self.table.lock();
+        if table.notifiers.is_empty() { None } else { Some(table.next_lsn) }
+    }
+
+    async fn examine_commits(self: &Arc<Self>, log: &Arc<Log>, from: Lsn) -> WakeRound {
+        let watches = Arc::clone(self);
+        let examined = log.with_streams(move |streams| {
+            // The table of streams must have the changes before their readers wake.
+            streams.follow()?;
+            watches.wake_changed(streams, from);
+            Ok(())
+        });
+        match examined.await {
+            Ok(()) => WakeRound::Done,
+            Err(_) => WakeRound::Unavailable,
+        }
+    }
+
+    /// Wakes the readers of the streams that have changed at or after `from`.
+    fn wake_changed(&self, streams: &ReplicaStreams, from: Lsn) {
+        let examined = streams.changes(from, |change| {
+            let table = self.table.lock();
+            let id = match change {
+                StreamChange::Records(id) => Some(id),
+                StreamChange::Ended(name) => table.ids.get(name).copied(),
+                StreamChange::Committed { .. } => None,
+            };
+            if let Some(id) = id
+                && let Some(notifier) = table.notifiers.get(&id)
+            {
+                notifier.notify_waiters();
+            }
+        });
+        let next_lsn = match examined {
+            Ok(next_lsn) => next_lsn,
+            Err(_) => {
+                // The records may be gone, so each reader checks its stream itself.
+                let next_lsn = streams.committed_lsn();
+                self.wake_all();
+                next_lsn
+            }
+        };
+        self.table.lock().next_lsn = next_lsn;
     }
 
     fn wake_all(&self) {
-        let mut watched = self.watched.lock();
-        watched.by_id.values().for_each(|changed| changed.notify_waiters());
-        watched.next_lsn = Lsn::NONE;
-    }
-}
-
-/// Wakes readers until the node stops, and then all of them: each one ends its answer.
-async fn run(watches: Weak<StreamWatches>) {
-    wake_readers(&watches).await;
-    if let Some(watches) = watches.upgrade() {
-        watches.wake_all();
-    }
-}
-
-async fn wake_readers(watches: &Weak<StreamWatches>) {
-    while let Some(now) = watches.upgrade() {
-        let Some(node) = now.node.upgrade() else { return };
-        let mut ending = node.site.ending.subscribe();
-        let next_lsn = {
-            let watched = now.watched.lock();
-            (!watched.by_id.is_empty()).then_some(watched.next_lsn)
-        };
-        let log = node.log().filter(|log| log.has_streams());
-        now.has_readers.send_if_modified(|has| {
-            let has_readers = log.is_some() && next_lsn.is_some();
-            std::mem::replace(has, has_readers) != has_readers
-        });
-        let looked = match (log, next_lsn) {
-            // Readers look at another node.
-            (None, _) => false,
-            (Some(_), None) => {
-                tokio::select! {
-                    () = now.begun.notified() => true,
-                    _ = ending.wait_for(|ending| *ending) => return,
-                }
-            }
-            (Some(log), Some(next_lsn)) => {
-                let mut progress = log.handle.ack_progress();
-                tokio::select! {
-                    grown = progress.wait_for(|_| log.committed_lsn() > next_lsn) => {
-                        if grown.is_err() {
-                            return;
-                        }
-                    }
-                    _ = ending.wait_for(|ending| *ending) => return,
-                }
-                let looking = Arc::clone(&now);
-                let looked = log.with_streams(move |streams| {
-                    // Readers see the table as it is after this.
-                    streams.follow()?;
-                    looking.wake_changed(streams, next_lsn);
-                    Ok(())
-                });
-                looked.await.is_ok()
-            }
-        };
-        if !looked {
-            now.wake_all();
-            drop((now, node));
-            tokio::time::sleep(PAUSE).await;
+        let mut table = self.table.lock();
+        for notifier in table.notifiers.values() {
+            notifier.notify_waiters();
         }
+        table.next_lsn = Lsn::NONE;
     }
 }
 
-impl StreamWatches {
-    /// Wakes the readers of the streams that have changed.
-    fn wake_changed(&self, streams: &ReplicaStreams, next_lsn: Lsn) {
-        let looked = streams.changes(next_lsn, |change| {
-            let watched = self.watched.lock();
-            let id = match change {
-                StreamChange::Records(id) => Some(id),
-                StreamChange::Ended(name) => watched.ids.get(name).copied(),
-                StreamChange::Committed { .. } => None,
-            };
-            if let Some(changed) = id.and_then(|id| watched.by_id.get(&id)) {
-                changed.notify_waiters();
+/// Wakes readers until the node stops. Then it wakes all of them, so that each ends its response.
+async fn wake_readers(weak: Weak<StreamWatches>) {
+    while let Some(watches) = weak.upgrade() {
+        match watches.run_round().await {
+            WakeRound::Done => {}
+            WakeRound::Unavailable => {
+                // The readers poll another node.
+                watches.wake_all();
+                drop(watches);
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
-        });
-        match looked {
-            Ok(next_lsn) => self.watched.lock().next_lsn = next_lsn,
-            Err(_) => {
-                // The records may be gone, so each reader looks itself.
-                let next_lsn = streams.committed_lsn();
-                self.wake_all();
-                self.watched.lock().next_lsn = next_lsn;
+            WakeRound::NodeEnded => {
+                watches.wake_all();
+                return;
             }
         }
     }

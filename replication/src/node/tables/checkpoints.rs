@@ -66,7 +66,7 @@ enum Attempt {
 impl Tables {
     /// Takes a checkpoint if one is due. Returns the time until the next one.
     pub(super) fn checkpoint_if_due(&mut self, log: &Log) -> Duration {
-        let replica = log.storage.replica();
+        let replica = log.replica();
         let durable = replica.durable_place();
         let log_bytes = durable.segment * log.site.config.engine.segment_bytes + durable.offset;
         let started_ms = self.checkpoints.clock.now_ms();
@@ -174,7 +174,7 @@ fn save(
         return Attempt::Done;
     }
     let encoded_producers = encode(producers);
-    let result = log.storage.replica().log().checkpoint_unless_taken(lsn, |out| {
+    let result = log.engine().checkpoint_unless_taken(lsn, |out| {
         if let Some(streams) = streams {
             streams.write(out)?;
         }

@@ -43,8 +43,8 @@ const SLOW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Updates the tables until the node ends.
 pub(super) async fn run(log: Arc<Log>) {
-    let mut progress = log.handle.ack_progress();
-    let mut epochs = log.handle.ack_progress();
+    let mut progress = log.ack_progress();
+    let mut epochs = log.ack_progress();
     let mut ending = log.site.ending.subscribe();
     let mut tables = Tables::default();
     let mut upkeep = Upkeep::default();
@@ -139,7 +139,7 @@ impl Tables {
 
     /// Applies the committed records to the table of producers.
     fn apply_committed(&mut self, log: &Log) -> Result<(), StorageError> {
-        let replica = log.storage.replica();
+        let replica = log.replica();
         let table = match &mut self.producers {
             Some(table) => table,
             None => self.producers.insert(initial_table(replica)?),
@@ -157,7 +157,7 @@ impl Tables {
     fn change_epoch(&mut self, log: &Log, led: Option<Epoch>) -> Result<(), StorageError> {
         log.appends.handle_epoch(led);
         if led.is_some() {
-            let replica = log.storage.replica();
+            let replica = log.replica();
             let committed = self.producers.as_ref().expect("`apply_committed` has set it");
             if let Some(table) = table_for_leader(committed, replica)? {
                 log.appends.handle_producer_table(table, replica.log());
@@ -181,7 +181,7 @@ impl Tables {
         if let Some(epoch) = self.led
             && streams.led() != epoch
         {
-            settle_writes(log.storage.replica())?;
+            settle_writes(log.replica())?;
             streams.lead(epoch)?;
             let (is_expiring, _) = streams.expires();
             if !is_expiring {
@@ -198,8 +198,8 @@ fn open_streams(log: &Log) -> Result<&ReplicaStreams, StreamError> {
     if let Some(streams) = log.streams.get() {
         return Ok(streams);
     }
-    let streams = ReplicaStreams::open(log.storage.replica())?;
-    if log.site.endpoint.log() > 1 || !log.site.directories().is_empty() {
+    let streams = ReplicaStreams::open(log.replica())?;
+    if log.site.log_number() > 1 || !log.site.directories().is_empty() {
         streams.expect_logs();
     }
     let streams = log.streams.get_or_init(|| streams);

@@ -44,7 +44,7 @@ async fn a_quiet_log_needs_only_its_newest_segment() {
         let write = start_write(&server, producer).await.expect("the log has capacity");
         assert!(write.end().await.is_durable);
     }
-    let replica = log(&server).storage.replica();
+    let replica = log(&server).replica();
     assert!(replica.log().stats().segments > 3);
     // A checkpoint is followed by a pause that is 20 times as long.
     let deadline = Instant::now() + Duration::from_secs(60);

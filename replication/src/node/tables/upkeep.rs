@@ -61,7 +61,7 @@ impl EarlierCheckpoints {
         }
         let needed_lsn = match log.streams.get() {
             Some(streams) => streams.needs_earlier_checkpoint(),
-            None => log.storage.replica().log().needs_earlier_checkpoint(),
+            None => log.engine().needs_earlier_checkpoint(),
         };
         let Some(lsn) = needed_lsn else { return };
         // The log itself reports errors of the disk.
@@ -73,7 +73,7 @@ impl EarlierCheckpoints {
 /// Rebuilds both tables as they were at an LSN, and takes a checkpoint of them. Returns false if
 /// they cannot be rebuilt.
 fn take_earlier_checkpoint(log: &Log, lsn: Lsn) -> Result<bool, StreamError> {
-    let replica = log.storage.replica();
+    let replica = log.replica();
     let encoded_streams = match log.streams.get() {
         Some(streams) => streams.table_at(lsn)?,
         // Their table cannot be read at the moment. A checkpoint without it would lose it.

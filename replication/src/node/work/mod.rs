@@ -1,271 +1,330 @@
-//! Shares the records of streams among the workers of a consumer. Only the leader does, by its own
-//! clock.
+//! Shares the records of streams among the workers of a consumer. Only the leader does this, by its
+//! own clock.
 //!
-//! `claims` decides who gets what. This file feeds it with what is committed, and waits.
-//! `passing` brings the claims from one leader to the next.
+//! `claims` decides which worker gets which records. This file feeds it with what is committed, and
+//! waits for work. `passing` moves the claims from one leader to the next.
 //!
-//! Invariant W1. Claims have committed records only. see `claim_of`
+//! Invariants
+//!  WORK-1. A claim has committed records only. See [`next_records`].
 
 mod claims;
 pub(super) mod passing;
+pub(crate) mod turns;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::streams::{ReplicaStreams, StreamChange, StreamError};
 use cairnlog_engine::{Epoch, Lsn};
-use parking_lot::Mutex;
-use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::read::look::{Stopped, json};
+use super::error::RequestError;
 use super::{Log, failure};
 use crate::transport::LOGS_VERSION;
-use crate::wire::claims::{CLAIMS_VERSION, ClaimRequest, HeldClaim};
-use crate::wire::request::{Outcome, Reason, Response};
+use crate::wire::claims::CLAIMS_VERSION;
+use crate::wire::request::{Outcome, Reason};
 use crate::wire::streams::{Claim, ClaimOptions};
-use claims::Claims;
+use claims::{Claims, SearchPage};
 
-/// A claim has so many bytes, with 8 for each record, or one longer record.
-const BYTES_MAX: usize = 1 << 20;
-/// If the log has grown by more records since the last look, the table of streams is looked through
-/// instead.
-const LOOKED_MAX: u64 = 1 << 16;
-/// Streams that are looked at together.
-const LOOKED_AT_ONCE: usize = 1024;
-/// Longest and shortest time between two looks for workers that wait.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-const PAUSE: Duration = Duration::from_millis(5);
+/// The most bytes of a claim, unless it has one longer record.
+const CLAIM_BYTES_MAX: usize = 1 << 20;
+/// What each record adds to the bytes of a claim, besides its content.
+const RECORD_OVERHEAD_BYTES: usize = 8;
+/// If more records were committed since the last request, the table of streams is searched instead
+/// of these records.
+const CATCH_UP_RECORDS_MAX: u64 = 1 << 16;
+/// The streams that one step of a search through the table examines.
+const SEARCH_PAGE_STREAMS: usize = 1024;
+/// The shortest time between two attempts of a waiting worker.
+const ATTEMPT_PAUSE: Duration = Duration::from_millis(5);
+/// A waiting worker tries again after this time even without a commit, because claims expire.
+const ATTEMPT_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A copy of a record of a stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OwnedRecord {
+    /// The number of the record in its stream.
+    pub sequence: u64,
+    /// The number of the record in its log.
+    pub lsn: Lsn,
+    /// When the record was appended, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The content.
+    pub bytes: Vec<u8>,
+}
+
+/// Whether a [`Grant`] includes its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RecordCopies {
+    Include,
+    Omit,
+}
+
+/// What a worker gets from the leader.
+#[derive(Debug)]
+pub(crate) struct Grant {
+    pub(crate) claim: Claim,
+    /// The records of the claim. `None` with [`RecordCopies::Omit`].
+    pub(crate) records: Option<Vec<OwnedRecord>>,
+}
 
 /// The claims of the epoch that this node leads, or has led last.
 #[derive(Debug, Default)]
-pub(super) struct Working {
+pub(super) struct LeaderClaims {
     epoch: Epoch,
-    /// False until the claims of the leader before have arrived, or cannot be had.
+    /// False until the claims of the previous leader have arrived, or have turned out to be lost.
     is_ready: bool,
     claims: Claims,
-    /// The next record to look at.
+    /// `claims` reflects all records before this LSN.
     next_lsn: Lsn,
 }
 
-impl Working {
-    /// Whether the next leader would miss something without this node.
+impl LeaderClaims {
+    /// Whether the next leader would miss claims without this node.
     fn may_have_claims(&self) -> bool {
         let is_fetching = self.epoch != Epoch::NONE && !self.is_ready;
         is_fetching || !self.claims.is_empty()
     }
 
-    /// Tells the claims what was committed since the last call, and what time it is.
+    /// Updates the claims with what was committed since the last call, and with the time.
     fn catch_up(&mut self, streams: &ReplicaStreams, now_ms: u64) {
-        let Working { claims, next_lsn, .. } = self;
         let end_lsn = streams.committed_lsn();
-        let tell = |change: StreamChange<'_>| match change {
+        self.next_lsn = match self.note_changes(streams, end_lsn, now_ms) {
+            Some(next_lsn) if next_lsn >= end_lsn => next_lsn,
+            _ => {
+                self.claims.search_again();
+                end_lsn
+            }
+        };
+        self.claims.expire(now_ms);
+    }
+
+    /// Notes the committed changes of streams, and returns the LSN after them. `None` if there are
+    /// too many before `end_lsn`, or if they cannot be read.
+    fn note_changes(&mut self, streams: &ReplicaStreams, end_lsn: Lsn, now_ms: u64) -> Option<Lsn> {
+        if end_lsn.since(self.next_lsn) > CATCH_UP_RECORDS_MAX {
+            return None;
+        }
+        let claims = &mut self.claims;
+        let next_lsn = streams.changes(self.next_lsn, |change| match change {
             StreamChange::Records(id) => {
                 if let Some(stream) = streams.name_of(id) {
-                    claims.note_records(&stream, |known| streams.claim_id(id) == known);
+                    claims.note_records(&stream, |claim_id| streams.claim_id(id) == claim_id);
                 }
             }
             StreamChange::Committed { stream, consumer, next } => {
                 claims.note_commit(stream, consumer, next, now_ms);
             }
             StreamChange::Ended(_) => {}
-        };
-        let is_near = end_lsn.since(*next_lsn) <= LOOKED_MAX;
-        let looked = is_near.then(|| streams.changes(*next_lsn, tell).ok()).flatten();
-        *next_lsn = looked.filter(|looked_lsn| *looked_lsn >= end_lsn).unwrap_or_else(|| {
-            claims.look_again();
-            end_lsn
         });
-        claims.end_late(now_ms);
-    }
-}
-
-/// Workers that want the same take turns: one of them looks for work.
-#[derive(Debug, Default)]
-pub(crate) struct Turns(Mutex<HashMap<ClaimOptions, Arc<tokio::sync::Mutex<()>>>>);
-
-impl Turns {
-    /// Waits for the turn until this time.
-    pub(crate) async fn take(
-        &self,
-        wanted: &ClaimOptions,
-        until: Instant,
-    ) -> Option<OwnedMutexGuard<()>> {
-        let own = {
-            let mut turns = self.0.lock();
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-            Arc::clone(turns.entry(wanted.clone()).or_default())
-        };
-        timeout_at(until, own.lock_owned()).await.ok()
+        next_lsn.ok()
     }
 }
 
 impl Log {
-    /// Responds to a request of a client or node that supports holders.
-    pub(crate) async fn ask_about_claims(
-        self: &Arc<Self>,
-        request: ClaimRequest,
-    ) -> Result<Response, Stopped> {
-        let text = match request {
-            ClaimRequest::TakeClaim { wanted, wait_ms } => {
-                let claim = self.claim(wanted, Duration::from_millis(wait_ms)).await?;
-                json(&claim.map(HeldClaim::from))
-            }
-            ClaimRequest::RenewClaim { held, seconds } => {
-                json(&self.keep_claim(held.into(), seconds).await?)
-            }
-            ClaimRequest::PassClaims { epoch, skip } => {
-                json(&self.pass_claims(Epoch::new(epoch), skip).await?)
-            }
-        };
-        Ok(Response::Json(text))
-    }
-
     /// Whether all nodes are known to accept a claim with a holder.
     pub(crate) fn all_support_holders(&self) -> bool {
         self.require_version(CLAIMS_VERSION, None, "holders of claims").is_ok()
     }
 
-    /// Gives the next records to a worker. Waits so long for some.
-    pub(super) async fn claim(
+    /// On the leader: gives the next records to a worker. `None` if there are none for `wait`.
+    pub(crate) async fn claim(
         self: &Arc<Self>,
         wanted: ClaimOptions,
         wait: Duration,
-    ) -> Result<Option<Claim>, Stopped> {
-        wanted.check_lengths().map_err(Stopped::Refused)?;
+        copies: RecordCopies,
+    ) -> Result<Option<Grant>, RequestError> {
+        wanted.check_lengths().map_err(RequestError::Refused)?;
         if let Some(node) = self.site.peers.older_than(LOGS_VERSION) {
             let text = format!("the version of node {node} would forget positions: upgrade it");
             return Err(failure(Outcome::Final, Reason::Busy, text).into());
         }
+
         let wanted = Arc::new(wanted);
-        let ends = Instant::now() + wait;
+        let deadline = Instant::now() + wait;
         let mut turn = None;
-        let mut progress = self.handle.ack_progress();
+        let mut progress = self.ack_progress();
         loop {
-            let seen_lsn = self.committed_lsn();
+            let attempt_lsn = self.committed_lsn();
             let options = Arc::clone(&wanted);
-            let found = self.with_claims(move |claims, streams, now_ms| {
-                let ClaimOptions { consumer, prefix, is_stream, .. } = &*options;
-                ReplicaStreams::check_consumer(consumer)?;
-                let find = |after: Option<&str>| match is_stream {
-                    true => (vec![Arc::from(&**prefix)], None),
-                    false => streams.with_work(consumer, (&**prefix, after), LOOKED_AT_ONCE),
-                };
-                let look = |stream: &str, limit| claim_of(streams, consumer, stream, limit);
-                claims.take(&options, now_ms, find, look)
+            let attempt = self.with_claims(move |claims, streams, now_ms| {
+                grant(claims, streams, &options, copies, now_ms)
             });
-            let found = found.await?;
-            if found.is_some() || Instant::now() >= ends || *self.site.ending.borrow() {
-                return Ok(found);
+            let granted = attempt.await?;
+            if granted.is_some() || Instant::now() >= deadline || self.site.is_ending() {
+                return Ok(granted);
             }
+
             if turn.is_none() {
-                turn = self.turns.take(&wanted, ends).await;
+                turn = self.worker_turns.wait_for_turn(&wanted, deadline).await;
                 continue;
             }
-            sleep(PAUSE).await;
-            let grown = progress
-                .wait_for(|progress| progress.led.is_none() || self.committed_lsn() > seen_lsn);
-            drop(timeout(LOOK_INTERVAL, grown).await);
+            sleep(ATTEMPT_PAUSE).await;
+            let next_commit = progress
+                .wait_for(|progress| progress.led.is_none() || self.committed_lsn() > attempt_lsn);
+            drop(timeout(ATTEMPT_INTERVAL, next_commit).await);
         }
     }
 
-    /// Runs something with the claims of this leader, which know all that is committed.
-    async fn with_claims<T: Default + Send + 'static>(
+    /// On the leader: renews a claim for `seconds`, or releases it with 0. Returns whether the
+    /// worker still holds the records.
+    pub(crate) async fn keep_claim(
         self: &Arc<Self>,
-        work: impl FnOnce(&mut Claims, &ReplicaStreams, u64) -> Result<T, StreamError> + Send + 'static,
-    ) -> Result<T, Stopped> {
-        if self.led().is_some() && !self.has_streams() {
+        claim: Claim,
+        seconds: u64,
+    ) -> Result<bool, RequestError> {
+        claim.check_lengths().map_err(RequestError::Refused)?;
+        let kept = self.with_claims(move |claims, streams, now_ms| {
+            ReplicaStreams::check_consumer(&claim.consumer)?;
+            let length_ms = seconds.saturating_mul(1000);
+            Ok(is_uncommitted(streams, &claim) && claims.keep(&claim, length_ms, now_ms))
+        });
+        kept.await
+    }
+
+    /// On the leader: the claims of a stream, each with the milliseconds until it expires.
+    pub(crate) async fn open_claims(
+        self: &Arc<Self>,
+        stream: String,
+    ) -> Result<Vec<(Claim, u64)>, RequestError> {
+        self.with_claims(move |claims, _, now_ms| Ok(claims.of_stream(&stream, now_ms))).await
+    }
+
+    /// Updates the claims of this leader with all that is committed. Then calls `work` with them,
+    /// the table of streams and the time. A log without streams yields the default of `T`.
+    async fn with_claims<T, F>(self: &Arc<Self>, work: F) -> Result<T, RequestError>
+    where
+        T: Default + Send + 'static,
+        F: FnOnce(&mut Claims, &ReplicaStreams, u64) -> Result<T, StreamError> + Send + 'static,
+    {
+        if self.leads() && !self.has_streams() {
             return Ok(T::default());
         }
         let (epoch, _) = self.led_streams().await?;
         let log = Arc::clone(self);
-        let worked = self.with_streams(move |streams| {
+        let result = self.with_streams(move |streams| {
             streams.follow()?;
-            let mut working = log.working.lock();
-            // Checked under the lock: the next leader may have fetched the claims meanwhile.
-            if working.epoch != epoch || !working.is_ready || log.led() != Some(epoch) {
+            let mut state = log.claims.lock();
+            // This is checked under the lock: the next leader may have fetched the claims.
+            if state.epoch != epoch || !state.is_ready || log.led() != Some(epoch) {
                 return Ok(None);
             }
             let now_ms = log.handle.now_ms();
-            working.catch_up(streams, now_ms);
-            work(&mut working.claims, streams, now_ms).map(Some)
+            state.catch_up(streams, now_ms);
+            work(&mut state.claims, streams, now_ms).map(Some)
         });
-        let text = "the leader is changing, and the claims of the workers move to the new one";
-        worked.await?.ok_or_else(|| failure(Outcome::Retryable, Reason::Busy, text).into())
-    }
-
-    /// Keeps a claim for so long, or gives it back. Returns whether the records are still those of
-    /// the worker.
-    pub(super) async fn keep_claim(
-        self: &Arc<Self>,
-        claim: Claim,
-        seconds: u64,
-    ) -> Result<bool, Stopped> {
-        claim.check_lengths().map_err(Stopped::Refused)?;
-        self.with_claims(move |claims, streams, now_ms| {
-            ReplicaStreams::check_consumer(&claim.consumer)?;
-            // The position decides, not the records: retention may have removed those meanwhile.
-            let Ok(info) = streams.info(&claim.stream).0 else { return Ok(false) };
-            let consumer = info.consumers.iter().find(|known| known.name == claim.consumer);
-            let position = consumer.map_or(0, |known| known.next);
-            let is_open = streams.claim_id(info.id) == claim.id
-                && (claim.from..claim.to).contains(&position)
-                && claim.to <= info.sequences.end;
-            Ok(is_open && claims.keep(&claim, seconds.saturating_mul(1000), now_ms))
+        result.await?.ok_or_else(|| {
+            let text = "the leader is changing, and the claims of the workers move to the new one";
+            failure(Outcome::Retryable, Reason::Busy, text).into()
         })
-        .await
-    }
-
-    pub(super) async fn open_claims(
-        self: &Arc<Self>,
-        stream: String,
-    ) -> Result<Vec<(Claim, u64)>, Stopped> {
-        self.with_claims(move |claims, _, now_ms| Ok(claims.of_stream(&stream, now_ms))).await
     }
 }
 
-/// The next records of a consumer in a stream: `limit` at most. `None` if there are none.
-fn claim_of(
+/// Gives the next records to a worker, if a stream has some.
+fn grant(
+    claims: &mut Claims,
+    streams: &ReplicaStreams,
+    wanted: &ClaimOptions,
+    copies: RecordCopies,
+    now_ms: u64,
+) -> Result<Option<Grant>, StreamError> {
+    let consumer = wanted.consumer.as_str();
+    let prefix = wanted.prefix.as_str();
+    ReplicaStreams::check_consumer(consumer)?;
+
+    let search = |after: Option<&str>| {
+        if wanted.is_stream {
+            return SearchPage { streams: vec![Arc::from(prefix)], last_name: None };
+        }
+        let (streams, last_name) =
+            streams.with_work(consumer, (prefix, after), SEARCH_PAGE_STREAMS);
+        SearchPage { streams, last_name }
+    };
+    // A claim comes from the last call of `read`, so these end up as its records.
+    let mut records = None;
+    let read = |stream: &str, limit| -> Result<Option<Claim>, StreamError> {
+        let Some(next) = next_records(streams, consumer, stream, limit, copies)? else {
+            return Ok(None);
+        };
+        records = next.records;
+        Ok(Some(next.claim))
+    };
+    let claim = claims.take(wanted, now_ms, search, read)?;
+    Ok(claim.map(|claim| Grant { claim, records }))
+}
+
+/// Whether the consumer has still to commit records of this claim. The position of the consumer
+/// decides, not the records: retention may have removed those meanwhile.
+fn is_uncommitted(streams: &ReplicaStreams, claim: &Claim) -> bool {
+    let (Ok(info), _) = streams.info(&claim.stream) else { return false };
+    let consumer = info.consumers.iter().find(|consumer| consumer.name == claim.consumer);
+    let position = consumer.map_or(0, |consumer| consumer.next);
+    streams.claim_id(info.id) == claim.id
+        && (claim.from..claim.to).contains(&position)
+        && claim.to <= info.sequences.end
+}
+
+/// Reads the next records of a consumer in a stream, at most `limit`, to size their claim. `None`
+/// if there are none.
+fn next_records(
     streams: &ReplicaStreams,
     consumer: &str,
     stream: &str,
     limit: u64,
-) -> Result<Option<Claim>, StreamError> {
-    let Ok(info) = streams.info(stream).0 else { return Ok(None) };
-    let known = info.consumers.iter().find(|known| known.name == consumer);
-    let from = known.map_or(0, |known| known.next);
+    copies: RecordCopies,
+) -> Result<Option<Grant>, StreamError> {
+    let (Ok(info), _) = streams.info(stream) else { return Ok(None) };
+    let position = info.consumers.iter().find(|known| known.name == consumer);
     let first = info.next_of(consumer);
     let mut claim = Claim {
         id: streams.claim_id(info.id),
-        stream: info.name,
         consumer: consumer.to_owned(),
-        from,
-        to: first,
+        from: position.map_or(0, |position| position.next),
         first,
+        to: first,
+        stream: info.name,
         ..Claim::default()
     };
-    let mut records = streams.read(stream, first)?;
+    let mut records = (copies == RecordCopies::Include).then(Vec::new);
+
+    let mut reader = streams.read(stream, first)?;
     let mut bytes = 0;
     while claim.to - claim.first < limit {
-        let record = match records.next_record() {
-            // A repair gave up the next records: a claim ends before them, or begins behind them.
-            Err(StreamError::OutOfRange { .. }) if claim.to > claim.first => break,
+        let has_records = claim.to > claim.first;
+        let next = match reader.next_record() {
+            Ok(Some(next)) => next,
+            Ok(None) => break,
+            // A repair has discarded the next records. A claim ends before such a gap, or begins
+            // after it.
+            Err(StreamError::OutOfRange { .. }) if has_records => break,
             Err(StreamError::OutOfRange { range, .. }) if range.start > claim.to => {
                 claim.first = range.start;
                 claim.to = range.start;
-                records = streams.read(stream, range.start)?;
+                reader = streams.read(stream, range.start)?;
                 continue;
             }
-            next => next?,
+            Err(error) => return Err(error),
         };
-        let Some(record) = record else { break };
-        bytes += record.len() + 8;
-        if claim.to > claim.first && bytes > BYTES_MAX {
+        bytes += next.len() + RECORD_OVERHEAD_BYTES;
+        if has_records && bytes > CLAIM_BYTES_MAX {
             break;
         }
-        claim.to = record.sequence + 1;
-        claim.last_lsn = record.record.lsn;
+        claim.to = next.sequence + 1;
+        claim.last_lsn = next.record.lsn;
+        if let Some(records) = &mut records {
+            // A copy, because the record itself keeps its whole batch in memory.
+            records.push(OwnedRecord {
+                sequence: next.sequence,
+                lsn: next.record.lsn,
+                time_ms: next.record.time_ms,
+                bytes: next.to_vec(),
+            });
+        }
     }
-    Ok(Some(claim).filter(|claim| claim.to > claim.first))
+
+    if claim.to == claim.first {
+        return Ok(None);
+    }
+    Ok(Some(Grant { claim, records }))
 }

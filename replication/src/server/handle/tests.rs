@@ -97,7 +97,7 @@ async fn the_newest_list_of_logs_includes_one_in_flight() {
         let change = [StreamAppend::set_logs(1, &list)];
         let ack = crate::wire::request::Ack::Buffered;
         let append = Append { ack, sequence: None, content: Content::Streams(&change), bytes: 100 };
-        let response = log.append(log.responder(), append).await;
+        let response = log.append(log.responder(), append).await.response;
         assert!(matches!(response, Response::AppendedToStreams { .. }), "{response:?}");
         let (newest, _) = log.newest_logs().await.expect("it leads");
         assert_eq!(newest.version, version);
@@ -126,7 +126,7 @@ async fn a_full_disk_stores_no_refused_records() {
     // Before the disk is full: a new epoch needs space.
     leads(&server).await;
     for _ in 0..10 {
-        let refusals = log(&server).storage.replica().log().in_order();
+        let refusals = log(&server).engine().in_order();
         disk.set_free_bytes(Some(0));
         let deadline = Instant::now() + Duration::from_secs(20);
         while refusals.check().is_ok() {
@@ -143,7 +143,7 @@ async fn a_full_disk_stores_no_refused_records() {
         let lsns = appending.await.expect("no panic");
         expected.extend(lsns.into_iter().zip((0..).map(|number| (producer, number))));
     }
-    let records = log(&server).storage.replica().log().iter(..).expect("the log can be read");
+    let records = log(&server).engine().iter(..).expect("the log can be read");
     let found: BTreeMap<u64, (u64, u64)> = records
         .map(|record| record.expect("nothing is damaged"))
         .map(|record| (record.lsn.get(), read_back(record.bytes())))
@@ -154,7 +154,7 @@ async fn a_full_disk_stores_no_refused_records() {
 
 /// Waits until the node leads.
 pub(crate) async fn leads(server: &Server) -> Epoch {
-    let mut progress = log(server).handle.ack_progress();
+    let mut progress = log(server).ack_progress();
     let led = progress
         .wait_for(|progress| progress.led.is_some())
         .await

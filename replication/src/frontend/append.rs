@@ -1,0 +1,183 @@
+//! Appends of a front end: on the log of this node while it leads, and else through the leader.
+//!
+//! Invariants
+//!  FORWARD-1. An append keeps one producer number for all its attempts, on this node and on any
+//!      later leader, so it is stored once.
+//!      Test: `every_node_has_what_was_acknowledged` in tests/node_streams.rs.
+//!
+//! Bounds: [`IN_FLIGHT_BYTES_MAX`] for each log, if there are several.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use cairnlog_engine::streams::StreamAppend;
+use parking_lot::Mutex;
+use tokio::runtime::{self, Handle};
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::timeout;
+
+use super::NodeStreams;
+use super::log_handle::{LogHandle, request_permit};
+use super::node_streams::search_log_of;
+use super::route::{LocalRetry, Need, OPERATION_MAX, Route, route};
+use crate::admission::{Append, Content};
+use crate::client::error::ClientError;
+use crate::client::options::Ack;
+use crate::client::streams::{AppendedToStreams, appended_of};
+use crate::node::append::{Responder, TimedResponse};
+use crate::node::{LocalNode, Log};
+use crate::wire::request::{Outcome, Sequence};
+
+/// The most bytes of appends in flight to one of several logs. It is half of the memory that the
+/// HTTP server has for requests, so a log whose disk hangs leaves memory for the other logs.
+const IN_FLIGHT_BYTES_MAX: usize = 64 << 20;
+
+/// What the appends to one log share.
+#[derive(Debug)]
+pub(super) struct AppendState {
+    /// One permit for each byte in flight.
+    in_flight_bytes: Semaphore,
+    /// One task for each runtime that appends, so that one wake-up of its thread completes many
+    /// appends.
+    responders: Mutex<HashMap<runtime::Id, Responder>>,
+}
+
+impl AppendState {
+    pub(super) fn new() -> AppendState {
+        AppendState {
+            in_flight_bytes: Semaphore::new(IN_FLIGHT_BYTES_MAX),
+            responders: Mutex::default(),
+        }
+    }
+
+    /// Counts the bytes of an append to log `number` as in flight, until the permit is dropped.
+    fn reserve(&self, number: u32, bytes: usize) -> Result<SemaphorePermit<'_>, ClientError> {
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
+        self.in_flight_bytes.try_acquire_many(permits).map_err(|_| {
+            ClientError::retryable(format!(
+                "too many requests wait for the disks of log {number}: they may take {} MiB. Try \
+                 again",
+                IN_FLIGHT_BYTES_MAX >> 20
+            ))
+        })
+    }
+
+    /// The task that responds to the appends of the current runtime. Starts it if there is none.
+    fn responder(&self, log: &Arc<Log>) -> Responder {
+        let runtime = Handle::current().id();
+        let mut responders = self.responders.lock();
+        if let Some(responder) = responders.get(&runtime)
+            && !responder.has_ended()
+        {
+            return responder.clone();
+        }
+        responders.retain(|_, responder| !responder.has_ended());
+        responders.entry(runtime).or_insert_with(|| Responder::spawn(log)).clone()
+    }
+}
+
+impl NodeStreams {
+    /// Appends to streams of one log atomically, and waits for the ack level. A part can also
+    /// create, close, trim or delete its stream, or commit the position of a consumer: see
+    /// [`StreamAppend`].
+    ///
+    /// The result has the sequence numbers of each part.
+    /// [`append_with_receipt`](Self::append_with_receipt) also returns their times.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if a stream refuses its part, or if the streams are in several logs.
+    /// Other errors report whether the append may have been stored.
+    pub async fn append(
+        &self,
+        appends: &[StreamAppend<'_>],
+        ack: Ack,
+    ) -> Result<AppendedToStreams, ClientError> {
+        let process = self.process()?;
+        let first_stream = appends.iter().find_map(StreamAppend::stream_name).unwrap_or_default();
+        let mut search = search_log_of(first_stream, &process);
+        loop {
+            let number = search.log;
+            let log = self.log(number)?;
+            let has_several_logs = !process.logs.list().logs.is_empty();
+            let _in_flight = if has_several_logs {
+                Some(log.appends.reserve(number, record_bytes(appends))?)
+            } else {
+                None
+            };
+
+            let attempt = log.append(appends, ack).await;
+            if let Some(result) = search.follow(attempt).await {
+                return result.map(|appended| AppendedToStreams { log: number, ..appended });
+            }
+        }
+    }
+}
+
+impl LogHandle {
+    /// Appends to this log. This is the only place where an append of a front end gets its producer
+    /// number.
+    async fn append(
+        &self,
+        appends: &[StreamAppend<'_>],
+        ack: Ack,
+    ) -> Result<AppendedToStreams, ClientError> {
+        let node = self.node()?;
+        let _permit = request_permit(&node)?;
+
+        let is_single_node = node.site.config.peers.len() <= 1;
+        let appended = async {
+            if is_single_node {
+                // Only a retry on another leader could store the append twice.
+                return self.append_as(&node, appends, ack, None).await;
+            }
+            let append = |sequence| self.append_as(&node, appends, ack, Some(sequence));
+            self.client.numbered(append).await
+        };
+        timeout(OPERATION_MAX, appended).await.unwrap_or_else(|_| {
+            Err(ClientError::unknown(format!(
+                "no answer from the disks for {} s: the records may be stored or not",
+                OPERATION_MAX.as_secs()
+            )))
+        })
+    }
+
+    /// Appends under one producer number, and retries until the append has a result.
+    async fn append_as(
+        &self,
+        node: &Arc<LocalNode>,
+        appends: &[StreamAppend<'_>],
+        ack: Ack,
+        sequence: Option<Sequence>,
+    ) -> Result<AppendedToStreams, ClientError> {
+        let append = Append {
+            ack: ack.into(),
+            sequence,
+            content: Content::Streams(appends),
+            bytes: record_bytes(appends),
+        };
+        let retry = LocalRetry::start();
+        let mut is_in_doubt = false;
+        while let Route::Local(log) = route(node, Need::Leadership) {
+            let responder = self.appends.responder(log);
+            let TimedResponse { response, time_ms } = log.append(&responder, append).await;
+            let attempt = appended_of(response).map(|plain| AppendedToStreams { time_ms, ..plain });
+
+            let is_unknown =
+                attempt.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
+            if is_unknown && sequence.is_some() {
+                // The client resolves the doubt with the next leader, whichever node that is.
+                is_in_doubt = true;
+                break;
+            }
+            if let Some(result) = retry.conclude(log, attempt).await {
+                return result;
+            }
+        }
+        // Boxed, so that the future of a local append stays small.
+        Box::pin(node.client().append_as(appends, ack, sequence, is_in_doubt)).await
+    }
+}
+
+fn record_bytes(appends: &[StreamAppend<'_>]) -> usize {
+    appends.iter().flat_map(StreamAppend::record_bytes).map(|record| record.len()).sum()
+}

@@ -1,0 +1,341 @@
+//! Claims for the workers that use this node. A leader serves them in its own process.
+//!
+//! Invariants
+//!  WORKERS-1. Waiting workers with equal options share one request to the leader of each log, and
+//!      at most [`WAITING_REQUESTS_MAX`] such requests wait at a time: a connection between nodes
+//!      has 256 lanes. Test: `many_workers_wait_at_a_follower` in tests/node_streams.rs.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_engine::streams::{StreamInfo, StreamUse};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, timeout_at};
+
+use super::log_handle::{LogHandle, request_permit};
+use super::route::{LocalRetry, Need, Route, route, with_time_limit};
+use super::{NodeStreams, OwnedRecord, ReadCursor};
+use crate::client::claims::ClaimSource;
+use crate::client::error::ClientError;
+use crate::client::handle::Client;
+use crate::events::now_ms;
+use crate::node::work::turns::Turns;
+use crate::node::work::{Grant, RecordCopies};
+use crate::wire::request::Outcome;
+use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
+
+/// The most requests that wait for records at the same time. Further workers take turns.
+const WAITING_REQUESTS_MAX: usize = 64;
+/// The longest time for which one request waits for records.
+const REQUEST_WAIT: Duration = Duration::from_secs(1);
+/// Replaces [`REQUEST_WAIT`] while other workers may be waiting for their turn.
+const BUSY_REQUEST_WAIT: Duration = Duration::from_millis(100);
+
+/// A claim with its records.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClaimedRecords {
+    /// The claim. Append [`Claim::commit`] together with the result of the work.
+    pub claim: Claim,
+    /// The records from [`Claim::first`] up to [`Claim::to`]: at most 1 MiB, or one longer record.
+    pub records: Vec<OwnedRecord>,
+}
+
+/// A claim that a worker holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct OpenClaim {
+    /// The claim.
+    pub claim: Claim,
+    /// The time until the claim expires, in milliseconds.
+    pub left_ms: u64,
+}
+
+/// Limits the requests of the workers that wait for records.
+#[derive(Debug)]
+pub(super) struct WaitingWorkers {
+    turns: Turns,
+    /// One permit for each request that waits.
+    request_permits: Semaphore,
+}
+
+impl WaitingWorkers {
+    pub(super) fn new() -> WaitingWorkers {
+        WaitingWorkers {
+            turns: Turns::default(),
+            request_permits: Semaphore::new(WAITING_REQUESTS_MAX),
+        }
+    }
+
+    /// How long a request with a permit may wait for records.
+    fn wait_max(&self) -> Duration {
+        if self.request_permits.available_permits() == 0 { BUSY_REQUEST_WAIT } else { REQUEST_WAIT }
+    }
+}
+
+/// The logs that may have records for a worker.
+struct WorkLogs {
+    open: Vec<WorkLog>,
+    /// Why a further log is not available.
+    closed: Option<ClientError>,
+}
+
+/// One log from which a worker claims records.
+struct WorkLog {
+    handle: Arc<LogHandle>,
+    copies: RecordCopies,
+}
+
+impl NodeStreams {
+    /// Claims records of one stream for a worker, and returns them. No other worker of the consumer
+    /// gets them for [`ClaimOptions::seconds`]. Returns `None` if no log has work for
+    /// [`ClaimOptions::wait`]. [`Client::claim`] describes how a worker uses a claim.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if the options name a stream that does not exist. Retryable if no
+    /// leader was found before the deadline, or if the records cannot be read. The claim is then
+    /// released.
+    pub async fn claim_with_records(
+        &self,
+        wanted: &ClaimOptions,
+    ) -> Result<Option<ClaimedRecords>, ClientError> {
+        let Some(grant) = self.wait_for_grant(wanted, RecordCopies::Include).await? else {
+            return Ok(None);
+        };
+        match self.records_of(&grant.claim, grant.records).await {
+            Ok(records) => Ok(Some(ClaimedRecords { claim: grant.claim, records })),
+            Err(error) => {
+                // Another worker gets the records at once. If this fails, the claim expires.
+                let _ = self.keep_claim(&grant.claim, 0).await;
+                Err(error)
+            }
+        }
+    }
+
+    /// Claims records as [`claim_with_records`](Self::claim_with_records) does, but returns only
+    /// their sequence numbers.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if the options name a stream that does not exist. Retryable if no
+    /// leader was found before the deadline.
+    pub async fn claim(&self, wanted: &ClaimOptions) -> Result<Option<Claim>, ClientError> {
+        let grant = self.wait_for_grant(wanted, RecordCopies::Omit).await?;
+        Ok(grant.map(|grant| grant.claim))
+    }
+
+    /// Renews a claim for `seconds` from now on, or releases it with 0. Returns false if its
+    /// records were committed, or if another worker has claimed them since.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if the stream is gone. Retryable if no leader was found before the
+    /// deadline.
+    pub async fn keep_claim(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
+        claim.check_lengths().map_err(ClientError::Stream)?;
+        let info = self.look(&claim.stream, StreamUse::Look).await?;
+        with_time_limit(self.log(info.log)?.keep_claim(claim, seconds)).await
+    }
+
+    /// The claims that workers hold in a stream.
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    pub async fn claims_of(&self, info: &StreamInfo) -> Result<Vec<OpenClaim>, ClientError> {
+        let claims = with_time_limit(self.log(info.log)?.open_claims(&info.name)).await?;
+        Ok(claims.into_iter().map(|(claim, left_ms)| OpenClaim { claim, left_ms }).collect())
+    }
+
+    /// Requests a claim from the logs until one grants it, or until [`ClaimOptions::wait`] is over.
+    async fn wait_for_grant(
+        &self,
+        wanted: &ClaimOptions,
+        copies: RecordCopies,
+    ) -> Result<Option<Grant>, ClientError> {
+        wanted.check_lengths().map_err(ClientError::Stream)?;
+        let deadline = Instant::now() + wanted.wait;
+        // Workers that differ only in their wait share a turn.
+        let wanted = ClaimOptions { wait: Duration::ZERO, ..wanted.clone() };
+        let workers = &self.first_log().workers;
+
+        // The first request does not wait. Later ones do, when it is the turn of this worker.
+        let mut turn = None;
+        loop {
+            let logs = self.logs_with_work(&wanted, copies).await?;
+            let mut permit = None;
+            if turn.is_some() {
+                permit = timeout_at(deadline, workers.request_permits.acquire()).await.ok();
+            }
+            let wait_max = if permit.is_some() { workers.wait_max() } else { Duration::ZERO };
+            let wait = deadline.saturating_duration_since(Instant::now()).min(wait_max);
+
+            let failure = match Client::claim_from(&logs.open, &wanted, wait).await {
+                Ok(Some(claimed)) => return Ok(Some(self.valid_on_all_nodes(claimed.claim))),
+                Ok(None) => logs.closed,
+                Err(error @ ClientError::Stream(_)) => return Err(error),
+                Err(error) if error.outcome() == Outcome::Final && logs.open.len() == 1 => {
+                    return Err(error);
+                }
+                Err(error) => Some(error),
+            };
+            drop(permit);
+
+            if turn.is_none() {
+                turn = workers.turns.wait_for_turn(&wanted, deadline).await;
+            }
+            if Instant::now() >= deadline {
+                return match failure {
+                    Some(error) => Err(error),
+                    None => Ok(None),
+                };
+            }
+        }
+    }
+
+    async fn logs_with_work(
+        &self,
+        wanted: &ClaimOptions,
+        copies: RecordCopies,
+    ) -> Result<WorkLogs, ClientError> {
+        let mut numbers = if wanted.is_stream {
+            vec![self.look(&wanted.prefix, StreamUse::Look).await?.log]
+        } else {
+            self.logs_of_prefix(&wanted.prefix).await?
+        };
+        // The clock chooses the first log, so that a busy log does not starve the others.
+        let first = now_ms() % numbers.len() as u64;
+        numbers.rotate_left(usize::try_from(first).unwrap_or(0));
+
+        let mut logs = WorkLogs { open: Vec::new(), closed: None };
+        for number in numbers {
+            match self.running_log(number) {
+                Ok(handle) => logs.open.push(WorkLog { handle, copies }),
+                Err(error) => logs.closed = Some(error),
+            }
+        }
+        match logs.closed {
+            Some(error) if logs.open.is_empty() => Err(error),
+            _ => Ok(logs),
+        }
+    }
+
+    fn running_log(&self, number: u32) -> Result<Arc<LogHandle>, ClientError> {
+        let handle = self.log(number)?;
+        handle.node()?;
+        Ok(handle)
+    }
+
+    /// Removes the holder from a claim unless all nodes support holders. A worker may send its
+    /// claim to any node, and older nodes refuse a claim with a holder.
+    fn valid_on_all_nodes(&self, mut grant: Grant) -> Grant {
+        let supports_holders = match self.first_log().node() {
+            Ok(node) => node.log().is_some_and(|log| log.all_support_holders()),
+            Err(_) => false,
+        };
+        if !supports_holders {
+            grant.claim.holder = None;
+        }
+        grant
+    }
+
+    /// Notes that the stream of a claim is read, and returns the claimed records. A leader has
+    /// their `copies` already, because it has read the records to size the claim.
+    async fn records_of(
+        &self,
+        claim: &Claim,
+        copies: Option<Vec<OwnedRecord>>,
+    ) -> Result<Vec<OwnedRecord>, ClientError> {
+        let info = self.look(&claim.stream, StreamUse::Read).await?;
+        if let Some(records) = copies {
+            return Ok(records);
+        }
+
+        let end = claim.to;
+        let mut cursor = ReadCursor::at(claim.first);
+        let read = self.read_records(&info, &mut cursor, Vec::new(), move |records, record| {
+            records.push(OwnedRecord {
+                sequence: record.sequence,
+                lsn: record.lsn,
+                time_ms: record.time_ms,
+                bytes: record.bytes.to_vec(),
+            });
+            if record.sequence + 1 < end {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        });
+        let (records, progress) = read.await?;
+        if progress.next_sequence < end {
+            return Err(ClientError::retryable("this node does not have the records yet"));
+        }
+        Ok(records)
+    }
+}
+
+impl ClaimSource for WorkLog {
+    type Claim = Grant;
+
+    fn client(&self) -> &Client {
+        &self.handle.client
+    }
+
+    async fn request_claim(
+        &self,
+        wanted: &ClaimOptions,
+        wait: Duration,
+    ) -> Result<Option<Grant>, ClientError> {
+        with_time_limit(self.handle.claim(wanted, wait, self.copies)).await
+    }
+}
+
+/// A request to another node does not hold this node, so it does not delay a shutdown.
+impl LogHandle {
+    async fn claim(
+        &self,
+        wanted: &ClaimOptions,
+        wait: Duration,
+        copies: RecordCopies,
+    ) -> Result<Option<Grant>, ClientError> {
+        let node = self.node()?;
+        let retry = LocalRetry::start();
+        while let Route::Local(log) = route(&node, Need::Leadership) {
+            let _permit = request_permit(&node)?;
+            let attempt = log.claim(wanted.clone(), wait, copies).await;
+            if let Some(result) = retry.conclude(log, attempt).await {
+                return result;
+            }
+        }
+        drop(node);
+        let claim = self.client.request_claim(wanted, wait).await?;
+        Ok(claim.map(|claim| Grant { claim, records: None }))
+    }
+
+    async fn keep_claim(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
+        let node = self.node()?;
+        let retry = LocalRetry::start();
+        while let Route::Local(log) = route(&node, Need::Leadership) {
+            let _permit = request_permit(&node)?;
+            let attempt = log.keep_claim(claim.clone(), seconds).await;
+            if let Some(result) = retry.conclude(log, attempt).await {
+                return result;
+            }
+        }
+        drop(node);
+        self.client.keep_here(claim, seconds).await
+    }
+
+    /// The claims of a stream, each with the milliseconds until it expires.
+    async fn open_claims(&self, stream: &str) -> Result<Vec<(Claim, u64)>, ClientError> {
+        let node = self.node()?;
+        let retry = LocalRetry::start();
+        while let Route::Local(log) = route(&node, Need::Leadership) {
+            let _permit = request_permit(&node)?;
+            let attempt = log.open_claims(stream.to_owned()).await;
+            if let Some(result) = retry.conclude(log, attempt).await {
+                return result;
+            }
+        }
+        drop(node);
+        self.client.ask_about_streams(&StreamRequest::OpenClaims(stream.to_owned())).await
+    }
+}

@@ -1,0 +1,194 @@
+//! Describes and lists streams.
+//!
+//! Invariants
+//!  DESCRIBE-1. A description includes every record that was acknowledged at `quorum` before the
+//!      call, on any node. Test: `every_node_has_what_was_acknowledged` in tests/node_streams.rs.
+//!  DESCRIBE-2. An operation that gets a description refers to that stream, never to a later one of
+//!      its name. Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.
+
+use std::sync::Arc;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{StreamError, StreamInfo, StreamUse};
+
+use super::NodeStreams;
+use super::log_handle::{LogHandle, request_permit};
+use super::node_streams::search_log_of;
+use super::route::{LocalRetry, Need, Route, missing_as_deleted, route, with_time_limit};
+use crate::client::error::ClientError;
+use crate::client::logs::numbers_below;
+use crate::node::error::RequestError;
+use crate::node::{LocalNode, Log};
+use crate::wire::streams::StreamRequest;
+
+impl NodeStreams {
+    /// Describes a stream, with all records that were acknowledged before the call. `kind` reports
+    /// how the caller uses the stream, which keeps an idle stream from expiring.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if there is no such stream. Retryable if no leader was found before
+    /// the deadline.
+    pub async fn look(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
+        let mut search = search_log_of(stream, &*self.process()?);
+        loop {
+            let number = search.log;
+            let attempt = self.log(number)?.describe(stream, kind).await;
+            if let Some(result) = search.follow(attempt).await {
+                let mut info = result?;
+                info.log = number;
+                return Ok(info);
+            }
+        }
+    }
+
+    /// Describes the stream of an earlier description again, as [`look`](Self::look) does.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if the stream is gone, also if another stream has its name now.
+    /// Retryable if no leader was found before the deadline.
+    pub async fn look_again(
+        &self,
+        info: &StreamInfo,
+        kind: StreamUse,
+    ) -> Result<StreamInfo, ClientError> {
+        let log = self.log(info.log)?;
+        let mut current = log.describe(&info.name, kind).await.map_err(missing_as_deleted)?;
+        if current.id != info.id {
+            return Err(ClientError::Stream(StreamError::Deleted(current.name)));
+        }
+        current.log = info.log;
+        Ok(current)
+    }
+
+    /// Describes up to `max` streams whose names begin with `prefix`, ordered by name. To get the
+    /// next ones, pass the last name as `after`. The list includes everything that was acknowledged
+    /// before the call, and nothing that is not committed.
+    ///
+    /// # Errors
+    /// A log that may have such a stream is closed, or has no leader before the deadline.
+    pub async fn list(
+        &self,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<StreamInfo>, ClientError> {
+        let horizon = self.horizon(prefix).await?;
+        let numbers = numbers_below(horizon.logs(), prefix);
+        let has_several_logs = numbers.len() > 1;
+
+        let mut streams = Vec::new();
+        for number in numbers {
+            let log = self.log(number)?;
+            let listed = with_time_limit(log.list(horizon.lsn_of(number), prefix, after, max));
+            for mut info in listed.await? {
+                if number > 1 {
+                    info.log = number;
+                }
+                streams.push(info);
+            }
+        }
+
+        if has_several_logs {
+            // If two logs have a stream with the same name, that of the newer log counts.
+            streams.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
+            streams.dedup_by(|next, first| next.name == first.name);
+            streams.truncate(max);
+        }
+        Ok(streams)
+    }
+}
+
+impl LogHandle {
+    /// Describes a stream of this log.
+    async fn describe(&self, stream: &str, kind: StreamUse) -> Result<StreamInfo, ClientError> {
+        let described = async {
+            let node = self.node()?;
+            let _permit = request_permit(&node)?;
+            if let Route::Local(copy) = route(&node, Need::Streams)
+                && let Some(info) = self.describe_in_copy(&node, copy, stream, kind).await?
+            {
+                return Ok(info);
+            }
+            describe_on_leader(&node, stream, kind).await
+        };
+        // Boxed, because a reader that waits would keep the memory of this future.
+        with_time_limit(Box::pin(described)).await
+    }
+
+    /// Describes a stream from the copy of this node. `None` if only the leader can describe it.
+    async fn describe_in_copy(
+        &self,
+        node: &Arc<LocalNode>,
+        copy: &Arc<Log>,
+        stream: &str,
+        kind: StreamUse,
+    ) -> Result<Option<StreamInfo>, ClientError> {
+        if copy.leads() {
+            match copy.describe_stream(stream, kind).await {
+                // This node has stopped leading, and continues as a follower.
+                Err(RequestError::Failed(_)) if !copy.leads() => {}
+                result => return Ok(Some(result?)),
+            }
+        }
+
+        if !self.catch_up(node, copy, Some((stream, kind))).await?.is_complete {
+            return Ok(None);
+        }
+        let knows_all_logs = copy.number() == 1 && copy.site.has_newest_logs();
+        let name = stream.to_owned();
+        match copy.committed_view(move |streams| streams.info(&name).0).await {
+            // Another log may have the stream, which the leader knows.
+            Err(RequestError::Refused(_)) if !knows_all_logs => Ok(None),
+            result => Ok(result?),
+        }
+    }
+
+    /// Lists the streams of this log, with all records before `horizon`.
+    async fn list(
+        &self,
+        horizon: Lsn,
+        prefix: &str,
+        after: Option<&str>,
+        max: usize,
+    ) -> Result<Vec<StreamInfo>, ClientError> {
+        let node = self.node()?;
+        let prefix = prefix.to_owned();
+        let after = after.map(str::to_owned);
+
+        if let Route::Local(copy) = route(&node, Need::RecordsBefore(horizon)) {
+            let prefix = prefix.clone();
+            let after = after.clone();
+            let listed = copy.committed_view(move |streams| {
+                let (listed, _) = streams.list(&prefix, after.as_deref(), max)?;
+                Ok(listed)
+            });
+            if let Some(streams) = listed.await? {
+                return Ok(streams);
+            }
+        }
+
+        let retry = LocalRetry::start();
+        while let Route::Local(log) = route(&node, Need::Leadership) {
+            let attempt = log.list_streams(prefix.clone(), after.clone(), max).await;
+            if let Some(result) = retry.conclude(log, attempt).await {
+                return result;
+            }
+        }
+        node.client().ask_about_streams(&StreamRequest::List { prefix, after, max }).await
+    }
+}
+
+async fn describe_on_leader(
+    node: &Arc<LocalNode>,
+    stream: &str,
+    kind: StreamUse,
+) -> Result<StreamInfo, ClientError> {
+    let retry = LocalRetry::start();
+    while let Route::Local(log) = route(node, Need::Leadership) {
+        let attempt = log.describe_stream(stream, kind).await;
+        if let Some(result) = retry.conclude(log, attempt).await {
+            return result;
+        }
+    }
+    node.client().look_at_stream(stream, kind).await
+}

@@ -1,0 +1,161 @@
+//! [`NodeStreams`], the entry of the API, and its way from the name of a stream to a log.
+//!
+//! The name of a stream decides in which log it is created. Without a list of logs, every operation
+//! goes to log 1 at once. The operations themselves are in the other files of this folder.
+//!
+//! Invariants
+//!  NAMES-1. A stream is missing only if each log that can have it reports so.
+//!  NAMES-2. An append stays with its log until that log has refused it finally.
+//!      Test: `one_append_reaches_one_log` in tests/logs.rs.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::StreamInfo;
+use parking_lot::Mutex;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use super::StreamWatch;
+use super::log_handle::{LogHandle, shutting_down};
+use super::route::{Need, Route, route};
+use crate::client::error::ClientError;
+use crate::client::logs::{Way, numbers_below};
+use crate::server::Process;
+use crate::server::handle::Server;
+use crate::server::node_client::DEADLINE;
+
+/// The streams of a cluster, for a front end in the process of a node. [`Server::streams`] returns
+/// it, and the [module](super) describes what it guarantees.
+///
+/// Clones are cheap and share their limits. They do not keep the server running: after its
+/// shutdown, all operations fail as retryable.
+#[derive(Clone, Debug)]
+pub struct NodeStreams(Arc<LogHandles>);
+
+#[derive(Debug)]
+struct LogHandles {
+    /// Weak, so that the server can close its logs.
+    process: Weak<Process>,
+    /// Log 1.
+    first: Arc<LogHandle>,
+    /// The other logs that operations have used, by number.
+    others: Mutex<BTreeMap<u32, Arc<LogHandle>>>,
+    /// Runs the tasks of the handles.
+    runtime: Handle,
+}
+
+impl Server {
+    /// The streams of the cluster, for a [front end](crate::frontend) in this process. Call this
+    /// once, and clone the result.
+    ///
+    /// # Panics
+    /// If it is called outside of a Tokio runtime.
+    #[must_use]
+    pub fn streams(&self) -> NodeStreams {
+        NodeStreams(Arc::new(LogHandles {
+            process: Arc::downgrade(&self.process),
+            first: LogHandle::start(&self.process.node),
+            others: Mutex::default(),
+            runtime: Handle::current(),
+        }))
+    }
+}
+
+impl NodeStreams {
+    /// Watches a stream for changes. Call [`StreamWatch::changed`] before the read, and await its
+    /// future if the read has reached the end: then no record is missed.
+    #[must_use]
+    pub fn watch(&self, info: &StreamInfo) -> StreamWatch {
+        match self.log(info.log) {
+            Ok(log) => log.watch(info),
+            // The read that follows reports the error.
+            Err(_) => self.first_log().watch(info),
+        }
+    }
+
+    /// A digest of the lineage of a log, for readers that keep an LSN: after a `rollback` or a
+    /// `restore`, the log may have another record at that LSN. 0 if this node has no copy of the
+    /// log.
+    #[must_use]
+    pub fn lineage(&self, log: u32) -> u32 {
+        self.log(log).map_or(0, |log| log.lineage())
+    }
+
+    /// Whether a log still has the record that had this LSN in `lineage`. True if that is unknown.
+    #[must_use]
+    pub fn has_kept(&self, log: u32, lineage: u32, lsn: Lsn) -> bool {
+        let Ok(handle) = self.log(log) else { return true };
+        let own_lineage = handle.lineage();
+        let Ok(node) = handle.node_even_if_stopping() else { return true };
+        node.log().is_none_or(|log| log.has_kept(own_lineage, lineage, lsn))
+    }
+
+    /// Fetches the status of the leader, as JSON. `None` if this node leads, or knows no leader.
+    ///
+    /// # Errors
+    /// The leader does not respond.
+    pub async fn leader_status(&self) -> Result<Option<String>, ClientError> {
+        let node = self.first_log().node()?;
+        let Route::Remote(client) = route(&node, Need::Leadership) else { return Ok(None) };
+        let Some(address) = node.status().leader_address else { return Ok(None) };
+        client.status_of(&address).await.map(Some)
+    }
+
+    pub(super) fn process(&self) -> Result<Arc<Process>, ClientError> {
+        self.0.process.upgrade().ok_or_else(shutting_down)
+    }
+
+    pub(super) fn first_log(&self) -> &LogHandle {
+        &self.0.first
+    }
+
+    /// The log with this number. 0 also stands for log 1.
+    pub(super) fn log(&self, number: u32) -> Result<Arc<LogHandle>, ClientError> {
+        if number <= 1 {
+            return Ok(Arc::clone(&self.0.first));
+        }
+        let _runtime = self.0.runtime.enter();
+        let node = self.process()?.node_of(number);
+        node.check_open()?;
+
+        let mut others = self.0.others.lock();
+        // A log that has failed gets a new node, and then needs a new handle.
+        if let Some(handle) = others.get(&number)
+            && handle.belongs_to(&node)
+        {
+            return Ok(Arc::clone(handle));
+        }
+        let handle = LogHandle::start(&node);
+        others.insert(number, Arc::clone(&handle));
+        Ok(handle)
+    }
+
+    /// The logs that may have streams whose names begin with `prefix`. Log 1 is the first.
+    pub(super) async fn logs_of_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
+        let node = Arc::clone(&self.process()?.node);
+        if let Some(list) = node.log().and_then(|log| log.logs()) {
+            return Ok(numbers_below(&list, prefix));
+        }
+        // The copy of this node has no streams yet, but the leader may have some.
+        let (list, _) = node.newest_logs().await.ok_or_else(|| node.not_leading())?;
+        Ok(numbers_below(&list, prefix))
+    }
+}
+
+/// Starts the search for the log of a stream. It begins with the log that has the stream as far as
+/// this node knows, or else with the newest log that can have it.
+pub(super) fn search_log_of<'a>(stream: &'a str, process: &Process) -> Way<'a> {
+    let candidates = process.logs.list().logs_with(stream);
+    let mut first = candidates[0];
+    if candidates.len() > 1 {
+        for candidate in candidates {
+            if process.node_of(candidate).log().is_some_and(|log| log.has_stream(stream)) {
+                first = candidate;
+                break;
+            }
+        }
+    }
+    Way::new(stream, first, Instant::now() + DEADLINE)
+}

@@ -1,0 +1,375 @@
+//! Reads the records of all streams of a prefix, which may be in several logs.
+//!
+//! A node reads its own copy of a log if the copy has reached the horizon. A witness, and a node
+//! that lags, read through the leader.
+//!
+//! Invariants
+//!  PREFIX-1. A position is never ahead of what is committed. See `Log::scan`.
+//!  PREFIX-2. A reader reports that there are no more records only after it has passed all that
+//!      were acknowledged before the call. Test:
+//!      `a_lagging_node_reads_a_prefix_through_the_leader` in tests/node_streams/responses.rs.
+//!
+//! Bounds: [`REMOTE_READS_MAX`] reads on other nodes for one batch of one log.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{FolderRecord as NamedRecord, StreamRecord};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::NodeStreams;
+use super::horizon::Horizon;
+use super::route::{Need, Route, route, with_time_limit};
+use crate::client::error::{ClientError, ErrorKind};
+use crate::client::handle::Client;
+use crate::client::logs::numbers_below;
+use crate::client::options::ReadOptions;
+use crate::node::Log;
+use crate::wire::prefix::{Located, Scan, Scanned};
+use crate::wire::request::Visibility;
+
+/// The pause after a round without records, so that a busy log does not keep each reader busy.
+const ROUND_PAUSE: Duration = Duration::from_millis(10);
+/// A waiting reader polls a log this often if this node does not see the commits of that log.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// After its wait, a reader searches the logs for at most this long.
+const SEARCH_MAX: Duration = Duration::from_secs(10);
+/// One read on another node covers wanted records whose LSNs are at most this far apart.
+const GAP_MAX_RECORDS: u64 = 64;
+/// The most reads on other nodes for one scan.
+const REMOTE_READS_MAX: usize = 32;
+
+/// The position of a reader of a prefix in each log. The default is before the oldest records.
+///
+/// A front end can serialize it and give it to its client. It is valid on every node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PrefixPosition(BTreeMap<u32, PositionInLog>);
+
+/// It is serialized as a pair, which clients have stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(u32, Lsn)", into = "(u32, Lsn)")]
+struct PositionInLog {
+    /// A digest of the lineage in which `next_lsn` counts. 0 if it is unknown.
+    lineage: u32,
+    next_lsn: Lsn,
+}
+
+impl PositionInLog {
+    const OLDEST: PositionInLog = PositionInLog { lineage: 0, next_lsn: Lsn::NONE };
+}
+
+impl From<(u32, Lsn)> for PositionInLog {
+    fn from(pair: (u32, Lsn)) -> PositionInLog {
+        let (lineage, next_lsn) = pair;
+        PositionInLog { lineage, next_lsn }
+    }
+}
+
+impl From<PositionInLog> for (u32, Lsn) {
+    fn from(position: PositionInLog) -> (u32, Lsn) {
+        (position.lineage, position.next_lsn)
+    }
+}
+
+/// A record of one of the streams of a prefix.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PrefixRecord {
+    /// The name of the stream.
+    pub stream: Arc<str>,
+    /// The record, with its number in the stream.
+    pub record: StreamRecord,
+    /// The position after this record.
+    pub position: PrefixPosition,
+}
+
+/// The result of [`PrefixReader::next_batch`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct PrefixBatch {
+    /// The records. Those of one log are in the order of that log.
+    pub records: Vec<PrefixRecord>,
+    /// False if the reader has passed all records that were acknowledged before the call.
+    pub may_have_more: bool,
+}
+
+/// Reads the records of all streams whose names begin with a prefix.
+/// [`NodeStreams::open_prefix`] returns it.
+#[derive(Debug)]
+pub struct PrefixReader {
+    streams: NodeStreams,
+    prefix: String,
+    position: PrefixPosition,
+    horizon: Horizon,
+    /// True until the first batch, which therefore needs no horizon of its own.
+    is_horizon_fresh: bool,
+}
+
+/// What one scan of each log has found.
+struct Round {
+    records: Vec<PrefixRecord>,
+    is_at_end: bool,
+}
+
+impl NodeStreams {
+    /// Begins to read the streams whose names begin with `prefix`. Returns `None` if the logs no
+    /// longer have all records after `position`: retention has removed some, or a restore has
+    /// replaced them.
+    ///
+    /// # Errors
+    /// No leader was found before the deadline.
+    pub async fn open_prefix(
+        &self,
+        prefix: &str,
+        position: PrefixPosition,
+    ) -> Result<Option<PrefixReader>, ClientError> {
+        let reader = PrefixReader::new(self, prefix, position).await?;
+        let existing_logs = numbers_below(reader.horizon.logs(), "");
+        for number in reader.position.0.keys() {
+            // A log that is not in the list was lost, and another log has its prefix.
+            if !existing_logs.contains(number) {
+                return Ok(None);
+            }
+            // A scan for no records only checks the position.
+            if !reader.scan(*number, 0, 0).await?.is_kept {
+                return Ok(None);
+            }
+        }
+        Ok(Some(reader))
+    }
+}
+
+impl PrefixReader {
+    /// A reader whose position has not been checked.
+    pub(super) async fn new(
+        streams: &NodeStreams,
+        prefix: &str,
+        position: PrefixPosition,
+    ) -> Result<PrefixReader, ClientError> {
+        Ok(PrefixReader {
+            streams: streams.clone(),
+            prefix: prefix.to_owned(),
+            position,
+            horizon: streams.horizon(prefix).await?,
+            is_horizon_fresh: true,
+        })
+    }
+
+    /// The position after all records that the reader has returned or passed.
+    #[must_use]
+    pub fn position(&self) -> &PrefixPosition {
+        &self.position
+    }
+
+    /// Returns the next records, and waits for some until `wait_until`. The logs share both limits
+    /// equally, but each log may return one record, however long it is.
+    ///
+    /// # Errors
+    /// A log has no leader before the deadline, or cannot be read. No record is skipped then.
+    pub async fn next_batch(
+        &mut self,
+        records_max: usize,
+        bytes_max: usize,
+        wait_until: Instant,
+    ) -> Result<PrefixBatch, ClientError> {
+        let mut is_horizon_fresh = std::mem::take(&mut self.is_horizon_fresh);
+        loop {
+            let Round { records, is_at_end } = self.read_round(records_max, bytes_max).await?;
+            let now = Instant::now();
+            if !records.is_empty() {
+                return Ok(PrefixBatch { records, may_have_more: true });
+            }
+
+            if !is_at_end {
+                if now >= wait_until + SEARCH_MAX {
+                    return Ok(PrefixBatch { records, may_have_more: true });
+                }
+            } else if now < wait_until {
+                let _ = timeout_at(wait_until, self.wait_for_commit()).await;
+            } else if is_horizon_fresh {
+                return Ok(PrefixBatch { records, may_have_more: false });
+            } else {
+                // The copies of a node that is cut off end early. Only the leaders can confirm the
+                // end.
+                self.horizon = self.streams.horizon(&self.prefix).await?;
+                is_horizon_fresh = true;
+            }
+            sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// The logs that can have streams of the prefix, also those that are newer than the horizon.
+    fn logs(&self) -> Result<Vec<u32>, ClientError> {
+        let current = self.streams.process()?.logs.list();
+        let of_horizon = self.horizon.logs();
+        let newest = if current.version > of_horizon.version { &current } else { of_horizon };
+        Ok(numbers_below(newest, &self.prefix))
+    }
+
+    /// Scans each log once. The position advances only if all scans succeed.
+    async fn read_round(
+        &mut self,
+        records_max: usize,
+        bytes_max: usize,
+    ) -> Result<Round, ClientError> {
+        let logs = self.logs()?;
+        // Each log has its share, so that a busy log does not starve the others.
+        let records_max = records_max.div_ceil(logs.len()).max(1);
+        let bytes_max = bytes_max / logs.len();
+
+        let mut position = self.position.clone();
+        let mut round = Round { records: Vec::new(), is_at_end: true };
+        for number in logs {
+            let scanned = self.scan(number, records_max, bytes_max).await?;
+            if !scanned.is_kept {
+                let text = format!("the next records of log {number} were removed meanwhile");
+                return Err(ClientError::retryable(text));
+            }
+
+            let lineage = scanned.lineage;
+            for (stream, record) in scanned.records {
+                let next_lsn = record.record.lsn.next();
+                position.0.insert(number, PositionInLog { lineage, next_lsn });
+                round.records.push(PrefixRecord { stream, record, position: position.clone() });
+            }
+            if scanned.next > Lsn::NONE {
+                position.0.insert(number, PositionInLog { lineage, next_lsn: scanned.next });
+            }
+            round.is_at_end &= scanned.is_at_end;
+        }
+        self.position = position;
+        Ok(round)
+    }
+
+    /// Scans one log from the position on.
+    async fn scan(
+        &self,
+        number: u32,
+        records_max: usize,
+        bytes_max: usize,
+    ) -> Result<Scanned<NamedRecord>, ClientError> {
+        let start = self.position.0.get(&number).unwrap_or(&PositionInLog::OLDEST);
+        let scan = Scan {
+            prefix: self.prefix.clone(),
+            from: start.next_lsn,
+            lineage: start.lineage,
+            records_max,
+            bytes_max,
+        };
+        let log = self.streams.log(number)?;
+        let node = log.node()?;
+
+        let need = Need::RecordsBefore(self.horizon.lsn_of(number));
+        let scanned = async {
+            if let Route::Local(copy) = route(&node, need) {
+                let permit = Arc::clone(&log.read_permits).acquire_owned().await;
+                if let Some(scanned) = copy.scan(scan.clone(), log.lineage(), permit).await? {
+                    return Ok(scanned);
+                }
+            }
+            let _permit = log.read_permits.acquire().await;
+            scan_remotely(node.client(), number, scan).await
+        };
+        with_time_limit(scanned).await
+    }
+
+    /// Returns when one of the logs may have new records.
+    async fn wait_for_commit(&self) {
+        let mut waits = JoinSet::new();
+        for number in self.logs().unwrap_or_default() {
+            if let Some(copy) = self.current_copy(number)
+                && let Some(position) = self.position.0.get(&number)
+            {
+                let end_lsn = position.next_lsn.next();
+                waits.spawn(async move {
+                    copy.wait_until_visible(end_lsn, Visibility::Committed).await;
+                });
+            } else {
+                waits.spawn(sleep(POLL_INTERVAL));
+            }
+        }
+        waits.join_next().await;
+    }
+
+    /// The copy of a log on this node, if it has reached the horizon.
+    fn current_copy(&self, number: u32) -> Option<Arc<Log>> {
+        let node = self.streams.log(number).ok()?.node().ok()?;
+        match route(&node, Need::RecordsBefore(self.horizon.lsn_of(number))) {
+            Route::Local(copy) => Some(Arc::clone(copy)),
+            Route::Remote(_) => None,
+        }
+    }
+}
+
+/// Has the leader of log `number` locate the records, and reads them on other nodes.
+async fn scan_remotely(
+    client: &Client,
+    number: u32,
+    scan: Scan,
+) -> Result<Scanned<NamedRecord>, ClientError> {
+    let located = match client.scan_at_leader(scan).await {
+        Err(error) if is_unsupported(&error) => {
+            return Err(ClientError::retryable(format!(
+                "this node has no current copy of log {number}, and its leader does not read it \
+                 for other nodes: ask another node, or upgrade the leader"
+            )));
+        }
+        result => result?,
+    };
+
+    let mut scanned = located.with(Vec::new());
+    let mut groups = located.records.chunk_by(|a, b| b.lsn.since(a.lsn) <= GAP_MAX_RECORDS);
+    for group in groups.by_ref().take(REMOTE_READS_MAX) {
+        fetch_group(client, group, &mut scanned.records).await?;
+    }
+    if let Some([first_unread, ..]) = groups.next() {
+        scanned.next = first_unread.lsn;
+        scanned.is_at_end = false;
+    }
+    Ok(scanned)
+}
+
+/// Whether this is how an older leader refuses a request that it does not support.
+fn is_unsupported(error: &ClientError) -> bool {
+    matches!(error, ClientError::Final(_))
+        && matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Other)
+}
+
+/// Reads records that are near each other in the log, and adds them to `records`.
+async fn fetch_group(
+    client: &Client,
+    group: &[Located],
+    records: &mut Vec<NamedRecord>,
+) -> Result<(), ClientError> {
+    let (Some(first), Some(last)) = (group.first(), group.last()) else { return Ok(()) };
+    let end = last.lsn.next();
+    let options = ReadOptions::default().with_from(first.lsn).with_to(end).with_min_lsn(end);
+    let mut reader = client.read(options).await?;
+
+    for wanted in group {
+        let record = loop {
+            match reader.next_record().await {
+                Ok(Some(record)) if record.lsn < wanted.lsn => {}
+                Ok(Some(record)) if record.lsn == wanted.lsn => break record,
+                // The next scan of the leader skips the removed records, or reports their loss.
+                Ok(_) | Err(ClientError::Final(_)) => {
+                    return Err(ClientError::retryable("the next records were removed meanwhile"));
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        let copy = StreamRecord::copied(
+            wanted.sequence,
+            record.lsn,
+            record.epoch,
+            record.time_ms,
+            &record,
+        );
+        records.push((Arc::from(wanted.stream.as_str()), copy));
+    }
+    Ok(())
+}

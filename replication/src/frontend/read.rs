@@ -1,0 +1,299 @@
+//! Reads the records of one stream, and finds positions in it.
+//!
+//! Invariants
+//!  STREAMREAD-1. A read is refused only because of a deletion or a trim that is committed.
+//!      Test: `a_description_stays_with_its_stream` in tests/node_streams/responses.rs.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
+use cairnlog_engine::{Lsn, RecordRef};
+
+use super::NodeStreams;
+use super::log_handle::{LogHandle, request_permit};
+use super::route::{Need, Route, missing_as_deleted, route};
+use crate::client::error::ClientError;
+use crate::client::handle::Client;
+use crate::client::streams::StreamReadOptions;
+use crate::node::Log;
+use crate::node::error::RequestError;
+use crate::node::read::cursor::{ReadEnd, RecordCursor, Visit, check_id};
+use crate::wire::request::Visibility;
+
+/// A record of a stream, as a read passes it to its visitor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RecordView<'a> {
+    /// The number of the record in its stream.
+    pub sequence: u64,
+    /// The number of the record in its log.
+    pub lsn: Lsn,
+    /// When the record was appended, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The content.
+    pub bytes: &'a [u8],
+}
+
+/// The position of a reader in one stream. It keeps its segment open between reads, so the next
+/// read need not search for its first record.
+#[derive(Debug)]
+pub struct ReadCursor {
+    pub(super) next_sequence: u64,
+    pub(super) open: Option<RecordCursor>,
+}
+
+impl ReadCursor {
+    /// A cursor before the record with this sequence number.
+    #[must_use]
+    pub fn at(sequence: u64) -> ReadCursor {
+        ReadCursor { next_sequence: sequence, open: None }
+    }
+
+    /// The sequence number of the record with which the next read begins.
+    #[must_use]
+    pub fn next_sequence(&self) -> u64 {
+        self.next_sequence
+    }
+
+    /// Frees the buffers of the open segment, which have up to 2 MiB. Call this before a long wait.
+    /// The cursor keeps its position.
+    pub fn close(&mut self) {
+        self.open = None;
+    }
+}
+
+/// How far a read of a stream has come.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ReadProgress {
+    /// The sequence number of the next record.
+    pub next_sequence: u64,
+    /// The LSN of the last record that was read. `None` if the read had no record.
+    pub last_lsn: Option<Lsn>,
+    /// Whether the stream had no further record.
+    pub is_at_end: bool,
+    /// Whether the stream will never have a further record, because it is closed.
+    pub is_closed: bool,
+}
+
+impl ReadProgress {
+    fn before(sequence: u64) -> ReadProgress {
+        ReadProgress { next_sequence: sequence, ..ReadProgress::default() }
+    }
+
+    fn pass(&mut self, record: &RecordView<'_>) {
+        self.next_sequence = record.sequence + 1;
+        self.last_lsn = Some(record.lsn);
+    }
+}
+
+impl NodeStreams {
+    /// Reads the committed records of a stream from the cursor on, and advances the cursor.
+    ///
+    /// Calls `visit` with `state` and each record, until `visit` breaks or the stream has no
+    /// further record. The record at which it breaks counts as read. `visit` may run in another
+    /// thread, so the read owns `state` and returns it.
+    ///
+    /// The read does not wait for new records: see [`watch`](Self::watch). It may also end early,
+    /// before a record that cannot be read. The next read then returns the error.
+    ///
+    /// # Errors
+    /// [`ClientError::Stream`] if the stream or the record is gone. Retryable if the log cannot be
+    /// read. The cursor keeps its position after an error, and if the future is dropped.
+    pub async fn read_records<T: Send + 'static>(
+        &self,
+        info: &StreamInfo,
+        cursor: &mut ReadCursor,
+        mut state: T,
+        mut visit: impl FnMut(&mut T, RecordView<'_>) -> ControlFlow<()> + Send + 'static,
+    ) -> Result<(T, ReadProgress), ClientError> {
+        let log = self.log(info.log)?;
+        let node = log.node()?;
+        let _permit = request_permit(&node)?;
+        match route(&node, Need::Stream(info)) {
+            Route::Local(copy) => log.read_copy(copy, info, cursor, state, visit).await,
+            Route::Remote(client) => {
+                cursor.close();
+                let from = cursor.next_sequence;
+                let read = read_remotely(client, info, from, |record| visit(&mut state, record));
+                let progress = Box::pin(read).await.map_err(missing_as_deleted)?;
+                cursor.next_sequence = progress.next_sequence;
+                Ok((state, progress))
+            }
+        }
+    }
+
+    /// The LSN of the record before a sequence number. [`Lsn::NONE`] before the first record.
+    /// `None` if this node does not know the LSN, for example after a trim.
+    ///
+    /// # Errors
+    /// As for [`read_records`](Self::read_records).
+    pub async fn lsn_before(
+        &self,
+        info: &StreamInfo,
+        sequence: u64,
+    ) -> Result<Option<Lsn>, ClientError> {
+        if sequence == info.sequences.end {
+            return Ok(Some(info.last_lsn));
+        }
+        if sequence == 0 {
+            return Ok(Some(Lsn::NONE));
+        }
+        let node = self.log(info.log)?.node()?;
+        match route(&node, Need::Stream(info)) {
+            Route::Local(copy) => {
+                look_up(copy, info, move |streams, name| streams.lsn_before(name, sequence)).await
+            }
+            Route::Remote(_) => Ok(None),
+        }
+    }
+
+    /// The sequence number of the first record that was appended at or after this time, in
+    /// milliseconds since 1970. If `info` includes no such record, the end of the stream in `info`.
+    ///
+    /// # Errors
+    /// As for [`read_records`](Self::read_records).
+    pub async fn sequence_at_time(
+        &self,
+        info: &StreamInfo,
+        time_ms: u64,
+    ) -> Result<u64, ClientError> {
+        let node = self.log(info.log)?.node()?;
+        let sequence = match route(&node, Need::Stream(info)) {
+            Route::Local(copy) => {
+                look_up(copy, info, move |streams, name| streams.sequence_at_time(name, time_ms))
+                    .await?
+            }
+            Route::Remote(client) => {
+                let options = options_for(info).with_since_ms(time_ms).with_count(1);
+                let mut reader = client.read_stream(&info.name, options).await?;
+                let first = reader.next_record().await.map_err(missing_as_deleted)?;
+                first.map_or(info.sequences.end, |record| record.sequence)
+            }
+        };
+        // The stream may have grown, on a leader even by records that are not committed.
+        Ok(sequence.min(info.sequences.end))
+    }
+}
+
+impl LogHandle {
+    /// Reads a stream from the copy of this node.
+    async fn read_copy<T: Send + 'static>(
+        &self,
+        copy: &Arc<Log>,
+        info: &StreamInfo,
+        cursor: &mut ReadCursor,
+        state: T,
+        mut visit: impl FnMut(&mut T, RecordView<'_>) -> ControlFlow<()> + Send + 'static,
+    ) -> Result<(T, ReadProgress), ClientError> {
+        let from = cursor.next_sequence;
+        let open = cursor
+            .open
+            .take()
+            .unwrap_or_else(|| RecordCursor::of_stream(&info.name, info.id, from));
+        let visit = move |both: &mut (T, ReadProgress), sequence, record: RecordRef<'_>| {
+            let (state, progress) = both;
+            let bytes = record.bytes();
+            let record = RecordView { sequence, lsn: record.lsn, time_ms: record.time_ms, bytes };
+            progress.pass(&record);
+            match visit(state, record) {
+                ControlFlow::Continue(()) => Visit::Continue,
+                ControlFlow::Break(()) => Visit::Stop,
+            }
+        };
+
+        let read_permit = self.read_permits.acquire().await;
+        let read = async {
+            let read = copy.read(open, (state, ReadProgress::before(from)), visit).await;
+            // A refusal may wait for a commit, which needs no permit.
+            drop(read_permit);
+            read
+        };
+        let read = with_committed_refusal(copy, read).await?;
+
+        let (state, mut progress) = read.state;
+        if let ReadEnd::Exhausted { closed_at } = read.end {
+            progress.is_at_end = true;
+            if let Some(lsn) = closed_at {
+                // On a leader, the record that has closed the stream may not be committed yet.
+                progress.is_closed = copy.wait_until_visible(lsn, Visibility::Committed).await;
+            }
+        }
+        *cursor = ReadCursor { next_sequence: progress.next_sequence, open: Some(read.cursor) };
+        Ok((state, progress))
+    }
+}
+
+/// Reads a stream through other nodes, up to its current end.
+async fn read_remotely(
+    client: &Client,
+    info: &StreamInfo,
+    from: u64,
+    mut visit: impl FnMut(RecordView<'_>) -> ControlFlow<()> + Send,
+) -> Result<ReadProgress, ClientError> {
+    let current = client.look_at_stream(&info.name, StreamUse::Look).await?;
+    if current.id != info.id {
+        return Err(ClientError::Stream(StreamError::Deleted(info.name.clone())));
+    }
+
+    let end = current.sequences.end;
+    let mut progress = ReadProgress::before(from);
+    if from < end {
+        let options = options_for(&current).with_from(from).with_count(end - from);
+        let mut reader = client.read_stream(&info.name, options).await?;
+        while let Some(next) = reader.next_record().await? {
+            let record = RecordView {
+                sequence: next.sequence,
+                lsn: next.record.lsn,
+                time_ms: next.record.time_ms,
+                bytes: &next,
+            };
+            progress.pass(&record);
+            if visit(record).is_break() {
+                return Ok(progress);
+            }
+        }
+    }
+    progress.is_at_end = true;
+    progress.is_closed = current.is_closed && progress.next_sequence == end;
+    Ok(progress)
+}
+
+/// Options that read the described stream only, on a node that has all its described records.
+fn options_for(info: &StreamInfo) -> StreamReadOptions {
+    StreamReadOptions::default().identified(info.id).after(info.last_lsn)
+}
+
+/// Runs a read of a stream on the copy of this node. A leader knows deletions and trims that are
+/// not committed yet, so its refusal waits for their commit.
+async fn with_committed_refusal<T>(
+    copy: &Arc<Log>,
+    read: impl Future<Output = Result<T, RequestError>>,
+) -> Result<T, ClientError> {
+    let was_leader = copy.leads();
+    let error = match read.await {
+        Ok(result) => return Ok(result),
+        Err(RequestError::Refused(refusal)) if was_leader || copy.leads() => {
+            Box::pin(copy.committed_refusal(refusal)).await
+        }
+        Err(error) => error,
+    };
+    Err(missing_as_deleted(error.into()))
+}
+
+/// Calls `find` with the name of a stream, and checks that the described stream still has the name.
+async fn look_up<T: Send + 'static>(
+    copy: &Arc<Log>,
+    info: &StreamInfo,
+    find: impl FnOnce(&ReplicaStreams, &str) -> Result<T, StreamError> + Send + 'static,
+) -> Result<T, ClientError> {
+    let name = info.name.clone();
+    let id = info.id;
+    let lookup = copy.with_streams(move |streams| {
+        streams.follow()?;
+        let result = find(streams, &name);
+        check_id(streams, &name, id)?;
+        result
+    });
+    with_committed_refusal(copy, lookup).await
+}

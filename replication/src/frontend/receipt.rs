@@ -1,0 +1,268 @@
+//! The receipt of an append: its numbers, its time, and the tail of each stream.
+//!
+//! The leader reports the time of new records in its response. All other times are read from the
+//! log, by LSN: that of a duplicate, of an append through an older leader, of an older tail, and of
+//! the creation of a stream. A committed record never changes, so it does not matter what has
+//! happened to its stream since.
+//!
+//! Invariants
+//!  RECEIPT-1. No lookup turns a stored append into an error. Test:
+//!      `an_append_keeps_its_time_when_its_stream_is_gone` in tests/node_streams/responses.rs.
+//!
+//! Bounds: all lookups for one receipt take [`LOOKUPS_MAX`].
+
+use std::ops::Range;
+use std::time::Duration;
+
+use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamPlace};
+use cairnlog_engine::{Epoch, Lsn, LsnRange, RecordRef};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::NodeStreams;
+use super::log_handle::{LogHandle, request_permit};
+use super::route::{Need, Route, route};
+use crate::client::error::ClientError;
+use crate::client::options::{Ack, ReadOptions};
+use crate::client::streams::AppendedToStreams;
+use crate::node::read::cursor::{RecordCursor, Visit};
+use crate::wire::request::Visibility;
+
+/// A follower waits this long for its own copy of an acknowledged append. Then it reads the append
+/// on another node.
+const COPY_WAIT: Duration = Duration::from_millis(250);
+/// A receipt waits no longer for its times, because the client of the front end would retry the
+/// stored append.
+const LOOKUPS_MAX: Duration = Duration::from_secs(2);
+
+/// What an append has stored. Times are in milliseconds since 1970.
+///
+/// A time is also `None` if no node could read it within 2 s, or if the record is gone. The append
+/// is stored nevertheless.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Receipt {
+    /// For each part of the append, what it did in its stream.
+    pub parts: Vec<PartReceipt>,
+    /// The time of all records of the append. For a retry, it is that of the first attempt. `None`
+    /// if the append has changed nothing, and possibly at [`Ack::Buffered`].
+    pub time_ms: Option<u64>,
+    /// When the stream of the first part was created, if that part has created it and has no
+    /// records.
+    pub created_ms: Option<u64>,
+    /// The number of the log that has the streams.
+    pub log: u32,
+    /// The LSNs of all records of the append, including those that change streams.
+    pub lsns: LsnRange,
+    /// The epoch of the leader that has stored the append.
+    pub epoch: Epoch,
+    /// The level that the append has reached. It is lower than the requested level if the leader
+    /// runs degraded.
+    pub ack: Ack,
+}
+
+/// What one part of an append did in its stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PartReceipt {
+    /// The sequence numbers of the records of the part. Empty if it has none.
+    pub sequences: Range<u64>,
+    /// The end of the stream at the commit of the append.
+    pub tail: Tail,
+}
+
+/// The end of a stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tail {
+    /// The sequence number that the next record gets.
+    pub next_sequence: u64,
+    /// The LSN of the last record. [`Lsn::NONE`] if the stream has no record, or if that is not
+    /// known any more after a retry.
+    pub last_lsn: Lsn,
+    /// The time of the last record, in milliseconds since 1970. `None` if it is not known.
+    pub time_ms: Option<u64>,
+}
+
+/// Which time of a record a lookup returns.
+#[derive(Clone, Copy, Debug)]
+enum TimeOf {
+    /// When the record was appended.
+    Append,
+    /// The time of creation in a record that creates a stream.
+    Creation,
+}
+
+impl TimeOf {
+    fn extract(self, appended_ms: u64, record: &[u8]) -> Option<u64> {
+        match self {
+            TimeOf::Append => Some(appended_ms),
+            TimeOf::Creation => ReplicaStreams::created_ms(record),
+        }
+    }
+}
+
+impl NodeStreams {
+    /// Appends as [`append`](Self::append) does, and returns all that a response to the client of
+    /// a front end may need: the sequence numbers, the time, and the tail of each stream.
+    ///
+    /// The time of new records costs nothing. A part without records costs one read of the log.
+    ///
+    /// # Errors
+    /// As for [`append`](Self::append).
+    pub async fn append_with_receipt(
+        &self,
+        appends: &[StreamAppend<'_>],
+        ack: Ack,
+    ) -> Result<Receipt, ClientError> {
+        let appended = self.append(appends, ack).await?;
+        let deadline = Instant::now() + LOOKUPS_MAX;
+        let lookup = TimeLookup { streams: self, appended: &appended, deadline };
+
+        // The lookups are boxed, because most appends need none.
+        let time_ms = match appended.time_ms {
+            Some(time_ms) => Some(time_ms),
+            None => Box::pin(lookup.of_append()).await,
+        };
+        let created_ms = match appends.first() {
+            Some(first) if first.may_begin_streams() && first.record_bytes().is_empty() => {
+                Box::pin(lookup.in_first_record(TimeOf::Creation)).await
+            }
+            _ => None,
+        };
+
+        let mut parts = Vec::with_capacity(appended.places.len());
+        for part in &appended.places {
+            let tail_ms = if part.sequences.is_empty() {
+                Box::pin(lookup.of_last_record(part)).await
+            } else {
+                time_ms
+            };
+            let tail = Tail {
+                next_sequence: part.sequences.end,
+                last_lsn: part.last_lsn,
+                time_ms: tail_ms,
+            };
+            parts.push(PartReceipt { sequences: part.sequences.clone(), tail });
+        }
+
+        let AppendedToStreams { log, lsns, epoch, ack, .. } = appended;
+        Ok(Receipt { parts, time_ms, created_ms, log, lsns, epoch, ack })
+    }
+
+    /// When the committed record with this LSN was appended to a log, in milliseconds since 1970.
+    /// `None` if the log no longer has the record.
+    ///
+    /// # Errors
+    /// No node can read the record at the moment.
+    pub async fn time_at(&self, log: u32, lsn: Lsn) -> Result<Option<u64>, ClientError> {
+        self.log(log)?.time_in_record(lsn, TimeOf::Append).await
+    }
+}
+
+/// Reads the times for one receipt from the log. A failed or late read yields `None`.
+struct TimeLookup<'a> {
+    streams: &'a NodeStreams,
+    appended: &'a AppendedToStreams,
+    deadline: Instant,
+}
+
+impl TimeLookup<'_> {
+    async fn of_append(&self) -> Option<u64> {
+        if !self.appended.lsns.is_empty() {
+            return self.in_first_record(TimeOf::Append).await;
+        }
+        // The retry of a producer of a stream has no LSNs, but it has the original numbers.
+        let part = self.appended.places.iter().find(|part| !part.sequences.is_empty())?;
+        self.of_last_record(part).await
+    }
+
+    async fn in_first_record(&self, time_of: TimeOf) -> Option<u64> {
+        if self.appended.lsns.is_empty() {
+            return None;
+        }
+        let log = self.streams.log(self.appended.log).ok()?;
+        let lookup = async {
+            if !log.wait_until_readable(self.appended).await {
+                return None;
+            }
+            log.time_in_record(self.appended.lsns.start, time_of).await.ok()?
+        };
+        timeout_at(self.deadline, lookup).await.ok()?
+    }
+
+    async fn of_last_record(&self, part: &StreamPlace) -> Option<u64> {
+        if part.last_lsn == Lsn::NONE || Instant::now() >= self.deadline {
+            return None;
+        }
+        let lookup = self.streams.time_at(self.appended.log, part.last_lsn);
+        match timeout_at(self.deadline, lookup).await {
+            Ok(Ok(time_ms)) => time_ms,
+            Ok(Err(_)) | Err(_) => None,
+        }
+    }
+}
+
+impl LogHandle {
+    /// Gives the copy of a follower some time to get an acknowledged append. Returns false if this
+    /// node cannot read the append, because only the leader may have it.
+    async fn wait_until_readable(&self, appended: &AppendedToStreams) -> bool {
+        let Ok(node) = self.node_even_if_stopping() else { return false };
+        if let Route::Local(_) = route(&node, Need::Leadership) {
+            return true;
+        }
+        if appended.ack < Ack::Quorum {
+            return false;
+        }
+        let Route::Local(copy) = route(&node, Need::Copy) else { return true };
+
+        // The acknowledgement proves the commit. A heartbeat would report it up to 40 ms later.
+        let end_lsn = appended.lsns.end;
+        if let Some((epoch, leader)) = copy.known_leader()
+            && epoch == appended.epoch
+        {
+            copy.note_committed(leader, epoch, end_lsn);
+        }
+        let _ = timeout(COPY_WAIT, copy.wait_until_visible(end_lsn, Visibility::Committed)).await;
+        true
+    }
+
+    async fn time_in_record(&self, lsn: Lsn, time_of: TimeOf) -> Result<Option<u64>, ClientError> {
+        match self.read_time(lsn, time_of).await {
+            // Retention or a repair has removed the record.
+            Err(ClientError::Final(_)) => Ok(None),
+            result => result,
+        }
+    }
+
+    async fn read_time(&self, lsn: Lsn, time_of: TimeOf) -> Result<Option<u64>, ClientError> {
+        // A node that stops still completes the receipts of its appends.
+        let node = self.node_even_if_stopping()?;
+        let _permit = request_permit(&node)?;
+        match route(&node, Need::Record(lsn)) {
+            Route::Local(log) => {
+                let visit = move |time_ms: &mut Option<u64>, _, record: RecordRef<'_>| {
+                    *time_ms = time_of.extract(record.time_ms, record.bytes());
+                    Visit::Stop
+                };
+                let _read_permit = self.read_permits.acquire().await;
+                let read = log.read(RecordCursor::of_log(lsn..lsn.next()), None, visit).await?;
+                Ok(read.state)
+            }
+            Route::Remote(client) => {
+                let options =
+                    ReadOptions::default().with_from(lsn).with_count(1).with_min_lsn(lsn.next());
+                let record = client.read(options).await?.next_record().await?;
+                Ok(record.and_then(|record| time_of.extract(record.time_ms, record.bytes())))
+            }
+        }
+    }
+}
+
+pub(super) async fn superseded_time(
+    streams: &NodeStreams,
+    appended: &AppendedToStreams,
+    of_creation: bool,
+) -> Option<u64> {
+    let lookup = TimeLookup { streams, appended, deadline: Instant::now() + LOOKUPS_MAX };
+    lookup.in_first_record(if of_creation { TimeOf::Creation } else { TimeOf::Append }).await
+}

@@ -1,0 +1,122 @@
+//! [`LocalNode`]: this node's part in one log, from before the log is open until the server ends.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::config::ServerConfig;
+use super::other_nodes::OtherNodes;
+use super::site::Siblings;
+use super::{Log, Site};
+use crate::events::queue::EventSink;
+use crate::events::{Event, EventKind};
+use crate::transport::Endpoint;
+
+/// The size that a status reports for a copy that may exist, but that is not open and has not been
+/// measured. Other nodes read it: it keeps them from declaring the log lost.
+pub(crate) const UNKNOWN_BYTES: u64 = 1;
+
+/// A node, whose log may not be open yet. A witness never has one.
+pub(crate) struct LocalNode {
+    pub(crate) site: Arc<Site>,
+    log: OnceLock<Arc<Log>>,
+    /// Why the log is not open yet.
+    waiting_reason: Mutex<String>,
+    /// Why the log cannot be opened.
+    closed_reason: Mutex<Option<String>>,
+    /// The size of the segments while the log is not open, or [`UNKNOWN_BYTES`].
+    closed_bytes: AtomicU64,
+    other_nodes: Box<dyn OtherNodes>,
+}
+
+/// What a node gets from the process in which it runs.
+pub(crate) struct Host {
+    /// One permit for each request in flight. The nodes of all logs share them.
+    pub(crate) request_permits: Arc<Semaphore>,
+    pub(crate) siblings: Siblings,
+    pub(crate) other_nodes: Box<dyn OtherNodes>,
+}
+
+impl LocalNode {
+    pub(crate) fn new(
+        config: ServerConfig,
+        endpoint: Endpoint,
+        event_sink: Arc<EventSink>,
+        host: Host,
+    ) -> LocalNode {
+        let site = Site::new(config, endpoint, event_sink, host.request_permits, host.siblings);
+        // Until its disk has responded, a replica may have a copy of a further log.
+        let may_have_copy = site.log_number() > 1 && !site.config.is_witness();
+        LocalNode {
+            site: Arc::new(site),
+            log: OnceLock::new(),
+            waiting_reason: Mutex::new("it is being opened".to_owned()),
+            closed_reason: Mutex::default(),
+            closed_bytes: AtomicU64::new(if may_have_copy { UNKNOWN_BYTES } else { 0 }),
+            other_nodes: host.other_nodes,
+        }
+    }
+
+    /// The log, once it is open.
+    pub(crate) fn log(&self) -> Option<&Arc<Log>> {
+        self.log.get()
+    }
+
+    pub(super) fn set_log(&self, log: Arc<Log>) {
+        let is_first = self.log.set(log).is_ok();
+        assert!(is_first, "the log is opened once");
+    }
+
+    pub(crate) fn other_nodes(&self) -> &dyn OtherNodes {
+        &*self.other_nodes
+    }
+
+    /// Reports for what the node waits before it can open its log.
+    pub(super) fn set_waiting_for(&self, text: &str) {
+        let event = Event::new(EventKind::WaitsForOthers).text("reason", text.to_owned());
+        self.site.event_sink.emit(event);
+        *self.waiting_reason.lock() = format!("waiting for {text}");
+    }
+
+    pub(super) fn waiting_reason(&self) -> String {
+        self.waiting_reason.lock().clone()
+    }
+
+    /// Notes that the log cannot be opened. Reports the reason unless it is the same as last time.
+    pub(crate) fn close(&self, reason: String) {
+        let previous = self.closed_reason.lock().replace(reason.clone());
+        if previous.as_ref() != Some(&reason) {
+            self.site.event_sink.emit(Event::new(EventKind::LogClosed).text("reason", reason));
+        }
+    }
+
+    /// Whether opening the log has failed, and no later attempt has succeeded.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed_reason.lock().is_some() && self.log().is_none()
+    }
+
+    pub(super) fn closed_reason(&self) -> Option<String> {
+        self.closed_reason.lock().clone()
+    }
+
+    /// Sets the size that the status reports while the log is not open.
+    pub(crate) fn set_closed_bytes(&self, bytes: u64) {
+        self.closed_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn closed_bytes(&self) -> u64 {
+        self.closed_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Ends a node whose log has failed, without waiting for its disk.
+    pub(crate) fn abandon(self: &Arc<Self>) {
+        self.site.ending.send_replace(true);
+        self.site.peers.refuse_all();
+        if self.log().is_some() {
+            // The node is never dropped, because closing its log could take for ever.
+            std::mem::forget(Arc::clone(self));
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! [`Log`]: the open replicated log of a node.
+//!
+//! This file has its state, and the access to its storage and its event loop. Its operations are in
+//! the folders of their jobs:
+//!
+//! | where | what |
+//! | --- | --- |
+//! | `append/` | admits appends, and responds when they have reached their ack level |
+//! | `read/` | reads records, describes streams, and wakes readers |
+//! | `work/` | shares the records of streams among workers |
+//! | `operator/` | status, membership changes, promotion and backup |
+//! | `streams.rs` | the table of streams and the list of logs, for all of these |
+//! | `requests.rs` | maps the requests of clients about streams to these operations |
+//!
+//! All operations work on the copy of this node. One that needs the leader fails with
+//! [`Log::not_leading`] on other nodes: it is never forwarded from here.
+//!
+//! Threads: any runtime may call a `Log`. What may wait for the disk runs in [`Log::in_thread`].
+
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
+
+use cairnlog_engine::streams::ReplicaStreams;
+use cairnlog_engine::{Epoch, Lsn, Replica};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::task::JoinHandle;
+
+use super::append::Appends;
+use super::operator::backup::BackupState;
+use super::site::NO_LEADER;
+use super::work::LeaderClaims;
+use super::work::turns::Turns;
+use super::{Site, failure};
+use crate::driver::handle::{Event, Handle};
+use crate::driver::node_status::{AckProgress, NodeStatus};
+use crate::driver::storage::Storage;
+use crate::protocol::lineages::Lineages;
+use crate::protocol::node_id::NodeId;
+use crate::wire::request::{Failure, Outcome, Reason};
+
+/// The open log of a node. It closes when the last reference is dropped.
+pub(crate) struct Log {
+    pub(crate) site: Arc<Site>,
+    pub(super) storage: Arc<Storage>,
+    /// Reaches the event loop.
+    pub(super) handle: Handle,
+    pub(super) appends: Appends,
+    /// The table of streams. It is empty as long as the log has no streams, and shortly after a
+    /// start.
+    pub(super) streams: OnceLock<ReplicaStreams>,
+    /// Notified when the log gets its first stream.
+    pub(super) streams_on: Notify,
+    /// The claims of workers. Its holder may wait for the disk.
+    pub(super) claims: Mutex<LeaderClaims>,
+    pub(super) worker_turns: Turns,
+    pub(super) backup: Mutex<BackupState>,
+    /// The number of the newest request for a membership change.
+    pub(super) newest_member_request: AtomicU64,
+    /// The last epoch that an operator gave this node. 0 if there was none.
+    pub(super) promoted_epoch: AtomicU64,
+}
+
+impl Log {
+    /// Creates the log, and starts the task that responds to its appends. Returns that task too.
+    pub(super) fn start(
+        site: &Arc<Site>,
+        storage: Arc<Storage>,
+        handle: Handle,
+    ) -> (Arc<Log>, JoinHandle<()>) {
+        let (appends, responder_task) = Appends::new(&site.config.engine);
+        let log = Arc::new(Log {
+            site: Arc::clone(site),
+            storage,
+            handle,
+            appends,
+            streams: OnceLock::new(),
+            streams_on: Notify::new(),
+            claims: Mutex::default(),
+            worker_turns: Turns::default(),
+            backup: Mutex::default(),
+            newest_member_request: AtomicU64::new(0),
+            promoted_epoch: AtomicU64::new(0),
+        });
+        let responding = tokio::spawn(responder_task.run(Arc::downgrade(&log)));
+        (log, responding)
+    }
+
+    /// The number of this log in its cluster.
+    pub(crate) fn number(&self) -> u32 {
+        self.site.log_number()
+    }
+
+    pub(crate) fn storage(&self) -> &Arc<Storage> {
+        &self.storage
+    }
+
+    pub(crate) fn replica(&self) -> &Replica {
+        self.storage.replica()
+    }
+
+    /// The log of the engine, which has the records of this node.
+    pub(crate) fn engine(&self) -> &cairnlog_engine::Log {
+        self.replica().log()
+    }
+
+    /// The epoch that this node leads, if it does.
+    pub(crate) fn led(&self) -> Option<Epoch> {
+        self.handle.led()
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.led().is_some()
+    }
+
+    /// The newest leader that this node knows, with its epoch.
+    pub(crate) fn known_leader(&self) -> Option<(Epoch, NodeId)> {
+        *self.leaders().borrow()
+    }
+
+    /// Subscribes to the changes of [`Log::known_leader`].
+    pub(crate) fn leaders(&self) -> watch::Receiver<Option<(Epoch, NodeId)>> {
+        self.handle.leaders()
+    }
+
+    /// Subscribes to the progress of the records towards their ack levels.
+    pub(crate) fn ack_progress(&self) -> watch::Receiver<AckProgress> {
+        self.handle.ack_progress()
+    }
+
+    /// Whether this node leads, and has committed a record of its own epoch. Only then does it know
+    /// all that earlier leaders have committed.
+    pub(crate) fn has_committed(&self) -> bool {
+        self.ack_progress().borrow().has_committed
+    }
+
+    /// The state of the protocol, as the event loop has published it last.
+    pub(crate) fn protocol_status(&self) -> NodeStatus {
+        self.handle.status()
+    }
+
+    /// Notifies a follower that the leader of `epoch` has committed the records before `lsn`.
+    pub(crate) fn note_committed(&self, leader: NodeId, epoch: Epoch, lsn: Lsn) {
+        self.handle.tell(Event::Committed(leader, epoch, lsn));
+    }
+
+    /// Passes the lineages that a client knows to the event loop, and returns those that this node
+    /// knows. `None` if the event loop has ended.
+    pub(crate) async fn exchange_lineages(&self, lineages: Lineages) -> Option<Lineages> {
+        let (sender, response) = oneshot::channel();
+        self.handle.tell(Event::Lineages(lineages, sender));
+        response.await.ok()
+    }
+
+    /// Lets another node lead, if this node leads and the others can continue without it. The
+    /// returned channel closes when the handover has ended, or if there is none.
+    pub(crate) fn begin_handover(&self) -> oneshot::Receiver<()> {
+        let (sender, ended) = oneshot::channel();
+        self.handle.tell(Event::HandOver(sender));
+        ended
+    }
+
+    /// Ends the event loop.
+    pub(crate) fn stop(&self) {
+        self.handle.tell(Event::Stop);
+    }
+
+    /// The failure for a request that only the leader can serve.
+    pub(crate) fn not_leading(&self) -> Failure {
+        let status = self.protocol_status();
+        if let Some(conflict) = status.conflict {
+            // Retryable, because another server may belong to the right cluster.
+            return failure(Outcome::Retryable, Reason::NotLeading(None), conflict.to_string());
+        }
+        match status.leader {
+            // A client should not be directed to a dead leader.
+            Some(leader) if leader == self.site.config.node || self.site.hears_leader(&status) => {
+                self.site.redirect(Some(leader), || NO_LEADER.to_owned())
+            }
+            _ => self.site.redirect(None, || self.explain_no_leader(&status)),
+        }
+    }
+
+    /// Runs work that may wait for the disk in another thread, so that heartbeats continue.
+    pub(crate) async fn in_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Log) -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let log = Arc::clone(self);
+        let task = tokio::task::spawn_blocking(move || work(&log));
+        task.await.map_err(|panic| failure(Outcome::Unknown, Reason::Storage, panic.to_string()))
+    }
+}

@@ -1,0 +1,83 @@
+//! The requests that a node sends to other nodes as their client. `server` implements them with the
+//! network client, so that `node` does not depend on that.
+
+use std::any::Any;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use cairnlog_engine::Epoch;
+use cairnlog_engine::streams::StreamError;
+
+use super::LocalNode;
+use crate::wire::claims::ClaimsPage;
+use crate::wire::request::Outcome;
+
+/// The response to a request to another node.
+pub(crate) type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, RemoteError>> + Send + 'a>>;
+
+/// Sends requests about the log of `node`, which is the node that owns this object.
+pub(crate) trait OtherNodes: Any + Send + Sync {
+    /// Succeeds if the leader has this stream. The request does not count as a use of the stream.
+    fn find_stream<'a>(&self, node: &'a Arc<LocalNode>, stream: &'a str) -> Reply<'a, ()>;
+
+    /// The status of the node at this address, as JSON.
+    fn status_of<'a>(&self, node: &'a Arc<LocalNode>, address: &'a str) -> Reply<'a, String>;
+
+    /// The claims after the first `skip` that the node at this address has from before `epoch`.
+    fn fetch_claims<'a>(
+        &self,
+        node: &'a Arc<LocalNode>,
+        address: &'a str,
+        epoch: Epoch,
+        skip: usize,
+    ) -> Reply<'a, ClaimsPage>;
+}
+
+/// Why a request to another node has no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RemoteError {
+    /// A stream refuses the request.
+    #[error("{0}")]
+    Refused(StreamError),
+    /// The other node cannot serve the request, or does not respond.
+    #[error("{text}")]
+    Failed { outcome: Outcome, text: String },
+}
+
+impl RemoteError {
+    /// Whether a retry would fail again.
+    pub(super) fn is_final(&self) -> bool {
+        match self {
+            RemoteError::Refused(_) => true,
+            RemoteError::Failed { outcome, .. } => *outcome == Outcome::Final,
+        }
+    }
+}
+
+impl LocalNode {
+    /// The bytes that this node would need for the copy that the node at this address has. `None`
+    /// if that node has no copy, and [`UNKNOWN_BYTES`](super::UNKNOWN_BYTES) if it does not know
+    /// the size.
+    ///
+    /// # Errors
+    /// The node does not respond.
+    pub(crate) async fn copied_bytes(
+        self: &Arc<Self>,
+        address: &str,
+    ) -> Result<Option<u64>, RemoteError> {
+        let status = self.other_nodes().status_of(self, address).await?;
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap_or_default();
+        let Some(mut bytes) = status["log_bytes"].as_u64() else { return Ok(None) };
+
+        if self.site.config.engine.pack {
+            // This node packs its copy too, and saves as much.
+            let plain_bytes = status["archive"]["plain_bytes"].as_u64().unwrap_or(0);
+            let packed_bytes = status["archive"]["bytes"].as_u64().unwrap_or(0);
+            bytes = bytes.saturating_sub(plain_bytes.saturating_sub(packed_bytes));
+        }
+
+        // A closed log has no id, but it has its files.
+        let has_copy = bytes > 0 || !status["log_id"].is_null();
+        Ok(has_copy.then_some(bytes))
+    }
+}

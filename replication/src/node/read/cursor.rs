@@ -1,0 +1,238 @@
+//! Reads the records of the log, or of one stream, in steps.
+//!
+//! Invariants
+//!  CURSOR-1. The records before a damaged one can be read.
+//!      Test: `records_before_the_damage_can_be_read` in tests/reading.rs.
+
+use std::sync::Arc;
+
+use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamRecord, StreamRecords};
+use cairnlog_engine::{Lsn, LsnRange, ReadError, RecordRef, Records};
+
+use super::visibility::out_of_range;
+use crate::node::error::RequestError;
+use crate::node::{Log, failure};
+use crate::wire::request::{Failure, Outcome, Reason};
+
+/// What the visitor of a read decides about a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Visit {
+    /// It accepts the record, and wants the next one.
+    Continue,
+    /// It accepts the record as its last one.
+    Stop,
+    /// It does not accept the record. The next read begins with that record.
+    Decline,
+}
+
+/// Why a read has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadEnd {
+    /// The visitor has enough, or the next record cannot be read.
+    Paused,
+    /// There is no further record yet.
+    Exhausted {
+        /// Set at the end of a closed stream. The end is final when the records before this LSN are
+        /// committed.
+        closed_at: Option<Lsn>,
+    },
+}
+
+/// The result of [`Log::read`].
+pub(crate) struct ReadStep<T> {
+    /// Is after the last record that the visitor has accepted.
+    pub(crate) cursor: RecordCursor,
+    /// The state of the visitor.
+    pub(crate) state: T,
+    pub(crate) end: ReadEnd,
+}
+
+/// The position of a reader. Its segment stays open until an error, or until the visitor declines a
+/// record.
+#[derive(Debug)]
+pub struct RecordCursor {
+    position: CursorPosition,
+    source: Option<RecordSource>,
+}
+
+#[derive(Debug)]
+enum CursorPosition {
+    /// The records of the log that are left to read.
+    Log(LsnRange),
+    Stream {
+        name: String,
+        id: Lsn,
+        next_sequence: u64,
+    },
+}
+
+/// An open reader of the engine.
+#[derive(Debug)]
+enum RecordSource {
+    Log(Box<Records>),
+    Stream(StreamRecords),
+}
+
+impl RecordCursor {
+    pub(crate) fn of_log(range: LsnRange) -> RecordCursor {
+        RecordCursor { position: CursorPosition::Log(range), source: None }
+    }
+
+    pub(crate) fn of_stream(name: &str, id: Lsn, next_sequence: u64) -> RecordCursor {
+        let position = CursorPosition::Stream { name: name.to_owned(), id, next_sequence };
+        RecordCursor { position, source: None }
+    }
+
+    /// The LSN of the next record. `None` for the cursor of a stream.
+    pub(crate) fn next_lsn(&self) -> Option<Lsn> {
+        match &self.position {
+            CursorPosition::Log(range) => Some(range.start),
+            CursorPosition::Stream { .. } => None,
+        }
+    }
+
+    /// Frees the buffers of the segment, which have up to 2 MiB. The next read opens it again.
+    pub(crate) fn close(&mut self) {
+        self.source = None;
+    }
+
+    fn is_of_stream(&self) -> bool {
+        matches!(self.position, CursorPosition::Stream { .. })
+    }
+
+    /// Reads until `visit` has enough. May wait for the disk.
+    fn read(
+        &mut self,
+        log: &Log,
+        mut visit: impl FnMut(u64, RecordRef<'_>) -> Visit,
+    ) -> Result<ReadEnd, StreamError> {
+        if self.is_of_stream()
+            && let Some(streams) = log.streams.get()
+        {
+            streams.follow()?;
+        }
+        let mut source = match self.source.take() {
+            Some(source) => source,
+            None => self.position.open(log)?,
+        };
+
+        let mut has_read = false;
+        let mut buffer = None;
+        let end = loop {
+            let (sequence, record) = match source.next(&mut buffer) {
+                Ok(Some(next)) => next,
+                Ok(None) => break ReadEnd::Exhausted { closed_at: source.closed_at() },
+                // The visitor keeps its records, and the next read returns the error.
+                Err(_) if has_read => return Ok(ReadEnd::Paused),
+                Err(error) => return Err(error),
+            };
+            let lsn = record.lsn;
+            let decision = visit(sequence, record);
+            if decision == Visit::Decline {
+                // The source has passed the record, so the next read needs a new one.
+                return Ok(ReadEnd::Paused);
+            }
+            self.position.pass(lsn, sequence);
+            if decision == Visit::Stop {
+                break ReadEnd::Paused;
+            }
+            has_read = true;
+        };
+        self.source = Some(source);
+        Ok(end)
+    }
+}
+
+impl CursorPosition {
+    fn open(&self, log: &Log) -> Result<RecordSource, StreamError> {
+        match self {
+            CursorPosition::Log(range) => {
+                Ok(RecordSource::Log(Box::new(log.engine().iter(range.clone())?)))
+            }
+            CursorPosition::Stream { name, id, next_sequence } => {
+                let streams =
+                    log.streams.get().ok_or_else(|| StreamError::Unknown(name.clone()))?;
+                let records = streams.read(name, *next_sequence);
+                // The id is checked last, because another stream can get the name at any moment.
+                check_id(streams, name, *id)?;
+                Ok(RecordSource::Stream(records?))
+            }
+        }
+    }
+
+    /// Moves to the position after a record.
+    fn pass(&mut self, lsn: Lsn, sequence: u64) {
+        match self {
+            CursorPosition::Log(range) => range.start = lsn.next(),
+            CursorPosition::Stream { next_sequence, .. } => *next_sequence = sequence + 1,
+        }
+    }
+}
+
+impl RecordSource {
+    /// The next record with its sequence number, which is 0 in a read of the log. The record of a
+    /// stream borrows from `buffer`.
+    fn next<'a>(
+        &'a mut self,
+        buffer: &'a mut Option<StreamRecord>,
+    ) -> Result<Option<(u64, RecordRef<'a>)>, StreamError> {
+        match self {
+            RecordSource::Log(records) => Ok(records.next_record()?.map(|record| (0, record))),
+            RecordSource::Stream(records) => {
+                *buffer = records.next_record()?;
+                Ok(buffer.as_ref().map(|next| (next.sequence, next.record.borrowed())))
+            }
+        }
+    }
+
+    fn closed_at(&self) -> Option<Lsn> {
+        match self {
+            RecordSource::Log(_) => None,
+            RecordSource::Stream(records) => records.ended_at(),
+        }
+    }
+}
+
+/// Checks that the stream with this id still has its name.
+pub(crate) fn check_id(streams: &ReplicaStreams, name: &str, id: Lsn) -> Result<(), StreamError> {
+    let (info, _) = streams.info(name);
+    if info?.id != id {
+        return Err(StreamError::Deleted(name.to_owned()));
+    }
+    Ok(())
+}
+
+impl Log {
+    /// Reads records in a thread that may wait for the disk. Calls `visit` with `state`, and with
+    /// each record and its sequence number.
+    pub(crate) async fn read<T: Send + 'static>(
+        self: &Arc<Self>,
+        mut cursor: RecordCursor,
+        mut state: T,
+        mut visit: impl FnMut(&mut T, u64, RecordRef<'_>) -> Visit + Send + 'static,
+    ) -> Result<ReadStep<T>, RequestError> {
+        let is_of_stream = cursor.is_of_stream();
+        if is_of_stream {
+            self.loaded_streams().await?;
+        }
+        let read = self.in_thread(move |log| {
+            let end = cursor.read(log, |sequence, record| visit(&mut state, sequence, record))?;
+            Ok(ReadStep { cursor, state, end })
+        });
+        read.await?.map_err(|error| match error {
+            StreamError::Read(error) if !is_of_stream => self.read_failure(&error).into(),
+            error => self.request_error(error),
+        })
+    }
+
+    fn read_failure(&self, error: &ReadError) -> Failure {
+        match error {
+            ReadError::OutOfRange { lsn, range } => out_of_range(*lsn, range.clone(), ""),
+            // No other node has the record.
+            ReadError::Lost { .. } | ReadError::Corrupt(_) if self.is_only_replica() => {
+                failure(Outcome::Final, Reason::Storage, error.to_string())
+            }
+            _ => failure(Outcome::Retryable, Reason::Storage, error.to_string()),
+        }
+    }
+}

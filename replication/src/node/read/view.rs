@@ -1,0 +1,186 @@
+//! Describes streams, from committed records only.
+//!
+//! The table of a leader includes records that are not committed yet, so a leader waits for their
+//! commit before it responds. A follower may lack a stream or a record that the leader has, so only
+//! the leader refuses a client: other nodes direct the client there.
+//!
+//! Invariants
+//!  VIEW-1. A response rests on committed records only. See `Log::leader_view`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{ReplicaStreams, StreamError, StreamInfo, StreamUse};
+use tokio::time::timeout;
+
+use crate::admission::AckTarget;
+use crate::node::error::RequestError;
+use crate::node::{Log, failure};
+use crate::wire::request::{Ack, Failure, Outcome, Reason};
+use crate::wire::streams::{Committed, LISTED_MAX};
+
+/// A new leader commits a record of its own within this time.
+const FIRST_COMMIT_MAX: Duration = Duration::from_secs(1);
+
+impl Log {
+    /// On the leader: describes a stream, and notes that it is used.
+    pub(crate) async fn describe_stream(
+        self: &Arc<Self>,
+        stream: &str,
+        kind: StreamUse,
+    ) -> Result<StreamInfo, RequestError> {
+        if self.has_streams() {
+            self.note_uses(&[(stream.to_owned(), kind)]).await?;
+        }
+        let name = stream.to_owned();
+        let error = match self.leader_view(move |streams| streams.info(&name)).await? {
+            Some(Ok(info)) => return Ok(info),
+            Some(Err(error)) => error,
+            None => StreamError::Unknown(stream.to_owned()),
+        };
+        Err(self.request_error(self.refusal_of(error).await?))
+    }
+
+    /// On the leader: describes up to `max` streams whose names begin with `prefix`, and come after
+    /// `after`. At most [`LISTED_MAX`].
+    pub(crate) async fn list_streams(
+        self: &Arc<Self>,
+        prefix: String,
+        after: Option<String>,
+        max: usize,
+    ) -> Result<Vec<StreamInfo>, Failure> {
+        let listed = self.leader_view(move |streams| {
+            match streams.list(&prefix, after.as_deref(), max.min(LISTED_MAX)) {
+                Ok((listed, lsn)) => (Ok(listed), lsn),
+                Err(error) => (Err(error), Lsn::NONE),
+            }
+        });
+        match listed.await? {
+            Some(result) => result.map_err(|error| self.stream_failure(&error)),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// On the leader: notes that streams are used. Returns whether that has appended records.
+    async fn note_uses(&self, uses: &[(String, StreamUse)]) -> Result<bool, Failure> {
+        let (epoch, streams) = self.led_streams().await?;
+        let mut has_appended = false;
+        for (stream, kind) in uses {
+            let noted = streams.note_use(epoch, stream, *kind);
+            has_appended |= noted.map_err(|error| self.stream_failure(&error))?;
+        }
+        if has_appended {
+            self.handle.tell_appended();
+        }
+        Ok(has_appended)
+    }
+
+    /// On the leader: notes the uses of streams on a follower, and returns a commit LSN after all
+    /// records that any node has acknowledged at `quorum` so far.
+    pub(in crate::node) async fn confirmed_commit(
+        self: &Arc<Self>,
+        uses: &[(String, StreamUse)],
+    ) -> Result<Committed, Failure> {
+        let epoch = self.led().ok_or_else(|| self.not_leading())?;
+        if self.has_streams() && self.note_uses(uses).await? {
+            // A stream may have expired just now.
+            self.wait_for_committed_changes().await?;
+        }
+
+        let mut progress = self.ack_progress();
+        let first_commit =
+            progress.wait_for(|progress| progress.led.is_none() || progress.has_committed);
+        if timeout(FIRST_COMMIT_MAX, first_commit).await.is_err() {
+            // The commit LSN may not include all records of the previous leader yet.
+            let text = "this leader has committed nothing yet";
+            return Err(failure(Outcome::Retryable, Reason::Busy, text));
+        }
+
+        let lsn = self.committed_lsn();
+        self.confirm_leadership().await?;
+        Ok(Committed { node: self.site.config.node.get(), epoch: epoch.get(), lsn })
+    }
+
+    /// On the leader: reads the table with `view`, which returns its result and the LSN before
+    /// which the result has its records. Returns the result when these records are committed.
+    /// `None` if the log has no streams.
+    pub(crate) async fn leader_view<T: Send + 'static>(
+        self: &Arc<Self>,
+        view: impl FnOnce(&ReplicaStreams) -> (T, Lsn) + Send + 'static,
+    ) -> Result<Option<T>, Failure> {
+        if !self.has_streams() {
+            self.confirm_leadership().await?;
+            return Ok(None);
+        }
+        let (epoch, _) = self.led_streams().await?;
+        let viewed = self.with_streams(move |streams| {
+            // This also removes the records that the log has refused from the table.
+            streams.follow()?;
+            Ok(view(streams))
+        });
+        let (result, lsn) = viewed.await?;
+
+        let target = AckTarget::records_before(lsn, Ack::Quorum, epoch);
+        if let Err(failure) = self.wait_for_level(&target).await {
+            return Err(Failure { outcome: Outcome::Retryable, ..failure });
+        }
+        if !self.ack_progress().borrow().degraded {
+            self.confirm_leadership().await?;
+        }
+        Ok(Some(result))
+    }
+
+    /// On the leader: waits until all changes of streams so far are committed.
+    async fn wait_for_committed_changes(self: &Arc<Self>) -> Result<(), Failure> {
+        let committed = self.leader_view(|streams| {
+            let (_, changed_lsn) = streams.expires();
+            ((), changed_lsn)
+        });
+        committed.await.map(drop)
+    }
+
+    /// On the leader: waits until all records so far are committed, and returns the commit LSN. No
+    /// append that was acknowledged before the call has a record at or after that LSN.
+    pub(crate) async fn commit_point(self: &Arc<Self>) -> Result<Lsn, Failure> {
+        self.leader_view(|streams| ((), streams.table_lsn())).await?;
+        Ok(self.committed_lsn())
+    }
+
+    /// On any node: reads the table with `view`, if all of the table is committed. `None` if the
+    /// copy has no streams, or if this node has begun or stopped leading meanwhile.
+    pub(crate) async fn committed_view<T: Send + 'static>(
+        self: &Arc<Self>,
+        view: impl FnOnce(&ReplicaStreams) -> Result<T, StreamError> + Send + 'static,
+    ) -> Result<Option<T>, RequestError> {
+        let result = if self.leads() {
+            match self.leader_view(|streams| (view(streams), streams.table_lsn())).await {
+                Err(_) if !self.leads() => None,
+                viewed => viewed?,
+            }
+        } else if self.has_streams() {
+            let viewed = self.with_streams(|streams| {
+                streams.follow()?;
+                let result = view(streams);
+                let is_committed = streams.table_lsn() <= streams.committed_lsn();
+                Ok(is_committed.then_some(result))
+            });
+            viewed.await?
+        } else {
+            None
+        };
+        result.transpose().map_err(|error| self.request_error(error))
+    }
+
+    /// The error for a read that a stream refuses on this node. The leader returns the refusal when
+    /// its cause is committed. Other nodes direct the reader to the leader.
+    pub(crate) async fn committed_refusal(self: &Arc<Self>, refusal: StreamError) -> RequestError {
+        if let Err(failure) = self.wait_for_committed_changes().await {
+            return RequestError::Failed(failure);
+        }
+        match self.refusal_of(refusal).await {
+            Ok(refusal) => RequestError::Refused(refusal),
+            Err(failure) => RequestError::Failed(failure),
+        }
+    }
+}

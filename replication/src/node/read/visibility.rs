@@ -1,0 +1,209 @@
+//! Decides which records a reader may see on this node, and how long it may wait here for more.
+//!
+//! Invariants
+//!  VISIBLE-1. A read to the end contains all records that the leader of this node has reported as
+//!      committed, or it is directed to the leader.
+//!      Test: `a_node_that_catches_up_does_not_end_a_read_early` in tests/reading.rs.
+//!  VISIBLE-2. A reader waits only on a node that can get new records.
+//!      Test: `a_tail_leaves_a_partitioned_node` in tests/reading.rs.
+//!  VISIBLE-3. A reader of records that the log has lost gets an error, and so does one that starts
+//!      after the end. Test: `a_reader_of_lost_records_gets_an_error` in tests/reading.rs.
+
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::{Lsn, LsnRange};
+use tokio::time::timeout;
+
+use crate::node::{Log, failure};
+use crate::wire::request::{Failure, Outcome, Reason, Visibility};
+
+/// A leader that has no confirmed lease after this time, or after three round trips if that is
+/// longer, may have been replaced.
+const CONFIRM_MAX: Duration = Duration::from_secs(1);
+/// A restarted node receives the first heartbeat of its leader within this time.
+const FIRST_HEARTBEAT_MAX: Duration = Duration::from_secs(4);
+/// A node that has not caught up within this time directs readers to another node.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+/// A waiting reader checks the state of the node at least this often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A waiting read ends if this node cannot get new records for this long. That is longer than the
+/// pause of a client between two retries.
+const STALL_MAX: Duration = Duration::from_secs(3);
+
+impl Log {
+    /// The records before this LSN are visible.
+    pub(crate) fn visible(&self, visibility: Visibility) -> Lsn {
+        let durable_lsn = self.engine().durable_lsn();
+        match visibility {
+            Visibility::Committed | Visibility::Linearizable => {
+                self.replica().commit_lsn().min(durable_lsn)
+            }
+            Visibility::Durable => durable_lsn,
+        }
+    }
+
+    /// The records before this LSN are committed, and on this node.
+    pub(crate) fn committed_lsn(&self) -> Lsn {
+        self.visible(Visibility::Committed)
+    }
+
+    /// Waits until this leader knows that no other node led at the time of the call. Its committed
+    /// records are then complete.
+    pub(crate) async fn confirm_leadership(&self) -> Result<(), Failure> {
+        let called_ms = self.handle.now_ms();
+        let mut progress = self.ack_progress();
+        let decided = progress.wait_for(|progress| {
+            progress.led.is_none() || self.handle.is_confirmed(progress, called_ms)
+        });
+        match timeout(CONFIRM_MAX.max(3 * self.site.config.round_trip), decided).await {
+            Ok(Ok(progress)) if progress.led.is_some() => Ok(()),
+            Ok(_) => Err(self.not_leading()),
+            Err(_) => {
+                let text = "too few followers answer, so another node may lead";
+                Err(failure(Outcome::Retryable, Reason::NotLeading(None), text))
+            }
+        }
+    }
+
+    /// Waits until a read may end at the last record of this node. A follower must have all records
+    /// before `to` that its leader has reported as committed. A new leader must know what earlier
+    /// leaders have committed. A node without a leader serves what it has.
+    pub(crate) async fn catch_up(&self, to: Option<Lsn>) -> Result<(), Failure> {
+        let mut progress = self.ack_progress();
+        let has_leader =
+            progress.wait_for(|progress| progress.led.is_some() || progress.told_lsn.is_some());
+        let leader_commit_lsn = match timeout(FIRST_HEARTBEAT_MAX, has_leader).await {
+            Ok(Ok(progress)) => progress.told_lsn,
+            _ => return Ok(()),
+        };
+
+        let target_lsn = leader_commit_lsn.map(|lsn| lsn.min(to.unwrap_or(Lsn::MAX)));
+        let caught_up = progress.wait_for(|progress| match progress.led {
+            Some(_) => progress.has_committed,
+            // A node that led at the call has no target. If it has stepped down, it waits for the
+            // time limit, and the next leader follows in a moment.
+            None => target_lsn.is_some_and(|lsn| self.committed_lsn() >= lsn),
+        });
+        let is_late = timeout(CATCH_UP_MAX, caught_up).await.is_err();
+        if is_late && !self.leads() && self.site.hears_leader(&self.protocol_status()) {
+            return Err(self.not_leading());
+        }
+        Ok(())
+    }
+
+    /// Waits at most [`CHECK_INTERVAL`] until the records before `lsn` are visible. Returns whether
+    /// they are.
+    pub(crate) async fn wait_until_visible(&self, lsn: Lsn, visibility: Visibility) -> bool {
+        let is_visible = || self.visible(visibility) >= lsn;
+        let mut progress = self.ack_progress();
+        let wait = async {
+            if progress.wait_for(|_| is_visible()).await.is_err() {
+                // The event loop has ended. Without this wait, callers would spin until the node
+                // shuts down.
+                let _ = self.site.ending.subscribe().wait_for(|is_ending| *is_ending).await;
+            }
+        };
+        if !is_visible() {
+            let _ = timeout(CHECK_INTERVAL, wait).await;
+        }
+        is_visible()
+    }
+
+    /// Checks a reader that continues after a record that it has read before. The log may have lost
+    /// that record together with most nodes, or may have been emptied and begun again. The reader
+    /// would then miss the records that have replaced it.
+    pub(crate) async fn check_not_lost(
+        &self,
+        from: Option<Lsn>,
+        min_lsn: Lsn,
+        visibility: Visibility,
+    ) -> Result<(), Failure> {
+        let Some(from) = from else { return Ok(()) };
+        let is_continuation = min_lsn == from || min_lsn == from.next();
+        if !is_continuation {
+            return Ok(());
+        }
+        // Records that are only durable may leave the log.
+        if visibility == Visibility::Durable
+            || !self.has_committed()
+            || self.engine().end_lsn() >= min_lsn
+        {
+            return Ok(());
+        }
+
+        // Another node may lead, and have the record.
+        self.confirm_leadership().await?;
+        let range = self.engine().first_lsn()..self.engine().end_lsn();
+        if range.end >= min_lsn {
+            return Ok(());
+        }
+        let cause = ": records behind its end were lost or belonged to an earlier log, or are not \
+                     written yet";
+        Err(out_of_range(from, range, cause))
+    }
+}
+
+/// The failure for a record that the log does not have. `cause` ends the text, and may be empty.
+pub(crate) fn out_of_range(lsn: Lsn, range: LsnRange, cause: &str) -> Failure {
+    let content = if range.is_empty() {
+        format!("which is empty; the next record has LSN {}", range.end)
+    } else {
+        format!("which has LSN {} up to, not including, {}", range.start, range.end)
+    };
+    let text = format!("LSN {lsn} is not in the log, {content}{cause}");
+    failure(Outcome::Final, Reason::OutOfRange(range), text)
+}
+
+/// Detects for a waiting reader that this node no longer gets new records.
+pub(crate) struct StallDetector {
+    /// When the node last could get records.
+    healthy_at: Instant,
+    /// The records before this LSN were visible at the last check.
+    last_visible_lsn: Lsn,
+}
+
+impl StallDetector {
+    pub(crate) fn new() -> StallDetector {
+        StallDetector { healthy_at: Instant::now(), last_visible_lsn: Lsn::NONE }
+    }
+
+    /// Restarts the time limit, because the reader has made progress.
+    pub(crate) fn renew(&mut self) {
+        self.healthy_at = Instant::now();
+    }
+
+    /// Returns the LSN before which the records are visible. `min_lsn` is set if the reader waits
+    /// for the records before that LSN.
+    ///
+    /// # Errors
+    /// The node has stalled for [`STALL_MAX`], or it shuts down.
+    pub(crate) fn check(
+        &mut self,
+        log: &Log,
+        visibility: Visibility,
+        min_lsn: Option<Lsn>,
+    ) -> Result<Lsn, Failure> {
+        if log.site.is_ending() {
+            let text = "this node is shutting down";
+            return Err(failure(Outcome::Retryable, Reason::ShuttingDown, text));
+        }
+        let leader_commit_lsn = log.ack_progress().borrow().told_lsn;
+        let visible_lsn = log.visible(visibility);
+
+        // A node may receive heartbeats and still store nothing, because its disk is full.
+        let is_stuck = visible_lsn == self.last_visible_lsn
+            && leader_commit_lsn.is_some_and(|lsn| lsn > visible_lsn);
+        self.last_visible_lsn = visible_lsn;
+        // Other nodes may have the awaited record, and only the leader knows whether it can come.
+        let lacks_record = !log.leads() && min_lsn.is_some_and(|lsn| lsn > visible_lsn);
+        let has_leader = log.leads() || log.site.hears_leader(&log.protocol_status());
+
+        let is_healthy = has_leader && !is_stuck && !lacks_record;
+        if is_healthy || visibility == Visibility::Durable {
+            self.renew();
+        } else if self.healthy_at.elapsed() > STALL_MAX {
+            return Err(log.not_leading());
+        }
+        Ok(visible_lsn)
+    }
+}

@@ -1,0 +1,94 @@
+//! Maps the requests of clients about streams and claims to the operations of the log, and their
+//! results to JSON. `server` serves the requests that have several responses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairnlog_engine::Epoch;
+use cairnlog_engine::streams::{ReplicaStreams, StreamUse};
+
+use super::error::RequestError;
+use super::work::RecordCopies;
+use super::{Log, failure};
+use crate::wire::claims::{ClaimRequest, HeldClaim};
+use crate::wire::request::{Outcome, Reason, Response};
+use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
+
+pub(crate) fn json(value: &impl serde::Serialize) -> String {
+    serde_json::to_string(value).expect("it has only texts and numbers")
+}
+
+impl Log {
+    /// Serves a request about streams. Only the leader can.
+    pub(crate) async fn respond_about_streams(
+        self: &Arc<Self>,
+        request: StreamRequest,
+    ) -> Result<Response, RequestError> {
+        let text = match request {
+            StreamRequest::Info { stream } => {
+                json(&self.describe_stream(&stream, StreamUse::Look).await?)
+            }
+            StreamRequest::Look { stream, kind } => {
+                json(&self.describe_stream(&stream, kind).await?)
+            }
+            StreamRequest::List { prefix, after, max } => {
+                json(&self.list_streams(prefix, after, max).await?)
+            }
+            StreamRequest::CommitLsn { uses } => json(&self.confirmed_commit(&uses).await?),
+            StreamRequest::LogConsumers => {
+                let consumers = self.leader_view(ReplicaStreams::log_consumers).await?;
+                json(&consumers.unwrap_or_default())
+            }
+            StreamRequest::Expires => {
+                let expires = self.leader_view(ReplicaStreams::expires).await?;
+                json(&expires.unwrap_or(true))
+            }
+            StreamRequest::Logs => json(&self.committed_logs().await?),
+            StreamRequest::Claim { wanted, wait_ms } => {
+                json(&self.claim_for_client(wanted, wait_ms).await?)
+            }
+            StreamRequest::KeepClaim(claim, seconds) => {
+                json(&self.keep_claim(claim, seconds).await?)
+            }
+            StreamRequest::OpenClaims(stream) => json(&self.open_claims(stream).await?),
+            StreamRequest::Read(_)
+            | StreamRequest::WatchCommits
+            | StreamRequest::AddLogs(_)
+            | StreamRequest::SetLog(_) => {
+                let text = "this request has more than one answer";
+                return Err(failure(Outcome::Final, Reason::Invalid, text).into());
+            }
+        };
+        Ok(Response::Json(text))
+    }
+
+    /// Serves a request of a client or node that supports the holders of claims.
+    pub(crate) async fn respond_about_claims(
+        self: &Arc<Self>,
+        request: ClaimRequest,
+    ) -> Result<Response, RequestError> {
+        let text = match request {
+            ClaimRequest::TakeClaim { wanted, wait_ms } => {
+                let claim = self.claim_for_client(wanted, wait_ms).await?;
+                json(&claim.map(HeldClaim::from))
+            }
+            ClaimRequest::RenewClaim { held, seconds } => {
+                json(&self.keep_claim(held.into(), seconds).await?)
+            }
+            ClaimRequest::PassClaims { epoch, skip } => {
+                json(&self.pass_claims(Epoch::new(epoch), skip).await?)
+            }
+        };
+        Ok(Response::Json(text))
+    }
+
+    /// A client reads the claimed records itself, on any node.
+    async fn claim_for_client(
+        self: &Arc<Self>,
+        wanted: ClaimOptions,
+        wait_ms: u64,
+    ) -> Result<Option<Claim>, RequestError> {
+        let grant = self.claim(wanted, Duration::from_millis(wait_ms), RecordCopies::Omit).await?;
+        Ok(grant.map(|grant| grant.claim))
+    }
+}

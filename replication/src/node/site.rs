@@ -1,0 +1,133 @@
+//! [`Site`]: what a node has with or without an open log.
+
+use std::sync::{Arc, OnceLock};
+
+use cairnlog_engine::streams::LogList;
+use tokio::sync::{Semaphore, watch};
+
+use super::config::ServerConfig;
+use super::peers::Peers;
+use super::{LocalNode, failure};
+use crate::backup::directories;
+use crate::coordination::quorum::QuorumStore;
+use crate::events::queue::EventSink;
+use crate::protocol::node_id::NodeId;
+use crate::transport::Endpoint;
+use crate::wire::request::{Failure, Outcome, Reason};
+
+/// The text of a refusal by a node that has no better advice.
+pub(super) const NO_LEADER: &str = "this node does not lead, and knows no leader";
+
+/// Finds the node of another log in this process, by the number of the log.
+pub(crate) type Siblings = Box<dyn Fn(u32) -> Option<Arc<LocalNode>> + Send + Sync>;
+
+/// The committed list of logs, and whether that is the newest one that the log had.
+pub(crate) type KnownLogs = (Arc<LogList>, bool);
+
+/// The surroundings of the log of a node: its settings, its connections, and its process.
+pub(crate) struct Site {
+    pub(crate) config: ServerConfig,
+    pub(crate) endpoint: Endpoint,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) event_sink: Arc<EventSink>,
+    /// One permit for each request in flight, to any log of the process. A shutdown waits for them.
+    pub(crate) request_permits: Arc<Semaphore>,
+    /// The list of logs in this log, as soon as its streams are known.
+    pub(crate) logs: watch::Sender<KnownLogs>,
+    /// Becomes true when the node shuts down.
+    pub(crate) ending: watch::Sender<bool>,
+    quorum_store: OnceLock<Arc<QuorumStore>>,
+    siblings: Siblings,
+}
+
+impl Site {
+    pub(super) fn new(
+        config: ServerConfig,
+        endpoint: Endpoint,
+        event_sink: Arc<EventSink>,
+        request_permits: Arc<Semaphore>,
+        siblings: Siblings,
+    ) -> Site {
+        Site {
+            peers: Peers::new(&config, &event_sink),
+            config,
+            endpoint,
+            event_sink,
+            request_permits,
+            logs: watch::Sender::new((Arc::default(), true)),
+            ending: watch::Sender::new(false),
+            quorum_store: OnceLock::new(),
+            siblings,
+        }
+    }
+
+    /// The number of the log. The first log of a cluster has number 1.
+    pub(crate) fn log_number(&self) -> u32 {
+        self.endpoint.log()
+    }
+
+    /// Whether the node shuts down.
+    pub(crate) fn is_ending(&self) -> bool {
+        *self.ending.borrow()
+    }
+
+    /// Whether the list of logs in this log is the newest one that the log ever had.
+    pub(crate) fn has_newest_logs(&self) -> bool {
+        self.logs.borrow().1
+    }
+
+    /// The node of another log in this process. The node of log 1 has no siblings.
+    pub(crate) fn sibling(&self, log: u32) -> Option<Arc<LocalNode>> {
+        (self.siblings)(log)
+    }
+
+    /// This node's part of the register. `None` before it has started, and without
+    /// [`Coordination::Quorum`](super::config::Coordination::Quorum).
+    pub(crate) fn quorum_store(&self) -> Option<&Arc<QuorumStore>> {
+        self.quorum_store.get()
+    }
+
+    pub(super) fn set_quorum_store(&self, store: Arc<QuorumStore>) {
+        let is_first = self.quorum_store.set(store).is_ok();
+        assert!(is_first, "the register is started once");
+    }
+
+    /// Whether the nodes keep the register themselves, and its voters are still changing.
+    pub(super) fn are_voters_changing(&self) -> bool {
+        self.quorum_store().is_some_and(|store| !store.is_settled())
+    }
+
+    /// The address at which clients reach a node: the one that it has reported, or else the
+    /// configured one.
+    pub(crate) fn address_of(&self, node: NodeId) -> Option<String> {
+        if node == self.config.node && self.config.peers.is_empty() {
+            return Some(self.endpoint.local_addr().to_string());
+        }
+        if let Some(reported) = self.peers.address_of(node) {
+            return Some(reported);
+        }
+        self.config.peers.get(&node)?.first().cloned()
+    }
+
+    /// The numbers of the further logs that have a directory below that of log 1.
+    pub(crate) fn directories(&self) -> Vec<u32> {
+        directories(&self.config.directory).into_iter().skip(1).map(|(log, _)| log).collect()
+    }
+
+    /// The failure with which a node that does not lead directs a client to `leader`. If that is no
+    /// other node with a known address, the failure has the text of `explain`.
+    pub(super) fn redirect(
+        &self,
+        leader: Option<NodeId>,
+        explain: impl FnOnce() -> String,
+    ) -> Failure {
+        if let Some(leader) = leader
+            && leader != self.config.node
+            && let Some(address) = self.address_of(leader)
+        {
+            let text = format!("node {leader} leads, at {address}");
+            return failure(Outcome::Retryable, Reason::NotLeading(Some((leader, address))), text);
+        }
+        failure(Outcome::Retryable, Reason::NotLeading(None), explain())
+    }
+}

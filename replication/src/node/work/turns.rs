@@ -1,0 +1,32 @@
+//! Lets workers with equal options take turns, so that only one of them looks for work at a time.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, timeout_at};
+
+use crate::wire::streams::ClaimOptions;
+
+/// One lock for each set of options with which a worker waits.
+#[derive(Debug, Default)]
+pub(crate) struct Turns(Mutex<HashMap<ClaimOptions, Arc<tokio::sync::Mutex<()>>>>);
+
+impl Turns {
+    /// Waits for the turn of a worker, which lasts until the guard is dropped. `None` if the
+    /// deadline comes first.
+    pub(crate) async fn wait_for_turn(
+        &self,
+        wanted: &ClaimOptions,
+        deadline: Instant,
+    ) -> Option<OwnedMutexGuard<()>> {
+        let lock = {
+            let mut locks = self.0.lock();
+            // Removes the locks that no worker holds or waits for.
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(locks.entry(wanted.clone()).or_default())
+        };
+        timeout_at(deadline, lock.lock_owned()).await.ok()
+    }
+}
