@@ -1,24 +1,22 @@
-//! Reads and repairs segments for `protocol::anti_entropy`. This runs in the repair thread, so that
-//! neither the loop nor the reads for followers wait for it.
+//! The repair thread: reads and repairs segments for `protocol::anti_entropy`, so that neither the
+//! event loop nor the reads for followers wait for that work. It reports the results as events, and
+//! ends with the event loop.
 //!
 //! Limits: one segment in repair, and one cached range that peers fetch in parts. After a crash,
 //! the engine discards an unfinished repair.
-//!
-//! # The thread
-//!
-//! The thread that repairs segments with data of peers, and reads data for the repairs of peers. It
-//! reports the results as events, and ends with the loop.
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 
-use cairnlog_engine::{LogPosition, SegmentRepair, SegmentRepairError};
+use cairnlog_engine::replica::{LogPosition, SegmentRepair, SegmentRepairError};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::{Event, RETRY_PAUSE, Storage};
-use crate::protocol::{
-    Asked, Job, Message, PART_BYTES_MAX, RANGE_BYTES, RANGE_BYTES_MAX, RepairStep,
-};
+use super::disk_thread::RETRY_PAUSE;
+use super::event::Event;
+use super::storage::Storage;
+use crate::protocol::anti_entropy::repair::RepairStep;
+use crate::protocol::anti_entropy::{Asked, Job, PART_BYTES_MAX, RANGE_BYTES, RANGE_BYTES_MAX};
+use crate::protocol::message::Message;
 
 /// A range that a peer fetches in parts.
 #[derive(Debug)]

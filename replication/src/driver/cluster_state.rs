@@ -17,7 +17,9 @@
 use std::collections::BTreeMap;
 
 use crate::layout::{Decoder, Layout, Malformed, put, take_count};
-use crate::protocol::{ClusterState, MemberHistory, Members, NodeId};
+use crate::protocol::members::Members;
+use crate::protocol::node_id::NodeId;
+use crate::protocol::rollback_detection::{ClusterState, MemberHistory};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"CLn2");
 const MAGIC_OLD: u32 = u32::from_le_bytes(*b"CLnt");

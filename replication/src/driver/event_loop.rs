@@ -3,36 +3,29 @@
 //!
 //! The loop is a task of the runtime that also serves the connections, so a message needs no other
 //! thread on its way to the log and back, except for the disk. The loop never waits for the disk.
-//! Its threads do: the disk thread, `catch_up`, and that of `anti_entropy`.
-//!
-//! # The disk thread
-//!
-//! The thread that runs the operations on the log in their order, and reports their results as
-//! events. It ends with the loop.
-//!
-//! Limit: one append combines at most `GATHER_BYTES` and one more part.
-//!
-//! # The clock
-//!
-//! The clock of a node: milliseconds since the node started.
-//!
-//! It uses CLOCK_BOOTTIME, which continues while the machine is suspended. So the lease of a
-//! suspended leader has expired when the machine resumes.
+//! Its three threads do: `disk_thread`, `catch_up` and `anti_entropy`.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use rustix::time::{ClockId, clock_gettime};
-use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinHandle;
 
-use super::{
-    Done, Event, Handle, NodeLoop, Outputs, Setup, Storage, StorageError, StoreClient,
-    lineage_file, spawn_catch_up, spawn_mend,
-};
-use crate::protocol::{Lineages, Operation};
+use super::anti_entropy::spawn_mend;
+use super::catch_up::spawn_catch_up;
+use super::disk_thread::spawn_disk;
+use super::event::Event;
+use super::handle::Handle;
+use super::lineage_file;
+use super::node_loop::{NodeLoop, Outputs};
+use super::register_client::StoreClient;
+use super::setup::Setup;
+use super::storage::StorageError;
+use crate::protocol::lineages::Lineages;
+
+pub(crate) use super::clock::Clock;
 
 /// Maximum number of events between two publications.
 const EVENTS_MAX: usize = 64;
@@ -98,94 +91,4 @@ async fn run(
         }
         node_loop.advance(clock.now_ms())?;
     }
-}
-
-/// Waiting parts of a leader's log are combined into one write up to this size.
-const GATHER_BYTES: usize = 1 << 20;
-/// Pause after a failed operation, so that retries do not load the disk.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-pub(super) fn spawn_disk(
-    storage: Arc<Storage>,
-    operations: Receiver<Operation>,
-    events: UnboundedSender<Event>,
-) -> std::io::Result<()> {
-    let thread = std::thread::Builder::new().name("cairnlog-disk".to_owned());
-    thread.spawn(move || {
-        let mut next = None;
-        while let Some(first) = next.take().or_else(|| operations.recv().ok()) {
-            let operation;
-            (operation, next) = gather(first, || operations.try_recv().ok());
-            let result = run_with_room(&storage, operation, &events);
-            let failed = result.is_err();
-            if result.as_ref().is_ok_and(Done::is_refusal) {
-                std::thread::sleep(RETRY_PAUSE);
-            }
-            if events.send(Event::Ended(result)).is_err() || failed {
-                return;
-            }
-        }
-    })?;
-    Ok(())
-}
-
-/// Runs an operation. If the superblock cannot be changed because the disk is full, repeats it
-/// until there is room or the loop has ended.
-fn run_with_room(
-    storage: &Storage,
-    operation: Operation,
-    events: &UnboundedSender<Event>,
-) -> Result<Done, StorageError> {
-    if !matches!(operation, Operation::Promise(_) | Operation::Refilled) {
-        return storage.run(operation);
-    }
-    loop {
-        match storage.run(operation.clone()) {
-            Err(error) if error.is_full() && !events.is_closed() => {
-                std::thread::sleep(RETRY_PAUSE);
-            }
-            result => return result,
-        }
-    }
-}
-
-/// Combines an append with those that arrived during the last write. `next` takes the next waiting
-/// operation. Returns the operation to run, and the one that follows if that was taken too.
-pub(crate) fn gather(
-    first: Operation,
-    mut next: impl FnMut() -> Option<Operation>,
-) -> (Operation, Option<Operation>) {
-    let Operation::Append(mut bytes) = first else { return (first, None) };
-    while bytes.len() < GATHER_BYTES {
-        match next() {
-            Some(Operation::Append(more)) => bytes.extend_from_slice(&more),
-            other => return (Operation::Append(bytes), other),
-        }
-    }
-    (Operation::Append(bytes), None)
-}
-
-/// The clock of a node. Copies show the same time.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Clock {
-    started: Duration,
-}
-
-impl Clock {
-    /// Starts a clock at 0.
-    pub(crate) fn start() -> Clock {
-        Clock { started: since_boot() }
-    }
-
-    /// Milliseconds since the clock was started.
-    pub(crate) fn now_ms(&self) -> u64 {
-        let since = since_boot().saturating_sub(self.started);
-        u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-    }
-}
-
-fn since_boot() -> Duration {
-    let now = clock_gettime(ClockId::Boottime);
-    let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
-    Duration::new(seconds, u32::try_from(now.tv_nsec).unwrap_or(0))
 }

@@ -8,11 +8,12 @@
 //! knows its content.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
+use std::io::Write;
 use std::path::Path;
 
 use crate::layout::{Decoder, put};
-use crate::protocol::Lineages;
+use crate::protocol::lineages::Lineages;
 
 const NAME: &str = "lineages";
 /// The engine removes such files when it opens the log.

@@ -1,30 +1,46 @@
 //! Runs a node: passes events to the state machines in `protocol`, and carries out their actions on
 //! disk, network and clock.
 //!
-//! - `node_loop`: the event loop, without threads, sockets and clock. On a server `event_loop` runs
-//!   it with its threads. In tests the simulated cluster in `sim` does.
-//! - `handle`: how a server creates and controls the loop, and the events that the loop receives.
-//! - `storage`: the operations on the log. `catch_up` reads for replicas that are behind, and
-//!   `anti_entropy` repairs segments.
-//! - `register_client`: asks the register that grants epochs, for `protocol::failover`.
-//! - `cluster_state`: the members and their history, as stored in the superblock.
-//! - `lineage_file`: what the node knows of its log's lineages, in a file of its own.
-//! - `node_status`: what the loop publishes. `watcher` derives the operator's events from it.
+//! - `node_loop` is the event loop, without threads, sockets and clock. On a server, `event_loop`
+//!   runs it with a `clock`. In tests, the simulated cluster in `sim` runs it.
+//! - A server creates the loop from a `setup`, and controls it through a `handle`. The loop's
+//!   inputs are in `event`.
+//! - `storage` is the log. Three threads wait for it: `disk_thread` changes the log, `catch_up`
+//!   reads it for replicas that catch up, and `anti_entropy` repairs segments.
+//! - `register_client` sends the requests of `protocol::failover` to the register that grants
+//!   epochs.
+//! - `cluster_state` and `lineage_file` encode what a node stores beside its log.
+//! - The loop publishes `ack_progress` for appends and `node_status` for operators.
+//!   `status_source` computes both, and `watcher` derives the operator's events from the status.
 
+pub(crate) mod ack_progress;
 pub(crate) mod anti_entropy;
 pub(crate) mod catch_up;
+pub(crate) mod clock;
 pub(crate) mod cluster_state;
+mod degradation;
+pub(crate) mod disk_thread;
+pub(crate) mod event;
 pub(crate) mod event_loop;
 pub(crate) mod handle;
+mod leaderless;
 pub(crate) mod lineage_file;
+pub(crate) mod log_wakeup;
+mod lookup;
 pub(crate) mod node_loop;
 pub(crate) mod node_status;
 pub(crate) mod register_client;
+pub(crate) mod setup;
+pub(crate) mod snapshot_sender;
+mod status_source;
 pub(crate) mod storage;
+mod throttle;
 mod watcher;
 
-use self::watcher::*;
+#[cfg(feature = "sim")]
 pub(crate) use self::{
-    anti_entropy::*, catch_up::*, event_loop::*, handle::*, node_loop::*, node_status::*,
-    register_client::*, storage::*,
+    anti_entropy::Mender, disk_thread::gather, event::Link, node_loop::NodeLoop,
+    node_loop::Outputs, node_status::RegisterState, register_client::RegisterClient, setup::Setup,
+    snapshot_sender::SnapshotSender, storage::Done, storage::Storage, storage::StorageError,
+    storage::is_final,
 };

@@ -16,28 +16,47 @@
 
 mod election;
 mod publish;
+mod refusal_pause;
 mod refuse;
+mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::Sender;
 
-use cairnlog_engine::{AppendError, Epoch, LogPosition, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::errors::AppendError;
+use cairnlog_engine::replica::LogPosition;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
-use self::refuse::RefusalPause;
-use super::{
-    AckProgress, Clock, Done, Event, Handle, Link, LogWakeup, NodeStatus, Piece, RegisterClient,
-    Setup, StatusSource, Storage, StorageError, Watcher,
-};
+use self::refusal_pause::RefusalPause;
+use super::ack_progress::AckProgress;
+use super::clock::Clock;
+use super::event::{Event, Link};
+use super::handle::Handle;
+use super::log_wakeup::LogWakeup;
+use super::node_status::NodeStatus;
+use super::register_client::RegisterClient;
+use super::setup::Setup;
+use super::status_source::StatusSource;
+use super::storage::{Done, Piece, Storage, StorageError};
+use super::watcher::Watcher;
 use crate::events::queue::EventSink;
-use crate::protocol::{
-    Action, AntiEntropy, ClusterState, DIGESTS_MAX, Failover, Job, Lineages, Lookup,
-    ManualElection, Message, Node, NodeId, Notice, Operation, Own, ReadAsked, RepairStep,
-    RepairTask, Summary, bootstrap,
-};
+use crate::protocol::action::{Action, Lookup, Notice, Operation, ReadAsked};
+use crate::protocol::anti_entropy::repair::RepairStep;
+use crate::protocol::anti_entropy::{AntiEntropy, Job};
+use crate::protocol::bootstrap;
+use crate::protocol::divergence::Summary;
+use crate::protocol::failover::Failover;
+use crate::protocol::lineages::Lineages;
+use crate::protocol::manual_election::ManualElection;
+use crate::protocol::message::Message;
+use crate::protocol::node::Node;
+use crate::protocol::node_id::NodeId;
+use crate::protocol::rollback_detection::ClusterState;
 
 /// Maximum time between two checks of the node and its log.
 const CHECK_MS: u64 = 100;
@@ -444,38 +463,6 @@ impl NodeLoop {
         Ok(())
     }
 
-    /// Runs a task of the anti-entropy. Only jobs need the disk.
-    fn run_task(&mut self, task: RepairTask) -> Result<(), StorageError> {
-        let now_ms = self.now_ms;
-        let replica = self.storage.replica();
-        match task {
-            RepairTask::Send(to, message) => self.send(to, message),
-            RepairTask::TellDigests(to, from) => {
-                let digests = replica.digests(from, DIGESTS_MAX);
-                self.send(to, Message::Digests { from, digests });
-            }
-            RepairTask::Compare(peer, from, theirs) => {
-                let first = theirs.first().map_or(from, |first| first.segment);
-                let own = replica.digests(first, DIGESTS_MAX);
-                let first_kept = replica.first_segment();
-                let compared = theirs.into_iter().map(|theirs| {
-                    let found = own.iter().find(|own| own.segment == theirs.segment);
-                    let is_gone = theirs.segment < first_kept;
-                    let unknown = if is_gone { Own::Gone } else { Own::NotYet };
-                    (theirs, found.map_or(unknown, |own| Own::Known(*own)))
-                });
-                let compared: Vec<_> = compared.collect();
-                self.anti_entropy.handle_compared(now_ms, peer, from, &compared);
-            }
-            RepairTask::LookForDamage => {
-                self.anti_entropy.handle_damaged(now_ms, &replica.damaged_segments());
-            }
-            RepairTask::Mend(job) => self.outputs.jobs.send(job).map_err(|_| thread_ended())?,
-            RepairTask::Mismatched(mismatch) => self.watcher.handle_mismatch(mismatch),
-        }
-        Ok(())
-    }
-
     fn submit(&self, operation: Operation) -> Result<(), StorageError> {
         match operation {
             // Records that were appended here may still be written.
@@ -540,6 +527,6 @@ impl Drop for NodeLoop {
 }
 
 /// The error if a thread of the loop has ended. It panicked, or has already reported its own error.
-fn thread_ended() -> StorageError {
+pub(super) fn thread_ended() -> StorageError {
     StorageError::Append(AppendError::Closed)
 }

@@ -7,18 +7,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::{Epoch, LeaderId, Promise};
+use cairnlog_engine::Promise;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LeaderId;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::{Event, RegisterState, Setup};
+use super::event::Event;
+use super::node_status::RegisterState;
+use super::setup::Setup;
 use crate::coordination::{ConfigStore, StoreError, acquire, activate, check_register};
+use crate::events;
+use crate::events::EventKind;
 use crate::events::queue::EventSink;
-use crate::events::{self, EventKind};
+use crate::protocol::failover::{ActivationResult, EpochGrant, EpochRequest};
+use crate::protocol::members::Members;
+use crate::protocol::node::Node;
+use crate::protocol::node_id::NodeId;
 use crate::protocol::timeouts::{REGISTER_MS_MIN, REGISTER_ROUND_TRIPS};
-use crate::protocol::{
-    ActivationResult, EpochGrant, EpochRequest, Members, Node, NodeId, RoleKind,
-};
+use crate::protocol::view::RoleKind;
 
 /// Milliseconds between two checks of the register, and the same after a request to it has failed.
 const CHECK_MS: u64 = 10_000;

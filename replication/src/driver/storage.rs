@@ -1,35 +1,29 @@
-//! Runs the operations of the node on its log.
+//! The log of a node, as the event loop and its threads share it: the engine's replica, a copy of
+//! the superblock's content, and what the log has refused or discarded since the last report.
 //!
-//! An operation returns when it is durable. Only the chunks of a checkpoint become durable
-//! together, with the last one. The disk thread runs the operations one after the other, but
-//! `catch_up` stores the cluster state.
-//!
-//! - G1. Operations run in the order in which the node requested them, so everything appended
-//!   before a promise is durable with it. Test: `no_promise_is_broken` in `tests/cluster.rs`.
-//!
-//! # Reading
-//!
-//! Reads the log for the streams to other nodes.
-//!
-//! Invariant G2: A stream reads the current log, even if the log was truncated since its last read.
-//! Test: `a_stream_notices_a_truncation`.
+//! `operations` changes the log, and `reading` reads it for peers.
+
+mod operations;
+pub(crate) mod reading;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{Chain, Cursor, Write};
+use std::io::{Chain, Cursor};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-pub(crate) use cairnlog_engine::Raw as Piece;
-use cairnlog_engine::{
-    AppendError, BufferRead, ChangeError, CheckpointReader, Identity, LogPosition, LogStart, Lsn,
-    LsnRange, Missing, Promise, PromiseError, RawError, RawReader, ReadError, Replica,
-    TransferWriter, Truncated,
-};
-use parking_lot::{Mutex, MutexGuard};
+use cairnlog_engine::answers::{CheckpointReader, Truncated};
+use cairnlog_engine::errors::{AppendError, ChangeError, ReadError};
+use cairnlog_engine::replica::{Identity, LogPosition, Missing, Replica, TransferWriter};
+use cairnlog_engine::{Lsn, LsnRange, Promise};
+use parking_lot::Mutex;
 
-use crate::protocol::{
-    ClusterState, EPOCHS_MAX, NodeId, Offer, Operation, STATE_BYTES_MAX, SnapshotChunk, Summary,
-};
+use self::reading::Reader;
+use crate::protocol::divergence::{EPOCHS_MAX, Summary};
+use crate::protocol::node_id::NodeId;
+use crate::protocol::rollback_detection::ClusterState;
+use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
+
+pub(crate) use cairnlog_engine::replica::Raw as Piece;
 
 /// Maximum number of [`GivenUp`] values that wait for [`Storage::take_given_up`]. Older ones are
 /// dropped.
@@ -203,19 +197,6 @@ impl Storage {
         }
     }
 
-    /// Returns the error if the log must be reopened. Otherwise keeps it for
-    /// [`Storage::take_refused`], because an operator must act. Ignores it if the log only lacks
-    /// the requested position.
-    fn note_change_error(&self, error: ChangeError) -> Result<(), StorageError> {
-        match error {
-            ChangeError::Poisoned(_) | ChangeError::Closed => return Err(error.into()),
-            // The node compares both logs again.
-            ChangeError::NoSuchPlace { .. } | ChangeError::OutOfRange { .. } => {}
-            _ => *self.refused.lock() = Some(error.to_string()),
-        }
-        Ok(())
-    }
-
     /// Why the log refused records since the last call, if it did.
     pub(crate) fn take_refused(&self) -> Option<String> {
         self.refused.lock().take()
@@ -294,103 +275,6 @@ impl Storage {
         Ok(Done::Noted)
     }
 
-    /// Runs an operation.
-    ///
-    /// # Errors
-    /// The disk failed; see [`StorageError`].
-    pub(crate) fn run(&self, operation: Operation) -> Result<Done, StorageError> {
-        match operation {
-            Operation::Promise(promise) => match self.promise(promise) {
-                Ok(()) => Ok(Done::Promised(promise)),
-                // The node requests only increasing promises, so the log already has this one or a
-                // later one.
-                Err(PromiseError::Promised(current)) => Ok(Done::Promised(current)),
-                Err(PromiseError::Append(error)) => Err(error.into()),
-                Err(PromiseError::Change(error)) => Err(error.into()),
-                Err(_) => Ok(Done::NotBegun),
-            },
-            Operation::Cut { number, at } => match self.replica.truncate_to(at) {
-                Ok(truncated) => {
-                    self.note_given_up(truncated, None);
-                    Ok(Done::Cut(number, true))
-                }
-                Err(error) => self.note_change_error(error).map(|()| Done::Cut(number, false)),
-            },
-            Operation::TakeState(chunk) => match self.write_chunk(&chunk) {
-                Ok(done) => Ok(Done::StateTaken(chunk.number, done)),
-                Err(error) => {
-                    self.note_change_error(error).map(|()| Done::StateTaken(chunk.number, false))
-                }
-            },
-            Operation::InstallSnapshot { number, beginning, kept, state_lsn } => {
-                match self.install_snapshot(&beginning, kept, state_lsn) {
-                    Ok(()) => Ok(Done::Cut(number, true)),
-                    Err(error) => self.note_change_error(error).map(|()| Done::Cut(number, false)),
-                }
-            }
-            Operation::Append(bytes) => match self.replica.append_raw(&bytes) {
-                Ok(()) => Ok(Done::Durable(self.replica.durable_place())),
-                Err(RawError::Append(error)) if is_final(&error) => Err(error.into()),
-                Err(error) => {
-                    if let RawError::Append(error) = &error {
-                        self.note_refused(error);
-                    }
-                    Ok(Done::Refused)
-                }
-            },
-            Operation::Begin(promise) => self.start_epoch(promise),
-            Operation::Refilled => {
-                self.replica.clear_data_loss()?;
-                self.metadata.lock().missing = None;
-                Ok(Done::Refilled)
-            }
-        }
-    }
-
-    /// Writes a chunk of a checkpoint. False if it does not continue the previous one, makes the
-    /// checkpoint too large, or cannot be written.
-    fn write_chunk(&self, chunk: &SnapshotChunk) -> Result<bool, ChangeError> {
-        let mut received = self.received_checkpoint.lock();
-        if chunk.offset == 0 {
-            *received = None;
-            *received = Some((self.replica.take_transfer(chunk.state_lsn)?, 0));
-        }
-        let bytes = chunk.bytes.len() as u64;
-        let continues = |received: &mut (TransferWriter, u64)| received.1 == chunk.offset;
-        let fits = chunk.offset.saturating_add(bytes) <= STATE_BYTES_MAX;
-        let Some((mut writer, at)) = received.take_if(continues).filter(|_| fits) else {
-            return Ok(false);
-        };
-        if let Err(error) = writer.write_all(&chunk.bytes) {
-            let text = format!("cannot store the leader's checkpoint: {error}");
-            *self.refused.lock() = Some(text);
-            return Ok(false);
-        }
-        if chunk.is_last {
-            writer.finish()?;
-        } else {
-            *received = Some((writer, at + bytes));
-        }
-        Ok(true)
-    }
-
-    /// Installs the received checkpoint and starts the log anew. Records that the other log may
-    /// lack go to a fork file: those after the position where both logs diverge or, if that is
-    /// unknown, those above `commit_lsn`.
-    fn install_snapshot(
-        &self,
-        beginning: &LogStart,
-        kept: Option<(u64, u64)>,
-        state_lsn: Lsn,
-    ) -> Result<(), ChangeError> {
-        let kept = kept.map(|at| self.replica.place_at(at)).transpose();
-        let kept = kept.map_err(ChangeError::Unreadable)?.flatten();
-        let kept_lsn = kept.map_or_else(|| self.replica.commit_lsn(), |place| place.lsn);
-        let truncated = self.replica.install_snapshot(beginning, kept_lsn, state_lsn)?;
-        self.note_given_up(truncated, Some(state_lsn));
-        Ok(())
-    }
-
     /// The start of this log, and its newest checkpoint. `None` if there is no checkpoint that
     /// covers the start, or it is too large to send.
     ///
@@ -404,40 +288,6 @@ impl Storage {
         let is_behind = state_lsn >= beginning.at.lsn && state_bytes <= STATE_BYTES_MAX;
         let offer = Offer { beginning, state_lsn, state_bytes };
         Ok(is_behind.then_some((offer, reader)))
-    }
-
-    /// Makes a promise durable. The first attempt may return an earlier append error, for example
-    /// of a full disk. That is no reason to refuse the promise, so there is a second attempt.
-    fn promise(&self, promise: Promise) -> Result<(), PromiseError> {
-        match self.replica.promise(promise) {
-            Err(PromiseError::Append(error)) if !is_final(&error) => {
-                self.replica.promise(promise)?
-            }
-            promised => promised?,
-        }
-        self.metadata.lock().promised = promise;
-        Ok(())
-    }
-
-    fn start_epoch(&self, promise: Promise) -> Result<Done, StorageError> {
-        if self.replica.promised() != promise {
-            return Ok(Done::NotBegun);
-        }
-        match self.replica.lead() {
-            Ok(ticket) => match ticket.wait() {
-                Ok(_) => Ok(Done::Began(promise, self.replica.durable_place())),
-                Err(error) if is_final(&error) => Err(error.into()),
-                Err(_) => Ok(Done::NotBegun),
-            },
-            Err(PromiseError::Append(error)) if is_final(&error) => Err(error.into()),
-            Err(PromiseError::Change(error)) => Err(error.into()),
-            Err(error) => {
-                if let PromiseError::Append(error) = &error {
-                    self.note_refused(error);
-                }
-                Ok(Done::NotBegun)
-            }
-        }
     }
 
     /// Checks that the log still works.
@@ -461,103 +311,6 @@ impl Storage {
 /// Whether the log accepts no more appends until it is reopened.
 pub(crate) fn is_final(error: &AppendError) -> bool {
     matches!(error, AppendError::Poisoned(_) | AppendError::Closed)
-}
-
-/// A stream that reads a segment sequentially.
-#[derive(Debug)]
-pub(super) struct Reader {
-    stream: u64,
-    reader: RawReader,
-    /// The next part, if it was read ahead, and the position before it.
-    ahead: Option<(LogPosition, Piece)>,
-}
-
-impl Reader {
-    /// Whether the next part of this stream starts at this position, and the segment was not
-    /// truncated or trimmed since.
-    fn continues_at(&self, stream: u64, from: LogPosition) -> bool {
-        let at = self.ahead.as_ref().map_or(self.reader.place(), |(before, _)| *before);
-        self.stream == stream && at == from && self.reader.is_current()
-    }
-}
-
-impl Storage {
-    /// Reads the log after a position from memory. `Some(None)` at the end of the log; `None` if
-    /// that part is only on disk.
-    pub(crate) fn read_memory(&self, from: LogPosition, bytes_max: usize) -> Option<Option<Piece>> {
-        match self.replica.read_buffer((from.segment, from.offset), bytes_max) {
-            BufferRead::AtEnd => Some(None),
-            BufferRead::Pieces(pieces) => {
-                let end = pieces.last().map_or(from, |piece| piece.end);
-                let length = pieces.iter().map(|piece| piece.bytes.len()).sum();
-                let mut bytes = Vec::with_capacity(length);
-                for piece in &pieces {
-                    bytes.extend_from_slice(&piece.bytes);
-                }
-                Some(Some(Piece { end, bytes }))
-            }
-            BufferRead::Gone => None,
-        }
-    }
-
-    /// Reads the log after a position for a peer's stream, from memory or disk. `None` at the end
-    /// of the log.
-    ///
-    /// The segment stays open, and keeps its disk space even if it is trimmed, until the stream
-    /// reads elsewhere or [`Storage::forget_readers`] is called.
-    ///
-    /// # Errors
-    /// The log cannot be read, or the position was trimmed or truncated.
-    pub(crate) fn read(
-        &self,
-        (peer, stream): (NodeId, u64),
-        from: LogPosition,
-        bytes_max: usize,
-    ) -> Result<Option<Piece>, StorageError> {
-        if let Some(piece) = self.read_memory(from, bytes_max) {
-            return Ok(piece);
-        }
-        let kept = self.readers().remove(&peer).filter(|kept| kept.continues_at(stream, from));
-        let (mut reader, ahead) = match kept {
-            Some(kept) => (kept.reader, kept.ahead),
-            None => {
-                let gone = ReadError::Missing { segment: from.segment, lsn: from.lsn };
-                (self.replica.read_raw(from)?.ok_or(gone)?, None)
-            }
-        };
-        let piece = match ahead {
-            Some((_, piece)) => Some(piece),
-            None => reader.next(bytes_max)?,
-        };
-        if piece.is_some() && reader.is_current() {
-            self.readers().insert(peer, Reader { stream, reader, ahead: None });
-        }
-        Ok(piece)
-    }
-
-    /// Reads the next part of a peer's stream ahead, if the stream reads a segment sequentially.
-    /// Keeps at most one part.
-    pub(crate) fn read_ahead(&self, peer: NodeId, bytes_max: usize) {
-        // The reader is absent from the map during the read. Only the catch-up thread uses it.
-        let Some(mut kept) = self.readers().remove(&peer) else { return };
-        if kept.ahead.is_none() && kept.reader.is_current() {
-            let from = kept.reader.place();
-            // Ignore the error: the next read opens a new reader, and returns the error if it
-            // persists.
-            let Ok(Some(piece)) = kept.reader.next(bytes_max) else { return };
-            kept.ahead = Some((from, piece));
-        }
-        self.readers().insert(peer, kept);
-    }
-
-    /// Closes all open segments.
-    pub(crate) fn forget_readers(&self) {
-        self.readers().clear();
-    }
-
-    pub(super) fn readers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Reader>> {
-        self.readers.lock()
-    }
 }
 
 #[cfg(test)]

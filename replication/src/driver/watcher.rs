@@ -9,18 +9,23 @@
 //!
 //! Times are milliseconds of the loop's clock.
 
+mod flap;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cairnlog_engine::{Dropped, LogPosition};
+use cairnlog_engine::answers::Dropped;
+use cairnlog_engine::replica::LogPosition;
 
-use super::{FollowerStatus, GivenUp, MISSED_HEARTBEATS, NodeStatus, list_of};
+use self::flap::Flap;
+use super::node_status::{FollowerStatus, MISSED_HEARTBEATS, NodeStatus, list_of};
+use super::storage::GivenUp;
 use crate::events::{Event, EventKind, utc};
-use crate::protocol::{Mismatch, NodeId, Notice, Reason, RoleKind, Settings};
+use crate::protocol::action::{Notice, Reason};
+use crate::protocol::anti_entropy::Mismatch;
+use crate::protocol::node::Settings;
+use crate::protocol::node_id::NodeId;
+use crate::protocol::view::RoleKind;
 
-/// Maximum number of log lines at once about one state.
-const BURST: u32 = 4;
-/// After a burst, one more line is allowed per interval.
-const LOG_INTERVAL_MS: u64 = 10_000;
 /// A handover is reported again if the node still leads, and has asked no other node for this time.
 const HANDS_OVER_AGAIN_MS: u64 = 600_000;
 /// If waiting records do not become durable for this time, the disk is reported as stalled.
@@ -39,42 +44,6 @@ pub(super) enum Report {
     Event(Event),
     Count(EventKind),
     Log(Event),
-}
-
-/// A state that is true or false and may change often. Limits how often it is logged.
-#[derive(Debug)]
-struct Flap {
-    is_on: bool,
-    /// Changes since the last log line.
-    changes: u64,
-    /// Log lines that are allowed now, and when one more is added.
-    lines_left: u32,
-    next_line_ms: u64,
-}
-
-impl Flap {
-    fn new(is_on: bool) -> Flap {
-        Flap { is_on, changes: 0, lines_left: BURST, next_line_ms: 0 }
-    }
-
-    /// Takes the current state. Returns whether it changed and, if it should be logged, the number
-    /// of changes to log.
-    fn update(&mut self, is_on: bool, now_ms: u64) -> (bool, Option<u64>) {
-        let changed = is_on != self.is_on;
-        self.is_on = is_on;
-        self.changes = self.changes + u64::from(changed);
-        if self.lines_left == BURST {
-            self.next_line_ms = now_ms.saturating_add(LOG_INTERVAL_MS);
-        } else if now_ms >= self.next_line_ms {
-            self.lines_left += 1;
-            self.next_line_ms = now_ms.saturating_add(LOG_INTERVAL_MS);
-        }
-        if self.changes == 0 || self.lines_left == 0 {
-            return (changed, None);
-        }
-        self.lines_left -= 1;
-        (changed, Some(std::mem::take(&mut self.changes)))
-    }
 }
 
 /// The last known state of the node, and the events that were not fetched yet.

@@ -2,9 +2,14 @@
 //!
 //! The driver carries out actions in their order and reports their results to the node.
 
-use cairnlog_engine::{Epoch, LogPosition, LogStart, Lsn, Promise};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LogPosition, LogStart};
+use cairnlog_engine::{Lsn, Promise};
 
-use super::{ClusterState, Conflict, Lineages, Message, NodeId};
+use super::lineages::{Conflict, Lineages};
+use super::message::Message;
+use super::node_id::NodeId;
+use super::rollback_detection::ClusterState;
 
 /// A task for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]

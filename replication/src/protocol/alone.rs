@@ -1,8 +1,5 @@
-//! A leader that counts alone.
+//! Lets one of two replicas continue alone while the other replica is unavailable.
 //!
-//! # One of two replicas
-//!
-//! One may continue alone while the other is unavailable.
 //! This needs a register (see `register`), because both replicas could try. The leader requests an
 //! epoch in which only its own directory counts, and the register grants it to one of the two. The
 //! other replica cannot lead before it has every record again. Without a register, two replicas
@@ -10,34 +7,19 @@
 //!
 //! Invariants
 //!
-//! - A1. A leader continues alone only in two cases: the other replica has not answered for
+//! - ALONE-1. A leader continues alone only in two cases: the other replica has not responded for
 //!   `alone_after_ms`, or it has stored nothing for `STORES_NOTHING` times as long. Tests:
 //!   `one_of_two_continues_alone`, `a_replica_that_stores_nothing_is_left_out`.
-//! - A2. The other replica counts again only when it has all records that were committed a moment
-//!   ago. No other node is added automatically. Tests: `both_replicas_count_again`,
+//! - ALONE-2. The other replica counts again only when it has all records that were committed two
+//!   heartbeats ago. No other node is added automatically. Tests: `both_replicas_count_again`,
 //!   `rejoining_does_not_need_the_newest_commits`.
-//!
-//! # The first of several
-//!
-//! A server ran alone, and was started again with other nodes in its configuration.
-//! Its set has one member, so one disk would be a quorum. When every configured node has the whole
-//! log, all of them become members in one change. Until then the leader reports the nodes that it
-//! waits for, and claims no quorum. Exception: an operator who continued a cluster with one
-//! survivor (`promote --force`) wants exactly that.
-//!
-//! A cluster keeps at least three members when an operator removes one. So a removed node never
-//! returns this way, and neither does a standby of a cluster.
-//!
-//! Invariants
-//!
-//! - J1. Only the sole member adds nodes by itself, and only those that its operator configured.
-//!   Test: `only_a_sole_member_adds_the_configured_nodes`.
-//! - J2. All of them are added at once, when each has the whole log. Test:
-//!   `configured_nodes_become_members_together`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::{Leader, Node, NodeId, Role, is_same_directory};
+use super::leader::Leader;
+use super::members::is_same_directory;
+use super::node::{Node, Role};
+use super::node_id::NodeId;
 
 /// A disk may be slower than the network by this factor.
 const STORES_NOTHING: u64 = 5;
@@ -86,87 +68,7 @@ impl Node {
         let named = named.filter(|named| is_same_directory(*named, own));
         BTreeMap::from([(node, named.unwrap_or(own))])
     }
-
-    /// Sets the nodes of the operator's configuration.
-    pub(crate) fn set_configured(&mut self, nodes: &BTreeSet<NodeId>) {
-        self.configured.clone_from(nodes);
-    }
-
-    /// The configured nodes that do not count, while this leader is the only member. Of two
-    /// replicas with a register, one may continue alone: see `alone`.
-    pub(crate) fn awaited_members(&self) -> BTreeSet<NodeId> {
-        if !self.leads() || self.set().len() != 1 || self.settings.partner.is_some() {
-            return BTreeSet::new();
-        }
-        self.configured.iter().copied().filter(|node| *node != self.own()).collect()
-    }
-
-    /// The directories of all configured nodes, if this leader should make them members.
-    pub(super) fn grown_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
-        let awaited = self.awaited_members();
-        let caught_up = |node: NodeId| Some((node, self.caught_up_directory(node)?));
-        let mut all: BTreeMap<_, _> = awaited.into_iter().map(caught_up).collect::<Option<_>>()?;
-        (!all.is_empty()).then(|| {
-            all.extend(self.own_directory());
-            all
-        })
-    }
 }
 
 #[cfg(test)]
 mod tests;
-
-#[cfg(test)]
-mod growth_tests {
-    use cairnlog_engine::LogPosition;
-
-    use super::*;
-    use crate::protocol::common_tests::{LEADERS, end, new_leader, node_id, promise, takes_all};
-    use crate::protocol::divergence::Summary;
-    use crate::protocol::message::Message;
-
-    const END: LogPosition = LogPosition { segment: 1, offset: 1024, ..LogPosition::START };
-
-    /// Node 1 leads alone. Nodes 2 and 3 are connected.
-    fn sole_member(configured: &[u64]) -> (Node, Summary) {
-        let end = LogPosition { segment: END.segment, offset: END.offset, ..end(1, 5) };
-        let mine = Summary { promised: promise(1), end, ..Summary::empty(LEADERS) };
-        let mut node = new_leader(&Summary::empty(LEADERS), &mine);
-        node.set_configured(&configured.iter().copied().map(node_id).collect());
-        node.handle_durable(end, &mine);
-        node.handle_connected(node_id(3), &mine);
-        (node, mine)
-    }
-
-    fn joins(node: &mut Node, number: u64, mine: &Summary) {
-        let summary = Summary::empty(10 + u128::from(number));
-        let hello = Message::Hello { summary, asks: false };
-        node.handle_message(1000, node_id(number), hello, mine);
-        takes_all(node, number, mine.end, mine);
-    }
-
-    #[test]
-    fn configured_nodes_become_members_together() {
-        let (mut node, mine) = sole_member(&[1, 2, 3]);
-        assert_eq!(node.awaited_members(), [node_id(2), node_id(3)].into());
-        joins(&mut node, 2, &mine);
-        assert_eq!(node.wanted_directories(), None, "node 3 has no records yet");
-        joins(&mut node, 3, &mine);
-        let all = [(node_id(1), LEADERS), (node_id(2), 12), (node_id(3), 13)].into();
-        assert_eq!(node.wanted_directories(), Some(all));
-    }
-
-    #[test]
-    fn only_a_sole_member_adds_the_configured_nodes() {
-        // A standby has the others in its configuration, and they do not have it.
-        let (mut node, mine) = sole_member(&[1]);
-        joins(&mut node, 2, &mine);
-        assert_eq!((node.awaited_members(), node.wanted_directories()), (BTreeSet::new(), None));
-        // An operator has added node 2 alone.
-        let (mut node, mine) = sole_member(&[1, 2, 3]);
-        node.set_members([(node_id(1), LEADERS), (node_id(2), 12)].into());
-        joins(&mut node, 2, &mine);
-        joins(&mut node, 3, &mine);
-        assert_eq!((node.awaited_members(), node.wanted_directories()), (BTreeSet::new(), None));
-    }
-}

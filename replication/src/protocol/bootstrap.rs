@@ -18,9 +18,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairnlog_engine::LogPosition;
+use cairnlog_engine::replica::LogPosition;
 
-use super::{Members, Message, NodeId, Summary};
+use super::divergence::Summary;
+use super::members::Members;
+use super::message::Message;
+use super::node_id::NodeId;
 
 /// What a node without a log does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,9 +9,13 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::{Epoch, EpochBoundary, LogPosition, Lsn, Missing, Promise};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LogPosition, Missing};
+use cairnlog_engine::{EpochBoundary, Lsn, Promise};
 
-use super::{MEMBERS_MAX, MemberHistory, Members, NodeId};
+use super::members::{MEMBERS_MAX, Members};
+use super::node_id::NodeId;
+use super::rollback_detection::MemberHistory;
 use crate::layout::{Newest, UpTo, layout};
 
 /// Maximum number of epochs in a summary.

@@ -7,12 +7,18 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::{Epoch, LogPosition, Lsn, Promise};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::{Lsn, Promise};
 
-use super::{
-    Action, LeaderLease, Members, Message, Node, NodeId, Notice, Operation, PromiseReason, Reason,
-    Role, Sets, Settings, Summary, common_place, is_behind_of,
-};
+use super::action::{Action, Notice, Operation, Reason};
+use super::divergence::{Summary, common_place};
+use super::failover::is_behind_of;
+use super::lease::LeaderLease;
+use super::members::{Members, Sets};
+use super::message::Message;
+use super::node::{Node, PromiseReason, Role, Settings};
+use super::node_id::NodeId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {

@@ -27,10 +27,18 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cairnlog_engine::{Epoch, LogPosition, Promise};
+use cairnlog_engine::Promise;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LogPosition;
 
+use super::handover::Handover;
+use super::manual_election::ManualElection;
+use super::members::{Members, Sets};
+use super::message::Message;
+use super::node::{Node, Role};
+use super::node_id::NodeId;
 use super::timeouts::Timeouts;
-use super::{Handover, ManualElection, Members, Message, Node, NodeId, Role, RoleKind, Sets};
+use super::view::RoleKind;
 
 /// How many heartbeats a replica waits if another one has more records. That one may miss the
 /// leader one heartbeat later, and then needs time to ask the others.

@@ -24,9 +24,15 @@
 
 use std::cmp::Reverse;
 
-use cairnlog_engine::{Epoch, LogPosition, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LogPosition;
 
-use super::{Node, NodeId, PeerView, commit_quorum, is_behind_of};
+use super::failover::is_behind_of;
+use super::node::Node;
+use super::node_id::NodeId;
+use super::quorum::commit_quorum;
+use super::view::PeerView;
 
 /// A leader's disk is slow if it stores records this much later than the other replicas.
 pub(super) const LAG_MS: u64 = 200;

@@ -16,9 +16,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 
-use super::{Node, NodeId, Role, Summary, commit_quorum};
+use super::divergence::Summary;
+use super::node::{Node, Role};
+use super::node_id::NodeId;
+use super::quorum::commit_quorum;
 
 /// A leader steps down when no quorum has answered its heartbeats for this many leases. A leader
 /// that may continue without the other one of two replicas waits twice as long.

@@ -24,9 +24,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use cairnlog_engine::{EpochBoundary, EpochEntry, Lsn};
+use cairnlog_engine::answers::EpochEntry;
+use cairnlog_engine::{EpochBoundary, Lsn};
 
-use super::{Action, Lookup, Message, Node, NodeId, Notice, Reason, Summary};
+use super::action::{Action, Lookup, Notice, Reason};
+use super::divergence::Summary;
+use super::message::Message;
+use super::node::Node;
+use super::node_id::NodeId;
 use crate::layout::{UpTo, layout};
 
 /// Maximum number of known lineages. Operators start one after a disaster, so there are few.

@@ -18,7 +18,9 @@
 //!
 //! Times are milliseconds of the node's clock.
 
-use super::{Node, Notice, RoleKind};
+use super::action::Notice;
+use super::node::Node;
+use super::view::RoleKind;
 
 /// Pause between two attempts.
 const RETRY_MS: u64 = 2000;

@@ -5,11 +5,17 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_engine::{Epoch, LogPosition, Lsn, Promise, SealedDigest};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::{Lsn, Promise, SealedDigest};
 
-use super::{
-    DIGESTS_MAX, LeaderLease, Lineages, MEMBERS_MAX, NodeId, Offer, PART_BYTES_MAX, Summary,
-};
+use super::anti_entropy::{DIGESTS_MAX, PART_BYTES_MAX};
+use super::divergence::Summary;
+use super::lease::LeaderLease;
+use super::lineages::Lineages;
+use super::members::MEMBERS_MAX;
+use super::node_id::NodeId;
+use super::snapshot_install::Offer;
 use crate::layout::{CheckedRest, Rest, Text, UpTo, layout};
 
 /// Longest address of a node in a message, in bytes.

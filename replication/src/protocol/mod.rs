@@ -13,12 +13,16 @@ pub(crate) mod anti_entropy;
 pub(crate) mod bootstrap;
 #[cfg(test)]
 mod common_tests;
+mod data_loss;
 pub(crate) mod delays;
 pub mod divergence;
 mod election;
 pub mod failover;
+mod flows;
 mod follower;
+mod growth;
 mod handover;
+mod inbound;
 mod leader;
 pub mod lease;
 pub mod lineages;
@@ -27,15 +31,27 @@ pub mod members;
 pub mod message;
 pub mod node;
 pub mod node_id;
+mod outbound;
+pub(crate) mod quorum;
+mod reconfiguration;
 pub mod register;
 pub mod rollback_detection;
 pub mod snapshot_install;
 pub(crate) mod timeouts;
 pub mod view;
 
+#[allow(unused_imports)]
 pub(crate) use self::{
-    action::*, alone::*, anti_entropy::*, divergence::*, failover::*, handover::*, lease::*,
-    lineages::*, manual_election::*, members::*, message::*, node::*, node_id::*,
-    rollback_detection::*, snapshot_install::*, view::*,
+    action::{Lookup, Notice, Operation, Reason},
+    alone::OtherReplica,
+    anti_entropy::Job,
+    divergence::EPOCHS_MAX,
+    failover::{ActivationResult, EpochGrant, EpochRequest},
+    lineages::Lineages,
+    members::{Members, MembershipChange, Sets},
+    message::Message,
+    node::{Node, Settings},
+    node_id::NodeId,
+    rollback_detection::ClusterState,
+    view::RoleKind,
 };
-use self::{election::*, follower::*, leader::*};

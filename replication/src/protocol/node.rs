@@ -17,13 +17,25 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cairnlog_engine::{Epoch, LeaderId, LogPosition, Lsn, Promise};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LeaderId, LogPosition};
+use cairnlog_engine::{Lsn, Promise};
 
-use super::{
-    Action, Candidate, DataLoss, Inbound, Leader, LeaderLease, Lineages, Lookup, MemberHistory,
-    Members, Message, NodeId, Notice, Operation, OtherReplica, Outbound, ReadAsked, Reason,
-    StoreSchedule, Summary, SuspectedRollback, position,
-};
+use super::action::{Action, Notice, Operation, Reason};
+use super::alone::OtherReplica;
+use super::data_loss::DataLoss;
+use super::divergence::Summary;
+use super::election::Candidate;
+use super::flows::StreamLookup;
+use super::inbound::Inbound;
+use super::leader::Leader;
+use super::lease::LeaderLease;
+use super::lineages::Lineages;
+use super::members::Members;
+use super::message::Message;
+use super::node_id::NodeId;
+use super::outbound::Outbound;
+use super::rollback_detection::{MemberHistory, StoreSchedule, SuspectedRollback};
 
 /// The parameters of a node.
 #[derive(Clone, Debug)]
@@ -87,14 +99,6 @@ pub(super) struct Peer {
     pub(super) connected_lsn: Lsn,
 }
 
-/// A stream whose start is being looked up.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct StreamLookup {
-    pub(super) at: (u64, u64),
-    pub(super) promised: Promise,
-    pub(super) until: Option<LogPosition>,
-}
-
 /// See the module's documentation.
 #[derive(Debug)]
 pub struct Node {
@@ -105,7 +109,7 @@ pub struct Node {
     pub(super) peers: BTreeMap<NodeId, Peer>,
     pub(super) inbound: Option<Inbound>,
     /// The newest durable promise, and the one that is being written.
-    promised: Promise,
+    pub(super) promised: Promise,
     pub(super) promising: Option<(Promise, PromiseReason)>,
     /// The greatest epoch that any node has mentioned.
     pub(super) max_known_epoch: Epoch,
@@ -417,111 +421,10 @@ impl Node {
         self.advance_commit();
     }
 
-    /// The log has new batches, durable or not.
-    pub fn handle_more(&mut self) {
-        let peers: Vec<NodeId> = self.peers.keys().copied().collect();
-        for peer in peers {
-            if let Some(outbound) = self.outbound(peer) {
-                outbound.handle_more();
-                self.read_for(peer);
-            }
-        }
-    }
-
-    pub(super) fn outbound(&mut self, peer: NodeId) -> Option<&mut Outbound> {
-        self.peers.get_mut(&peer)?.outbound.as_mut()
-    }
-
-    /// Result of [`Lookup::Position`]: the position for a peer's stream, or `None` if the log does
-    /// not contain it.
-    pub fn handle_place(&mut self, peer: NodeId, number: u64, place: Option<LogPosition>) {
-        let Some(lookup) = self.take_lookup(peer, number) else { return };
-        let Some(at) = place.filter(|at| (at.segment, at.offset) == lookup.at) else {
-            self.find_log_start(peer, lookup);
-            return;
-        };
-        if lookup.promised != self.promised {
-            return;
-        }
-        let stream = self.next_number();
-        self.register_stream(peer, stream, at, lookup.until);
-        self.send(peer, Message::Stream { stream, promised: lookup.promised, at });
-    }
-
-    /// Looks up the position at which a stream to a peer starts.
-    pub(super) fn find_place(&mut self, peer: NodeId, lookup: StreamLookup) {
-        let number = self.start_lookup(peer, lookup);
-        let at = lookup.at;
-        self.act(Action::LookUp(Lookup::Position { peer, number, at }));
-    }
-
-    /// Looks up where this log starts. The peer's log diverges at `lookup.at`, or at an unknown
-    /// position if that is (0, 0).
-    pub(super) fn find_log_start(&mut self, peer: NodeId, lookup: StreamLookup) {
-        let number = self.start_lookup(peer, lookup);
-        self.act(Action::LookUp(Lookup::Checkpoint { peer, number }));
-    }
-
-    fn start_lookup(&mut self, peer: NodeId, lookup: StreamLookup) -> u64 {
-        let number = self.next_number();
-        let known = self.peers.entry(peer).or_default();
-        known.outbound = None;
-        known.lookup = Some((number, lookup));
-        number
-    }
-
-    /// Ends the lookup with this number. `None` for an older one: the log may have been truncated
-    /// since.
-    pub(super) fn take_lookup(&mut self, peer: NodeId, number: u64) -> Option<StreamLookup> {
-        let (_, lookup) = self.peers.get_mut(&peer)?.lookup.take_if(|(own, _)| *own == number)?;
-        Some(lookup)
-    }
-
     /// The next number for a stream, a truncation, a lookup, or a chunk that is being written.
     pub(super) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
-    }
-
-    fn handle_ready(&mut self, from: NodeId, stream: u64) {
-        let Some(outbound) = self.outbound(from).filter(|out| out.stream == stream) else { return };
-        outbound.handle_ready();
-        self.read_for(from);
-        self.advance_commit();
-    }
-
-    /// Result of [`Lookup::Read`]: the end and the length of what was sent, or `None` if the log
-    /// has no more.
-    pub fn handle_sent(&mut self, peer: NodeId, stream: u64, sent: Option<(LogPosition, u64)>) {
-        let Some(outbound) = self.outbound(peer).filter(|out| out.stream == stream) else { return };
-        outbound.handle_sent(sent);
-        self.read_for(peer);
-    }
-
-    pub(super) fn read_for(&mut self, peer: NodeId) {
-        let commit_lsn = self.commit_lsn;
-        let Some(outbound) = self.outbound(peer) else { return };
-        let stream = outbound.stream;
-        if let Some((from, bytes_max)) = outbound.poll_read() {
-            let asked = ReadAsked { peer, stream, from, bytes_max, commit_lsn };
-            self.act(Action::LookUp(Lookup::Read(asked)));
-        }
-    }
-
-    fn handle_ack(&mut self, from: NodeId, stream: u64, durable: LogPosition) {
-        let Some(outbound) = self.outbound(from).filter(|out| out.stream == stream) else { return };
-        if !outbound.handle_ack(durable) {
-            self.act(Action::Notice(Notice::Misbehaves(from)));
-            return;
-        }
-        if let Role::Leader(leader) = &self.role
-            && self.counts(from)
-        {
-            let epoch = leader.promise.epoch;
-            self.note_acked(from, epoch, position(&durable));
-        }
-        self.read_for(from);
-        self.advance_commit();
     }
 
     /// A peer has promised `promised`, which may prevent this node from leading.

@@ -10,9 +10,12 @@
 //! - R3. An older copy of the register, or a wrong one, does not restore old members: the newer set
 //!   of the requesting node wins. Test: `a_newer_set_replaces_that_of_the_register`.
 
-use cairnlog_engine::{Epoch, LeaderId};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LeaderId;
 
-use super::{EpochGrant, EpochRequest, Members, NodeId, Sets};
+use super::failover::{EpochGrant, EpochRequest};
+use super::members::{Members, Sets};
+use super::node_id::NodeId;
 
 /// Maximum number of earlier sets. When it is reached, the members cannot change before an epoch is
 /// active.

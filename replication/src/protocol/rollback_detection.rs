@@ -33,12 +33,16 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 
-use super::{
-    Action, Lineages, Lookup, Members, Message, Node, NodeId, Notice, Reason, Role, Summary,
-    commit_quorum, position,
-};
+use super::action::{Action, Lookup, Notice, Reason};
+use super::divergence::Summary;
+use super::lineages::Lineages;
+use super::members::Members;
+use super::message::Message;
+use super::node::{Node, Role};
+use super::node_id::NodeId;
+use super::quorum::{commit_quorum, position};
 use crate::layout::layout;
 
 /// Minimum time between two writes of the members' history.

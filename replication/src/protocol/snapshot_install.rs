@@ -22,12 +22,18 @@
 //! Limits: one chunk of at most [`PORTION_BYTES_MAX`] in flight, and [`STATE_BYTES_MAX`] for a
 //! checkpoint.
 
-use cairnlog_engine::{LogPosition, LogStart, Lsn, Promise};
+use cairnlog_engine::replica::{LogPosition, LogStart};
+use cairnlog_engine::{Lsn, Promise};
 
-use super::{
-    Action, Inbound, Lookup, Message, Node, NodeId, Notice, Operation, Outbound, Role,
-    SnapshotChunk, StreamLookup, Summary, common_place, position,
-};
+use super::action::{Action, Lookup, Notice, Operation, SnapshotChunk};
+use super::divergence::{Summary, common_place};
+use super::flows::StreamLookup;
+use super::inbound::Inbound;
+use super::message::Message;
+use super::node::{Node, Role};
+use super::node_id::NodeId;
+use super::outbound::Outbound;
+use super::quorum::position;
 use crate::layout::layout;
 
 /// Maximum size of a chunk: 256 KiB.

@@ -14,7 +14,7 @@
 
 use std::collections::VecDeque;
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 
 use super::delays::Delays;
 use super::message::Message;

@@ -2,9 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_engine::{Epoch, LogPosition, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LogPosition;
 
-use super::{Node, NodeId, Role, Summary, commit_quorum, vote_quorum};
+use super::divergence::Summary;
+use super::node::{Node, Role};
+use super::node_id::NodeId;
+use super::quorum::{commit_quorum, vote_quorum};
 
 /// The role of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

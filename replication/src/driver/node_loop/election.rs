@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 use tokio::sync::oneshot;
 
 use super::NodeLoop;
-use crate::protocol::{ElectionTask, EpochGrant, Message, RoleKind};
+use crate::protocol::failover::{ElectionTask, EpochGrant};
+use crate::protocol::message::Message;
+use crate::protocol::view::RoleKind;
 
 impl NodeLoop {
     /// Campaigns or steps down, if it is time to.

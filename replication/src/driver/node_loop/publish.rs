@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_engine::LogPosition;
+use cairnlog_engine::replica::LogPosition;
 use tokio::sync::oneshot;
 
 use super::NodeLoop;
-use crate::driver::{NodeStatus, Report};
-use crate::protocol::{Lineages, Notice};
+use crate::driver::node_status::NodeStatus;
+use crate::driver::watcher::Report;
+use crate::protocol::action::Notice;
+use crate::protocol::lineages::Lineages;
 
 /// Maximum delay of the status while events only report progress.
 const STATUS_INTERVAL_MS: u64 = 10;

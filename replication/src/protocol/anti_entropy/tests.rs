@@ -3,7 +3,7 @@
 use cairnlog_engine::{Epoch, Wanted};
 
 use super::*;
-use crate::protocol::anti_entropy::RepairStep;
+use crate::protocol::anti_entropy::repair::RepairStep;
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

@@ -3,6 +3,8 @@
 use cairnlog_engine::{Epoch, EpochBoundary, LogPosition, Lsn, Promise};
 
 use super::*;
+use crate::protocol::action::Lookup;
+use crate::protocol::action::ReadAsked;
 use crate::protocol::common_tests::{
     LEADERS, actions, new_leader, new_node, node_id, promise, sent, start, takes_all,
 };

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use cairnlog_engine::{Epoch, LeaderId, Lsn};
 
-use super::super::action::Notice;
-use super::super::message::Message;
-use super::super::node::Settings;
-use super::super::node_id::NodeId;
-use super::super::rollback_detection::MemberHistory;
-use super::super::view::RoleKind;
 use super::*;
+use crate::protocol::action::Notice;
+use crate::protocol::message::Message;
+use crate::protocol::node::Settings;
+use crate::protocol::node_id::NodeId;
+use crate::protocol::rollback_detection::MemberHistory;
+use crate::protocol::view::RoleKind;
 use cairnlog_engine::{LogPosition, Promise};
 
 fn node(number: u64) -> NodeId {

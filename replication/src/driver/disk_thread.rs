@@ -1,0 +1,80 @@
+//! The thread that runs the operations on the log in their order, and reports their results as
+//! events. It ends with the event loop, or after an operation has failed.
+//!
+//! Limit: one append combines at most `GATHER_BYTES` and one more piece.
+
+use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
+
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::event::Event;
+use super::storage::{Done, Storage, StorageError};
+use crate::protocol::action::Operation;
+
+/// Waiting parts of a leader's log are combined into one write up to this size.
+const GATHER_BYTES: usize = 1 << 20;
+
+/// Pause after a failed operation, so that retries do not load the disk.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+pub(super) fn spawn_disk(
+    storage: Arc<Storage>,
+    operations: Receiver<Operation>,
+    events: UnboundedSender<Event>,
+) -> std::io::Result<()> {
+    let thread = std::thread::Builder::new().name("cairnlog-disk".to_owned());
+    thread.spawn(move || {
+        let mut next = None;
+        while let Some(first) = next.take().or_else(|| operations.recv().ok()) {
+            let operation;
+            (operation, next) = gather(first, || operations.try_recv().ok());
+            let result = run_with_room(&storage, operation, &events);
+            let failed = result.is_err();
+            if result.as_ref().is_ok_and(Done::is_refusal) {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            if events.send(Event::Ended(result)).is_err() || failed {
+                return;
+            }
+        }
+    })?;
+    Ok(())
+}
+
+/// Runs an operation. If the superblock cannot be changed because the disk is full, repeats it
+/// until there is room or the loop has ended.
+fn run_with_room(
+    storage: &Storage,
+    operation: Operation,
+    events: &UnboundedSender<Event>,
+) -> Result<Done, StorageError> {
+    if !matches!(operation, Operation::Promise(_) | Operation::Refilled) {
+        return storage.run(operation);
+    }
+    loop {
+        match storage.run(operation.clone()) {
+            Err(error) if error.is_full() && !events.is_closed() => {
+                std::thread::sleep(RETRY_PAUSE);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Combines an append with those that arrived during the last write. `next` takes the next waiting
+/// operation. Returns the operation to run, and the one that follows if that was taken too.
+pub(crate) fn gather(
+    first: Operation,
+    mut next: impl FnMut() -> Option<Operation>,
+) -> (Operation, Option<Operation>) {
+    let Operation::Append(mut bytes) = first else { return (first, None) };
+    while bytes.len() < GATHER_BYTES {
+        match next() {
+            Some(Operation::Append(more)) => bytes.extend_from_slice(&more),
+            other => return (Operation::Append(bytes), other),
+        }
+    }
+    (Operation::Append(bytes), None)
+}

@@ -1,0 +1,57 @@
+//! Wakes the event loop when the log has changed. Many changes cause one event.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use cairnlog_engine::replica::LogEvent;
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::event::Event;
+use super::storage::Storage;
+
+/// Sends [`Event::Moved`] to the loop. Further calls do nothing until the loop calls
+/// [`LogWakeup::rearm`].
+#[derive(Clone)]
+pub(crate) struct LogWakeup {
+    is_pending: Arc<AtomicBool>,
+    /// Whether changes of the log wake the loop. Off while only operations change the log, because
+    /// their results do that already.
+    is_listening: Arc<AtomicBool>,
+    events: UnboundedSender<Event>,
+}
+
+impl LogWakeup {
+    pub(super) fn new(events: UnboundedSender<Event>) -> LogWakeup {
+        LogWakeup { is_pending: Arc::default(), is_listening: Arc::new(true.into()), events }
+    }
+
+    pub(crate) fn wake(&self) {
+        if !self.is_pending.swap(true, Ordering::AcqRel) {
+            // Receivers of `Handle::ack_progress` notice the end of the loop.
+            let _ = self.events.send(Event::Moved);
+        }
+    }
+
+    /// Lets changes of the log wake the loop, and its failure always.
+    pub(super) fn listen(&self, storage: &Storage) {
+        let wakeup = self.clone();
+        storage.replica().notify(Box::new(move |event| {
+            if event == LogEvent::Failed || wakeup.is_listening() {
+                wakeup.wake();
+            }
+        }));
+    }
+
+    pub(super) fn is_listening(&self) -> bool {
+        self.is_listening.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_listening(&self, is_listening: bool) {
+        self.is_listening.store(is_listening, Ordering::Release);
+    }
+
+    /// Has the next [`LogWakeup::wake`] send an event again.
+    pub(super) fn rearm(&self) {
+        self.is_pending.store(false, Ordering::Release);
+    }
+}

@@ -1,0 +1,38 @@
+//! The parameters of the event loop. The server has validated them.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::storage::Storage;
+use crate::coordination::ConfigStore;
+use crate::events::queue::EventSink;
+use crate::protocol::node::Settings;
+use crate::protocol::node_id::NodeId;
+
+/// The parameters of [`start`](super::event_loop::start).
+pub(crate) struct Setup {
+    /// The settings of the protocol. Their members are those stored in the superblock.
+    pub(crate) settings: Settings,
+    /// The log of the node.
+    pub(crate) storage: Arc<Storage>,
+    /// The directory of the log.
+    pub(crate) directory: PathBuf,
+    /// The nodes in the operator's configuration, including this one.
+    pub(crate) configured: BTreeSet<NodeId>,
+    /// Size of new segments.
+    pub(crate) segment_bytes: u64,
+    /// While this node leads, up to this many bytes of trimmable segments are kept for replicas
+    /// that need them.
+    pub(crate) retain_for_followers_bytes: u64,
+    /// A replica without progress for this time is out of service.
+    pub(crate) out_of_service_ms: u64,
+    /// If records wait for a quorum for this time, they are acknowledged at `local`. `None`: never.
+    pub(crate) degrade_after_ms: Option<u64>,
+    /// Round-trip time to the farthest node.
+    pub(crate) round_trip_ms: u64,
+    /// The register that grants epochs. `None`: an operator chooses the leader.
+    pub(crate) store: Option<Arc<dyn ConfigStore>>,
+    /// Receives the events of the node.
+    pub(crate) teller: Arc<EventSink>,
+}

@@ -1,0 +1,70 @@
+//! Reads checkpoints for replicas that install them.
+//!
+//! Each peer has its own open checkpoint, which stays readable when a newer checkpoint replaces it
+//! on disk. Chunks are read in order; a peer that needs an earlier chunk starts again.
+//!
+//! Limits: one checkpoint for each peer, with one chunk in memory.
+
+use std::collections::BTreeMap;
+use std::io::Read;
+
+use cairnlog_engine::answers::CheckpointReader;
+
+use super::storage::{Storage, StorageError};
+use crate::protocol::node_id::NodeId;
+use crate::protocol::snapshot_install::Offer;
+
+/// The checkpoints that are being sent, one for each peer.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotSender {
+    open: BTreeMap<NodeId, Open>,
+}
+
+#[derive(Debug)]
+struct Open {
+    stream: u64,
+    reader: CheckpointReader,
+    offset: u64,
+}
+
+impl SnapshotSender {
+    /// Opens the newest checkpoint for a peer, and returns it with the start of the log. `None` if
+    /// there is no checkpoint to install.
+    ///
+    /// # Errors
+    /// The checkpoints cannot be read.
+    pub(crate) fn find(
+        &mut self,
+        storage: &Storage,
+        peer: NodeId,
+        stream: u64,
+    ) -> Result<Option<Offer>, StorageError> {
+        self.open.remove(&peer);
+        let Some((offer, reader)) = storage.beginning()? else { return Ok(None) };
+        self.open.insert(peer, Open { stream, reader, offset: 0 });
+        Ok(Some(offer))
+    }
+
+    /// Reads the next chunk, of at most `bytes_max`. `None` if `offset` is not the next one, or the
+    /// checkpoint cannot be read: then the peer has to start again.
+    pub(crate) fn read(
+        &mut self,
+        peer: NodeId,
+        stream: u64,
+        offset: u64,
+        bytes_max: usize,
+    ) -> Option<Vec<u8>> {
+        let open = self.open.get_mut(&peer)?;
+        if (open.stream, open.offset) != (stream, offset) {
+            return None;
+        }
+        let mut bytes = Vec::new();
+        let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
+        let read = (&mut open.reader).take(limit).read_to_end(&mut bytes);
+        open.offset += bytes.len() as u64;
+        if open.offset == open.reader.content_bytes() || read.is_err() {
+            self.open.remove(&peer);
+        }
+        read.is_ok().then_some(bytes)
+    }
+}
