@@ -151,7 +151,7 @@ pub(crate) struct AntiEntropy {
     /// included.
     pub(crate) counting: (usize, BTreeSet<NodeId>),
     disputes: BTreeMap<u64, Dispute>,
-    pub(super) repair: PeerRepair,
+    repair: PeerRepair,
     /// Peers for which a range is being read, with their next request.
     telling: BTreeMap<NodeId, Option<Asked>>,
     pub(super) tasks: VecDeque<RepairTask>,

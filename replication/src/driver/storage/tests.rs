@@ -5,7 +5,8 @@ use std::sync::Arc;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::{Config, Epoch, LeaderId, LogPosition, Promise, Replica};
 
-use super::{Done, Operation, Storage};
+use super::{Done, Storage};
+use crate::protocol::action::Operation;
 use crate::protocol::node_id::NodeId;
 
 #[test]
