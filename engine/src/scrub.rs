@@ -28,107 +28,34 @@
 //! threads scrubs only on request.
 //! Crash: temporary files, which the next open removes.
 
+mod pace;
 mod packing;
+mod segment;
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::time::{Duration, Instant};
 
-use crate::directory::file_names::MEND_SUFFIX;
-use crate::directory::files::NewFile;
-use crate::disk::{Access, Aligned, DiskFile};
-use crate::error::{if_whole, is_of_the_file};
-use crate::format::parity::{self, Layout, UNIT_BYTES};
-use crate::format::{Digest, file_name, parse_file_name, pieces, to_u64};
+use crate::disk::{Access, DiskFile};
+use crate::error::is_of_the_file;
+use crate::format::{file_name, parse_file_name};
 use crate::log::shared::LogShared;
-use crate::segment::batches::Assembler;
-use crate::segment::parity::{Parity, ParityWriter, SLAB_BYTES, open_segment, rebuilt};
-use crate::segment::{Segment, check_ends};
+use crate::segment::Segment;
+use crate::segment::parity::open_segment;
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, MutexGuard};
 use crate::{ChangeError, Corruption, Fault, IoFailure, Log, Lsn, ReadError};
 
 /// The lowest priority, so that the scrub does not delay other threads.
 const NICE: i32 = 19;
-/// While records are appended, the scrub runs at its rate divided by this number. An append may
-/// have to wait until a piece is read and checked. If 1 in 100 does, p99 shows it.
-const BUSY_DIVISOR: u64 = 32;
-/// With so many segments that wait for parity or for being packed, the scrub runs at its full rate,
-/// and with half of them at half of it. So it keeps up with the load.
-const BACKLOG_SEGMENTS: u64 = 256;
 const PIECE_BYTES: usize = 32 << 10;
 /// Pause before the scrub takes its turn while a repair or a truncation waits for it.
 const YIELD_PAUSE: Duration = Duration::from_millis(10);
-/// Longest part of a pause, after which the scrub looks whether others wait for its turn.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Pause between two checks for work.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two searches for missing files. Listing the 32,768 files of a log of 1 TiB takes
 /// about 20 ms.
 const LIST_INTERVAL_MS: u64 = 10_000;
-
-/// A file that is read in small pieces at a limited rate, so that other requests do not wait behind
-/// a long read.
-struct PacedFile<'a> {
-    shared: &'a LogShared,
-    segment: &'a Arc<Segment>,
-    file: &'a dyn DiskFile,
-    /// When the next piece may be read.
-    due: Cell<Instant>,
-    /// The log's number of batches at the last piece. If it grows, records are being appended.
-    batches: Cell<u64>,
-}
-
-impl PacedFile<'_> {
-    /// Reads the next piece, followed by zeros at the end of the file.
-    fn read(&self, piece: &mut Aligned, offset: u64) -> io::Result<()> {
-        let filled = self.file.read_direct_at(piece, offset)?;
-        self.shared.note_scrub();
-        piece[filled..].fill(0);
-        self.pause(to_u64(filled));
-        Ok(())
-    }
-
-    /// Counts the bytes, and waits as long as reading them may take.
-    fn pause(&self, read: u64) {
-        let batches = {
-            let mut counters = self.shared.counters.lock();
-            counters.scrubbed_bytes += read;
-            counters.batches
-        };
-        let rate = self.shared.config.scrub_bytes_per_second;
-        if !self.shared.has_threads || rate == 0 {
-            return;
-        }
-        let is_busy = self.batches.replace(batches) != batches;
-        let waiting = self.shared.scrub.waiting.load(Ordering::Relaxed);
-        let behind = self.shared.segments.unprotected_count() + waiting;
-        let part = behind.clamp(BACKLOG_SEGMENTS / BUSY_DIVISOR, BACKLOG_SEGMENTS);
-        let is_free = !is_busy || self.shared.lacks_space.load(Ordering::Acquire);
-        let rate = if is_free { rate } else { rate / BACKLOG_SEGMENTS * part };
-        let takes = Duration::from_micros(read.saturating_mul(1_000_000) / rate.max(1));
-        self.due.set(self.due.get().max(Instant::now()) + takes);
-        // Nothing waits for the disk meanwhile. A repair or a truncation that waits for the turn
-        // ends the pause.
-        while !self.shared.threads.is_stopping()
-            && self.shared.scrub.wanted.load(Ordering::SeqCst) == 0
-            && let Some(rest) = self.due.get().checked_duration_since(Instant::now())
-            && !rest.is_zero()
-        {
-            self.shared.threads.stopping.wait_timeout(rest.min(PAUSE_MAX));
-            self.shared.note_scrub();
-        }
-    }
-
-    /// False if the log stops or has failed, or if it dropped the segment, whose file may be
-    /// overwritten by now. Call this after each read, before using the bytes.
-    fn should_continue(&self) -> bool {
-        !self.shared.threads.is_stopping()
-            && self.shared.segments.has(self.segment)
-            && self.shared.lock_state().writer.poison.is_none()
-    }
-}
 
 impl LogShared {
     /// The scrub thread. Runs until the log stops.
@@ -300,11 +227,6 @@ impl LogShared {
         turn.inspect(|_| self.note_scrub())
     }
 
-    /// Waits as long as the scrub may take to read this many bytes.
-    pub(crate) fn pace_scrub(&self, segment: &Arc<Segment>, file: &Arc<dyn DiskFile>, read: u64) {
-        self.paced(segment, &**file).pause(read);
-    }
-
     /// A separate handle, which does not keep the file from being recycled. The scrub is slow, and
     /// the log may drop the segment meanwhile. Without a file to recycle, the next segment would be
     /// written twice.
@@ -312,185 +234,8 @@ impl LogShared {
         open_segment(&*self.disk, segment.number(), Access::Read)
     }
 
-    /// Compares a segment with its parity, and repairs the segment. `None` if new parity has to be
-    /// written, because there is none or it is damaged.
-    fn check_parity(&self, segment: &Arc<Segment>) -> io::Result<Option<Found>> {
-        if !segment.has_parity() {
-            return Ok(None);
-        }
-        let Some(parity) = if_whole(segment.parity(&*self.disk))? else { return Ok(None) };
-        let file = self.open_for_scrub(segment)?;
-        let paced = self.paced(segment, parity.protected(&*file));
-        let layout = parity.layout;
-        let mut damaged = 0;
-        let mut piece = Aligned::zeroed(PIECE_BYTES);
-        for slab in 0..layout.slabs() {
-            let mut is_whole = true;
-            for (offset, bytes) in pieces_of(layout, slab) {
-                let read = paced.read(&mut piece, offset);
-                is_whole &= read.is_ok() && parity.matches_at(offset, &piece[..bytes]);
-                if !paced.should_continue() {
-                    return Ok(Some(Found::Interrupted));
-                }
-            }
-            if is_whole {
-                continue;
-            }
-            match parity.rebuilt_slab(&*file, slab) {
-                Ok((_, units)) => damaged += to_u64(units),
-                // Parity does not suffice. The batches show what is left.
-                Err(_) => {
-                    return Ok(match self.read_once(segment, &file, None)? {
-                        // The parity belongs to other bytes, and is useless.
-                        Ok(digest) if digest == parity.header.digest => None,
-                        // The records are valid, but not those that were sealed. Only the parity
-                        // shows that, so it stays.
-                        Ok(_) => Some(not_sealed(segment)),
-                        Err(found) => Some(found),
-                    });
-                }
-            }
-        }
-        if parity.is_inside() && (damaged > 0 || !parity.is_whole()) {
-            return self.mend_packed(segment, rebuilt(file, parity), damaged).map(Some);
-        }
-        if damaged > 0 {
-            if !self.still_has(segment)? {
-                return Ok(Some(Found::Interrupted));
-            }
-            self.counters.lock().units_damaged += damaged;
-            self.replace_damaged(segment, &file, &parity)?;
-            self.counters.lock().units_mended += damaged;
-        }
-        if !parity.is_whole() {
-            return Ok(None);
-        }
-        self.segments.handle_protected(segment, parity.header.digest, true);
-        Ok(Some(Found::Whole))
-    }
-
-    /// Whether the log still has the segment, so that the bytes were read from it. Takes the lock,
-    /// because a truncation writes to files before it changes the table of segments.
-    fn still_has(&self, segment: &Arc<Segment>) -> io::Result<bool> {
-        let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
-        Ok(self.segments.has(segment))
-    }
-
     fn note_scrub(&self) {
         self.scrub.answered_ms.store(self.disk.running_ms(), Ordering::Relaxed);
-    }
-
-    fn paced<'a>(&'a self, segment: &'a Arc<Segment>, file: &'a dyn DiskFile) -> PacedFile<'a> {
-        let batches = Cell::new(self.counters.lock().batches);
-        PacedFile { shared: self, segment, file, due: Cell::new(Instant::now()), batches }
-    }
-
-    /// Reads a segment once: verifies its batches, computes its digest, and writes its parity.
-    fn protect(&self, segment: &Arc<Segment>) -> io::Result<Found> {
-        // Otherwise a checkpoint needs the room: without one, nothing frees space.
-        let has_room = !self.lacks_space.load(Ordering::Acquire);
-        let file = self.open_for_scrub(segment)?;
-        let number = segment.number();
-        let bytes = segment.header.segment_bytes;
-        let is_packed = segment.packed_bytes().is_some();
-        let name = parity::file_name(number);
-        let beside = match self.config.parity && !is_packed && has_room {
-            true => Some(NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes())?),
-            false => None,
-        };
-        let has_parity = beside.is_some();
-        let mut writer = beside.as_ref().map(|file| ParityWriter::new(Arc::clone(file), 0, bytes));
-        let read = self.read_once(segment, &file, writer.as_mut());
-        let digest = match read {
-            Ok(Ok(digest)) => digest,
-            other => return other.map(|found| found.expect_err("a digest was handled above")),
-        };
-        if segment.digest().is_some_and(|known| known != digest) {
-            return Ok(not_sealed(segment));
-        }
-        if !has_room && (is_packed || !self.config.pack) {
-            return Ok(Found::Interrupted);
-        }
-        if is_packed {
-            return self.mend_packed(segment, file, 0);
-        }
-        if let (Some(writer), Some(file)) = (writer, beside) {
-            writer.finish(&segment.header, segment.extent().end_lsn, digest)?;
-            let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
-            if !self.segments.has(segment) {
-                // The segment was dropped or truncated meanwhile.
-                return Ok(Found::Interrupted);
-            }
-            file.rename()?;
-            self.sync_directory()?;
-        }
-        self.segments.handle_protected(segment, digest, has_parity);
-        self.counters.lock().segments_protected += 1;
-        Ok(Found::Whole)
-    }
-
-    /// The digest of a whole segment, or what was found instead.
-    fn read_once(
-        &self,
-        segment: &Arc<Segment>,
-        file: &Arc<dyn DiskFile>,
-        mut writer: Option<&mut ParityWriter>,
-    ) -> io::Result<Result<Digest, Found>> {
-        let mut assembler = Assembler::new(segment);
-        let layout = Layout::of(segment.header.segment_bytes);
-        let paced = self.paced(segment, &**file);
-        let mut piece = Aligned::zeroed(PIECE_BYTES);
-        for (offset, bytes) in (0..layout.slabs()).flat_map(|slab| pieces_of(layout, slab)) {
-            if paced.read(&mut piece, offset).is_err() {
-                // The path to the disk may have changed.
-                self.disk.pause(LOOK_INTERVAL);
-                if paced.read(&mut piece, offset).is_err() {
-                    return Ok(Err(Found::Damaged(assembler.chain.damage(Fault::Unreadable))));
-                }
-            }
-            assembler.add(&piece[..bytes]);
-            if let Some(writer) = &mut writer {
-                writer.add(&piece[..bytes])?;
-            }
-            if !paced.should_continue() {
-                return Ok(Err(Found::Interrupted));
-            }
-        }
-        let index = std::mem::take(&mut assembler.index);
-        let digest = assembler.finish();
-        if digest.is_err() || !self.config.is_replica {
-            return Ok(digest.map_err(Found::Damaged));
-        }
-        // Other replicas have copies of header and footer, so damage there can be repaired.
-        let ends = match segment.header_is_derived {
-            true => Some((0, Fault::Checksum)),
-            false => check_ends(&**file, &segment.header, &segment.extent(), Some(&index))?,
-        };
-        Ok(match ends {
-            None => digest.map_err(Found::Damaged),
-            Some((offset, fault)) => Err(Found::Damaged(segment.damage(offset, fault))),
-        })
-    }
-
-    /// Replaces a damaged segment by a file that was rebuilt from parity.
-    fn replace_damaged(
-        &self,
-        segment: &Arc<Segment>,
-        damaged: &Arc<dyn DiskFile>,
-        parity: &Parity,
-    ) -> io::Result<()> {
-        let name = file_name(segment.number());
-        let bytes = segment.header.segment_bytes;
-        let file = NewFile::create_with_suffix(&*self.disk, &name, MEND_SUFFIX, bytes)?;
-        parity.restore(&**damaged, &**file, &|| self.note_scrub())?;
-        let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
-        if !self.segments.has(segment) {
-            return Ok(());
-        }
-        file.rename()?;
-        self.sync_directory()?;
-        segment.handle_replaced();
-        Ok(())
     }
 }
 
@@ -509,17 +254,6 @@ impl Log {
         while !self.shared.has_threads && self.shared.pack_next() {}
         Ok(())
     }
-}
-
-/// Offset and length of each piece of a slab. Pieces are whole units.
-fn pieces_of(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)> {
-    let start = to_u64(slab * SLAB_BYTES);
-    pieces(start..start + to_u64(layout.data_units(slab) * UNIT_BYTES), PIECE_BYTES)
-}
-
-/// The records are valid, but not those that were sealed.
-fn not_sealed(segment: &Segment) -> Found {
-    Found::Damaged(segment.damage(0, Fault::Digest))
 }
 
 /// The result of reading one segment.

@@ -1,10 +1,13 @@
 //! Tests of checkpoint files: atomic writes, and detection of damage.
 
 use std::cell::Cell;
+use std::io::Write;
 
 use super::*;
 use crate::Epoch;
 use crate::disk::sim::{OperationKind, SimDisk};
+use crate::format::CheckpointHeader;
+use crate::format::checkpoint::{PIECE_BYTES, PIECE_CONTENT_BYTES};
 
 fn header(lsn: u64) -> CheckpointHeader {
     CheckpointHeader {

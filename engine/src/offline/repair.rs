@@ -18,6 +18,7 @@
 //!
 //! Crash: the next repair does the rest.
 
+mod new_superblock;
 mod rebuild;
 mod salvage;
 mod survey;
@@ -278,7 +279,9 @@ impl Plan {
     fn make(disk: &dyn Disk) -> Result<Plan, RepairError> {
         let (superblock, verdict, seen_lsn) = match observe_idle(disk) {
             Ok(look) => (look.superblock, Some(look.verdict), look.found.facts.evidence_lsn),
-            Err(OpenError::Superblock { .. }) => (rebuild::superblock(disk)?, None, Lsn::NONE),
+            Err(OpenError::Superblock { .. }) => {
+                (new_superblock::superblock(disk)?, None, Lsn::NONE)
+            }
             Err(other) => return Err(other.into()),
         };
         let failed = |error| IoFailure::new("survey", &disk.describe(), error);
@@ -344,7 +347,7 @@ impl Plan {
         let offset = if offset > u64::from(header.block_bytes) { offset } else { 0 };
         let end_lsn = self.segments.iter().map(|segment| segment.end.lsn).max();
         let epochs = self.segments.iter().map(|segment| segment.end.epoch);
-        let beside = rebuild::epoch_beside_segments(disk, superblock.log_id)?;
+        let beside = new_superblock::epoch_beside_segments(disk, superblock.log_id)?;
         let epoch = epochs.fold(superblock.promised_epoch.max(beside), Epoch::max);
         let segment = header.segment;
         let cut = Cut { lsn, segment, offset, epoch, kind: CutKind::Damage };

@@ -14,20 +14,23 @@
 //! requested ahead of a reader. A length is trusted only after its header was accepted. An
 //! [`Assembler`] has one batch, or one piece if that is longer.
 
+mod assembler;
+mod cursor;
+
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::disk::{ALIGNMENT, Access, Aligned, Disk, DiskFile};
+use crate::Fault;
+use crate::disk::{ALIGNMENT, Aligned, DiskFile};
 use crate::error::is_of_the_file;
 use crate::format::batch::HEADER_BYTES;
-use crate::format::segment::IndexEntry;
-use crate::format::{BatchHeader, Cut, Digest, DigestWriter, file_name, to_u64, to_usize};
+use crate::format::{BatchHeader, to_u64, to_usize};
 use crate::record::BatchBytes;
-use crate::segment::parity::{Parity, open_segment, rebuilt};
-use crate::segment::{Extent, Index, Segment};
 use crate::wal::scan::Chain;
-use crate::{Corruption, Fault, IoFailure, Lsn, ReadError};
+
+pub(crate) use assembler::Assembler;
+pub(crate) use cursor::{Cursor, ReadMode, read_batch, read_failed};
 
 /// Bytes read at once past the page cache.
 const SCAN_BYTES: u64 = 1 << 20;
@@ -305,254 +308,5 @@ impl Window {
                 None => return Ok(()),
             }
         }
-    }
-}
-
-/// Reads the verified batches of one segment in order.
-#[derive(Debug)]
-pub(crate) struct Cursor {
-    /// The place of the next batch.
-    pub(crate) chain: Chain,
-    window: Window,
-    segment_bytes: u64,
-    /// The segment is damaged, and read with the help of its parity.
-    pub(crate) is_mending: bool,
-}
-
-/// How a segment is read.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ReadMode {
-    /// Past the page cache until it is sealed.
-    InProcess,
-    /// Through the page cache.
-    OtherProcess,
-}
-
-impl Cursor {
-    /// A cursor at the first batch of a segment.
-    pub(crate) fn at_start(
-        disk: &dyn Disk,
-        segment: &Segment,
-        way: ReadMode,
-    ) -> Result<Cursor, ReadError> {
-        Cursor::at(disk, segment, way, Chain::at_segment(&segment.header, Cut::default()))
-    }
-
-    /// A cursor at a batch at or before `lsn`, as near as the index leads.
-    pub(crate) fn near(
-        disk: &dyn Disk,
-        segment: &Segment,
-        way: ReadMode,
-        index: Option<&Index>,
-        lsn: Lsn,
-    ) -> Result<Cursor, ReadError> {
-        let mut chain = Chain::at_segment(&segment.header, Cut::default());
-        let extent = segment.extent();
-        let leads_to_a_batch = |entry: &IndexEntry| {
-            (chain.lsn..extent.end_lsn).contains(&entry.lsn)
-                && (chain.offset..extent.end_offset).contains(&entry.offset)
-                && entry.offset.is_multiple_of(u64::from(chain.block_bytes))
-        };
-        let entry = index.and_then(|index| index.find(lsn)).filter(leads_to_a_batch);
-        if let Some(entry) = entry {
-            chain.lsn = entry.lsn;
-            chain.offset = entry.offset;
-            chain.checksum = None;
-        }
-        Cursor::at(disk, segment, way, chain)
-    }
-
-    fn at(
-        disk: &dyn Disk,
-        segment: &Segment,
-        way: ReadMode,
-        chain: Chain,
-    ) -> Result<Cursor, ReadError> {
-        let file = segment.file(disk).map_err(|error| read_failed(segment, error))?;
-        let is_sealed = segment.is_sealed();
-        let mut window = Window::new(file, way == ReadMode::InProcess && !is_sealed);
-        if is_sealed {
-            window.prefetch_end = segment.extent().end_offset;
-        }
-        let segment_bytes = segment.header.segment_bytes;
-        Ok(Cursor { chain, window, segment_bytes, is_mending: false })
-    }
-
-    /// Skips damage: moves to the next batch before `end_offset` that has a valid header. Returns
-    /// the first LSN of that batch. Returns `None` if there is no such batch, or if a header on the
-    /// way cannot be read.
-    pub(crate) fn skip_damage(&mut self, end_offset: u64) -> Option<Lsn> {
-        let start = self.chain.offset + u64::from(self.chain.block_bytes);
-        let header = self.window.recognize(&self.chain, start, end_offset).ok()??;
-        self.chain.continue_at(&header);
-        Some(header.base_lsn)
-    }
-
-    /// Reads the next batch. Damage that parity covers is repaired in memory; the file stays as it
-    /// is.
-    pub(crate) fn next(&mut self, disk: &dyn Disk) -> Result<(BatchHeader, BatchBytes), ReadError> {
-        match self.next_as_it_is() {
-            Err(error) if !self.is_mending && self.mend(disk) => {
-                self.next_as_it_is().map_err(|_| error)
-            }
-            other => other,
-        }
-    }
-
-    /// Continues with the help of parity. Returns false if there is none.
-    fn mend(&mut self, disk: &dyn Disk) -> bool {
-        let number = self.chain.segment;
-        let parity = Parity::open(disk, self.chain.log_id, number, self.segment_bytes);
-        let (Ok(parity), Ok(file)) = (parity, open_segment(disk, number, Access::Read)) else {
-            return false;
-        };
-        self.window = Window::new(rebuilt(file, parity), true);
-        self.is_mending = true;
-        true
-    }
-
-    fn next_as_it_is(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
-        let mut read = self.window.next_kept(&self.chain);
-        if let Ok(Err(_)) = read {
-            read = self.window.next_on_disk(&self.chain);
-        }
-        match read.map_err(|error| IoFailure::new("read", &file_name(self.chain.segment), error)) {
-            Ok(Ok((header, bytes))) => {
-                self.chain.advance(&header);
-                Ok((header, bytes))
-            }
-            Ok(Err(end)) => {
-                let fault = if let ScanEnd::Fault(fault) = end { fault } else { Fault::Short };
-                Err(self.chain.damage(fault).into())
-            }
-            Err(failure) => Err(ReadError::Io(failure)),
-        }
-    }
-}
-
-/// The batch that starts with the record `lsn`, at this offset of its segment. Reads nothing around
-/// it.
-pub(crate) fn read_batch(
-    disk: &dyn Disk,
-    segment: &Segment,
-    mode: ReadMode,
-    index: impl FnOnce() -> Option<Arc<Index>>,
-    (lsn, offset): (Lsn, u64),
-) -> Result<(BatchHeader, BatchBytes), ReadError> {
-    let mut chain = Chain::at_segment(&segment.header, Cut::default());
-    chain.lsn = lsn;
-    chain.offset = offset;
-    chain.checksum = None;
-    let mut cursor = Cursor::at(disk, segment, ReadMode::OtherProcess, chain)?;
-    cursor.window.piece_bytes = ALIGNMENT;
-    cursor.window.prefetch_end = 0;
-    if let Ok(found) = cursor.next_as_it_is() {
-        return Ok(found);
-    }
-    // The place may be wrong, or the segment damaged.
-    let mut cursor = Cursor::near(disk, segment, mode, index().as_deref(), lsn)?;
-    loop {
-        let found = cursor.next(disk)?;
-        if found.0.end_lsn() > lsn {
-            return Ok(found);
-        }
-    }
-}
-
-pub(crate) fn read_failed(segment: &Segment, error: io::Error) -> ReadError {
-    if error.kind() == io::ErrorKind::NotFound {
-        return ReadError::Missing { segment: segment.number(), lsn: segment.header.base_lsn };
-    }
-    ReadError::Io(IoFailure::new("open", &file_name(segment.number()), error))
-}
-
-/// See the module documentation.
-pub(crate) struct Assembler {
-    pub(crate) chain: Chain,
-    /// The expected content.
-    expected: Extent,
-    digest: DigestWriter,
-    /// The index of the batches so far.
-    pub(crate) index: Index,
-    /// Bytes from the chain's offset on.
-    pending: Vec<u8>,
-    /// Bytes to skip before the next batch.
-    skip: usize,
-    fault: Option<Fault>,
-}
-
-impl Assembler {
-    /// Starts at the first byte of a sealed segment.
-    pub(crate) fn new(segment: &Segment) -> Assembler {
-        Assembler {
-            chain: Chain::at_segment(&segment.header, Cut::default()),
-            expected: segment.extent(),
-            digest: DigestWriter::new(),
-            index: Index::default(),
-            pending: Vec::new(),
-            skip: to_usize(u64::from(segment.header.block_bytes)),
-            fault: None,
-        }
-    }
-
-    fn is_complete(&self) -> bool {
-        self.fault.is_some() || self.chain.offset >= self.expected.end_offset
-    }
-
-    /// Adds the next bytes of the segment.
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
-        let skipped = self.skip.min(bytes.len());
-        self.skip -= skipped;
-        if self.is_complete() {
-            return;
-        }
-        self.pending.extend_from_slice(&bytes[skipped..]);
-        let mut used = 0;
-        while !self.is_complete() {
-            let rest = &self.pending[used..];
-            if rest.len() < HEADER_BYTES {
-                break;
-            }
-            let header = match self.chain.accept_header(rest) {
-                Ok(header) => header,
-                Err(fault) => {
-                    self.fault = Some(fault);
-                    break;
-                }
-            };
-            let length = to_usize(u64::from(header.length));
-            let Some(batch) = rest.get(..length) else { break };
-            let added = match header.body_is_whole(batch) {
-                true => self.digest.add(&header, batch),
-                false => Err(Fault::Body),
-            };
-            if let Err(fault) = added {
-                self.fault = Some(fault);
-                break;
-            }
-            self.index.add(&header);
-            self.chain.advance(&header);
-            // A lost range is followed by a gap.
-            let gap = to_usize(header.end_offset() - header.bytes_end());
-            let passed = gap.min(rest.len() - length);
-            self.skip = gap - passed;
-            used += length + passed;
-        }
-        self.pending.drain(..used);
-    }
-
-    /// The digest, if all batches are whole and match the expected content.
-    pub(crate) fn finish(self) -> Result<Digest, Corruption> {
-        let expected = &self.expected;
-        let is_all = self.chain.offset == expected.end_offset
-            && self.chain.lsn == expected.end_lsn
-            && (expected.batch_count == 0 || self.chain.checksum == Some(expected.checksum));
-        let fault = match self.fault {
-            None if is_all => return Ok(self.digest.finish()),
-            None if to_u64(self.pending.len()) == 0 => Fault::Short,
-            None => Fault::Chain,
-            Some(fault) => fault,
-        };
-        Err(self.chain.damage(fault))
     }
 }

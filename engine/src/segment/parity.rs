@@ -15,152 +15,32 @@
 //! Crash: perhaps a temporary file; the segment is then protected again.
 
 mod encoder;
+mod rebuilt_file;
+mod writer;
 
-use std::any::Any;
 use std::io;
 use std::sync::Arc;
 
 use reed_solomon_simd::engine::Naive;
 use reed_solomon_simd::rate::{DefaultRateDecoder, RateDecoder as _};
 
-use self::encoder::SlabEncoder;
+pub(super) use self::rebuilt_file::RebuiltFile;
+pub(crate) use self::rebuilt_file::rebuilt;
+pub(crate) use self::writer::ParityWriter;
+pub(crate) use super::open::open_segment;
+use super::open::parity_in;
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
-use crate::format::packed::{PackedHeader, header_places, may_be_packed};
 use crate::format::parity::{
     HEADER_BYTES, Layout, ParityHeader, SLAB_UNITS, UNIT_BYTES, UnitChecksums, file_name,
 };
 use crate::format::segment;
-use crate::format::version::MAGIC_SEGMENT;
-use crate::format::{Digest, SegmentHeader, to_u64, to_usize};
+use crate::format::{SegmentHeader, to_u64, to_usize};
 use crate::segment::packed::PackedFile;
-use crate::sync::plain::Mutex;
 use crate::{Fault, Lsn};
 
 /// Bytes of a full slab.
 pub(crate) const SLAB_BYTES: usize = SLAB_UNITS * UNIT_BYTES;
-
-/// Opens the file of a segment. A packed one reads as the plain file that it stands for.
-pub(crate) fn open_segment(
-    disk: &dyn Disk,
-    number: u64,
-    access: Access,
-) -> io::Result<Arc<dyn DiskFile>> {
-    let raw = disk.open(&segment::file_name(number), access)?;
-    let Some(start) = parity_in(&*raw)? else { return Ok(raw) };
-    if let Some(packed) = PackedFile::open(Arc::clone(&raw)) {
-        return Ok(Arc::new(packed));
-    }
-    // Header or table are damaged.
-    let parity = Parity::load(Arc::clone(&raw), start, start).ok();
-    let rebuilt = parity.map(|parity| RebuiltFile::new(Arc::clone(&raw), parity));
-    Ok(match rebuilt.and_then(|rebuilt| PackedFile::open(Arc::new(rebuilt))) {
-        Some(packed) => Arc::new(packed.through(raw)),
-        None => raw,
-    })
-}
-
-/// Where the parity starts in a packed file; `None` for a plain one.
-fn parity_in(file: &dyn DiskFile) -> io::Result<Option<u64>> {
-    let bytes = file.len()?;
-    if !may_be_packed(bytes) {
-        return Ok(None);
-    }
-    for at in header_places(bytes) {
-        // An unreadable block says as little as a damaged one.
-        let block = read_blocks(file, at, HEADER_BYTES).unwrap_or_default();
-        if let Ok(header) = PackedHeader::decode(&block) {
-            return Ok(Some(header.parity_at));
-        }
-        // The end of a plain segment may have records with any bytes.
-        if block.starts_with(&MAGIC_SEGMENT.to_le_bytes()) {
-            break;
-        }
-    }
-    Ok(None)
-}
-
-/// Computes and writes the parity of a segment that is read from start to end.
-pub(crate) struct ParityWriter {
-    file: Arc<dyn DiskFile>,
-    /// Where the parity starts in its file.
-    start: u64,
-    /// How many bytes it protects.
-    bytes: u64,
-    layout: Layout,
-    checksums: UnitChecksums,
-    slab: usize,
-    encoder: SlabEncoder,
-}
-
-impl ParityWriter {
-    /// Writes the parity of `bytes` bytes to a file, from `start` on.
-    pub(crate) fn new(file: Arc<dyn DiskFile>, start: u64, bytes: u64) -> ParityWriter {
-        let layout = Layout::of(bytes);
-        let checksums = UnitChecksums::new(layout);
-        let encoder = SlabEncoder::new(layout.data_units(0), layout.parity_units(0));
-        ParityWriter { file, start, bytes, layout, checksums, slab: 0, encoder }
-    }
-
-    /// Adds the next whole units. The caller fills up the last unit of the segment with zeros.
-    pub(crate) fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
-        assert!(bytes.len().is_multiple_of(UNIT_BYTES), "units come whole");
-        for unit in bytes.chunks_exact(UNIT_BYTES) {
-            self.checksums.set_data(self.slab, self.encoder.added_units, unit);
-            self.encoder.add(unit);
-            if self.encoder.added_units == self.layout.data_units(self.slab) {
-                self.finish_slab()?;
-            }
-        }
-        Ok(())
-    }
-
-    fn finish_slab(&mut self) -> io::Result<()> {
-        let slab = self.slab;
-        let layout = self.layout;
-        let mut units = Aligned::zeroed(layout.parity_units(slab) * UNIT_BYTES);
-        let places = units.chunks_exact_mut(UNIT_BYTES);
-        for (unit, (bytes, place)) in self.encoder.finish().zip(places).enumerate() {
-            self.checksums.set_parity(slab, unit, bytes);
-            place.copy_from_slice(bytes);
-        }
-        self.file.write_at(&units, self.start + layout.parity_offset(slab, 0))?;
-        self.slab += 1;
-        if self.slab < layout.slabs() {
-            let data = layout.data_units(self.slab);
-            let parity = layout.parity_units(self.slab);
-            self.encoder = SlabEncoder::new(data, parity);
-        }
-        Ok(())
-    }
-
-    /// Writes the header and syncs the file.
-    pub(crate) fn finish(
-        &self,
-        segment: &SegmentHeader,
-        end_lsn: Lsn,
-        digest: Digest,
-    ) -> io::Result<()> {
-        assert_eq!(self.slab, self.layout.slabs(), "all of the segment was added");
-        let mut table = Aligned::zeroed(self.layout.table_bytes());
-        let header = ParityHeader {
-            log_id: segment.log_id,
-            segment: segment.segment,
-            base_lsn: segment.base_lsn,
-            end_lsn,
-            segment_bytes: self.bytes,
-            digest,
-            table_checksum: self.checksums.encode(&mut table),
-        };
-        let mut block = Aligned::zeroed(HEADER_BYTES);
-        header.encode(&mut block);
-        for (header_at, table_at) in self.layout.copies() {
-            self.file.write_at(&block, self.start + header_at)?;
-            self.file.write_at(&table, self.start + table_at)?;
-        }
-        self.file.sync()
-    }
-}
 
 /// The parity of a segment.
 #[derive(Debug)]
@@ -202,7 +82,7 @@ impl Parity {
     }
 
     /// The parity of `bytes` bytes that starts at this offset of a file.
-    fn load(file: Arc<dyn DiskFile>, start: u64, bytes: u64) -> Result<Parity, Fault> {
+    pub(super) fn load(file: Arc<dyn DiskFile>, start: u64, bytes: u64) -> Result<Parity, Fault> {
         let layout = Layout::of(bytes);
         let mut found = Err(Fault::Short);
         let mut is_damaged = false;
@@ -384,77 +264,5 @@ impl Parity {
             bytes[unit * UNIT_BYTES..][..UNIT_BYTES].copy_from_slice(rebuilt);
         }
         Ok(())
-    }
-}
-
-/// A sealed segment whose damaged units are rebuilt when they are read. Units that cannot be
-/// rebuilt are returned as they are, and the reader finds the damage by its checksums.
-pub(crate) fn rebuilt(file: Arc<dyn DiskFile>, parity: Parity) -> Arc<dyn DiskFile> {
-    match PackedFile::of(&*file) {
-        Some(packed) if parity.is_inside() => {
-            let raw = RebuiltFile::new(Arc::clone(&packed.raw), parity);
-            Arc::new(packed.through(Arc::new(raw)))
-        }
-        _ => Arc::new(RebuiltFile::new(file, parity)),
-    }
-}
-
-/// See [`rebuilt`].
-#[derive(Debug)]
-struct RebuiltFile {
-    segment: Arc<dyn DiskFile>,
-    parity: Parity,
-    /// The slab that was read last.
-    slab: Mutex<Option<(usize, Aligned)>>,
-}
-
-impl RebuiltFile {
-    fn new(segment: Arc<dyn DiskFile>, parity: Parity) -> RebuiltFile {
-        RebuiltFile { segment, parity, slab: Mutex::new(None) }
-    }
-
-    fn read(&self, bytes: &mut [u8], offset: u64) -> usize {
-        let end = self.parity.header.segment_bytes.min(offset + to_u64(bytes.len()));
-        let mut at = offset;
-        while at < end {
-            let slab = to_usize(at / to_u64(SLAB_BYTES));
-            let slab_start = to_u64(slab * SLAB_BYTES);
-            let stop = end.min(slab_start + to_u64(SLAB_BYTES));
-            let mut kept = self.slab.lock();
-            if kept.as_ref().is_none_or(|(number, _)| *number != slab) {
-                let file = &*self.segment;
-                let parity = &self.parity;
-                let rebuilt = parity.rebuilt_slab(file, slab);
-                let content = rebuilt.unwrap_or_else(|_| (parity.read_slab(file, slab).0, 0)).0;
-                *kept = Some((slab, content));
-            }
-            let (_, content) = kept.as_ref().expect("read above");
-            let from = &content[to_usize(at - slab_start)..to_usize(stop - slab_start)];
-            bytes[to_usize(at - offset)..to_usize(stop - offset)].copy_from_slice(from);
-            at = stop;
-        }
-        to_usize(end.saturating_sub(offset))
-    }
-}
-
-impl DiskFile for RebuiltFile {
-    fn as_any(&self) -> &dyn Any {
-        self
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.parity.header.segment_bytes)
-    }
-
-    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        Ok(self.read(bytes, offset))
-    }
-
-    fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
-        Ok(self.read(bytes, offset))
-    }
-
-    fn direct_block_bytes(&self) -> usize {
-        self.segment.direct_block_bytes()
     }
 }

@@ -1,0 +1,175 @@
+//! Reads a checkpoint file, and verifies each piece before it returns the content.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use crate::directory::files::read_blocks;
+use crate::disk::{Access, Aligned, Disk, DiskFile};
+use crate::error::fault_of;
+use crate::format::checkpoint::{
+    HEADER_BYTES, Kind, PIECE_BYTES, file_name, open_piece, piece_offset,
+};
+use crate::format::{CheckpointHeader, to_usize};
+use crate::{Fault, Lsn};
+
+/// Attempts to open a checkpoint that is being replaced again and again.
+const OPEN_ATTEMPTS_MAX: u32 = 4;
+
+/// An open checkpoint, as [`Read`]. Every piece is verified before it is returned.
+#[derive(Debug)]
+pub struct CheckpointReader {
+    file: Arc<dyn DiskFile>,
+    pub(crate) header: CheckpointHeader,
+    seed: u32,
+    number: u64,
+    piece: Aligned,
+    content: std::ops::Range<usize>,
+    passed_over: Vec<String>,
+}
+
+impl CheckpointReader {
+    /// Opens a checkpoint, and verifies its header and the length of its file.
+    pub(crate) fn open(
+        disk: &dyn Disk,
+        kind: Kind,
+        lsn: Lsn,
+        log_id: u128,
+    ) -> io::Result<CheckpointReader> {
+        let name = file_name(kind, lsn);
+        let mut file = disk.open(&name, Access::Read)?;
+        for _ in 1..OPEN_ATTEMPTS_MAX {
+            // A file is opened through two descriptors. If a checkpoint replaced it in between,
+            // its length would not match its header.
+            if disk.has_file(&name, &*file) {
+                break;
+            }
+            file = disk.open(&name, Access::Read)?;
+        }
+        let header = CheckpointHeader::decode(&read_blocks(&*file, 0, HEADER_BYTES)?)?;
+        if header.log_id != log_id {
+            return Err(Fault::ForeignLog.into());
+        }
+        if header.kind != kind || header.lsn != lsn {
+            return Err(Fault::Misplaced.into());
+        }
+        if header.file_bytes() > file.len()? {
+            return Err(Fault::Short.into());
+        }
+        let seed = header.seed();
+        let piece = Aligned::zeroed(PIECE_BYTES);
+        let number = 0;
+        let content = 0..0;
+        let passed_over = Vec::new();
+        Ok(CheckpointReader { file, header, seed, number, piece, content, passed_over })
+    }
+
+    /// The state contains every record below this LSN, and no other.
+    #[must_use]
+    pub fn lsn(&self) -> Lsn {
+        self.header.lsn
+    }
+
+    /// Bytes of the content.
+    #[must_use]
+    pub fn content_bytes(&self) -> u64 {
+        self.header.content_bytes
+    }
+
+    /// Wall-clock time at which it was taken, in milliseconds since 1970.
+    #[must_use]
+    pub fn time_ms(&self) -> u64 {
+        self.header.time_ms
+    }
+
+    /// Newer checkpoints that were skipped, and what is wrong with each. They stay until newer ones
+    /// replace them.
+    #[must_use]
+    pub fn passed_over(&self) -> &[String] {
+        &self.passed_over
+    }
+
+    /// Verifies all of the content. If it is valid, the reader goes back to its start. Calls
+    /// `progress` for each piece.
+    pub(crate) fn check(&mut self, progress: &dyn Fn()) -> io::Result<()> {
+        while self.next_piece()? {
+            progress();
+        }
+        self.number = 0;
+        self.content = 0..0;
+        Ok(())
+    }
+
+    /// Reads the next piece; false after the last one.
+    fn next_piece(&mut self) -> io::Result<bool> {
+        let content_bytes = self.header.piece_content_bytes(self.number);
+        if content_bytes == 0 {
+            return Ok(false);
+        }
+        let offset = piece_offset(self.number);
+        let filled = self.file.read_direct_at(&mut self.piece, offset)?;
+        open_piece(&self.piece[..filled], content_bytes, self.number, self.seed)?;
+        self.content = 0..content_bytes;
+        self.number += 1;
+        Ok(true)
+    }
+}
+
+impl Read for CheckpointReader {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.content.is_empty() {
+            let next = self.next_piece();
+            let is_there = next.map_err(|error| match fault_of(&error) {
+                Some(fault) => {
+                    let lsn = self.lsn();
+                    let piece = self.number;
+                    let what = format!("checkpoint at {lsn}: piece {piece}: {fault}");
+                    io::Error::new(io::ErrorKind::InvalidData, what)
+                }
+                None => error,
+            });
+            if !is_there? {
+                return Ok(0);
+            }
+        }
+        let taken = out.len().min(self.content.len());
+        let from = self.content.start;
+        out[..taken].copy_from_slice(&self.piece[from..from + taken]);
+        self.content.start += taken;
+        Ok(taken)
+    }
+}
+
+/// The newest valid checkpoint among `lsns` (newest first), and why newer ones were skipped. Calls
+/// `progress` after each piece that was read.
+pub(crate) fn newest(
+    disk: &dyn Disk,
+    kind: Kind,
+    lsns: &[Lsn],
+    log_id: u128,
+    progress: &dyn Fn(),
+) -> (Option<CheckpointReader>, Vec<String>) {
+    let mut notes = Vec::new();
+    for lsn in lsns {
+        let opened = CheckpointReader::open(disk, kind, *lsn, log_id);
+        match opened.and_then(|mut reader| reader.check(progress).map(|()| reader)) {
+            Ok(mut reader) => {
+                reader.passed_over.clone_from(&notes);
+                return (Some(reader), notes);
+            }
+            Err(error) => notes.push(format!("{}: {error}; skipped", file_name(kind, *lsn))),
+        }
+    }
+    (None, notes)
+}
+
+/// Reads all of the content, which must not be longer than `bytes_max`.
+pub(crate) fn content(reader: &mut CheckpointReader, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let bytes = reader.content_bytes();
+    if bytes > bytes_max {
+        let what = format!("{bytes} bytes of content; the limit is {bytes_max}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+    }
+    let mut content = Vec::with_capacity(to_usize(bytes));
+    reader.read_to_end(&mut content)?;
+    Ok(content)
+}

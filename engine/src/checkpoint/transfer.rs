@@ -1,0 +1,46 @@
+//! Transfers: checkpoints that came from another replica with a snapshot.
+//!
+//! A transfer keeps a name of its own until the superblock refers to it. Then it is renamed to a
+//! checkpoint.
+
+use std::io;
+
+use crate::directory::file_names::{Name, TEMPORARY_SUFFIX, classify, transfer_name};
+use crate::directory::files::remove_if_there;
+use crate::disk::Disk;
+use crate::format::checkpoint::{Kind, file_name};
+use crate::{IoFailure, Lsn};
+
+/// Removes all transfers, finished or not: checkpoints that came from another replica, before the
+/// superblock names them.
+pub(crate) fn remove_transfers(disk: &dyn Disk) -> io::Result<()> {
+    for entry in disk.list()? {
+        let name = entry.name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(&entry.name);
+        if matches!(classify(name), Name::Transfer(_)) {
+            remove_if_there(disk, &entry.name)?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether there is a transfer of this LSN, valid or not.
+pub(crate) fn is_there(disk: &dyn Disk, lsn: Lsn) -> io::Result<bool> {
+    Ok(disk.list()?.iter().any(|entry| entry.name == transfer_name(lsn)))
+}
+
+/// Renames the transfer at `lsn`, which the superblock names, to a checkpoint, unless that was done
+/// before. With LSN 0 there is nothing to do.
+pub(crate) fn install(disk: &dyn Disk, lsn: Lsn) -> Result<(), IoFailure> {
+    if lsn == Lsn::NONE {
+        return Ok(());
+    }
+    let name = transfer_name(lsn);
+    let install = || -> io::Result<()> {
+        if is_there(disk, lsn)? {
+            disk.rename(&name, &file_name(Kind::State, lsn))?;
+        }
+        // The rename may also have happened before a crash, and may not be durable.
+        disk.sync_directory()
+    };
+    install().map_err(|error| IoFailure::new("install", &name, error))
+}

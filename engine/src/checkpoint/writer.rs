@@ -1,0 +1,133 @@
+//! Writes a checkpoint file atomically, in pieces that each have a checksum.
+//!
+//! The invariants are listed in `checkpoint`.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+
+use crate::directory::files::{DirectoryInDoubt, NewFile};
+use crate::disk::{Aligned, Disk, DiskFile};
+use crate::format::checkpoint::{
+    HEADER_BYTES, PIECE_BYTES, PIECE_CONTENT_BYTES, file_name, piece_bytes, piece_offset,
+    seal_piece,
+};
+use crate::format::{CheckpointHeader, to_u64};
+
+/// Writes a checkpoint, and makes it durable. Fills in `content_bytes` of the header. Returns the
+/// length of the file.
+///
+/// # Errors
+/// Those of `save` and of the disk. At most a temporary file is left. After a failed sync of the
+/// directory, marked by [`DirectoryInDoubt`], the checkpoint may exist or not.
+pub(crate) fn write(
+    disk: &dyn Disk,
+    mut header: CheckpointHeader,
+    save: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
+) -> io::Result<u64> {
+    let name = file_name(header.kind, header.lsn);
+    let file = NewFile::create(disk, &name, to_u64(HEADER_BYTES))?;
+    let mut writer = PieceWriter::new(Arc::clone(&file), &header);
+    let mut out = Strict::new(&mut writer);
+    let saved = save(&mut out);
+    out.end(saved)?;
+    writer.finish(&mut header)?;
+    file.rename()?;
+    disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))?;
+    Ok(header.file_bytes())
+}
+
+/// Remembers a failed write, because the caller may miss it: a buffered writer that is dropped
+/// without a flush ignores the error.
+pub(crate) struct Strict<W> {
+    out: W,
+    failed: Option<io::Error>,
+}
+
+impl<W: Write> Strict<W> {
+    pub(crate) fn new(out: W) -> Strict<W> {
+        Strict { out, failed: None }
+    }
+
+    /// The error of the first failed write, or `saved` if no write failed.
+    pub(crate) fn end(self, saved: io::Result<()>) -> io::Result<()> {
+        self.failed.map_or(saved, Err)
+    }
+}
+
+impl<W: Write> Write for Strict<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let copied = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
+        if let Some(error) = &self.failed {
+            return Err(copied(error));
+        }
+        self.out.write(bytes).map_err(|error| {
+            let copy = copied(&error);
+            if error.kind() != io::ErrorKind::Interrupted {
+                self.failed = Some(error);
+            }
+            copy
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.out.flush()
+    }
+}
+
+/// Writes the content of a checkpoint to a file that does not have its final name yet.
+#[derive(Debug)]
+pub(crate) struct PieceWriter {
+    file: Arc<dyn DiskFile>,
+    seed: u32,
+    number: u64,
+    piece: Aligned,
+    filled: usize,
+    content_bytes: u64,
+}
+
+impl PieceWriter {
+    pub(crate) fn new(file: Arc<dyn DiskFile>, header: &CheckpointHeader) -> PieceWriter {
+        let seed = header.seed();
+        let piece = Aligned::zeroed(PIECE_BYTES);
+        PieceWriter { file, seed, number: 0, piece, filled: 0, content_bytes: 0 }
+    }
+
+    fn flush_piece(&mut self) -> io::Result<()> {
+        if self.filled == 0 {
+            return Ok(());
+        }
+        let bytes = piece_bytes(self.filled);
+        seal_piece(&mut self.piece[..bytes], self.filled, self.number, self.seed);
+        self.file.write_at(&self.piece[..bytes], piece_offset(self.number))?;
+        self.content_bytes += to_u64(self.filled);
+        self.number += 1;
+        self.filled = 0;
+        Ok(())
+    }
+
+    /// Writes the rest and the header, and syncs the file.
+    pub(crate) fn finish(mut self, header: &mut CheckpointHeader) -> io::Result<()> {
+        self.flush_piece()?;
+        header.content_bytes = self.content_bytes;
+        let mut block = Aligned::zeroed(HEADER_BYTES);
+        header.encode(&mut block);
+        self.file.write_at(&block, 0)?;
+        self.file.sync()
+    }
+}
+
+impl Write for PieceWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.len().min(PIECE_CONTENT_BYTES - self.filled);
+        self.piece[self.filled..self.filled + taken].copy_from_slice(&bytes[..taken]);
+        self.filled += taken;
+        if self.filled == PIECE_CONTENT_BYTES {
+            self.flush_piece()?;
+        }
+        Ok(taken)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

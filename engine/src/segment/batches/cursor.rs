@@ -1,0 +1,175 @@
+//! Reads the verified batches of one segment for readers of records.
+//!
+//! A [`Cursor`] reads sealed segments through the page cache, and its records share the buffer that
+//! was read. If a batch is damaged, the cursor rebuilds it from parity in memory.
+
+use std::io;
+use std::sync::Arc;
+
+use super::{ScanEnd, Window};
+use crate::disk::{ALIGNMENT, Access, Disk};
+use crate::format::segment::IndexEntry;
+use crate::format::{BatchHeader, Cut, file_name};
+use crate::record::BatchBytes;
+use crate::segment::parity::{Parity, open_segment, rebuilt};
+use crate::segment::{Index, Segment};
+use crate::wal::scan::Chain;
+use crate::{Fault, IoFailure, Lsn, ReadError};
+
+/// Reads the verified batches of one segment in order.
+#[derive(Debug)]
+pub(crate) struct Cursor {
+    /// The place of the next batch.
+    pub(crate) chain: Chain,
+    window: Window,
+    segment_bytes: u64,
+    /// The segment is damaged, and read with the help of its parity.
+    pub(crate) is_mending: bool,
+}
+
+/// How a segment is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    /// Past the page cache until it is sealed.
+    InProcess,
+    /// Through the page cache.
+    OtherProcess,
+}
+
+impl Cursor {
+    /// A cursor at the first batch of a segment.
+    pub(crate) fn at_start(
+        disk: &dyn Disk,
+        segment: &Segment,
+        way: ReadMode,
+    ) -> Result<Cursor, ReadError> {
+        Cursor::at(disk, segment, way, Chain::at_segment(&segment.header, Cut::default()))
+    }
+
+    /// A cursor at a batch at or before `lsn`, as near as the index leads.
+    pub(crate) fn near(
+        disk: &dyn Disk,
+        segment: &Segment,
+        way: ReadMode,
+        index: Option<&Index>,
+        lsn: Lsn,
+    ) -> Result<Cursor, ReadError> {
+        let mut chain = Chain::at_segment(&segment.header, Cut::default());
+        let extent = segment.extent();
+        let leads_to_a_batch = |entry: &IndexEntry| {
+            (chain.lsn..extent.end_lsn).contains(&entry.lsn)
+                && (chain.offset..extent.end_offset).contains(&entry.offset)
+                && entry.offset.is_multiple_of(u64::from(chain.block_bytes))
+        };
+        let entry = index.and_then(|index| index.find(lsn)).filter(leads_to_a_batch);
+        if let Some(entry) = entry {
+            chain.lsn = entry.lsn;
+            chain.offset = entry.offset;
+            chain.checksum = None;
+        }
+        Cursor::at(disk, segment, way, chain)
+    }
+
+    fn at(
+        disk: &dyn Disk,
+        segment: &Segment,
+        way: ReadMode,
+        chain: Chain,
+    ) -> Result<Cursor, ReadError> {
+        let file = segment.file(disk).map_err(|error| read_failed(segment, error))?;
+        let is_sealed = segment.is_sealed();
+        let mut window = Window::new(file, way == ReadMode::InProcess && !is_sealed);
+        if is_sealed {
+            window.prefetch_end = segment.extent().end_offset;
+        }
+        let segment_bytes = segment.header.segment_bytes;
+        Ok(Cursor { chain, window, segment_bytes, is_mending: false })
+    }
+
+    /// Skips damage: moves to the next batch before `end_offset` that has a valid header. Returns
+    /// the first LSN of that batch. Returns `None` if there is no such batch, or if a header on the
+    /// way cannot be read.
+    pub(crate) fn skip_damage(&mut self, end_offset: u64) -> Option<Lsn> {
+        let start = self.chain.offset + u64::from(self.chain.block_bytes);
+        let header = self.window.recognize(&self.chain, start, end_offset).ok()??;
+        self.chain.continue_at(&header);
+        Some(header.base_lsn)
+    }
+
+    /// Reads the next batch. Damage that parity covers is repaired in memory; the file stays as it
+    /// is.
+    pub(crate) fn next(&mut self, disk: &dyn Disk) -> Result<(BatchHeader, BatchBytes), ReadError> {
+        match self.next_as_it_is() {
+            Err(error) if !self.is_mending && self.mend(disk) => {
+                self.next_as_it_is().map_err(|_| error)
+            }
+            other => other,
+        }
+    }
+
+    /// Continues with the help of parity. Returns false if there is none.
+    fn mend(&mut self, disk: &dyn Disk) -> bool {
+        let number = self.chain.segment;
+        let parity = Parity::open(disk, self.chain.log_id, number, self.segment_bytes);
+        let (Ok(parity), Ok(file)) = (parity, open_segment(disk, number, Access::Read)) else {
+            return false;
+        };
+        self.window = Window::new(rebuilt(file, parity), true);
+        self.is_mending = true;
+        true
+    }
+
+    fn next_as_it_is(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
+        let mut read = self.window.next_kept(&self.chain);
+        if let Ok(Err(_)) = read {
+            read = self.window.next_on_disk(&self.chain);
+        }
+        match read.map_err(|error| IoFailure::new("read", &file_name(self.chain.segment), error)) {
+            Ok(Ok((header, bytes))) => {
+                self.chain.advance(&header);
+                Ok((header, bytes))
+            }
+            Ok(Err(end)) => {
+                let fault = if let ScanEnd::Fault(fault) = end { fault } else { Fault::Short };
+                Err(self.chain.damage(fault).into())
+            }
+            Err(failure) => Err(ReadError::Io(failure)),
+        }
+    }
+}
+
+/// The batch that starts with the record `lsn`, at this offset of its segment. Reads nothing around
+/// it.
+pub(crate) fn read_batch(
+    disk: &dyn Disk,
+    segment: &Segment,
+    mode: ReadMode,
+    index: impl FnOnce() -> Option<Arc<Index>>,
+    (lsn, offset): (Lsn, u64),
+) -> Result<(BatchHeader, BatchBytes), ReadError> {
+    let mut chain = Chain::at_segment(&segment.header, Cut::default());
+    chain.lsn = lsn;
+    chain.offset = offset;
+    chain.checksum = None;
+    let mut cursor = Cursor::at(disk, segment, ReadMode::OtherProcess, chain)?;
+    cursor.window.piece_bytes = ALIGNMENT;
+    cursor.window.prefetch_end = 0;
+    if let Ok(found) = cursor.next_as_it_is() {
+        return Ok(found);
+    }
+    // The place may be wrong, or the segment damaged.
+    let mut cursor = Cursor::near(disk, segment, mode, index().as_deref(), lsn)?;
+    loop {
+        let found = cursor.next(disk)?;
+        if found.0.end_lsn() > lsn {
+            return Ok(found);
+        }
+    }
+}
+
+pub(crate) fn read_failed(segment: &Segment, error: io::Error) -> ReadError {
+    if error.kind() == io::ErrorKind::NotFound {
+        return ReadError::Missing { segment: segment.number(), lsn: segment.header.base_lsn };
+    }
+    ReadError::Io(IoFailure::new("open", &file_name(segment.number()), error))
+}

@@ -1,0 +1,178 @@
+//! Reads the records of a fork.
+//!
+//! Invariants
+//!  FORKREADER-1. Records are read in order and from intact batches. Damage is an error, and is
+//!      never skipped. Test: `a_fork_contains_the_discarded_records`.
+//!
+//! Bounds: one window and one batch.
+
+use std::path::Path;
+
+use super::open;
+use crate::directory::file_names::{Name, classify};
+use crate::disk::{BackendChoice, Disk, OsDisk};
+use crate::error::fault_of;
+use crate::format::fork::{ForkHeader, HEADER_BYTES, file_name};
+use crate::format::{BatchHeader, to_u64};
+use crate::record::{BatchBytes, BatchRecords};
+use crate::segment::batches::Window;
+use crate::{Epoch, Fault, IoFailure, Lsn, Record};
+
+/// The longest batch that is accepted.
+const BATCH_BYTES_MAX: u64 = 1 << 30;
+
+/// Why a fork cannot be read.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ForkError {
+    /// A system call failed, or there is no such fork.
+    #[error(transparent)]
+    Io(#[from] IoFailure),
+    /// The file is damaged. Records returned before are whole.
+    #[error("{name} is damaged at offset {offset}: {fault}")]
+    Damaged {
+        /// The file.
+        name: String,
+        /// Offset of the damage in bytes.
+        offset: u64,
+        /// The kind of damage.
+        fault: Fault,
+    },
+}
+
+/// The records of a fork.
+#[derive(Debug)]
+pub struct ForkReader {
+    name: String,
+    window: Window,
+    header: ForkHeader,
+    offset: u64,
+    batch: Option<BatchRecords>,
+}
+
+impl ForkReader {
+    /// Lists the forks in a directory by first LSN and epoch, oldest LSN first.
+    ///
+    /// # Errors
+    /// The directory cannot be read.
+    pub fn list(directory: impl AsRef<Path>) -> Result<Vec<(Lsn, Epoch)>, IoFailure> {
+        ForkReader::list_on(&open_disk(directory.as_ref())?)
+    }
+
+    /// Like [`ForkReader::list`], on any disk.
+    ///
+    /// # Errors
+    /// As for [`ForkReader::list`].
+    pub fn list_on(disk: &dyn Disk) -> Result<Vec<(Lsn, Epoch)>, IoFailure> {
+        let failed = |error| IoFailure::new("list", &disk.describe(), error);
+        let entries = disk.list().map_err(failed)?;
+        let mut forks: Vec<(Lsn, Epoch)> = entries
+            .iter()
+            .filter_map(|entry| match classify(&entry.name) {
+                Name::Fork(lsn, epoch) => Some((lsn, epoch)),
+                _ => None,
+            })
+            .collect();
+        forks.sort_unstable();
+        Ok(forks)
+    }
+
+    /// Opens the fork with this LSN and epoch.
+    ///
+    /// # Errors
+    /// See [`ForkError`].
+    pub fn open(
+        directory: impl AsRef<Path>,
+        lsn: Lsn,
+        epoch: Epoch,
+    ) -> Result<ForkReader, ForkError> {
+        ForkReader::open_on(&open_disk(directory.as_ref())?, lsn, epoch)
+    }
+
+    /// Like [`ForkReader::open`], on any disk.
+    ///
+    /// # Errors
+    /// See [`ForkError`].
+    pub fn open_on(disk: &dyn Disk, lsn: Lsn, epoch: Epoch) -> Result<ForkReader, ForkError> {
+        let name = file_name(lsn, epoch);
+        let (header, file) = open(disk, lsn, epoch).map_err(|error| match fault_of(&error) {
+            Some(fault) => damaged(&name, 0, fault),
+            None => IoFailure::new("open", &name, error).into(),
+        })?;
+        let window = Window::new(file, true);
+        Ok(ForkReader { name, window, header, offset: to_u64(HEADER_BYTES), batch: None })
+    }
+
+    /// The header of the fork.
+    #[must_use]
+    pub fn header(&self) -> &ForkHeader {
+        &self.header
+    }
+
+    /// The next record, or `None` after the last one.
+    ///
+    /// # Errors
+    /// See [`ForkError`]. No record follows after an error.
+    pub fn next_record(&mut self) -> Result<Option<Record>, ForkError> {
+        loop {
+            if let Some(batch) = &mut self.batch {
+                // The log has kept the first records of the first batch.
+                match batch.next_from(self.header.lsn) {
+                    Ok(None) => self.batch = None,
+                    Err(corruption) => {
+                        let length = batch.header.length;
+                        let error = self.refuse(length, corruption.fault);
+                        (self.batch, self.offset) = (None, self.end());
+                        return Err(error);
+                    }
+                    Ok(record) => return Ok(record),
+                }
+            }
+            let Some((header, bytes)) = self.next_batch()? else { return Ok(None) };
+            self.batch = (header.record_count > 0).then(|| BatchRecords::new(header, bytes));
+        }
+    }
+
+    /// The error for the last batch, which is this long.
+    pub(crate) fn refuse(&self, length: u32, fault: Fault) -> ForkError {
+        damaged(&self.name, self.offset - u64::from(length), fault)
+    }
+
+    /// Where the batches end.
+    fn end(&self) -> u64 {
+        to_u64(HEADER_BYTES) + self.header.content_bytes
+    }
+
+    /// The next whole batch; `None` at the end.
+    pub(crate) fn next_batch(&mut self) -> Result<Option<(BatchHeader, BatchBytes)>, ForkError> {
+        let at = self.offset;
+        let end = self.end();
+        // Stop after a fault.
+        self.offset = end;
+        if at >= end {
+            return Ok(None);
+        }
+        let log_id = self.header.log_id;
+        let accept = |header: &BatchHeader| match () {
+            () if header.log_id != log_id => Err(Fault::ForeignLog),
+            () if u64::from(header.length) > (end - at).min(BATCH_BYTES_MAX) => Err(Fault::Short),
+            () => Ok(()),
+        };
+        let batch = self.window.whole_at(at, accept);
+        let batch = batch.map_err(|error| IoFailure::new("read", &self.name, error))?;
+        let batch = batch.map_err(|fault| damaged(&self.name, at, fault))?;
+        // Bytes that were lost in the log are there, too.
+        let BatchHeader { offset, .. } = batch.0;
+        self.offset = at.saturating_add(batch.0.end_offset().saturating_sub(offset).max(1));
+        Ok(Some(batch))
+    }
+}
+
+fn damaged(name: &str, offset: u64, fault: Fault) -> ForkError {
+    ForkError::Damaged { name: name.to_owned(), offset, fault }
+}
+
+fn open_disk(directory: &Path) -> Result<OsDisk, IoFailure> {
+    let failed = |error| IoFailure::new("open", &directory.display().to_string(), error);
+    OsDisk::open(directory, false, BackendChoice::Blocking).map_err(failed)
+}

@@ -1,0 +1,121 @@
+//! Writes a packed file: the compressed frames of a segment, their table, and the parity.
+//!
+//! Bounds: one piece of [`PIECE_BYTES`], the table of frames, and a `ParityWriter`.
+
+use std::io;
+
+use zstd::bulk::Compressor;
+
+use crate::directory::files::are_blank;
+use crate::disk::{Aligned, DiskFile};
+use crate::format::bytes::to_u32;
+use crate::format::packed::{FRAME_BYTES, Frame, HEADER_BYTES, LEVEL, PackedHeader, put_table};
+use crate::format::{Digest, DigestWriter, SegmentHeader, pieces, to_u64, to_usize};
+use crate::segment::Extent;
+use crate::segment::packed::PackedFile;
+use crate::segment::parity::ParityWriter;
+use crate::sync::Arc;
+
+/// Bytes written at once, and read for the parity.
+const PIECE_BYTES: usize = 1 << 20;
+
+pub(super) struct Packer {
+    compressor: Compressor<'static>,
+    frames: Vec<Frame>,
+    /// What the file gets at `pending_at`.
+    pending: Vec<u8>,
+    pending_at: u64,
+    pub(super) digest: DigestWriter,
+    /// The digest that the records must have.
+    known: Option<Digest>,
+}
+
+impl std::fmt::Debug for Packer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Packer({} frames)", self.frames.len())
+    }
+}
+
+impl Packer {
+    pub(super) fn new(known: Option<Digest>) -> io::Result<Packer> {
+        Ok(Packer {
+            compressor: Compressor::new(LEVEL)?,
+            frames: Vec::new(),
+            pending: Vec::new(),
+            pending_at: to_u64(HEADER_BYTES),
+            digest: DigestWriter::new(),
+            known,
+        })
+    }
+
+    /// Adds a part of the segment. Zeros need no frame.
+    pub(super) fn add(&mut self, file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<()> {
+        for (plain, offset) in bytes.chunks(FRAME_BYTES).zip((offset..).step_by(FRAME_BYTES)) {
+            if !are_blank(plain) {
+                let out = (&mut self.pending, self.pending_at);
+                self.frames.push(Frame::pack(&mut self.compressor, plain, offset, out)?);
+            }
+        }
+        if self.pending.len() >= PIECE_BYTES { self.write(file) } else { Ok(()) }
+    }
+
+    /// Writes the whole blocks of what is pending.
+    fn write(&mut self, file: &dyn DiskFile) -> io::Result<()> {
+        let mut piece = Aligned::zeroed(self.pending.len() / HEADER_BYTES * HEADER_BYTES);
+        let rest = self.pending.split_off(piece.len());
+        piece.copy_from_slice(&self.pending);
+        file.write_at(&piece, self.pending_at)?;
+        self.pending_at += to_u64(piece.len());
+        self.pending = rest;
+        Ok(())
+    }
+
+    /// Completes the file, and opens it as its readers do. Calls `progress` with the length of each
+    /// piece that it reads back.
+    pub(super) fn finish(
+        mut self,
+        file: &Arc<dyn DiskFile>,
+        segment: &SegmentHeader,
+        extent: &Extent,
+        progress: &dyn Fn(u64),
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
+        if self.known.is_some_and(|known| known != digest) {
+            return Err(io::Error::other("the records differ from those that were sealed"));
+        }
+        self.frames.sort_unstable_by_key(|frame| frame.offset);
+        let table_at = self.pending_at + to_u64(self.pending.len());
+        put_table(&self.frames, &mut self.pending);
+        let data_end = self.pending_at + to_u64(self.pending.len());
+        let parity_at = data_end.next_multiple_of(to_u64(HEADER_BYTES));
+        self.pending.resize(to_usize(parity_at - self.pending_at), 0);
+        self.write(&**file)?;
+        let header = PackedHeader {
+            log_id: segment.log_id,
+            segment: segment.segment,
+            segment_bytes: segment.segment_bytes,
+            table_at,
+            parity_at,
+            frame_count: to_u32(self.frames.len()),
+            removed: [0; 40],
+        };
+        let mut block = Aligned::zeroed(HEADER_BYTES);
+        header.encode(&mut block);
+        file.write_at(&block, 0)?;
+        (self.pending, self.pending_at) = (header.tail(&self.frames), header.tail_at());
+        self.write(&**file)?;
+        file.sync()?;
+        let mut parity = ParityWriter::new(Arc::clone(file), parity_at, parity_at);
+        for (offset, length) in pieces(0..parity_at, PIECE_BYTES) {
+            let mut piece = Aligned::zeroed(length);
+            file.read_direct_at(&mut piece, offset)?;
+            parity.add(&piece)?;
+            progress(to_u64(length));
+        }
+        parity.finish(segment, extent.end_lsn, digest)?;
+        match PackedFile::open(Arc::clone(file)) {
+            Some(packed) if packed.has_tail() => Ok(Arc::new(packed)),
+            _ => Err(io::Error::other("the packed file differs from what was written")),
+        }
+    }
+}
