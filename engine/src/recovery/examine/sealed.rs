@@ -39,6 +39,10 @@ impl Examiner<'_> {
             let bytes = self.files.get(&header.segment).copied().unwrap_or_default();
             let is_there = bytes == header.segment_bytes
                 || has_packed && may_be_packed(bytes) && is_packed(header.segment);
+            // A table that starts after the first segment of the log does not describe this log.
+            if header.segment != first + self.found.segments_listed {
+                break;
+            }
             let is_void = self.superblock.cut.voids_trailer(&entry.trailer);
             if !(is_there || self.others_have(header)) || is_void || !self.continues_in(header) {
                 break;

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::directory::superblock::SuperblockStore;
 use crate::disk::sim::SimDisk;
+use crate::format::checkpoint::Kind;
 use crate::format::superblock::LeaderId;
+use crate::format::{CheckpointHeader, table};
 use crate::{Config, Log};
 
 /// Of many segments only a few are searched, and the last one still shows what was durable.
@@ -67,4 +69,41 @@ fn what_stands_in_a_segment_without_a_header_is_found() {
     let found = examine(&disk, &superblock, None, &entries, Examination::READ).unwrap();
     assert_eq!(found.end.lsn, Lsn::new(3));
     assert!(found.remains.iter().any(|at| *at > (2, 3 << 20)), "{:?}", found.remains);
+}
+
+/// If such a table were accepted, its last segment would also count as a file after the end of the
+/// log, and the open would zero its batches as a torn tail.
+#[test]
+fn a_table_that_lacks_the_first_segment_is_not_used() {
+    let disk = SimDisk::new(1);
+    let config = Config::with_segment_bytes(64 << 10);
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), config).unwrap();
+    while log.stats().segments < 6 {
+        log.append(&[7; 9000]).unwrap();
+    }
+    log.close().unwrap();
+    for name in disk.files().into_iter().filter(|name| name.ends_with(".segments")) {
+        disk.remove_file(&name);
+    }
+    let superblock = SuperblockStore::read(&disk).unwrap();
+    let found =
+        examine(&disk, &superblock, None, &disk.list().unwrap(), Examination::READ).unwrap();
+
+    // The table starts with segment 2. The superblock names segment 1, with the LSN of segment 2.
+    let listed: Vec<_> = found.segments[1..].iter().filter_map(Segment::table_entry).collect();
+    let header = CheckpointHeader {
+        kind: Kind::Segments,
+        log_id: superblock.log_id,
+        lsn: listed.last().unwrap().trailer.end_lsn,
+        epoch: superblock.promised_epoch,
+        time_ms: 0,
+        content_bytes: 0,
+    };
+    let content = table::encode(&listed, &[]);
+    checkpoint::write(&disk, header, &mut |out| out.write_all(&content)).unwrap();
+    let forged = Superblock { first_lsn: listed[0].header.base_lsn, ..superblock };
+
+    let found = examine(&disk, &forged, None, &disk.list().unwrap(), Examination::READ).unwrap();
+    assert_eq!(found.segments_listed, 0);
+    assert!(crate::recovery::verdict_of(&found).is_loss());
 }
