@@ -1,18 +1,17 @@
 //! The epochs of the log, and where each of them started.
 //!
 //! Owns [`EpochHistory`], which two replicas compare to find where their logs diverge. It follows
-//! from the log: the engine's checkpoint lists the epochs, and open adds those of later batches.
+//! from the log: the engine's checkpoint lists the epochs, and an open adds those of later batches.
 //!
 //! Invariants
-//!  O1. Epochs and LSNs increase, even in a forged log.
-//!      test `only_growing_epochs`
-//!  O2. No epoch between the oldest and the newest known one is missing. Otherwise an epoch would
-//!      seem to last until the start of a later one, and two replicas would take that for the place
-//!      where they diverge. An epoch that started and ended in records that a repair gave up may be
-//!      missing: there the checksums tell the logs apart.
-//!                                                      test `nothing_is_known_in_front_of_a_gap`
+//!  EPOCHS-1. Epochs and LSNs increase, even in a forged log. Test: `only_growing_epochs`.
+//!  EPOCHS-2. No epoch between the oldest and the newest known one is missing. Otherwise an epoch
+//!      would seem to last until the start of a later one, and two replicas would conclude that
+//!      they diverge there. One exception: an epoch that started and ended in records that a repair
+//!      marked as lost may be missing, and there the checksums distinguish the logs.
+//!      Test: `nothing_is_known_in_front_of_a_gap`.
 //!
-//! Bounds: [`EPOCHS_MAX`]; the oldest are removed first.
+//! Bounds: [`EPOCHS_MAX`] epochs; the oldest are removed first.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,50 +21,59 @@ use std::sync::Arc;
 use crate::disk::{Access, Disk, DiskFile};
 use crate::format::epoch::EPOCHS_MAX;
 use crate::format::{BatchHeader, Cut, EpochStart, SegmentHeader, to_usize};
-use crate::segment::Extent;
 use crate::segment::batches::Window;
-use crate::segment::parity::{Parity, open_segment, rebuilt};
+use crate::segment::parity::{Parity, rebuilt};
+use crate::segment::{Extent, open_segment};
 use crate::wal::scan::Chain;
 use crate::{Epoch, EpochEntry, Lsn};
 
+/// The known epochs of a log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EpochHistory {
-    started: VecDeque<EpochEntry>,
-    /// The newest epoch that may have started where the log is unreadable; 0 if there is none. All
-    /// of `started` are newer.
-    unknown: Epoch,
+    /// The epochs whose start is known, oldest first.
+    entries: VecDeque<EpochEntry>,
+    /// The newest epoch that may have started where the log is unreadable, or [`Epoch::NONE`]. All
+    /// of `entries` are newer.
+    newest_unknown: Epoch,
 }
 
 impl EpochHistory {
-    /// The epochs of a table that started before the end of `segments`, without those that `cut`
-    /// made void. The log starts in epoch `first`. If a table lists segments but not `first`, some
-    /// epochs were unknown when it was written, and `first` is left out.
+    /// The history that a table of segments gives: its epochs that started before the end of
+    /// `segments`, without those that `cut` made void.
+    ///
+    /// `first` is the epoch in which the log starts. If the table lists segments but not `first`,
+    /// some epochs were unknown when it was written, and `first` is left out (EPOCHS-2).
     pub(crate) fn of_table(
         first: Option<EpochEntry>,
         listed: Vec<EpochEntry>,
         segments: Range<u64>,
         cut: Cut,
     ) -> EpochHistory {
-        let end_segment = segments.end;
-        let is_listed = |first: &EpochEntry| listed.iter().any(|e| e.epoch == first.epoch);
-        let goes_on_with = first.filter(|first| segments.is_empty() || is_listed(first));
-        let is_known =
-            |e: &EpochEntry| e.segment < end_segment && !cut.voids(e.segment, e.offset, e.epoch);
-        let follows = |e: &EpochEntry| first.is_none_or(|first| first.epoch < e.epoch);
-        let listed = listed.into_iter().filter(|e| is_known(e) && follows(e));
-        let started = goes_on_with.into_iter().chain(listed).collect();
-        EpochHistory { started, unknown: Epoch::NONE }
+        let mut entries = VecDeque::new();
+        if let Some(first) = first
+            && (segments.is_empty() || listed.iter().any(|entry| entry.epoch == first.epoch))
+        {
+            entries.push_back(first);
+        }
+        for entry in listed {
+            let is_in_log = entry.segment < segments.end
+                && !cut.voids(entry.segment, entry.offset, entry.epoch);
+            if is_in_log && first.is_none_or(|first| first.epoch < entry.epoch) {
+                entries.push_back(entry);
+            }
+        }
+        EpochHistory { entries, newest_unknown: Epoch::NONE }
     }
 
-    /// The epoch of the log just before a place; 0 if it is unknown.
+    /// The epoch of the log just before a position; [`Epoch::NONE`] if it is unknown.
     pub(crate) fn at_place(&self, segment: u64, offset: u64) -> Epoch {
-        let before = |e: &&EpochEntry| (e.segment, e.offset) < (segment, offset);
-        self.started.iter().rev().find(before).map_or(Epoch::NONE, |started| started.epoch)
+        let starts_earlier = |e: &&EpochEntry| (e.segment, e.offset) < (segment, offset);
+        self.entries.iter().rev().find(starts_earlier).map_or(Epoch::NONE, |entry| entry.epoch)
     }
 
     /// Where an epoch started, if that is known.
     pub(crate) fn find(&self, epoch: Epoch) -> Option<&EpochEntry> {
-        self.started.iter().rev().find(|started| started.epoch == epoch)
+        self.entries.iter().rev().find(|entry| entry.epoch == epoch)
     }
 
     /// Adds a batch that continues the log. A newer epoch without an epoch start shows that its
@@ -77,61 +85,74 @@ impl EpochHistory {
             }
             return;
         };
+
         let BatchHeader { epoch, base_lsn: lsn, segment, offset, .. } = *header;
-        let is_older = epoch <= self.last();
-        if is_older || self.started.back().is_some_and(|last| last.lsn > lsn) {
+        if epoch <= self.last() || self.entries.back().is_some_and(|last| last.lsn > lsn) {
             return;
         }
-        self.started.push_back(EpochEntry { epoch, lsn, segment, offset, start });
-        if self.started.len() > EPOCHS_MAX {
-            self.started.pop_front();
+        self.entries.push_back(EpochEntry { epoch, lsn, segment, offset, start });
+        if self.entries.len() > EPOCHS_MAX {
+            self.entries.pop_front();
         }
     }
 
-    /// Adds the epochs that start in a segment. If it is unreadable, even with parity, no epoch
-    /// before its end is known, and the answer is false. Calls `progress` after each batch.
+    /// Adds the epochs that start in a segment, and calls `progress` after each batch. Returns
+    /// false if the segment is unreadable, even with parity. No epoch before its end is known then.
+    pub(crate) fn read_segment(
+        &mut self,
+        disk: &dyn Disk,
+        header: &SegmentHeader,
+        extent: &Extent,
+        progress: &dyn Fn(),
+    ) -> bool {
+        if extent.last_epoch <= self.last() {
+            return true;
+        }
+        if let Ok(file) = open_segment(disk, header.segment, Access::Read) {
+            let before_walk = self.clone();
+            if self.walk(header, extent, &file, progress).is_ok() {
+                return true;
+            }
+            if let Ok(parity) = Parity::open_sealed(disk, header, extent.end_lsn) {
+                *self = before_walk;
+                if self.walk(header, extent, &rebuilt(file, parity), progress).is_ok() {
+                    return true;
+                }
+            }
+        }
+        self.lose(extent.last_epoch);
+        false
+    }
+
+    /// Adds the epochs that start in a segment; see [`EpochHistory::read_segment`].
     pub(crate) fn read(
         &mut self,
         disk: &dyn Disk,
         (header, extent): (&SegmentHeader, &Extent),
         progress: &dyn Fn(),
     ) -> bool {
-        if extent.last_epoch <= self.last() {
-            return true;
-        }
-        let before = self.clone();
-        let file = open_segment(disk, header.segment, Access::Read);
-        let mut is_read =
-            file.as_ref().is_ok_and(|file| self.walk((header, extent), file, progress).is_ok());
-        if !is_read
-            && let Ok(file) = file
-            && let Ok(parity) = Parity::with(disk, header, extent.end_lsn)
-        {
-            *self = before;
-            is_read = self.walk((header, extent), &rebuilt(file, parity), progress).is_ok();
-        }
-        if !is_read {
-            self.lose(extent.last_epoch);
-        }
-        is_read
+        self.read_segment(disk, header, extent, progress)
     }
 
-    /// Reads from header to header, up to the last epoch. Only the content of epoch starts matters.
+    /// Reads the header of each batch, until the last epoch of the segment has started. Only
+    /// batches without records are verified, because only epoch starts matter.
     fn walk(
         &mut self,
-        (header, extent): (&SegmentHeader, &Extent),
+        header: &SegmentHeader,
+        extent: &Extent,
         file: &Arc<dyn DiskFile>,
         progress: &dyn Fn(),
     ) -> io::Result<()> {
         let chain = Chain::at_segment(header, Cut::default());
-        let mut window = Window::new(Arc::clone(file), true);
+        let mut window = Window::direct(Arc::clone(file));
         let mut offset = chain.offset;
         while offset < extent.end_offset && self.last() < extent.last_epoch {
             let batch = window.recognize(&chain, offset, offset + 1)?;
             let batch = batch.ok_or(io::ErrorKind::InvalidData)?;
-            let bytes = match batch.record_count {
-                0 => window.get(offset, to_usize(u64::from(batch.length)))?,
-                _ => &[],
+            let bytes = if batch.record_count == 0 {
+                window.get(offset, to_usize(u64::from(batch.length)))?
+            } else {
+                &[]
             };
             if batch.record_count == 0 && !batch.body_is_whole(bytes) {
                 return Err(io::ErrorKind::InvalidData.into());
@@ -145,59 +166,63 @@ impl EpochHistory {
 
     /// Notes that epochs up to this one may have started where the log is unreadable.
     pub(crate) fn lose(&mut self, epoch: Epoch) {
-        self.unknown = self.last().max(epoch);
-        self.started.clear();
+        self.newest_unknown = self.last().max(epoch);
+        self.entries.clear();
     }
 
-    /// Adds older epochs from a second look at the log, in which more of it was readable. Known
-    /// epochs stay, because newer ones may have been added since.
+    /// Adds older epochs from a second examination of the log, in which more of it was readable.
+    /// Known epochs stay, because newer ones may have been added since.
     pub(crate) fn complete(&mut self, found: EpochHistory) {
-        let Some(first) = self.started.front() else {
-            if found.last() >= self.unknown {
+        let Some(oldest) = self.entries.front() else {
+            if found.last() >= self.newest_unknown {
                 *self = found;
             }
             return;
         };
-        let Some(at) = found.started.iter().position(|started| started == first) else { return };
-        self.unknown = found.unknown;
-        let room = EPOCHS_MAX.saturating_sub(self.started.len());
-        for started in found.started.range(..at).rev().take(room) {
-            self.started.push_front(*started);
+        let Some(common) = found.entries.iter().position(|entry| entry == oldest) else { return };
+
+        self.newest_unknown = found.newest_unknown;
+        let capacity = EPOCHS_MAX.saturating_sub(self.entries.len());
+        for entry in found.entries.range(..common).rev().take(capacity) {
+            self.entries.push_front(*entry);
         }
     }
 
     /// Whether epochs before the known ones are unreadable.
     pub(crate) fn has_gap(&self) -> bool {
-        self.unknown > Epoch::NONE
+        self.newest_unknown > Epoch::NONE
     }
 
-    /// Whether a log with this first LSN may show epochs before the known ones. If many are known,
-    /// the answer is no: older ones were probably evicted, and are not worth reading the log again.
-    /// Half of [`EPOCHS_MAX`] counts as many, because a table omits epochs that started after it.
+    /// Whether a log with this first LSN may contain epochs before the known ones.
+    ///
+    /// Returns false if many epochs are known: older ones were probably evicted, and are not worth
+    /// reading the log again. Half of [`EPOCHS_MAX`] counts as many, because a table omits the
+    /// epochs that started after it.
     pub(crate) fn may_have_older(&self, first_lsn: Lsn) -> bool {
-        let goes_back = self.started.front().is_some_and(|oldest| oldest.lsn <= first_lsn);
-        !goes_back && self.started.len() < EPOCHS_MAX / 2
+        let reaches_log_start = self.entries.front().is_some_and(|oldest| oldest.lsn <= first_lsn);
+        !reaches_log_start && self.entries.len() < EPOCHS_MAX / 2
     }
 
     /// Removes epochs that ended before `first_lsn` and before the first segment. The last epoch
     /// before that segment stays, because the log starts in it.
     pub(crate) fn trim(&mut self, first_lsn: Lsn, first_segment: u64) {
-        while let (Some(first), Some(next)) = (self.started.front(), self.started.get(1))
+        while let Some(first) = self.entries.front()
+            && let Some(next) = self.entries.get(1)
             && first.segment.max(next.segment) < first_segment
             && next.lsn <= first_lsn
         {
-            self.started.pop_front();
+            self.entries.pop_front();
         }
     }
 
     /// The newest epoch, even if its start is unknown.
     pub(crate) fn last(&self) -> Epoch {
-        self.started.back().map_or(self.unknown, |last| last.epoch)
+        self.entries.back().map_or(self.newest_unknown, |last| last.epoch)
     }
 
     /// All known epochs, oldest first.
     pub(crate) fn list(&self) -> Vec<EpochEntry> {
-        self.started.iter().copied().collect()
+        self.entries.iter().copied().collect()
     }
 }
 
@@ -272,7 +297,7 @@ mod tests {
         assert_eq!(epochs(&behind_a_trim), [3]);
     }
 
-    /// O2.
+    /// EPOCHS-2.
     #[test]
     fn nothing_is_known_in_front_of_a_gap() {
         let note = |history: &mut EpochHistory, epoch, lsn| {

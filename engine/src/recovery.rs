@@ -1,30 +1,36 @@
 //! Recovery: restores a log after a crash so that it accepts appends, and returns a verdict.
 //!
-//! Owns the decision table ([`decide`], RECOVERY.md). `recovery::examine` reads the directory,
-//! `recovery::cut` removes a torn tail, and rewrites segments. `log::open` calls them in order.
+//! Owns the decision table ([`decide`], RECOVERY.md). `recovery::examine` reads the directory, and
+//! `recovery::cut` removes what follows the end of the log. `log::open` calls them in this order.
 //!
 //! Invariants
-//!  V1. A tail is called torn only if it lies after all evidence of durability, and within
-//!      `inflight_bytes_max`.
-//!                                                               test `the_table_is_complete`
-//!  V2. Nothing is changed before the verdict. After `Damaged` or `LostDurable` nothing is changed
-//!      at all, unless a replica may discard the damage (`log::damage`).
-//!  V3. If recovery crashes at any step, the next recovery has the same outcome.
-//!                                                 test `crash_during_recovery` in
-//!                                                 tests/power_cut.rs
+//!  RECOVERY-1. A tail counts as torn only if it lies after all evidence of durability, and within
+//!      `inflight_bytes_max`. Asserted in `verdict_of`. Test: `the_table_is_complete`.
+//!  RECOVERY-2. A log counts as clean or torn only if it has every record that is known to have
+//!      been durable. Asserted in `verdict_of`. Test: `the_table_is_complete`.
+//!  RECOVERY-3. No segment is changed before the verdict, or after the verdict `Damaged` or
+//!      `LostDurable`. A replica that may discard the damage first records a cut (`log::damage`),
+//!      and examines the directory again. Asserted in `finish_cut` and `renew_tail`.
+//!  RECOVERY-4. If recovery crashes at any step, the next recovery has the same outcome. This
+//!      spans two processes, so it cannot be asserted. Test: `crash_during_recovery`.
+//!
+//! The content of a file never makes an assertion of this module or its children fail. Each
+//! assertion repeats a check that the code has already made, and that reports bad bytes as damage.
 
 mod cut;
 mod examine;
 mod observe;
+mod renew;
 
-pub(crate) use cut::{finish_cut, lower_watermark, read_back, renew, renew_tail, sync_tail};
+pub(crate) use cut::{finish_cut, lower_watermark, read_back, sync_tail};
 pub(crate) use examine::{
     Examination, evidence, examine, read_header, read_trailer, segment_files,
 };
 pub(crate) use observe::{
     ATTEMPTS_MAX, DirectoryState, REFRESH_INTERVAL, observe, observe_idle, open_existing,
-    superblock_of, verdict_of,
+    superblock_of,
 };
+pub(crate) use renew::{renew, renew_tail};
 
 use crate::epoch_history::EpochHistory;
 use crate::format::Superblock;
@@ -32,25 +38,56 @@ use crate::segment::Segment;
 use crate::wal::scan::Chain;
 use crate::{Corruption, Fault, LogPosition, Lsn, Verdict};
 
-/// What is known about the place where the chain of batches ends.
+/// The address of a block in the log. Addresses sort in the order of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct BlockAddress {
+    segment: u64,
+    offset: u64,
+}
+
+/// A segment file that should continue the log, but does not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct RejectedFile {
+    segment: u64,
+    fault: Fault,
+}
+
+/// What is known about the position at which the chain of batches ends.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TailFacts {
-    pub(crate) segment: u64,
-    pub(crate) offset: u64,
+    /// The segment in which the chain ends.
+    segment: u64,
+    /// The offset after the last valid batch.
+    offset: u64,
     /// The LSN after the last valid record.
-    pub(crate) lsn: Lsn,
+    lsn: Lsn,
     /// Why the chain ends; `None` when the segment is full.
-    pub(crate) fault: Option<Fault>,
-    /// The file that should continue the log, and why it does not, if it seems damaged.
-    pub(crate) suspect: Option<(u64, Fault)>,
-    /// Records below it are known to have been durable.
+    fault: Option<Fault>,
+    /// The file that should continue the log, if that file seems damaged.
+    suspect: Option<RejectedFile>,
+    /// Records below this LSN are known to have been durable.
     pub(crate) evidence_lsn: Lsn,
-    /// Headers of this log recognized after the end, in this or a later segment.
-    pub(crate) recognized: u64,
-    /// Distance from the end to the start of the farthest of them, in bytes of the log.
-    pub(crate) farthest_bytes: u64,
+    /// Number of headers of this log that were recognized after the end, in any segment.
+    recognized: u64,
+    /// Distance from the end to the start of the farthest recognized header, in bytes of the log.
+    farthest_bytes: u64,
     /// The most bytes that a writer has in flight.
-    pub(crate) inflight_bytes_max: u64,
+    inflight_bytes_max: u64,
+}
+
+impl TailFacts {
+    /// Where an operator has to look: at the file that does not continue the log, or else at the
+    /// end of the chain.
+    fn damage(&self) -> Corruption {
+        let lsn = self.lsn;
+        match self.suspect {
+            Some(RejectedFile { segment, fault }) => Corruption { segment, offset: 0, lsn, fault },
+            None => {
+                let fault = self.fault.unwrap_or(Fault::Chain);
+                Corruption { segment: self.segment, offset: self.offset, lsn, fault }
+            }
+        }
+    }
 }
 
 /// The result of [`examine`].
@@ -60,7 +97,7 @@ pub(crate) struct Examined {
     pub(crate) segments: Vec<Segment>,
     /// The epochs that start in these segments, and the one in which the first segment starts.
     pub(crate) epochs: EpochHistory,
-    /// What the next batch must be like.
+    /// The end of the chain of batches, which the next batch must continue.
     pub(crate) end: Chain,
     /// If the log ends in records that a repair marked as lost: the position before them.
     pub(crate) before_loss: Option<LogPosition>,
@@ -71,12 +108,12 @@ pub(crate) struct Examined {
     pub(crate) newest_durable_lsn: Lsn,
     /// The facts about the end, for the decision table.
     pub(crate) facts: TailFacts,
-    /// Blocks (segment, offset) after the end that a cut has to zero: a batch or header of this log
-    /// starts there, possibly one that an earlier cut made void.
-    pub(crate) remains: Vec<(u64, u64)>,
-    /// Unreadable blocks (segment, offset) after the end: in an unused segment, in `remains`, or
-    /// after an unfinished cut.
-    pub(crate) unreadable: Vec<(u64, u64)>,
+    /// Blocks after the end that a cut has to zero. A batch or header of this log starts in each,
+    /// possibly one that an earlier cut made void.
+    leftovers: Vec<BlockAddress>,
+    /// Unreadable blocks after the end: in an unused segment, in `leftovers`, or after an
+    /// unfinished cut.
+    unreadable: Vec<BlockAddress>,
     /// Whether a replica would discard data because a block was unreadable. A later read may
     /// succeed.
     pub(crate) is_in_doubt: bool,
@@ -86,14 +123,17 @@ pub(crate) struct Examined {
     pub(crate) unused: Vec<u64>,
     /// Segments taken from the engine's checkpoint without opening their files.
     pub(crate) segments_listed: u64,
+    /// Segments without a valid footer, whose batches were read.
     pub(crate) segments_scanned: u64,
+    /// The valid batches in the scanned segments.
     pub(crate) batches_scanned: u64,
+    /// Findings for the operator that do not affect the verdict.
     pub(crate) notes: Vec<String>,
 }
 
 impl Examined {
     /// What is known before any segment is read.
-    fn nothing(superblock: &Superblock, evidence_lsn: Lsn) -> Examined {
+    fn new(superblock: &Superblock, evidence_lsn: Lsn) -> Examined {
         let facts = TailFacts {
             segment: superblock.first_segment,
             lsn: superblock.first_lsn,
@@ -103,40 +143,64 @@ impl Examined {
         };
         Examined { end: Chain::in_front_of(superblock), facts, ..Examined::default() }
     }
+
+    /// The first block after the end of the log.
+    fn end_address(&self) -> BlockAddress {
+        BlockAddress { segment: self.end.segment, offset: self.end.offset }
+    }
+
+    /// Whether a segment has unreadable blocks after the end of the log.
+    pub(crate) fn is_unreadable(&self, segment: u64) -> bool {
+        self.unreadable.iter().any(|block| block.segment == segment)
+    }
 }
 
-/// The decision table, with the labels of RECOVERY.md.
+/// The verdict on an examined directory.
+pub(crate) fn verdict_of(found: &Examined) -> Verdict {
+    if let Some(corruption) = &found.corruption {
+        return Verdict::Damaged(corruption.clone());
+    }
+    let facts = &found.facts;
+    let verdict = decide(facts);
+
+    if matches!(verdict, Verdict::TornTail { .. }) {
+        assert!(
+            facts.evidence_lsn <= facts.lsn && facts.farthest_bytes <= facts.inflight_bytes_max,
+            "RECOVERY-1: a torn tail holds only writes that were in flight"
+        );
+    }
+    assert!(
+        verdict.is_loss() || facts.evidence_lsn <= facts.lsn,
+        "RECOVERY-2: missing durable records are reported"
+    );
+    verdict
+}
+
+/// The decision table, with the labels of RECOVERY.md. Its columns say whether records after the
+/// end were durable, whether headers were recognized there, and whether all of these headers are
+/// within `inflight_bytes_max` of the end.
 ///
-/// | row | evidence after the end | recognized after the end | within the window | verdict |
+/// | row | evidence | recognized | within the window | verdict |
 /// | --- | --- | --- | --- | --- |
 /// | R1 | no  | none | -   | `Clean` |
 /// | R2 | no  | some | yes | `TornTail` |
 /// | R3 | no  | some | no  | `Damaged` |
 /// | R4 | yes | some | any | `Damaged` |
-/// | R5 | yes | none | -   | `LostDurable`; `Damaged` if the next file exists and is not a valid segment |
-pub(crate) fn decide(facts: &TailFacts) -> Verdict {
-    let evidence = facts.evidence_lsn > facts.lsn;
-    let recognized = facts.recognized > 0;
-    let within = facts.farthest_bytes <= facts.inflight_bytes_max;
+/// | R5 | yes | none | -   | `LostDurable`; `Damaged` if the next file is not a valid segment |
+fn decide(facts: &TailFacts) -> Verdict {
+    let has_evidence = facts.evidence_lsn > facts.lsn;
+    let has_recognized = facts.recognized > 0;
+    let is_within_window = facts.farthest_bytes <= facts.inflight_bytes_max;
     let TailFacts { segment, offset, lsn, .. } = *facts;
-    // An operator has to look at the file that does not continue the log, or else at the end of the
-    // chain.
-    let place = match facts.suspect {
-        Some((segment, fault)) => (segment, 0, fault),
-        None => (segment, offset, facts.fault.unwrap_or(Fault::Chain)),
-    };
-    let damaged = || {
-        let (segment, offset, fault) = place;
-        Verdict::Damaged(Corruption { segment, offset, lsn, fault })
-    };
-    match (evidence, recognized, within) {
+
+    match (has_evidence, has_recognized, is_within_window) {
         (false, false, _) => Verdict::Clean,
         (false, true, true) => {
             Verdict::TornTail { segment, offset, lsn, batches: facts.recognized }
         }
-        (false, true, false) | (true, true, _) => damaged(),
+        (false, true, false) | (true, true, _) => Verdict::Damaged(facts.damage()),
         // The next file exists, so the records were damaged, not lost.
-        (true, false, _) if facts.suspect.is_some() => damaged(),
+        (true, false, _) if facts.suspect.is_some() => Verdict::Damaged(facts.damage()),
         (true, false, _) => {
             Verdict::LostDurable { range: lsn..facts.evidence_lsn, segment, offset }
         }

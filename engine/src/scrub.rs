@@ -1,31 +1,25 @@
 //! Scrubs sealed segments: gives each a digest and parity, and later finds and repairs damage
-//! before a reader does. Its thread also packs old segments (`packing`).
+//! before a reader does. The scrub thread also packs old segments (`packing`).
 //!
-//! Owns the scrub of an open log: its pace, its rounds, its findings, and the replacement of
-//! damaged segment files. `parity` owns the parity files. `repair` works on logs that no process
-//! has open.
+//! Owns the scrub of an open log: its rounds, its turn and its findings. `segment` scrubs one
+//! segment, and `pace` limits the rate. `offline::repair` works on logs that no process has open.
 //!
 //! Invariants
-//!  B1. Parity is computed only from batches that were verified in the same pass, so damage is
-//!      never protected.
-//!                                                          test `a_damaged_segment_gets_no_parity`
-//!  B2. Records that differ from those whose digest was taken are damage, even with valid
-//!      checksums. They get no new parity.
-//!                                                          test `d12_changed_records_are_detected`
-//!  B3. A damaged segment is replaced only by a file that was synced and read back.
-//!                                                          test
-//!                                                          `a_power_cut_while_a_segment_is_repaired`
-//!  B4. A finding counts only if the log still has the segment, checked while no file changes. The
-//!      scrub does not keep files from being recycled or cut.
-//!                              tests `a_scrubbed_segment_can_be_recycled`,
-//!                              `a_scrub_ignores_truncated_blocks`
-//!  B5. One thread at a time scrubs a segment.
-//!      test `a_power_cut_while_two_scrub_at_once`
+//!  SCRUB-1. Parity is computed only from batches that were verified in the same pass, so damage is
+//!      never protected. Test: `a_damaged_segment_gets_no_parity`.
+//!  SCRUB-2. Records that differ from those whose digest was computed are damage, even with valid
+//!      checksums. They get no new parity. Test: `d12_changed_records_are_detected`.
+//!  SCRUB-3. A damaged segment is replaced only by a file that was synced and read back.
+//!      Test: `a_power_cut_while_a_segment_is_repaired`.
+//!  SCRUB-4. A finding counts only if the log still has the segment, which is checked while no file
+//!      changes. The scrub does not keep files from being recycled or cut.
+//!      Tests: `a_scrubbed_segment_can_be_recycled`, `a_scrub_ignores_truncated_blocks`.
+//!  SCRUB-5. One thread at a time scrubs a segment. Test: `a_power_cut_while_two_scrub_at_once`.
 //!
 //! Bounds: one piece, one batch and the parity encoder; slabs only during a repair;
 //! `scrub_bytes_per_second`.
-//! Threads: the scrub thread, and callers that ask for a scrub; they take turns. A log without
-//! threads scrubs only on request.
+//! Threads: the scrub thread, and callers that request a scrub. They take turns: the *turn* is the
+//! lock `Scrub::turn`. A log without threads scrubs only on request.
 //! Crash: temporary files, which the next open removes.
 
 mod pace;
@@ -40,19 +34,19 @@ use crate::disk::{Access, DiskFile};
 use crate::error::is_of_the_file;
 use crate::format::{file_name, parse_file_name};
 use crate::log::shared::LogShared;
-use crate::segment::Segment;
-use crate::segment::parity::open_segment;
+use crate::segment::{Segment, open_segment};
 use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, MutexGuard};
 use crate::{ChangeError, Corruption, Fault, IoFailure, Log, Lsn, ReadError};
 
 /// The lowest priority, so that the scrub does not delay other threads.
 const NICE: i32 = 19;
+/// Bytes that the scrub reads at once.
 const PIECE_BYTES: usize = 32 << 10;
 /// Pause before the scrub takes its turn while a repair or a truncation waits for it.
 const YIELD_PAUSE: Duration = Duration::from_millis(10);
 /// Pause between two checks for work.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between two searches for missing files. Listing the 32,768 files of a log of 1 TiB takes
 /// about 20 ms.
 const LIST_INTERVAL_MS: u64 = 10_000;
@@ -72,7 +66,7 @@ impl LogShared {
             let now_ms = self.disk.elapsed_ms();
             if now_ms >= list_due_ms {
                 self.find_missing();
-                // Without an answer, the estimate stays as it is.
+                // After an error, the previous estimate stays.
                 let _ = self.estimate_packing();
                 list_due_ms = now_ms + LIST_INTERVAL_MS;
             }
@@ -83,7 +77,7 @@ impl LogShared {
             if self.pack_next() {
                 continue;
             }
-            self.scrub.signal.wait_timeout(LOOK_INTERVAL);
+            self.scrub.signal.wait_timeout(POLL_INTERVAL);
             self.scrub.signal.take();
         }
     }
@@ -93,8 +87,10 @@ impl LogShared {
     pub(crate) fn protect_all(&self) {
         for segment in self.segments.unprotected() {
             let is_known_damaged = self.scrub.damage.lock().contains_key(&segment.number());
-            let has_room = !self.lacks_space.load(Ordering::Acquire);
-            if !is_known_damaged && (has_room || self.config.pack && segment.digest().is_none()) {
+            let has_free_space = !self.lacks_space.load(Ordering::Acquire);
+            if !is_known_damaged
+                && (has_free_space || (self.config.pack && segment.digest().is_none()))
+            {
                 self.scrub_segment(&segment);
             }
             if self.threads.is_stopping() {
@@ -126,19 +122,18 @@ impl LogShared {
         if self.lock_state().writer.poison.is_some() {
             return;
         }
-        let Ok(_turn) = self.take_turn_last() else { return };
-        let found = match self.check_parity(segment) {
-            Ok(Some(found)) => Ok(found),
-            Ok(None) => self.protect(segment),
-            Err(error) => Err(error),
-        };
+        let Ok(_turn) = self.take_turn_after_others() else { return };
+        let outcome = self.check_or_protect(segment);
+
         let Ok(_maintenance) = self.lock_maintenance_in_time() else { return };
-        match found {
+        if !self.segments.has(segment) {
             // The segment was dropped or truncated meanwhile.
-            _ if !self.segments.has(segment) => {}
-            Ok(Found::Whole) => self.scrub.forget(segment.number()),
-            Ok(Found::Damaged(corruption)) => self.note_damage(segment, corruption),
-            Ok(Found::Interrupted) => {}
+            return;
+        }
+        match outcome {
+            Ok(Outcome::Intact) => self.scrub.forget(segment.number()),
+            Ok(Outcome::Damaged(corruption)) => self.note_damage(segment, corruption),
+            Ok(Outcome::Interrupted) => {}
             // The file is gone, but the log did not drop it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if self.is_missing(segment) {
@@ -160,15 +155,18 @@ impl LogShared {
         }
     }
 
-    /// Finds sealed segments whose files were removed by others, long before the next scrub of all
-    /// segments.
+    /// Finds sealed segments whose files another program has removed, long before the next round
+    /// would.
     fn find_missing(&self) {
         let Ok(names) = self.disk.names() else { return };
-        let there: BTreeSet<u64> = names.iter().filter_map(|name| parse_file_name(name)).collect();
+        let present: BTreeSet<u64> =
+            names.iter().filter_map(|name| parse_file_name(name)).collect();
         for segment in self.segments.all() {
             let number = segment.number();
-            let is_known = there.contains(&number) || self.scrub.fault_of(number).is_some();
-            if !is_known && segment.is_sealed() && self.is_missing(&segment) {
+            if present.contains(&number) || self.scrub.fault_of(number).is_some() {
+                continue;
+            }
+            if segment.is_sealed() && self.is_missing(&segment) {
                 self.note_missing(&segment);
             }
         }
@@ -188,13 +186,13 @@ impl LogShared {
     /// Records the error that a reader got from a sealed segment at or before `lsn`, unless damage
     /// of that segment is known.
     pub(crate) fn note_unread(&self, lsn: Lsn, error: &ReadError) {
-        let found = match error {
+        let segment = match error {
             ReadError::Corrupt(corruption) => self.segments.get(corruption.segment),
             ReadError::Missing { segment, .. } => self.segments.get(*segment),
             ReadError::Io(failure) if is_of_the_file(&failure.source) => self.segments.find(lsn),
             _ => None,
         };
-        let Some(segment) = found.filter(|segment| segment.is_sealed()) else { return };
+        let Some(segment) = segment.filter(|segment| segment.is_sealed()) else { return };
         if self.scrub.fault_of(segment.number()).is_some() {
             return;
         }
@@ -209,32 +207,37 @@ impl LogShared {
         }
     }
 
-    /// Takes the turn to replace segments. Fails if the disk does not answer the thread that has
-    /// it.
+    /// Takes the turn for a repair or a truncation, before the scrub gets it again. Fails if the
+    /// disk does not respond to the thread that has the turn.
     pub(crate) fn take_scrub_turn(&self) -> Result<MutexGuard<'_, ()>, IoFailure> {
         self.scrub.wanted.fetch_add(1, Ordering::SeqCst);
         let turn = self.lock_in_time(&self.scrub.turn, &self.scrub.answered_ms);
         self.scrub.wanted.fetch_sub(1, Ordering::SeqCst);
-        turn.inspect(|_| self.note_scrub())
+        let turn = turn?;
+        self.note_scrub_progress();
+        Ok(turn)
     }
 
     /// Takes the turn for the scrub itself, after repairs and truncations that wait for it.
-    fn take_turn_last(&self) -> Result<MutexGuard<'_, ()>, IoFailure> {
+    fn take_turn_after_others(&self) -> Result<MutexGuard<'_, ()>, IoFailure> {
         if self.has_threads && self.scrub.wanted.load(Ordering::SeqCst) > 0 {
             self.threads.stopping.wait_timeout(YIELD_PAUSE);
         }
-        let turn = self.lock_in_time(&self.scrub.turn, &self.scrub.answered_ms);
-        turn.inspect(|_| self.note_scrub())
+        let turn = self.lock_in_time(&self.scrub.turn, &self.scrub.answered_ms)?;
+        self.note_scrub_progress();
+        Ok(turn)
     }
 
-    /// A separate handle, which does not keep the file from being recycled. The scrub is slow, and
-    /// the log may drop the segment meanwhile. Without a file to recycle, the next segment would be
-    /// written twice.
+    /// Opens a separate handle, which does not keep the file from being recycled.
+    ///
+    /// The scrub is slow, and the log may drop the segment meanwhile. Without a file to recycle, the
+    /// next segment would be written twice: first with zeros, then with batches.
     fn open_for_scrub(&self, segment: &Segment) -> io::Result<Arc<dyn DiskFile>> {
         open_segment(&*self.disk, segment.number(), Access::Read)
     }
 
-    fn note_scrub(&self) {
+    /// Shows threads that wait for the turn that the disk still responds to its holder.
+    fn note_scrub_progress(&self) {
         self.scrub.answered_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 }
@@ -242,7 +245,7 @@ impl LogShared {
 impl Log {
     /// Reads every sealed segment, repairs damage that parity covers, and returns when it is done.
     /// It reads at most [`Config::scrub_bytes_per_second`](crate::Config::scrub_bytes_per_second),
-    /// and less while records are appended; with 0 there, it does not pause. [`Log::stats`] and
+    /// and less while records are appended. If that rate is 0, it does not pause. [`Log::stats`] and
     /// [`Log::damage`] have the result.
     ///
     /// # Errors
@@ -250,16 +253,16 @@ impl Log {
     pub fn scrub(&self) -> Result<(), ChangeError> {
         self.shared.check_health().map_err(ChangeError::Poisoned)?;
         self.shared.scrub_all();
-        // Otherwise the scrub thread packs.
+        // A log with threads leaves the packing to its scrub thread.
         while !self.shared.has_threads && self.shared.pack_next() {}
         Ok(())
     }
 }
 
-/// The result of reading one segment.
-enum Found {
-    /// The segment is whole, possibly after a repair.
-    Whole,
+/// The result of scrubbing one segment.
+enum Outcome {
+    /// The segment is intact, possibly after a repair.
+    Intact,
     /// Damage that parity cannot repair.
     Damaged(Corruption),
     /// The log stops or has failed, or it dropped the segment.

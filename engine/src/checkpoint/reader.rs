@@ -20,10 +20,13 @@ const OPEN_ATTEMPTS_MAX: u32 = 4;
 pub struct CheckpointReader {
     file: Arc<dyn DiskFile>,
     pub(crate) header: CheckpointHeader,
+    /// The start value of the pieces' checksums.
     seed: u32,
-    number: u64,
+    next_piece_number: u64,
+    /// The piece that was read last.
     piece: Aligned,
-    content: std::ops::Range<usize>,
+    /// The content in `piece` that was not returned yet.
+    unread: std::ops::Range<usize>,
     passed_over: Vec<String>,
 }
 
@@ -45,6 +48,7 @@ impl CheckpointReader {
             }
             file = disk.open(&name, Access::Read)?;
         }
+
         let header = CheckpointHeader::decode(&read_blocks(&*file, 0, HEADER_BYTES)?)?;
         if header.log_id != log_id {
             return Err(Fault::ForeignLog.into());
@@ -55,12 +59,16 @@ impl CheckpointReader {
         if header.file_bytes() > file.len()? {
             return Err(Fault::Short.into());
         }
-        let seed = header.seed();
-        let piece = Aligned::zeroed(PIECE_BYTES);
-        let number = 0;
-        let content = 0..0;
-        let passed_over = Vec::new();
-        Ok(CheckpointReader { file, header, seed, number, piece, content, passed_over })
+
+        Ok(CheckpointReader {
+            file,
+            seed: header.seed(),
+            header,
+            next_piece_number: 0,
+            piece: Aligned::zeroed(PIECE_BYTES),
+            unread: 0..0,
+            passed_over: Vec::new(),
+        })
     }
 
     /// The state contains every record below this LSN, and no other.
@@ -75,7 +83,7 @@ impl CheckpointReader {
         self.header.content_bytes
     }
 
-    /// Wall-clock time at which it was taken, in milliseconds since 1970.
+    /// Wall-clock time at which the checkpoint was taken, in milliseconds since 1970.
     #[must_use]
     pub fn time_ms(&self) -> u64 {
         self.header.time_ms
@@ -94,48 +102,48 @@ impl CheckpointReader {
         while self.next_piece()? {
             progress();
         }
-        self.number = 0;
-        self.content = 0..0;
+        self.next_piece_number = 0;
+        self.unread = 0..0;
         Ok(())
     }
 
     /// Reads the next piece; false after the last one.
     fn next_piece(&mut self) -> io::Result<bool> {
-        let content_bytes = self.header.piece_content_bytes(self.number);
+        let content_bytes = self.header.piece_content_bytes(self.next_piece_number);
         if content_bytes == 0 {
             return Ok(false);
         }
-        let offset = piece_offset(self.number);
+        let offset = piece_offset(self.next_piece_number);
         let filled = self.file.read_direct_at(&mut self.piece, offset)?;
-        open_piece(&self.piece[..filled], content_bytes, self.number, self.seed)?;
-        self.content = 0..content_bytes;
-        self.number += 1;
+        open_piece(&self.piece[..filled], content_bytes, self.next_piece_number, self.seed)?;
+        self.unread = 0..content_bytes;
+        self.next_piece_number += 1;
         Ok(true)
+    }
+
+    /// Adds the checkpoint and the piece to an error that reports damage.
+    fn describe_fault(&self, error: io::Error) -> io::Error {
+        let Some(fault) = fault_of(&error) else { return error };
+        let lsn = self.lsn();
+        let piece = self.next_piece_number;
+        let message = format!("checkpoint at {lsn}: piece {piece}: {fault}");
+        io::Error::new(io::ErrorKind::InvalidData, message)
     }
 }
 
 impl Read for CheckpointReader {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        if self.content.is_empty() {
-            let next = self.next_piece();
-            let is_there = next.map_err(|error| match fault_of(&error) {
-                Some(fault) => {
-                    let lsn = self.lsn();
-                    let piece = self.number;
-                    let what = format!("checkpoint at {lsn}: piece {piece}: {fault}");
-                    io::Error::new(io::ErrorKind::InvalidData, what)
-                }
-                None => error,
-            });
-            if !is_there? {
+        if self.unread.is_empty() {
+            let has_piece = self.next_piece().map_err(|error| self.describe_fault(error))?;
+            if !has_piece {
                 return Ok(0);
             }
         }
-        let taken = out.len().min(self.content.len());
-        let from = self.content.start;
-        out[..taken].copy_from_slice(&self.piece[from..from + taken]);
-        self.content.start += taken;
-        Ok(taken)
+        let copied = out.len().min(self.unread.len());
+        let from = self.unread.start;
+        out[..copied].copy_from_slice(&self.piece[from..from + copied]);
+        self.unread.start += copied;
+        Ok(copied)
     }
 }
 
@@ -166,8 +174,8 @@ pub(crate) fn newest(
 pub(crate) fn content(reader: &mut CheckpointReader, bytes_max: u64) -> io::Result<Vec<u8>> {
     let bytes = reader.content_bytes();
     if bytes > bytes_max {
-        let what = format!("{bytes} bytes of content; the limit is {bytes_max}");
-        return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        let message = format!("{bytes} bytes of content; the limit is {bytes_max}");
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     let mut content = Vec::with_capacity(to_usize(bytes));
     reader.read_to_end(&mut content)?;

@@ -46,7 +46,7 @@ fn content_of_any_length_comes_back() {
     }
 }
 
-/// Q3. A buffered writer writes when it is dropped, and ignores the error.
+/// CHECKPOINT-3. A buffered writer writes when it is dropped, and ignores the error.
 #[test]
 fn an_error_that_nobody_heard_counts() {
     let disk = SimDisk::new(1);

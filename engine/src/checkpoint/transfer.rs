@@ -11,8 +11,7 @@ use crate::disk::Disk;
 use crate::format::checkpoint::{Kind, file_name};
 use crate::{IoFailure, Lsn};
 
-/// Removes all transfers, finished or not: checkpoints that came from another replica, before the
-/// superblock names them.
+/// Removes all transfers, finished or not.
 pub(crate) fn remove_transfers(disk: &dyn Disk) -> io::Result<()> {
     for entry in disk.list()? {
         let name = entry.name.strip_suffix(TEMPORARY_SUFFIX).unwrap_or(&entry.name);
@@ -28,8 +27,8 @@ pub(crate) fn is_there(disk: &dyn Disk, lsn: Lsn) -> io::Result<bool> {
     Ok(disk.list()?.iter().any(|entry| entry.name == transfer_name(lsn)))
 }
 
-/// Renames the transfer at `lsn`, which the superblock names, to a checkpoint, unless that was done
-/// before. With LSN 0 there is nothing to do.
+/// Renames the transfer at `lsn`, which the superblock refers to, to a checkpoint, unless that was
+/// done before. [`Lsn::NONE`] means that the snapshot came without a checkpoint.
 pub(crate) fn install(disk: &dyn Disk, lsn: Lsn) -> Result<(), IoFailure> {
     if lsn == Lsn::NONE {
         return Ok(());

@@ -17,7 +17,7 @@ use crate::format::{CheckpointHeader, to_u64};
 /// length of the file.
 ///
 /// # Errors
-/// Those of `save` and of the disk. At most a temporary file is left. After a failed sync of the
+/// The errors of `save` and the disk. At most a temporary file is left. After a failed sync of the
 /// directory, marked by [`DirectoryInDoubt`], the checkpoint may exist or not.
 pub(crate) fn write(
     disk: &dyn Disk,
@@ -36,8 +36,8 @@ pub(crate) fn write(
     Ok(header.file_bytes())
 }
 
-/// Remembers a failed write, because the caller may miss it: a buffered writer that is dropped
-/// without a flush ignores the error.
+/// A writer that remembers a failed write, because its caller may miss the error: a buffered writer
+/// that is dropped without a flush ignores it.
 pub(crate) struct Strict<W> {
     out: W,
     failed: Option<io::Error>,
@@ -50,23 +50,28 @@ impl<W: Write> Strict<W> {
 
     /// The error of the first failed write, or `saved` if no write failed.
     pub(crate) fn end(self, saved: io::Result<()>) -> io::Result<()> {
-        self.failed.map_or(saved, Err)
+        match self.failed {
+            Some(error) => Err(error),
+            None => saved,
+        }
     }
 }
 
 impl<W: Write> Write for Strict<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let copied = |error: &io::Error| io::Error::new(error.kind(), error.to_string());
         if let Some(error) = &self.failed {
-            return Err(copied(error));
+            return Err(copy_error(error));
         }
-        self.out.write(bytes).map_err(|error| {
-            let copy = copied(&error);
-            if error.kind() != io::ErrorKind::Interrupted {
-                self.failed = Some(error);
+        match self.out.write(bytes) {
+            Ok(written) => Ok(written),
+            Err(error) => {
+                let copy = copy_error(&error);
+                if error.kind() != io::ErrorKind::Interrupted {
+                    self.failed = Some(error);
+                }
+                Err(copy)
             }
-            copy
-        })
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -74,14 +79,23 @@ impl<W: Write> Write for Strict<W> {
     }
 }
 
+/// An error of the same kind and with the same text.
+fn copy_error(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
+}
+
 /// Writes the content of a checkpoint to a file that does not have its final name yet.
 #[derive(Debug)]
 pub(crate) struct PieceWriter {
     file: Arc<dyn DiskFile>,
+    /// The start value of the pieces' checksums.
     seed: u32,
-    number: u64,
+    /// The number of the piece that is being filled.
+    piece_number: u64,
     piece: Aligned,
+    /// Bytes of content in `piece`.
     filled: usize,
+    /// Bytes of content in the pieces that were written.
     content_bytes: u64,
 }
 
@@ -89,7 +103,7 @@ impl PieceWriter {
     pub(crate) fn new(file: Arc<dyn DiskFile>, header: &CheckpointHeader) -> PieceWriter {
         let seed = header.seed();
         let piece = Aligned::zeroed(PIECE_BYTES);
-        PieceWriter { file, seed, number: 0, piece, filled: 0, content_bytes: 0 }
+        PieceWriter { file, seed, piece_number: 0, piece, filled: 0, content_bytes: 0 }
     }
 
     fn flush_piece(&mut self) -> io::Result<()> {
@@ -97,10 +111,10 @@ impl PieceWriter {
             return Ok(());
         }
         let bytes = piece_bytes(self.filled);
-        seal_piece(&mut self.piece[..bytes], self.filled, self.number, self.seed);
-        self.file.write_at(&self.piece[..bytes], piece_offset(self.number))?;
+        seal_piece(&mut self.piece[..bytes], self.filled, self.piece_number, self.seed);
+        self.file.write_at(&self.piece[..bytes], piece_offset(self.piece_number))?;
         self.content_bytes += to_u64(self.filled);
-        self.number += 1;
+        self.piece_number += 1;
         self.filled = 0;
         Ok(())
     }
@@ -118,13 +132,13 @@ impl PieceWriter {
 
 impl Write for PieceWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(PIECE_CONTENT_BYTES - self.filled);
-        self.piece[self.filled..self.filled + taken].copy_from_slice(&bytes[..taken]);
-        self.filled += taken;
+        let accepted = bytes.len().min(PIECE_CONTENT_BYTES - self.filled);
+        self.piece[self.filled..self.filled + accepted].copy_from_slice(&bytes[..accepted]);
+        self.filled += accepted;
         if self.filled == PIECE_CONTENT_BYTES {
             self.flush_piece()?;
         }
-        Ok(taken)
+        Ok(accepted)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -4,8 +4,8 @@
 //! before it trims. What a position means is in `consumer`. Layout: FORMAT.md, "Consumers".
 //!
 //! Crash: the block that was being written may be torn; the other one has the position before it.
-//! A file whose first write did not finish is no consumer yet: it is not listed, holds no trim
-//! back, and the next open completes it.
+//! A file whose first write did not finish is not a consumer yet: it is not listed, does not delay
+//! a trim, and the next open completes it.
 
 use std::io;
 use std::sync::Arc;
@@ -45,17 +45,17 @@ pub(crate) enum Stored {
     Damaged(Fault),
 }
 
-/// The file of the consumer with this name: names may have characters that file systems do not
-/// take.
+/// The file name of the consumer with this name. It is derived from a hash, because a name may have
+/// characters that file systems do not accept.
 pub(crate) fn file_name(name: &str) -> String {
     let digest = blake3::hash(name.as_bytes()).to_hex();
     consumer_name(u128::from_str_radix(&digest[..32], 16).expect("32 hexadecimal digits"))
 }
 
 impl PositionFile {
-    /// Opens the file, and creates it with the position `first` if there is none of this log.
-    pub(crate) fn open(disk: &dyn Disk, mut first: ConsumerPosition) -> io::Result<Opened> {
-        let name = file_name(&first.name);
+    /// Opens and locks the file. If it has no position in this log, stores the position `initial`.
+    pub(crate) fn open(disk: &dyn Disk, mut initial: ConsumerPosition) -> io::Result<Opened> {
+        let name = file_name(&initial.name);
         let file = match disk.create(&name, FILE_BYTES) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
                 disk.open(&name, Access::Write)?
@@ -66,23 +66,24 @@ impl PositionFile {
         if !file.try_lock()? || !disk.has_file(&name, &*file) {
             return Ok(Opened::InUse);
         }
+
         match read(&*file)? {
-            Stored::Position(position) if position.log_id == first.log_id => {
+            Stored::Position(position) if position.log_id == initial.log_id => {
                 return Ok(Opened::File(PositionFile { file, position }));
             }
             // A new log has replaced the old one in this directory.
-            Stored::Position(old) => first.sequence = old.sequence,
+            Stored::Position(old) => initial.sequence = old.sequence,
             Stored::Unfinished => {
                 // Sectors of an earlier attempt, mixed with those of this one, would look like
                 // damage. The zeros also make the length durable.
                 file.write_durable_at(&Aligned::zeroed(2 * BLOCK_BYTES), 0)?;
-                // Before the first position, so that a file with a position has a durable name.
+                // Sync first, so that a file with a position always has a durable name.
                 sync_directory(disk)?;
             }
             Stored::Damaged(fault) => return Ok(Opened::Damaged(fault)),
         }
-        let mut created = PositionFile { file, position: first.clone() };
-        created.write(first)?;
+        let mut created = PositionFile { file, position: initial.clone() };
+        created.write(initial)?;
         Ok(Opened::File(created))
     }
 
@@ -97,40 +98,52 @@ impl PositionFile {
     }
 }
 
-/// Marks a failure, because it concerns the names of the log's segments too.
+/// Syncs the directory. A failure is marked with [`DirectoryInDoubt`], because it concerns the names
+/// of the log's segments too.
 fn sync_directory(disk: &dyn Disk) -> io::Result<()> {
     disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))
 }
 
 /// The newest valid block, or why there is none.
 fn read(file: &dyn DiskFile) -> io::Result<Stored> {
-    // Nothing was written to a blank block.
-    let decode = |block: &[u8]| match block.len() == BLOCK_BYTES && are_blank(block) {
-        true => Ok(None),
-        false => ConsumerPosition::decode(block).map(Some),
-    };
-    let blocks = read_both(file, BLOCK_BYTES, decode)?;
+    let blocks = read_both(file, BLOCK_BYTES, decode_unless_blank)?;
     let is_readable = !blocks.contains(&Err(Fault::Unreadable));
-    let fault = blocks.iter().filter_map(|block| block.as_ref().err()).next_back().copied();
-    let valid = blocks.into_iter().flatten().flatten();
-    if let Some(newest) = valid.max_by_key(|position| position.sequence) {
+
+    let mut positions = Vec::new();
+    let mut last_fault = None;
+    for block in blocks {
+        match block {
+            Ok(Some(position)) => positions.push(position),
+            Ok(None) => {}
+            Err(fault) => last_fault = Some(fault),
+        }
+    }
+    if let Some(newest) = positions.into_iter().max_by_key(|position| position.sequence) {
         return Ok(Stored::Position(newest));
     }
-    match fault {
+    match last_fault {
         Some(fault) if !is_readable || !is_unfinished(file)? => Ok(Stored::Damaged(fault)),
         _ => Ok(Stored::Unfinished),
     }
 }
 
-/// Whether a file without a valid block is what a crash leaves of its creation. The first position
-/// goes to the second block, and the first commit to the first one.
+/// Decodes a block; `None` if nothing was written to it.
+fn decode_unless_blank(block: &[u8]) -> Result<Option<ConsumerPosition>, Fault> {
+    if block.len() == BLOCK_BYTES && are_blank(block) {
+        return Ok(None);
+    }
+    ConsumerPosition::decode(block).map(Some)
+}
+
+/// Whether a file without a valid block is what a crash leaves of its creation. The initial
+/// position goes to the second block, and the first commit goes to the first block.
 fn is_unfinished(file: &dyn DiskFile) -> io::Result<bool> {
     let bytes = read_blocks(file, 0, 2 * BLOCK_BYTES)?;
     let (first_block, second_block) = bytes.split_at(bytes.len().min(BLOCK_BYTES));
     Ok(are_blank(first_block) && is_torn_first_write(second_block))
 }
 
-/// The content of a file of the directory.
+/// Reads the consumer file with this file name.
 pub(crate) fn read_file(disk: &dyn Disk, name: &str) -> io::Result<Stored> {
     read(&*disk.open(name, Access::Read)?)
 }
@@ -139,7 +152,7 @@ pub(crate) fn read_file(disk: &dyn Disk, name: &str) -> io::Result<Stored> {
 pub(crate) fn read_all(
     disk: &dyn Disk,
 ) -> io::Result<Vec<(String, Result<ConsumerPosition, Fault>)>> {
-    let mut found = Vec::new();
+    let mut positions = Vec::new();
     for name in disk.names()? {
         if !matches!(classify(&name), Name::Consumer(_)) {
             continue;
@@ -148,16 +161,19 @@ pub(crate) fn read_all(
             // It was removed meanwhile.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
-            Ok(Stored::Position(position)) => found.push((name, Ok(position))),
+            Ok(Stored::Position(position)) => positions.push((name, Ok(position))),
             Ok(Stored::Unfinished) => {}
-            Ok(Stored::Damaged(fault)) => found.push((name, Err(fault))),
+            Ok(Stored::Damaged(fault)) => positions.push((name, Err(fault))),
         }
     }
-    Ok(found)
+    Ok(positions)
 }
 
-/// Where a consumer continues. After a truncation that it does not know, at the cut: the records
-/// after that are other ones now. After several, at the oldest record.
+/// The LSN at which a consumer continues.
+///
+/// If the log was truncated once since the position was written, the consumer continues at the cut
+/// at the latest, because the records after the cut were replaced. After several truncations the
+/// lowest cut is unknown, so it continues at the oldest record.
 pub(crate) fn resume_lsn(position: &ConsumerPosition, truncations: &Truncations) -> Lsn {
     match truncations.count.saturating_sub(position.truncations) {
         0 => position.next_lsn,
@@ -173,12 +189,16 @@ pub(crate) fn oldest_lsn(
     log_id: u128,
     truncations: &Truncations,
 ) -> io::Result<Lsn> {
-    let all = read_all(disk)?.into_iter();
-    let needed = all.filter_map(|(_, position)| match position {
-        Ok(position) => (position.log_id == log_id).then(|| resume_lsn(&position, truncations)),
-        Err(_) => Some(Lsn::FIRST),
-    });
-    Ok(needed.min().unwrap_or(Lsn::MAX))
+    let mut oldest_lsn = Lsn::MAX;
+    for (_, position) in read_all(disk)? {
+        let needed_lsn = match position {
+            Ok(position) if position.log_id != log_id => continue,
+            Ok(position) => resume_lsn(&position, truncations),
+            Err(_) => Lsn::FIRST,
+        };
+        oldest_lsn = oldest_lsn.min(needed_lsn);
+    }
+    Ok(oldest_lsn)
 }
 
 /// Moves the consumers that no reader uses back to the cut of the newest truncation.

@@ -20,9 +20,9 @@ pub(crate) enum Name {
     Transfer(Lsn),
     /// The parity of a sealed segment.
     Parity(u64),
-    /// The old version of a replaced file. Only users remove it.
+    /// The old version of a replaced file. Only operators remove it.
     Replaced,
-    /// Records from this LSN on that a truncation removed. Only users remove it.
+    /// Records from this LSN on that a truncation removed. Only operators remove it.
     Fork(Lsn, Epoch),
     /// Reserved space for a fork.
     Reserve,
@@ -32,6 +32,7 @@ pub(crate) enum Name {
     StreamIndex(Lsn, Lsn),
     /// An unfinished file of an interrupted operation.
     Temporary,
+    /// A file that the engine did not create.
     Foreign,
 }
 
@@ -50,11 +51,11 @@ const STREAM_INDEX_SUFFIX: &str = ".streams";
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
 /// Suffix of a segment that the scrub is repairing. It differs from [`TEMPORARY_SUFFIX`], because a
 /// truncation may write the same segment at the same time.
-pub(crate) const MEND_SUFFIX: &str = ".mend.tmp";
+pub(crate) const SCRUB_SUFFIX: &str = ".mend.tmp";
 /// Suffix of a segment that is being repaired with data of other replicas.
 pub(crate) const SEGMENT_REPAIR_SUFFIX: &str = ".splice.tmp";
 
-/// Stands between the name of a replaced file and a number.
+/// Separates the name of a replaced file from the number of its old version.
 const REPLACED_INFIX: &str = ".replaced-";
 
 /// The name for the `nth` old version of a file.
@@ -84,12 +85,13 @@ pub(crate) fn consumer_name(number: u128) -> String {
     format!("{number:032x}{CONSUMER_SUFFIX}")
 }
 
+/// What a file name stands for.
 pub(crate) fn classify(name: &str) -> Name {
     match name {
         SUPERBLOCK_FILE_NAME => Name::Superblock,
         WATERMARK_FILE_NAME => Name::Watermark,
         RESERVE_FILE_NAME => Name::Reserve,
-        _ => numbered(name).or_else(|| derived(name)).unwrap_or(Name::Foreign),
+        _ => classify_by_suffix(name).or_else(|| classify_derived(name)).unwrap_or(Name::Foreign),
     }
 }
 
@@ -115,8 +117,8 @@ fn is_backup_list(name: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.ends_with(TEMPORARY_SUFFIX))
 }
 
-/// The files that have numbers in their names.
-fn numbered(name: &str) -> Option<Name> {
+/// Classifies the names that consist of numbers and a suffix.
+fn classify_by_suffix(name: &str) -> Option<Name> {
     let (stem, suffix) = name.split_at(name.rfind('.')?);
     let lsn = |digits| parse_number(digits, "").map(Lsn::new);
     match suffix {
@@ -130,28 +132,39 @@ fn numbered(name: &str) -> Option<Name> {
             let (start, end) = stem.split_once('-')?;
             Some(Name::StreamIndex(lsn(start)?, lsn(end)?))
         }
-        _ => segment::parse_file_name(name)
-            .map(Name::Segment)
-            .or_else(|| parity::parse_file_name(name).map(Name::Parity))
-            .or_else(|| fork::parse_file_name(name).map(|(lsn, epoch)| Name::Fork(lsn, epoch)))
-            .or_else(|| {
-                checkpoint::parse_file_name(name).map(|(kind, lsn)| Name::Checkpoint(kind, lsn))
-            }),
+        _ => classify_format_name(name),
     }
 }
 
-/// Old versions of files, and unfinished files.
-fn derived(name: &str) -> Option<Name> {
+/// Classifies the names that `format` defines.
+fn classify_format_name(name: &str) -> Option<Name> {
+    if let Some(number) = segment::parse_file_name(name) {
+        return Some(Name::Segment(number));
+    }
+    if let Some(number) = parity::parse_file_name(name) {
+        return Some(Name::Parity(number));
+    }
+    if let Some((lsn, epoch)) = fork::parse_file_name(name) {
+        return Some(Name::Fork(lsn, epoch));
+    }
+    let (kind, lsn) = checkpoint::parse_file_name(name)?;
+    Some(Name::Checkpoint(kind, lsn))
+}
+
+/// Classifies the names that extend another name: old versions of files, and unfinished files.
+fn classify_derived(name: &str) -> Option<Name> {
     if let Some((replaced, nth)) = name.split_once(REPLACED_INFIX)
         && !nth.is_empty()
         && nth.bytes().all(|b| b.is_ascii_digit())
     {
-        let kept = classify(replaced);
-        return matches!(kept, Name::Superblock | Name::Segment(_) | Name::Checkpoint(..))
+        let original = classify(replaced);
+        return matches!(original, Name::Superblock | Name::Segment(_) | Name::Checkpoint(..))
             .then_some(Name::Replaced);
     }
-    let being_mended = name.strip_suffix(MEND_SUFFIX).or(name.strip_suffix(SEGMENT_REPAIR_SUFFIX));
-    let unfinished = match being_mended.and_then(segment::parse_file_name) {
+
+    let repaired_name =
+        name.strip_suffix(SCRUB_SUFFIX).or(name.strip_suffix(SEGMENT_REPAIR_SUFFIX));
+    let unfinished = match repaired_name.and_then(segment::parse_file_name) {
         Some(number) => Name::Segment(number),
         None => classify(name.strip_suffix(TEMPORARY_SUFFIX)?),
     };
@@ -167,7 +180,7 @@ fn derived(name: &str) -> Option<Name> {
 mod tests {
     use super::*;
 
-    /// S4.
+    /// The fault S4 of FAULTS.md.
     #[test]
     fn only_our_names_are_ours() {
         assert_eq!(classify("superblock"), Name::Superblock);

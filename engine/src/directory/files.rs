@@ -4,8 +4,8 @@
 //! Does not decide what is written, nor which copy of an old file is kept.
 //!
 //! Invariants
-//!  W1. A file has its final name only after its content is durable.
-//!                                       test `a_power_cut_leaves_the_old_or_the_new_file`
+//!  FILES-1. A file has its final name only after its content is durable.
+//!      Test: `a_power_cut_leaves_the_old_or_the_new_file`.
 //!
 //! Crash: a temporary file, which the next open removes.
 
@@ -19,6 +19,7 @@ use crate::directory::file_names::{TEMPORARY_SUFFIX, replaced_name};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::format::{to_u64, to_usize};
 
+/// Bytes that [`copy`] reads and writes at once.
 const COPY_BYTES: usize = 1 << 20;
 /// Size of each read if part of the file is unreadable.
 const KEEP_BLOCK_BYTES: usize = 4096;
@@ -36,14 +37,14 @@ pub(crate) fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
     }
 }
 
-/// Reads whole blocks past the page cache; fewer bytes only at the end of the file.
+/// Reads complete blocks, bypassing the page cache. Returns fewer bytes only at the end of the file.
 pub(crate) fn read_blocks(file: &dyn DiskFile, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
-    let mut read = Aligned::zeroed(bytes);
-    let filled = file.read_direct_at(&mut read, offset)?;
-    Ok(read[..filled].to_vec())
+    let mut buffer = Aligned::zeroed(bytes);
+    let filled = file.read_direct_at(&mut buffer, offset)?;
+    Ok(buffer[..filled].to_vec())
 }
 
-/// Whether bytes were never written, or cleared.
+/// Whether all bytes are zero, as in a block that was never written or was cleared.
 pub(crate) fn are_blank(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
 }
@@ -54,7 +55,7 @@ pub(crate) struct NewFile<'a> {
     disk: &'a dyn Disk,
     file: Arc<dyn DiskFile>,
     name: String,
-    temporary: String,
+    temporary_name: String,
     is_temporary: bool,
 }
 
@@ -64,20 +65,21 @@ impl<'a> NewFile<'a> {
         NewFile::create_with_suffix(disk, name, TEMPORARY_SUFFIX, bytes)
     }
 
-    /// As [`NewFile::create`], if two threads may replace the same file: each uses its own suffix.
+    /// Like [`NewFile::create`], with another suffix for the temporary name. Two threads that may
+    /// replace the same file must use different suffixes.
     pub(crate) fn create_with_suffix(
         disk: &'a dyn Disk,
         name: &str,
         suffix: &str,
         bytes: u64,
     ) -> io::Result<NewFile<'a>> {
-        let temporary = format!("{name}{suffix}");
-        remove_if_there(disk, &temporary)?;
-        let file = disk.create(&temporary, bytes).inspect_err(|_| {
+        let temporary_name = format!("{name}{suffix}");
+        remove_if_there(disk, &temporary_name)?;
+        let file = disk.create(&temporary_name, bytes).inspect_err(|_| {
             // On a full disk a part of the file exists.
-            let _ = remove_if_there(disk, &temporary);
+            let _ = remove_if_there(disk, &temporary_name);
         })?;
-        Ok(NewFile { disk, file, name: name.to_owned(), temporary, is_temporary: true })
+        Ok(NewFile { disk, file, name: name.to_owned(), temporary_name, is_temporary: true })
     }
 
     /// Turns the open file `old_name` into the new file, which takes over its disk space.
@@ -87,9 +89,9 @@ impl<'a> NewFile<'a> {
         file: Arc<dyn DiskFile>,
         name: &str,
     ) -> io::Result<NewFile<'a>> {
-        let temporary = format!("{name}{TEMPORARY_SUFFIX}");
-        disk.rename(old_name, &temporary)?;
-        Ok(NewFile { disk, file, name: name.to_owned(), temporary, is_temporary: true })
+        let temporary_name = format!("{name}{TEMPORARY_SUFFIX}");
+        disk.rename(old_name, &temporary_name)?;
+        Ok(NewFile { disk, file, name: name.to_owned(), temporary_name, is_temporary: true })
     }
 
     /// Syncs the file, renames it, and syncs the directory.
@@ -103,7 +105,7 @@ impl<'a> NewFile<'a> {
 
     /// Only renames the file. The caller has synced it, and syncs the directory afterwards.
     pub(crate) fn rename(mut self) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.rename(&self.temporary, &self.name)?;
+        self.disk.rename(&self.temporary_name, &self.name)?;
         self.is_temporary = false;
         Ok(Arc::clone(&self.file))
     }
@@ -121,7 +123,7 @@ impl Drop for NewFile<'_> {
     fn drop(&mut self) {
         if self.is_temporary {
             // Best effort: the next open removes it.
-            let _ = remove_if_there(self.disk, &self.temporary);
+            let _ = remove_if_there(self.disk, &self.temporary_name);
         }
     }
 }
@@ -133,25 +135,25 @@ pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::R
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => LenientFile::new(other?, KEEP_BLOCK_BYTES),
     };
-    let copied = free_name(disk, name)?;
-    let new = NewFile::create(disk, &copied, file.len()?.max(1))?;
+    let copy_name = free_name(disk, name)?;
+    let new = NewFile::create(disk, &copy_name, file.len()?.max(1))?;
     copy(&file, &**new)?;
     new.publish()?;
-    kept.push(copied);
+    kept.push(copy_name);
     Ok(())
 }
 
 /// Copies the content of a file. The length of a truncated file may not be a whole number of
 /// blocks; zeros fill up the copy.
-pub(crate) fn copy(from: &dyn DiskFile, to: &dyn DiskFile) -> io::Result<()> {
-    let bytes = from.len()?;
+pub(crate) fn copy(source: &dyn DiskFile, target: &dyn DiskFile) -> io::Result<()> {
+    let bytes = source.len()?;
     let mut offset = 0;
     let mut buffer = Aligned::zeroed(COPY_BYTES);
     while offset < bytes {
         buffer.fill(0);
-        let filled = from.read_direct_at(&mut buffer, offset)?.max(1);
-        let filled = filled.next_multiple_of(to.direct_block_bytes());
-        to.write_at(&buffer[..filled], offset)?;
+        let filled = source.read_direct_at(&mut buffer, offset)?.max(1);
+        let filled = filled.next_multiple_of(target.direct_block_bytes());
+        target.write_at(&buffer[..filled], offset)?;
         offset += to_u64(filled);
     }
     Ok(())
@@ -166,21 +168,23 @@ pub(crate) fn keep_original(disk: &dyn Disk, name: &str) -> io::Result<()> {
     }
 }
 
-/// Renames a file and returns its new name. The caller syncs the directory.
+/// Renames a file to an unused name for old versions, and returns that name. The caller syncs the
+/// directory.
 pub(crate) fn rename_aside(disk: &dyn Disk, name: &str) -> io::Result<String> {
-    let aside = free_name(disk, name)?;
-    disk.rename(name, &aside).map(|()| aside)
+    let new_name = free_name(disk, name)?;
+    disk.rename(name, &new_name).map(|()| new_name)
 }
 
 /// The first unused name for a copy of the file.
 fn free_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
-    let taken: BTreeSet<String> = disk.list()?.into_iter().map(|entry| entry.name).collect();
+    let existing: BTreeSet<String> = disk.list()?.into_iter().map(|entry| entry.name).collect();
     let mut names = (1..).map(|nth| replaced_name(name, nth));
-    Ok(names.find(|name| !taken.contains(name)).expect("names do not run out"))
+    Ok(names.find(|name| !existing.contains(name)).expect("names do not run out"))
 }
 
-/// Returns zeros for unreadable blocks in `read_direct_at`; `read_at` returns the error. No
-/// structure of the format consists of zeros.
+/// A view of a file in which `read_direct_at` returns zeros for unreadable blocks. `read_at` still
+/// returns the error. Zeros are never mistaken for data, because no structure of the format consists
+/// of zeros.
 #[derive(Debug)]
 pub(crate) struct LenientFile {
     file: Arc<dyn DiskFile>,
@@ -210,13 +214,15 @@ impl DiskFile for LenientFile {
         if let Ok(filled) = self.file.read_direct_at(bytes, offset) {
             return Ok(filled);
         }
+
+        // Read each block alone, to get those that are readable.
         let end = self.file.len()?.min(offset + to_u64(bytes.len()));
         let mut block = Aligned::zeroed(self.block_bytes);
         bytes.fill(0);
         for start in (0..bytes.len()).step_by(self.block_bytes) {
-            let place = &mut bytes[start..][..self.block_bytes];
+            let target = &mut bytes[start..][..self.block_bytes];
             if self.file.read_direct_at(&mut block, offset + to_u64(start)).is_ok() {
-                place.copy_from_slice(&block);
+                target.copy_from_slice(&block);
             }
         }
         Ok(to_usize(end.saturating_sub(offset)))

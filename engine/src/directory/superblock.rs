@@ -5,11 +5,13 @@
 //! one is rewritten before the first change. Does not interpret the fields.
 //!
 //! Invariants
-//!  P1. At least one copy on disk is valid at any time.     test `a_torn_copy_is_survived`
-//!  P2. After a failed write or sync, the store is not used again, unless the disk was full.
-//!  P3. A change that finds the disk full changes nothing.   test `a_full_disk_changes_nothing`
+//!  SUPERBLOCK-1. At least one copy on disk is valid at any time. Test: `a_torn_copy_is_survived`.
+//!  SUPERBLOCK-2. After a failed write or sync, the store is not used again, unless the disk was
+//!      full.
+//!  SUPERBLOCK-3. A change that fails because the disk is full changes nothing.
+//!      Test: `a_full_disk_changes_nothing`.
 //!
-//! Crash: the old or the new content.
+//! Crash: the file has the old or the new content.
 
 use std::io;
 use std::sync::Arc;
@@ -18,41 +20,45 @@ use crate::directory::files::{NewFile, read_blocks};
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::error::if_readable;
 use crate::format::Superblock;
-use crate::format::superblock::{COPY_BYTES, Needs};
+use crate::format::superblock::{COPY_BYTES, Requirements};
 use crate::{Fault, IoFailure, OpenError, is_of_the_medium};
 
 pub(crate) use crate::directory::file_names::SUPERBLOCK_FILE_NAME as FILE_NAME;
 
+/// The open superblock file, and its current content.
 #[derive(Debug)]
 pub(crate) struct SuperblockStore {
     file: Arc<dyn DiskFile>,
     current: Superblock,
-    /// The disk was full when copy 1 was written, so it is older than copy 0.
-    lacks_copy: bool,
-    needs: Needs,
+    /// Whether copy 1 is older than copy 0, because the disk was full when it was written.
+    is_second_copy_stale: bool,
+    requirements: Requirements,
 }
 
 impl SuperblockStore {
     /// Creates the file durably, or replaces it.
-    pub(crate) fn create(disk: &dyn Disk, first: Superblock) -> Result<SuperblockStore, OpenError> {
-        SuperblockStore::create_for(disk, first, Needs::NOTHING)
+    pub(crate) fn create(
+        disk: &dyn Disk,
+        content: Superblock,
+    ) -> Result<SuperblockStore, OpenError> {
+        SuperblockStore::create_with(disk, content, Requirements::NONE)
     }
 
-    fn create_for(
+    fn create_with(
         disk: &dyn Disk,
-        first: Superblock,
-        needs: Needs,
+        content: Superblock,
+        requirements: Requirements,
     ) -> Result<SuperblockStore, OpenError> {
         let create = || -> io::Result<Arc<dyn DiskFile>> {
             let file = NewFile::create(disk, FILE_NAME, 2 * COPY_BYTES as u64)?;
             let mut copy = Aligned::zeroed(COPY_BYTES);
-            first.encode(needs, &mut copy);
+            content.encode(requirements, &mut copy);
             file.write_at(&copy, 0)?;
             file.write_at(&copy, COPY_BYTES as u64)?;
             file.publish()
         };
         let file = create().map_err(|error| IoFailure::new("create", FILE_NAME, error))?;
-        Ok(SuperblockStore { file, current: first, lacks_copy: false, needs })
+        Ok(SuperblockStore { file, current: content, is_second_copy_stale: false, requirements })
     }
 
     /// Opens the file without changing it. Call [`SuperblockStore::mend`] before the first change.
@@ -61,15 +67,15 @@ impl SuperblockStore {
         let file = disk.open(FILE_NAME, Access::Write).map_err(failed)?;
         let copies = read_copies(&*file).map_err(failed)?;
         let current = newest(&copies)?;
-        let needs = needs_in(&*file);
-        Ok(SuperblockStore { file, current, lacks_copy: false, needs })
+        let requirements = requirements_in(&*file);
+        Ok(SuperblockStore { file, current, is_second_copy_stale: false, requirements })
     }
 
     /// Rewrites a damaged or older copy. If the disk refuses the write, or may read an old version
     /// of the file, writes both copies to a new file.
     pub(crate) fn mend(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
         if self.file.may_read_old_copies() {
-            *self = SuperblockStore::create_for(disk, self.current.clone(), self.needs)?;
+            *self = SuperblockStore::create_with(disk, self.current.clone(), self.requirements)?;
             return Ok(());
         }
         let failed = |error| IoFailure::new("rewrite", FILE_NAME, error);
@@ -81,7 +87,7 @@ impl SuperblockStore {
             match self.write_copy(number as u64) {
                 Err(error) if is_of_the_medium(&error) => {
                     let current = self.current.clone();
-                    *self = SuperblockStore::create_for(disk, current, self.needs)?;
+                    *self = SuperblockStore::create_with(disk, current, self.requirements)?;
                     return Ok(());
                 }
                 written => written.map_err(failed)?,
@@ -97,32 +103,41 @@ impl SuperblockStore {
         newest(&read_copies(&*file).map_err(failed)?)
     }
 
-    /// The needs of the log of a directory.
-    pub(crate) fn read_needs(disk: &dyn Disk) -> Needs {
-        disk.open(FILE_NAME, Access::Read).map_or(Needs::NOTHING, |file| needs_in(&*file))
+    /// What an engine must support to read the log in a directory.
+    pub(crate) fn read_needs(disk: &dyn Disk) -> Requirements {
+        disk.open(FILE_NAME, Access::Read)
+            .map_or(Requirements::NONE, |file| requirements_in(&*file))
     }
 
+    /// The level of the log: what it may contain (`format::version`).
     pub(crate) fn level(&self) -> u8 {
-        self.needs.level
+        self.requirements.level
     }
 
-    /// Makes a higher level durable.
+    /// Raises the level durably. Does nothing if the log has this level or a higher one.
     pub(crate) fn raise_level(&mut self, level: u8) -> Result<(), IoFailure> {
-        self.set_needs(Needs { level: level.max(self.needs.level), ..self.needs })
+        self.set_requirements(Requirements {
+            level: level.max(self.requirements.level),
+            ..self.requirements
+        })
     }
 
-    /// Makes it durable whether there may be packed segments.
+    /// Records durably whether the log may have packed segments.
     pub(crate) fn set_packing(&mut self, packing: bool) -> Result<(), IoFailure> {
-        self.set_needs(Needs { packing, ..self.needs })
+        self.set_requirements(Requirements { packing, ..self.requirements })
     }
 
-    fn set_needs(&mut self, needs: Needs) -> Result<(), IoFailure> {
-        if self.needs == needs {
+    fn set_requirements(&mut self, requirements: Requirements) -> Result<(), IoFailure> {
+        if self.requirements == requirements {
             return Ok(());
         }
-        let before = std::mem::replace(&mut self.needs, needs);
-        // After another error than a full disk, the store is not used again.
-        self.change(|_| ()).inspect_err(|_| self.needs = before)
+        let previous = std::mem::replace(&mut self.requirements, requirements);
+        let written = self.change(|_| ());
+        if written.is_err() {
+            // This matters if the disk is full. After other errors, the store is not used again.
+            self.requirements = previous;
+        }
+        written
     }
 
     pub(crate) fn file(&self) -> &dyn DiskFile {
@@ -133,41 +148,44 @@ impl SuperblockStore {
         &self.current
     }
 
-    /// Makes a change durable in both copies. If there is no room for the second one, it is written
-    /// before the next change.
+    /// Makes a change durable in both copies. If the disk has no free space for the second copy,
+    /// that copy is written before the next change.
     ///
     /// # Errors
     /// The first failed write. If the disk is full, nothing was changed. After any other error the
     /// change may be durable or not, and the store must not be used again.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut Superblock)) -> Result<(), IoFailure> {
         let failed = |error| IoFailure::new("write", FILE_NAME, error);
-        if self.lacks_copy {
+        if self.is_second_copy_stale {
             self.write_copy(1).map_err(failed)?;
-            self.lacks_copy = false;
+            self.is_second_copy_stale = false;
         }
-        let before = self.current.clone();
-        let mut next = before.clone();
+
+        let mut next = self.current.clone();
         change(&mut next);
         next.sequence += 1;
         assert!(next.promised_epoch >= self.current.promised_epoch, "a promise never goes back");
         assert!(next.first_lsn >= self.current.first_lsn, "the trim point never goes back");
-        self.current = next;
-        let mut is_stored = false;
-        let first = self.write_copy(0).inspect(|()| is_stored = true);
-        match first.and_then(|()| self.write_copy(1)).map_err(failed) {
-            Err(failure) if failure.is_full() && is_stored => self.lacks_copy = true,
-            Err(failure) if failure.is_full() => {
-                self.current = before;
-                return Err(failure);
+        let previous = std::mem::replace(&mut self.current, next);
+
+        if let Err(failure) = self.write_copy(0).map_err(failed) {
+            if failure.is_full() {
+                self.current = previous;
             }
-            written => written?,
+            return Err(failure);
         }
-        Ok(())
+        match self.write_copy(1).map_err(failed) {
+            Err(failure) if failure.is_full() => {
+                self.is_second_copy_stale = true;
+                Ok(())
+            }
+            written => written,
+        }
     }
 
     fn write_copy(&self, number: u64) -> io::Result<()> {
         let mut copy = Aligned::zeroed(COPY_BYTES);
-        self.current.encode(self.needs, &mut copy);
+        self.current.encode(self.requirements, &mut copy);
         self.file.write_durable_at(&copy, number * COPY_BYTES as u64)
     }
 }
@@ -178,7 +196,7 @@ pub(crate) type Copies = [Result<Superblock, Fault>; 2];
 /// Reads both copies, bypassing the page cache. An unreadable copy has a fault too.
 ///
 /// # Errors
-/// Those that are not about the file.
+/// Only errors that are not about the file itself, such as a lack of memory.
 pub(crate) fn read_copies(file: &dyn DiskFile) -> io::Result<Copies> {
     read_both(file, COPY_BYTES, Superblock::decode)
 }
@@ -189,45 +207,46 @@ pub(crate) fn read_both<T>(
     bytes: usize,
     decode: impl Fn(&[u8]) -> Result<T, Fault>,
 ) -> io::Result<[Result<T, Fault>; 2]> {
-    let read = |number: u64| {
-        let copy = if_readable(read_blocks(file, number * bytes as u64, bytes))?;
-        io::Result::Ok(copy.map_or(Err(Fault::Unreadable), |copy| decode(&copy)))
+    let read = |number: u64| match if_readable(read_blocks(file, number * bytes as u64, bytes))? {
+        Some(copy) => io::Result::Ok(decode(&copy)),
+        None => Ok(Err(Fault::Unreadable)),
     };
     Ok([read(0)?, read(1)?])
 }
 
-/// The needs in all valid copies.
-fn needs_in(file: &dyn DiskFile) -> Needs {
-    let needs = (0..2).filter_map(|number| {
-        let copy = read_blocks(file, number * COPY_BYTES as u64, COPY_BYTES).ok()?;
-        Superblock::decode(&copy).is_ok().then(|| Needs::of(&copy))
-    });
-    needs.fold(Needs::NOTHING, |all, one| Needs {
-        level: all.level.max(one.level),
-        packing: all.packing || one.packing,
-    })
+/// The combined requirements of all valid copies.
+fn requirements_in(file: &dyn DiskFile) -> Requirements {
+    let mut combined = Requirements::NONE;
+    for number in 0..2 {
+        if let Ok(copy) = read_blocks(file, number * COPY_BYTES as u64, COPY_BYTES)
+            && Superblock::decode(&copy).is_ok()
+        {
+            let stated = Requirements::of(&copy);
+            combined.level = combined.level.max(stated.level);
+            combined.packing |= stated.packing;
+        }
+    }
+    combined
 }
 
+/// The newest valid copy. Fails if neither copy is valid, or if a newer version wrote one of them.
 fn newest(copies: &Copies) -> Result<Superblock, OpenError> {
-    let version = copies.iter().find_map(|copy| match copy {
-        Err(Fault::Version(version)) => Some(*version),
-        _ => None,
-    });
-    if let Some(version) = version {
-        return Err(OpenError::Version { file: FILE_NAME.to_owned(), version });
-    }
-    let valid = copies.iter().flatten().max_by_key(|copy| copy.sequence);
-    let mut faults = copies.iter().filter_map(|copy| copy.as_ref().err());
-    match (valid, faults.next()) {
-        (Some(newest), _) => Ok(newest.clone()),
-        (None, Some(first)) => {
-            // This copy may be readable later, and valid.
-            let refused = faults.find(|fault| **fault == Fault::Unreadable);
-            let fault = *refused.unwrap_or(first);
-            Err(OpenError::Superblock { file: FILE_NAME.to_owned(), fault })
+    for copy in copies {
+        if let Err(Fault::Version(version)) = *copy {
+            return Err(OpenError::Version { file: FILE_NAME.to_owned(), version });
         }
-        (None, None) => unreachable!("a valid copy is the newest or older than one"),
     }
+    let fault = match copies {
+        [Ok(first), Ok(second)] => {
+            let newest = if first.sequence > second.sequence { first } else { second };
+            return Ok(newest.clone());
+        }
+        [Ok(valid), Err(_)] | [Err(_), Ok(valid)] => return Ok(valid.clone()),
+        // An unreadable copy may be readable later, and valid.
+        [Err(_), Err(Fault::Unreadable)] => Fault::Unreadable,
+        [Err(first), Err(_)] => *first,
+    };
+    Err(OpenError::Superblock { file: FILE_NAME.to_owned(), fault })
 }
 
 #[cfg(test)]
@@ -261,7 +280,7 @@ mod tests {
         }
     }
 
-    /// C5.
+    /// SUPERBLOCK-1, and the fault C5 of FAULTS.md.
     #[test]
     fn a_torn_copy_is_survived() {
         let prepared = SimDisk::new(3);
@@ -284,7 +303,7 @@ mod tests {
         }
     }
 
-    /// D5.
+    /// SUPERBLOCK-3, and the fault D5 of FAULTS.md.
     #[test]
     fn a_full_disk_changes_nothing() {
         let disk = SimDisk::new(3);

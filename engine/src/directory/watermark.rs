@@ -1,9 +1,9 @@
 //! The watermark file: two blocks that are written alternately.
 //!
-//! Owns the file `watermark`. It is only evidence: nothing waits for it, and if it is lost, nothing
-//! else is. Layout: FORMAT.md, "Watermark".
+//! Owns the file `watermark`. It is only evidence for recovery: no append waits for it, and losing
+//! it loses no record. Layout: FORMAT.md, "Watermark".
 //!
-//! Crash: the block that was being written may be torn; the other one is whole.
+//! Crash: the block that was being written may be torn; the other one is intact.
 
 use std::io;
 use std::sync::Arc;
@@ -16,42 +16,49 @@ use crate::format::Watermark;
 use crate::format::watermark::BLOCK_BYTES;
 
 pub(crate) use crate::directory::file_names::WATERMARK_FILE_NAME as FILE_NAME;
-const FILE_BYTES: u64 = 2 * BLOCK_BYTES as u64;
 
+/// Number of blocks in the file.
+pub(crate) const BLOCK_COUNT: u64 = 2;
+const FILE_BYTES: u64 = BLOCK_COUNT * BLOCK_BYTES as u64;
+
+/// The open watermark file.
 #[derive(Debug)]
 pub(crate) struct WatermarkStore {
     file: Arc<dyn DiskFile>,
+    /// The sequence number of the newest block.
     sequence: u64,
 }
 
 impl WatermarkStore {
-    /// Opens the file. Replaces it if it is missing, too short, or has an unreadable block, which
-    /// may not accept writes either, or if reads may return an old version of it.
+    /// Opens the file, or replaces it by a new one.
+    ///
+    /// The file is replaced if it is missing or too short, if reads may return an old version of it,
+    /// or if it has an unreadable block, which may not accept writes either.
     pub(crate) fn open(disk: &dyn Disk) -> io::Result<WatermarkStore> {
-        let mut known = None;
+        let mut last_known = None;
         match disk.open(FILE_NAME, Access::Write) {
             Ok(file) if file.len()? >= FILE_BYTES => {
                 let blocks = read_blocks(&*file)?;
                 let is_readable = !blocks.contains(&Err(Fault::Unreadable));
-                known = newest(blocks);
+                last_known = newest(blocks);
                 if is_readable && !file.may_read_old_copies() {
-                    let sequence = known.map_or(0, |watermark| watermark.sequence);
+                    let sequence = last_known.map_or(0, |watermark| watermark.sequence);
                     return Ok(WatermarkStore { file, sequence });
                 }
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        WatermarkStore::create(disk, known)
+        WatermarkStore::create(disk, last_known)
     }
 
     /// Creates the file with the last known content.
-    fn create(disk: &dyn Disk, known: Option<Watermark>) -> io::Result<WatermarkStore> {
+    fn create(disk: &dyn Disk, last_known: Option<Watermark>) -> io::Result<WatermarkStore> {
         let file = NewFile::create(disk, FILE_NAME, FILE_BYTES)?;
         file.write_at(&Aligned::zeroed(2 * BLOCK_BYTES), 0)?;
         let mut store = WatermarkStore { file: Arc::clone(&file), sequence: 0 };
-        if let Some(known) = known {
-            store.write(known, false)?;
+        if let Some(last_known) = last_known {
+            store.write_lazily(last_known)?;
         }
         file.publish()?;
         Ok(store)
@@ -66,20 +73,34 @@ impl WatermarkStore {
         }
     }
 
-    /// Writes the next block. Unless `durable`, it becomes durable with a later sync of the device.
-    pub(crate) fn write(&mut self, mut watermark: Watermark, durable: bool) -> io::Result<()> {
+    /// Writes the next block, durably if `durable` is set.
+    pub(crate) fn write(&mut self, watermark: Watermark, durable: bool) -> io::Result<()> {
+        if durable { self.write_durably(watermark) } else { self.write_lazily(watermark) }
+    }
+
+    /// Writes the next block. It is durable when this returns.
+    pub(crate) fn write_durably(&mut self, watermark: Watermark) -> io::Result<()> {
+        let (block, offset) = self.next_block(watermark);
+        self.file.write_durable_at(&block, offset)?;
         self.sequence += 1;
-        watermark.sequence = self.sequence;
+        Ok(())
+    }
+
+    /// Writes the next block. It becomes durable with a later sync of the device.
+    pub(crate) fn write_lazily(&mut self, watermark: Watermark) -> io::Result<()> {
+        let (block, offset) = self.next_block(watermark);
+        self.file.write_at(&block, offset)?;
+        self.sequence += 1;
+        Ok(())
+    }
+
+    /// The encoded next block and its offset. The sequence number advances only after a successful
+    /// write: a failed write may have torn this block, so the next one must spare the other block.
+    fn next_block(&self, mut watermark: Watermark) -> (Aligned, u64) {
+        watermark.sequence = self.sequence + 1;
         let mut block = Aligned::zeroed(BLOCK_BYTES);
         watermark.encode(&mut block);
-        let offset = self.sequence % 2 * BLOCK_BYTES as u64;
-        let written = if durable {
-            self.file.write_durable_at(&block, offset)
-        } else {
-            self.file.write_at(&block, offset)
-        };
-        // The other block is whole, so the next write must go to this one again.
-        written.inspect_err(|_| self.sequence -= 1)
+        (block, watermark.sequence % BLOCK_COUNT * BLOCK_BYTES as u64)
     }
 }
 
@@ -112,14 +133,14 @@ mod tests {
         let mut store = WatermarkStore::open(&disk).unwrap();
         assert_eq!(WatermarkStore::read(&disk).unwrap(), None);
         for durable in 1..=3 {
-            store.write(at(durable), true).unwrap();
+            store.write_durably(at(durable)).unwrap();
         }
         let newest = WatermarkStore::read(&disk).unwrap().unwrap();
         assert_eq!((newest.durable_lsn, newest.sequence), (Lsn::new(3), 3));
         disk.flip_bit(FILE_NAME, 8 * (4096 + 50));
         assert_eq!(WatermarkStore::read(&disk).unwrap().unwrap().durable_lsn, Lsn::new(2));
         drop(store);
-        WatermarkStore::open(&disk).unwrap().write(at(9), true).unwrap();
+        WatermarkStore::open(&disk).unwrap().write_durably(at(9)).unwrap();
         assert_eq!(WatermarkStore::read(&disk).unwrap().unwrap().durable_lsn, Lsn::new(9));
     }
 }

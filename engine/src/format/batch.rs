@@ -5,18 +5,17 @@
 //! log.
 //!
 //! Invariants
-//!  B1. In a header that decodes, `length` is a multiple of 512, at most `LENGTH_MAX`, with room
-//!      for the payload. A caller may allocate that much.
-//!                                                       test `every_flipped_bit_is_detected`
-//!  B2. [`Records`] never reads outside the payload, whatever the bytes are.
-//!                                                                        test
-//!                                                                        `records_stay_inside_the_payload`
+//!  BATCH-1. In a header that decodes, `length` is a multiple of 512, is at most `LENGTH_MAX`, and
+//!      has space for the payload. A caller may allocate that much.
+//!      Test: `every_flipped_bit_is_detected`.
+//!  BATCH-2. [`Records`] never reads outside the payload, whatever the bytes are.
+//!      Test: `records_stay_inside_the_payload`.
 
 use std::ops::Range;
 
 use super::bytes::{checksum, round_up, to_u32, to_u64, to_usize};
 use super::layout::{Decoder, Layout, encode, put};
-use super::limits::COUNT_MAX;
+use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, are_counts};
 use super::stream_runs::is_of_streams;
 use super::version::{
     Fault, LEVEL_MIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE, VERSION_MIN,
@@ -45,7 +44,7 @@ layout! {
         1 => Records,
         /// The first batch of an epoch. It has no records.
         2 => EpochStart,
-        /// Replaces damaged batches, whose records a repair gave up. It has no records.
+        /// Replaces damaged batches, whose records a repair marked as lost. It has no records.
         3 => LostRange,
     }
 }
@@ -139,25 +138,31 @@ impl BatchHeader {
     /// The [`Fault`] that makes the header invalid.
     pub fn decode(bytes: &[u8]) -> Result<BatchHeader, Fault> {
         let bytes = bytes.get(..HEADER_BYTES).ok_or(Fault::Short)?;
-        let (fields, stored) = bytes.split_at(CHECKSUM_AT);
-        let mut from = Decoder::new(fields);
-        if from.take::<u32>()? != MAGIC_BATCH {
+        let (fields, stored_checksum) = bytes.split_at(CHECKSUM_AT);
+        let mut decoder = Decoder::new(fields);
+        if decoder.take::<u32>()? != MAGIC_BATCH {
             return Err(Fault::Magic);
         }
-        let stored = Decoder::new(stored).take()?;
-        if stored != checksum(fields) {
+        let stored_checksum = Decoder::new(stored_checksum).take()?;
+        if stored_checksum != checksum(fields) {
             return Err(Fault::Checksum);
         }
-        let version = from.take()?;
-        let is_lost = from.clone().take() == Ok(Kind::LostRange);
-        let newest = if is_lost { VERSION_LOST_RANGE } else { VERSION };
-        if !(VERSION_MIN..=newest).contains(&version) && (is_lost || !is_high_level(version)) {
+
+        let version = decoder.take()?;
+        let is_lost = decoder.clone().take() == Ok(Kind::LostRange);
+        let is_supported = if is_lost {
+            (VERSION_MIN..=VERSION_LOST_RANGE).contains(&version)
+        } else {
+            (VERSION_MIN..=VERSION).contains(&version) || is_high_level(version)
+        };
+        if !is_supported {
             return Err(Fault::Version(version));
         }
-        let mut header: BatchHeader = from.take()?;
-        header.checksum = stored;
-        header.lost = if is_lost { Some(from.take()?) } else { None };
-        let rest = from.bytes(from.left())?;
+
+        let mut header: BatchHeader = decoder.take()?;
+        header.checksum = stored_checksum;
+        header.lost = if is_lost { Some(decoder.take()?) } else { None };
+        let rest = decoder.bytes(decoder.left())?;
         let reserved_is_zero = fields[RESERVED_AT] == 0 && rest.iter().all(|b| *b == 0);
         if reserved_is_zero && header.fields_are_possible() {
             Ok(header)
@@ -168,15 +173,15 @@ impl BatchHeader {
 
     fn fields_are_possible(&self) -> bool {
         let length = to_usize(u64::from(self.length));
-        let payload = to_usize(u64::from(self.payload_bytes));
-        let records = to_usize(u64::from(self.record_count)) * RECORD_PREFIX_BYTES;
-        let runs = to_usize(u64::from(self.producer_run_count)) * RUN_BYTES;
-        length.is_multiple_of(512)
+        let payload_bytes = to_usize(u64::from(self.payload_bytes));
+        let prefix_bytes = to_usize(u64::from(self.record_count)) * RECORD_PREFIX_BYTES;
+        let run_bytes = to_usize(u64::from(self.producer_run_count)) * RUN_BYTES;
+        self.length.is_multiple_of(BLOCK_BYTES_MIN)
             && length <= LENGTH_MAX
-            && HEADER_BYTES + payload <= length
-            && records + runs <= payload
+            && HEADER_BYTES + payload_bytes <= length
+            && prefix_bytes + run_bytes <= payload_bytes
             && self.base_lsn >= Lsn::FIRST
-            && self.base_lsn.get().max(self.offset).max(self.segment) < COUNT_MAX
+            && are_counts([self.base_lsn.get(), self.offset, self.segment])
             && (1..COUNT_MAX).contains(&self.epoch.get())
             && self.durable_lsn <= self.base_lsn
             && self.commit_lsn <= self.base_lsn
@@ -184,7 +189,7 @@ impl BatchHeader {
             && self.lost.is_none_or(|lost| {
                 lost.end_lsn >= self.base_lsn
                     && lost.end_offset >= self.bytes_end()
-                    && lost.end_lsn.get().max(lost.end_offset) < COUNT_MAX
+                    && are_counts([lost.end_lsn.get(), lost.end_offset])
             })
     }
 
@@ -222,7 +227,8 @@ pub fn batch_bytes(payload_bytes: usize, block_bytes: usize) -> usize {
     round_up(HEADER_BYTES + payload_bytes, block_bytes)
 }
 
-/// The level that a whole batch states; the lowest one if it is of [`LEVEL_STREAMS`] or lower.
+/// The level that an intact batch states. Batches state only levels above [`LEVEL_STREAMS`], so this
+/// is [`LEVEL_MIN`] for all others.
 pub(crate) fn level_of(batch: &[u8]) -> u8 {
     batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_MIN)
 }
@@ -269,7 +275,7 @@ impl ProducerRun {
 
     /// The run of all records of an append.
     pub(crate) fn all(producer_id: u128, first_sequence: u64, records: usize) -> ProducerRun {
-        // That many records are over every limit.
+        // An append with more records than this exceeds every limit, and is refused later.
         let record_count = u32::try_from(records).unwrap_or(u32::MAX);
         ProducerRun { producer_id, first_sequence, first_record: 0, record_count }
     }
@@ -285,29 +291,34 @@ impl ProducerRun {
     }
 }
 
-/// The producer runs of a whole batch. Runs that go beyond its last record are left out; no writer
+/// The producer runs of an intact batch. Runs that go beyond its last record are left out; no writer
 /// produces them.
 #[must_use]
 pub fn producer_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(|run| !is_of_streams(run)).collect()
 }
 
-/// All runs of a whole batch, also those of streams.
+/// All runs of an intact batch, also those of streams.
 pub(crate) fn runs<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
 ) -> impl Iterator<Item = ProducerRun> + use<'a> {
     let end = HEADER_BYTES + to_usize(u64::from(header.payload_bytes));
-    let runs = to_usize(u64::from(header.producer_run_count)) * RUN_BYTES;
-    let records = header.record_count;
-    let bytes = end.checked_sub(runs).and_then(|start| batch.get(start..end)).unwrap_or_default();
-    let runs = bytes
+    let run_bytes = to_usize(u64::from(header.producer_run_count)) * RUN_BYTES;
+    let bytes = match end.checked_sub(run_bytes) {
+        Some(start) => batch.get(start..end).unwrap_or_default(),
+        None => &[],
+    };
+    let record_count = header.record_count;
+    bytes
         .chunks_exact(RUN_BYTES)
-        .filter_map(|run| Decoder::new(run).take::<ProducerRun>().ok());
-    runs.filter(move |r| r.first_record.checked_add(r.record_count).is_some_and(|n| n <= records))
+        .filter_map(|bytes| Decoder::new(bytes).take::<ProducerRun>().ok())
+        .filter(move |run| {
+            run.first_record.checked_add(run.record_count).is_some_and(|end| end <= record_count)
+        })
 }
 
-/// The runs of some records of a batch, counted from the first of these.
+/// The runs of the records `within` a batch, cut to that range and counted from its start.
 pub(crate) fn runs_within(
     header: &BatchHeader,
     batch: &[u8],
@@ -315,18 +326,21 @@ pub(crate) fn runs_within(
 ) -> Vec<ProducerRun> {
     let start = to_u32(within.start);
     let end = to_u32(within.end);
-    let cut = runs(header, batch).filter_map(|run| {
-        let first = run.first_record.max(start);
-        let run_end = (run.first_record + run.record_count).min(end);
-        let passed = u64::from(first - run.first_record);
-        (first < run_end).then(|| ProducerRun {
-            first_sequence: run.first_sequence.saturating_add(passed),
-            first_record: first - start,
-            record_count: run_end - first,
-            ..run
-        })
-    });
-    cut.collect()
+    let mut cut_runs = Vec::new();
+    for run in runs(header, batch) {
+        let cut_start = run.first_record.max(start);
+        let cut_end = (run.first_record + run.record_count).min(end);
+        if cut_start < cut_end {
+            let skipped_records = u64::from(cut_start - run.first_record);
+            cut_runs.push(ProducerRun {
+                producer_id: run.producer_id,
+                first_sequence: run.first_sequence.saturating_add(skipped_records),
+                first_record: cut_start - start,
+                record_count: cut_end - cut_start,
+            });
+        }
+    }
+    cut_runs
 }
 
 layout! {
@@ -362,18 +376,21 @@ impl EpochStart {
 /// The positions of the records in a batch, in order, as byte ranges of the batch.
 #[derive(Clone, Debug)]
 pub struct Records {
+    /// The offset of the next record's length prefix.
     at: usize,
+    /// The end of the last record.
     end: usize,
+    /// Number of records that were not returned yet.
     remaining: u32,
 }
 
 impl Records {
-    /// The records of a whole batch with this header.
+    /// The records of an intact batch with this header.
     #[must_use]
     pub fn new(header: &BatchHeader) -> Records {
-        let payload = to_usize(u64::from(header.payload_bytes));
-        let runs = to_usize(u64::from(header.producer_run_count)) * RUN_BYTES;
-        let end = HEADER_BYTES + payload.saturating_sub(runs);
+        let payload_bytes = to_usize(u64::from(header.payload_bytes));
+        let run_bytes = to_usize(u64::from(header.producer_run_count)) * RUN_BYTES;
+        let end = HEADER_BYTES + payload_bytes.saturating_sub(run_bytes);
         Records { at: HEADER_BYTES, end, remaining: header.record_count }
     }
 
@@ -406,8 +423,8 @@ pub(crate) fn record_places(
     header: &BatchHeader,
     batch: &[u8],
 ) -> Result<Vec<Range<usize>>, Fault> {
-    let mut places = Records::new(header);
-    std::iter::from_fn(|| places.next_in(batch).transpose()).collect()
+    let mut records = Records::new(header);
+    std::iter::from_fn(|| records.next_in(batch).transpose()).collect()
 }
 
 #[cfg(test)]

@@ -5,6 +5,11 @@ use std::ops::Range;
 use super::layout::{Decoder, Layout, put};
 use super::version::{Fault, VERSION};
 
+/// Bytes of a checksum.
+pub(crate) const CHECKSUM_BYTES: usize = 4;
+/// Digits of a number in a file name.
+const NAME_DIGITS: usize = 20;
+
 /// The checksum of every structure: CRC-32 (IEEE).
 pub(crate) fn checksum(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
@@ -15,20 +20,20 @@ pub(crate) fn checksum(bytes: &[u8]) -> u32 {
 pub(crate) fn block_checksum(block: &[u8], checksum_at: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&block[..checksum_at]);
-    hasher.update(&block[checksum_at + 4..]);
+    hasher.update(&block[checksum_at + CHECKSUM_BYTES..]);
     hasher.finalize()
 }
 
 /// Encodes a structure as a whole block with its checksum.
 pub(crate) fn put_block(
-    start: (u32, u16),
+    magic_and_version: (u32, u16),
     fields: &impl Layout,
     block: &mut [u8],
     checksum_at: usize,
 ) {
     block.fill(0);
     let mut rest = &mut *block;
-    put(&start, &mut rest);
+    put(&magic_and_version, &mut rest);
     put(fields, &mut rest);
     seal_block(block, checksum_at);
 }
@@ -36,12 +41,13 @@ pub(crate) fn put_block(
 /// Writes the checksum of a block into it.
 pub(crate) fn seal_block(block: &mut [u8], checksum_at: usize) {
     let checksum = block_checksum(block, checksum_at);
-    block[checksum_at..checksum_at + 4].copy_from_slice(&checksum.to_le_bytes());
+    block[checksum_at..checksum_at + CHECKSUM_BYTES].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// Whether the checksum of a block is correct.
 pub(crate) fn block_is_valid(block: &[u8], checksum_at: usize) -> bool {
-    block[checksum_at..checksum_at + 4] == block_checksum(block, checksum_at).to_le_bytes()
+    block[checksum_at..checksum_at + CHECKSUM_BYTES]
+        == block_checksum(block, checksum_at).to_le_bytes()
 }
 
 /// Decodes a structure from a block. The checksum is in the last four bytes. It is checked before
@@ -58,22 +64,24 @@ pub(crate) fn open_block_of<T: Layout>(
     magic: u32,
 ) -> Result<T, Fault> {
     let block = block.get(..bytes).ok_or(Fault::Short)?;
-    let mut from = Decoder::new(block);
-    if from.take::<u32>()? != magic {
+    let mut decoder = Decoder::new(block);
+    if decoder.take::<u32>()? != magic {
         return Err(Fault::Magic);
     }
-    if !block_is_valid(block, bytes - 4) {
+    if !block_is_valid(block, bytes - CHECKSUM_BYTES) {
         return Err(Fault::Checksum);
     }
-    let version = from.take()?;
-    if versions.contains(&version) { Ok(from.take()?) } else { Err(Fault::Version(version)) }
+    let version = decoder.take()?;
+    if versions.contains(&version) { Ok(decoder.take()?) } else { Err(Fault::Version(version)) }
 }
 
 /// The number in a file name: 20 digits, not 0. `None` for any other name.
 pub(crate) fn parse_number(name: &str, suffix: &str) -> Option<u64> {
-    let number = name.strip_suffix(suffix)?;
-    let is_ours = number.len() == 20 && number.bytes().all(|b| b.is_ascii_digit());
-    number.parse().ok().filter(|number| is_ours && *number > 0)
+    let digits = name.strip_suffix(suffix)?;
+    if digits.len() != NAME_DIGITS || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    digits.parse().ok().filter(|number| *number > 0)
 }
 
 /// A length in bytes as the `u64` of a file offset.

@@ -3,12 +3,14 @@
 //! Layout: FORMAT.md, "Checkpoints". `format::table` decodes the content of the engine's own
 //! checkpoints.
 //!
-//! Invariant H1: a piece of another checkpoint, or from another position in this one, is refused.
-//! Its checksum covers the identity of the checkpoint and the number of the piece.
-//!                                                       test
-//!                                                       `a_piece_from_another_place_is_refused`
+//! Invariants
+//!  PIECE-1. A piece of another checkpoint, or from another position in this one, is refused. Its
+//!      checksum covers the identity of the checkpoint and the number of the piece.
+//!      Test: `a_piece_from_another_place_is_refused`.
 
-use super::bytes::{checksum, open_block, parse_number, put_block, to_u32, to_u64, to_usize};
+use super::bytes::{
+    CHECKSUM_BYTES, checksum, open_block, parse_number, put_block, to_u32, to_u64, to_usize,
+};
 use super::layout::{Decoder, put};
 use super::limits::COUNT_MAX;
 use super::version::{Fault, MAGIC_CHECKPOINT, VERSION};
@@ -20,6 +22,7 @@ pub const HEADER_BYTES: usize = 4096;
 pub const PIECE_BYTES: usize = 64 << 10;
 /// Bytes of content in a full piece.
 pub const PIECE_CONTENT_BYTES: usize = PIECE_BYTES - PIECE_TAIL_BYTES;
+/// Each piece ends with the length of its content and its checksum.
 const PIECE_TAIL_BYTES: usize = 8;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
 /// The length of every piece is a multiple of this.
@@ -101,18 +104,18 @@ impl CheckpointHeader {
     /// The [`Fault`] that makes the header invalid.
     pub fn decode(block: &[u8]) -> Result<CheckpointHeader, Fault> {
         let header: CheckpointHeader = open_block(block, HEADER_BYTES, MAGIC_CHECKPOINT)?;
-        let possible = (1..COUNT_MAX).contains(&header.lsn.get())
+        let is_possible = (1..COUNT_MAX).contains(&header.lsn.get())
             && header.epoch.get().max(header.content_bytes) < COUNT_MAX / 2;
-        if possible { Ok(header) } else { Err(Fault::Field) }
+        if is_possible { Ok(header) } else { Err(Fault::Field) }
     }
 
     /// Length of the file.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
-        let full = self.content_bytes / to_u64(PIECE_CONTENT_BYTES);
-        let rest = to_usize(self.content_bytes % to_u64(PIECE_CONTENT_BYTES));
-        let last = if rest == 0 { 0 } else { piece_bytes(rest) };
-        to_u64(HEADER_BYTES) + full * to_u64(PIECE_BYTES) + to_u64(last)
+        let full_pieces = self.content_bytes / to_u64(PIECE_CONTENT_BYTES);
+        let rest_bytes = to_usize(self.content_bytes % to_u64(PIECE_CONTENT_BYTES));
+        let last_piece_bytes = if rest_bytes == 0 { 0 } else { piece_bytes(rest_bytes) };
+        to_u64(HEADER_BYTES) + full_pieces * to_u64(PIECE_BYTES) + to_u64(last_piece_bytes)
     }
 
     /// Bytes of content in a piece; 0 after the last piece.
@@ -136,12 +139,13 @@ pub(crate) fn piece_bytes(content_bytes: usize) -> usize {
 /// Completes a piece: writes zeros after the content, and the content's length and the checksum in
 /// the last 8 bytes.
 pub(crate) fn seal_piece(piece: &mut [u8], content_bytes: usize, number: u64, seed: u32) {
-    let at = piece.len() - PIECE_TAIL_BYTES;
-    assert!(content_bytes <= at, "the content leaves room for its checksum");
-    piece[content_bytes..at].fill(0);
-    piece[at..at + 4].copy_from_slice(&to_u32(content_bytes).to_le_bytes());
-    let checksum = piece_checksum(&piece[..at + 4], number, seed);
-    piece[at + 4..].copy_from_slice(&checksum.to_le_bytes());
+    let tail_at = piece.len() - PIECE_TAIL_BYTES;
+    assert!(content_bytes <= tail_at, "the content leaves room for its checksum");
+    let checksum_at = piece.len() - CHECKSUM_BYTES;
+    piece[content_bytes..tail_at].fill(0);
+    piece[tail_at..checksum_at].copy_from_slice(&to_u32(content_bytes).to_le_bytes());
+    let checksum = piece_checksum(&piece[..checksum_at], number, seed);
+    piece[checksum_at..].copy_from_slice(&checksum.to_le_bytes());
 }
 
 /// Checks a piece and returns its content.
@@ -156,9 +160,10 @@ pub(crate) fn open_piece(
     seed: u32,
 ) -> Result<&[u8], Fault> {
     let Some(piece) = piece.get(..piece_bytes(content_bytes)) else { return Err(Fault::Short) };
-    let at = piece.len() - PIECE_TAIL_BYTES;
-    let (length, checksum): (u32, u32) = Decoder::new(&piece[at..]).take()?;
-    if checksum != piece_checksum(&piece[..at + 4], number, seed) {
+    let tail_at = piece.len() - PIECE_TAIL_BYTES;
+    let checksum_at = piece.len() - CHECKSUM_BYTES;
+    let (length, checksum): (u32, u32) = Decoder::new(&piece[tail_at..]).take()?;
+    if checksum != piece_checksum(&piece[..checksum_at], number, seed) {
         return Err(Fault::Checksum);
     }
     if length != to_u32(content_bytes) {

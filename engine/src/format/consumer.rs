@@ -3,7 +3,7 @@
 //! Its file has two blocks that are written alternately. Layout: FORMAT.md, "Consumers".
 
 use super::bytes::{open_block, put_block, seal_block};
-use super::limits::COUNT_MAX;
+use super::limits::are_counts;
 use super::version::{Fault, MAGIC_CONSUMER, VERSION};
 use crate::Lsn;
 
@@ -30,7 +30,7 @@ pub struct ConsumerPosition {
     pub next_lsn: Lsn,
     /// When the position was written, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Number of truncations of the log that the consumer knows.
+    /// Number of truncations of the log that this position takes into account.
     pub truncations: u64,
     /// The name: 1 to 1024 bytes without control characters.
     pub name: String,
@@ -41,8 +41,9 @@ pub(crate) fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
 }
 
-/// Whether an invalid block is a part of the first write to a blank file: sectors are missing from
-/// it, and it has no later sequence number. A block with all of its sectors is damaged instead.
+/// Whether an invalid block is a torn first write to a blank file: some of its sectors are blank,
+/// and its sequence number is not greater than 1. A block that has all of its sectors is damaged
+/// instead.
 pub(crate) fn is_torn_first_write(block: &[u8]) -> bool {
     let is_blank = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
     let Some(header) = block.get(..NAME_AT).filter(|header| !is_blank(header)) else {
@@ -56,7 +57,7 @@ pub(crate) fn is_torn_first_write(block: &[u8]) -> bool {
     }
     let name_bytes = u16::from_le_bytes([header[NAME_BYTES_AT], header[NAME_BYTES_AT + 1]]);
     let name_end = NAME_AT + usize::from(name_bytes).min(NAME_BYTES_MAX);
-    // No byte of a name is zero.
+    // No byte of a name is zero, so a blank sector within the name was not written.
     block[..name_end].chunks(SECTOR_BYTES).any(is_blank) || is_blank(&block[CHECKSUM_AT..])
 }
 
@@ -84,8 +85,9 @@ impl ConsumerPosition {
         }
         let name =
             str::from_utf8(&block[NAME_AT..][..name_bytes]).map_err(|_| Fault::Field)?.to_owned();
-        let greatest = sequence.max(next_lsn.get()).max(truncations);
-        let is_possible = is_name(&name) && greatest < COUNT_MAX && next_lsn >= Lsn::FIRST;
+        let is_possible = is_name(&name)
+            && are_counts([sequence, next_lsn.get(), truncations])
+            && next_lsn >= Lsn::FIRST;
         let position = ConsumerPosition { sequence, log_id, next_lsn, time_ms, truncations, name };
         if is_possible { Ok(position) } else { Err(Fault::Field) }
     }

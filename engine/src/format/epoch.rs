@@ -1,7 +1,7 @@
 //! An epoch of the log, as checkpoints and the superblock list it.
 
 use super::batch::EpochStart;
-use super::limits::COUNT_MAX;
+use super::limits::are_counts;
 use crate::{Epoch, Lsn, layout};
 
 /// Maximum number of epochs in a checkpoint. They take 5 MiB there.
@@ -39,7 +39,8 @@ impl EpochEntry {
 
     /// Whether all fields have possible values.
     pub(crate) fn is_possible(&self) -> bool {
-        let greatest = self.epoch.get().max(self.lsn.get()).max(self.segment).max(self.offset);
-        greatest < COUNT_MAX && self.epoch > Epoch::NONE && self.lsn >= Lsn::FIRST
+        are_counts([self.epoch.get(), self.lsn.get(), self.segment, self.offset])
+            && self.epoch > Epoch::NONE
+            && self.lsn >= Lsn::FIRST
     }
 }

@@ -73,19 +73,19 @@ impl ForkHeader {
     /// The [`Fault`] that makes the header invalid.
     pub fn decode(block: &[u8]) -> Result<ForkHeader, Fault> {
         let header: ForkHeader = open_block(block, HEADER_BYTES, MAGIC_FORK)?;
-        let greatest = [
+        let counts = [
             header.end_lsn.get(),
             header.epoch.get(),
             header.segment,
             header.offset,
             header.content_bytes,
         ];
-        let possible = Lsn::FIRST <= header.lsn
+        let is_possible = Lsn::FIRST <= header.lsn
             && header.lsn <= header.end_lsn
-            && greatest.iter().all(|number| *number < COUNT_MAX / 2)
+            && counts.iter().all(|number| *number < COUNT_MAX / 2)
             && block_bytes_are_possible(header.block_bytes)
             && header.content_bytes.is_multiple_of(u64::from(header.block_bytes));
-        if possible { Ok(header) } else { Err(Fault::Field) }
+        if is_possible { Ok(header) } else { Err(Fault::Field) }
     }
 }
 

@@ -10,14 +10,14 @@ use crate::{Epoch, Lsn, LsnRange};
 #[doc(no_inline)]
 pub use serde_json::Value;
 
-/// Why bytes are no value of a type.
+/// Why bytes are not a valid value of a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Malformed {
     /// The bytes end too early.
     #[error("it is incomplete")]
     Short,
-    /// Bytes are left behind the value.
+    /// Bytes are left after the value.
     #[error("it has trailing bytes")]
     Long,
     /// The kind of message is unknown.
@@ -37,8 +37,8 @@ impl From<Malformed> for std::io::Error {
     }
 }
 
-/// How values of the type `T` become bytes. Most types lay out themselves. Codecs such as [`After`]
-/// lay out others.
+/// How values of the type `T` are encoded. Most types implement this for themselves. Codecs such as
+/// [`After`] implement it for other types.
 pub trait Layout<T = Self> {
     /// Length of the shortest value.
     const BYTES_MIN: usize;
@@ -49,16 +49,16 @@ pub trait Layout<T = Self> {
     /// Takes a value from the front.
     ///
     /// # Errors
-    /// The bytes are no such value.
+    /// If the bytes are not a valid value.
     fn take(from: &mut Decoder<'_>) -> Result<T, Malformed>;
 
-    /// The value for people. A field with `null` is left out.
+    /// The value as JSON, for `cairnlog inspect`. A field that is `null` is left out.
     fn json(_: &T) -> Value {
         Value::Null
     }
 }
 
-/// Takes encoded values: a growing buffer, or a block from its start.
+/// Receives encoded values: a growing buffer, or a block from its start.
 pub trait Sink {
     /// Appends bytes.
     fn put_slice(&mut self, bytes: &[u8]);
@@ -83,7 +83,7 @@ pub fn put<T: Layout>(value: &T, out: &mut impl Sink) {
     T::put(value, out);
 }
 
-/// A value for people, as [`Layout::json`] has it.
+/// A value as JSON; see [`Layout::json`].
 pub fn to_json<T: Layout>(value: &T) -> Value {
     T::json(value)
 }
@@ -105,7 +105,7 @@ pub fn encode<T: Layout, const N: usize>(value: &T) -> [u8; N] {
 ///         pub name: String as Text<64>,
 ///     }
 ///
-///     pub enum Message: u32 {                 // the number of the variant (4 bytes), then its fields
+///     pub enum Message: u32 {                 // the variant (4 bytes), then its fields
 ///         1 => Hello { greeting: Greeting },
 ///         2 => Bye,
 ///     }
@@ -238,7 +238,7 @@ impl<'a> Decoder<'a> {
     /// The next value.
     ///
     /// # Errors
-    /// The bytes are no such value.
+    /// If the bytes are not a valid value.
     #[inline]
     pub fn take<T: Layout>(&mut self) -> Result<T, Malformed> {
         T::take(self)
@@ -268,7 +268,7 @@ impl<'a> Decoder<'a> {
         self.left.len()
     }
 
-    /// Checks that nothing is left behind the last value.
+    /// Checks that nothing is left after the last value.
     ///
     /// # Errors
     /// [`Malformed::Long`].
@@ -339,7 +339,7 @@ impl<const N: usize> Layout for [u8; N] {
     }
 }
 
-/// A byte tells whether the value is there.
+/// One byte states whether a value follows.
 impl<T, C: Layout<T>> Layout<Option<T>> for Option<C> {
     const BYTES_MIN: usize = 1;
 
@@ -378,7 +378,7 @@ tuples! {
     (A CA a, B CB b, C CC c, D CD d, E CE e)
 }
 
-/// The type lays out itself.
+/// The codec that uses the type's own layout.
 #[derive(Debug)]
 pub struct Same;
 
@@ -398,7 +398,7 @@ impl<T: Layout> Layout<T> for Same {
     }
 }
 
-/// Follows `N` unused bytes.
+/// The codec of a field that follows `N` unused bytes.
 #[derive(Debug)]
 pub struct After<const N: usize>;
 
@@ -420,7 +420,7 @@ impl<T: Layout, const N: usize> Layout<T> for After<N> {
     }
 }
 
-/// Has its bytes elsewhere in the structure. The caller writes and reads them.
+/// The codec of a field whose bytes are elsewhere in the structure. The caller handles them.
 #[derive(Debug)]
 pub struct Apart;
 
@@ -434,6 +434,6 @@ impl<T: Default> Layout<T> for Apart {
     }
 }
 
-/// An epoch that a node may promise or continue from.
+/// The codec of an epoch that a node may promise or continue from. It refuses huge epochs.
 #[derive(Debug)]
 pub struct PromisedEpoch;

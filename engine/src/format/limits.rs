@@ -1,7 +1,9 @@
 //! The sizes that decoding and configuration accept, in bytes.
 
-/// Smallest and largest block.
-pub(crate) const BLOCK_BYTES: std::ops::RangeInclusive<u32> = 512..=65536;
+/// The largest block.
+pub(crate) const BLOCK_BYTES_MAX: u32 = 64 << 10;
+/// The smallest block. The length of every batch is a multiple of it.
+pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
 /// Smallest and largest segment.
 pub(crate) const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (64 << 10)..=(4 << 30);
 
@@ -9,9 +11,14 @@ pub(crate) const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (64 << 10)..=(4 
 /// overflow.
 pub(crate) const COUNT_MAX: u64 = u64::MAX / 2;
 
+/// Whether all numbers are below [`COUNT_MAX`].
+pub(crate) fn are_counts<const N: usize>(numbers: [u64; N]) -> bool {
+    numbers.iter().all(|number| *number < COUNT_MAX)
+}
+
 /// Whether this block size is allowed.
 pub(crate) fn block_bytes_are_possible(block_bytes: u32) -> bool {
-    BLOCK_BYTES.contains(&block_bytes) && block_bytes.is_power_of_two()
+    (BLOCK_BYTES_MIN..=BLOCK_BYTES_MAX).contains(&block_bytes) && block_bytes.is_power_of_two()
 }
 
 /// Whether this segment size is allowed: within the limits, and at least 8 whole blocks. Then a

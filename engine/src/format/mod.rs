@@ -6,6 +6,7 @@ pub mod batch_prefix;
 pub(crate) mod bytes;
 pub mod checkpoint;
 pub mod consumer;
+mod digest;
 pub(crate) mod epoch;
 pub mod fork;
 #[doc(hidden)]
@@ -24,8 +25,10 @@ pub mod watermark;
 pub(crate) use batch::{BatchHeader, EpochStart, ProducerRun};
 pub(crate) use bytes::{pieces, to_u64, to_usize};
 pub(crate) use checkpoint::CheckpointHeader;
-pub(crate) use limits::{COUNT_MAX, block_bytes_are_possible, segment_bytes_are_possible};
-pub(crate) use parity::DigestWriter;
+pub(crate) use digest::DigestWriter;
+pub(crate) use limits::{
+    BLOCK_BYTES_MAX, COUNT_MAX, block_bytes_are_possible, segment_bytes_are_possible,
+};
 pub(crate) use segment::{SegmentHeader, Trailer, file_name, parse_file_name};
 pub(crate) use superblock::{Cut, CutKind, Missing, Restore, Superblock, Truncations};
 pub(crate) use table::{Digest, TableEntry};

@@ -5,19 +5,17 @@
 //! `crate::segment::rewriter` writes it.
 //!
 //! Invariants
-//!  K1. Only bytes with the right checksum are unpacked, into [`FRAME_BYTES`] at most.
-//!                                                                     test
-//!                                                                     `damaged_frames_are_refused`
-//!  K2. A valid table describes frames in ascending order that lie inside the file and the segment.
-//!                                                                     test
-//!                                                                     `impossible_tables_are_refused`
+//!  FRAMES-1. Only bytes with the right checksum are unpacked, into at most [`FRAME_BYTES`].
+//!      Test: `damaged_frames_are_refused`.
+//!  FRAMES-2. A valid table describes frames in ascending order that lie inside the file and the
+//!      segment. Test: `impossible_tables_are_refused`.
 
 use std::io;
 use std::ops::Range;
 
 use zstd::bulk::{Compressor, decompress};
 
-use super::bytes::{checksum, open_block, put_block, to_u32, to_u64, to_usize};
+use super::bytes::{CHECKSUM_BYTES, checksum, open_block, put_block, to_u32, to_u64, to_usize};
 use super::layout::{Decoder, put};
 use super::limits::{COUNT_MAX, SEGMENT_BYTES};
 use super::parity;
@@ -29,7 +27,7 @@ pub const HEADER_BYTES: usize = 4096;
 /// The most bytes of a segment in one frame.
 pub const FRAME_BYTES: usize = 64 << 10;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
-/// Higher levels of zstd need several times as long for a tenth less.
+/// The compression level. Higher levels of zstd take several times as long to save another tenth.
 pub(crate) const LEVEL: i32 = 1;
 
 layout! {
@@ -55,7 +53,7 @@ layout! {
     /// How a frame is stored.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum FrameKind: u32 {
-        /// As it is, because it does not get shorter.
+        /// Uncompressed, because compression does not make the frame shorter.
         0 => Plain,
         /// As a frame of zstd.
         1 => Zstd,
@@ -84,8 +82,8 @@ const ENTRY_BYTES: usize = 32;
 /// Where the frames of an object of a backup start.
 const OBJECT_FRAMES_AT: u64 = 12;
 
-/// Whether a file may be a packed one. Its length is never a power of two, and that of most plain
-/// segments is.
+/// Whether a file of this length may be a packed one. The length of a packed file is never a power
+/// of two, and that of most plain segments is.
 pub(crate) fn may_be_packed(bytes: u64) -> bool {
     bytes > to_u64(HEADER_BYTES)
         && bytes.is_multiple_of(to_u64(HEADER_BYTES))
@@ -93,7 +91,7 @@ pub(crate) fn may_be_packed(bytes: u64) -> bool {
 }
 
 /// Where a file of this length has its header: at the start, and twice at the end.
-pub(crate) fn header_places(file_bytes: u64) -> [u64; 3] {
+pub(crate) fn header_offsets(file_bytes: u64) -> [u64; 3] {
     let before_end = |blocks| file_bytes.saturating_sub(blocks * to_u64(HEADER_BYTES));
     [0, before_end(1), before_end(2)]
 }
@@ -111,14 +109,14 @@ impl PackedHeader {
     /// The [`Fault`] that makes the header invalid.
     pub fn decode(block: &[u8]) -> Result<PackedHeader, Fault> {
         let header: PackedHeader = open_block(block, HEADER_BYTES, MAGIC_PACKED)?;
-        let possible = (1..COUNT_MAX).contains(&header.segment)
+        let is_possible = (1..COUNT_MAX).contains(&header.segment)
             && SEGMENT_BYTES.contains(&header.segment_bytes)
             && header.parity_at <= parity::DATA_BYTES_MAX
             && header.table_at >= to_u64(HEADER_BYTES)
             && header.table_at < header.parity_at
             && to_u64(header.table_bytes()) <= header.parity_at - header.table_at
             && header.removed == [0; 40];
-        if possible { Ok(header) } else { Err(Fault::Field) }
+        if is_possible { Ok(header) } else { Err(Fault::Field) }
     }
 
     /// Where the parity ends and the tail starts.
@@ -126,8 +124,8 @@ impl PackedHeader {
         self.parity_at + parity::Layout::of(self.parity_at).file_bytes()
     }
 
-    /// The table again, and the header twice, or three times if the file would get an impossible
-    /// length.
+    /// The bytes after the parity: a second copy of the table, and two copies of the header. A third
+    /// copy is added if the length of the file would otherwise be a power of two.
     pub(crate) fn tail(&self, frames: &[Frame]) -> Vec<u8> {
         let mut tail = Vec::new();
         let mut block = vec![0; HEADER_BYTES];
@@ -144,7 +142,7 @@ impl PackedHeader {
     /// Bytes of the table, with its checksum.
     #[must_use]
     pub fn table_bytes(&self) -> usize {
-        to_usize(self.frame_count.into()) * ENTRY_BYTES + 4
+        to_usize(self.frame_count.into()) * ENTRY_BYTES + CHECKSUM_BYTES
     }
 
     /// Decodes the table of frames.
@@ -153,38 +151,45 @@ impl PackedHeader {
     /// The [`Fault`] that makes the table invalid.
     pub fn decode_table(&self, table: &[u8]) -> Result<Vec<Frame>, Fault> {
         let table = table.get(..self.table_bytes()).ok_or(Fault::Short)?;
-        frames_in(table, self.segment_bytes, &(to_u64(HEADER_BYTES)..self.table_at))
+        decode_frames(table, self.segment_bytes, &(to_u64(HEADER_BYTES)..self.table_at))
     }
 }
 
-/// The frames in a table. Together they have up to `plain_bytes` bytes, and are stored at `places`.
-fn frames_in(table: &[u8], plain_bytes: u64, places: &Range<u64>) -> Result<Vec<Frame>, Fault> {
-    let (entries, stored) = table.split_at(table.len() - 4);
+/// Decodes a table. Its frames must lie within the first `plain_bytes` bytes of the content, and
+/// must be stored within `stored_range`.
+fn decode_frames(
+    table: &[u8],
+    plain_bytes: u64,
+    stored_range: &Range<u64>,
+) -> Result<Vec<Frame>, Fault> {
+    let (entries, stored) = table.split_at(table.len() - CHECKSUM_BYTES);
     if checksum(entries).to_le_bytes() != stored {
         return Err(Fault::Checksum);
     }
     let frames = entries.chunks(ENTRY_BYTES).map(|entry| Decoder::new(entry).take());
     let frames: Vec<Frame> = frames.collect::<Result<_, _>>()?;
-    let mut end = 0;
-    let mut is_possible = true;
+
+    let mut previous_end = 0;
     for frame in &frames {
-        is_possible &= frame.offset >= end && frame.is_possible(plain_bytes, places);
-        end = frame.end().unwrap_or(u64::MAX);
+        if frame.offset < previous_end || !frame.is_possible(plain_bytes, stored_range) {
+            return Err(Fault::Field);
+        }
+        previous_end = frame.end().ok_or(Fault::Field)?;
     }
-    if is_possible { Ok(frames) } else { Err(Fault::Field) }
+    Ok(frames)
 }
 
 /// Compresses an object of a backup: magic number, length, frames and their table.
 ///
 /// # Errors
-/// zstd has no memory.
+/// If zstd cannot allocate memory.
 pub fn pack_object(plain: &[u8]) -> io::Result<Vec<u8>> {
     let mut compressor = Compressor::new(LEVEL)?;
     let mut out = Vec::new();
     let mut frames = Vec::new();
     put(&(MAGIC_PACKED, to_u64(plain.len())), &mut out);
     for (part, offset) in plain.chunks(FRAME_BYTES).zip((0..).step_by(FRAME_BYTES)) {
-        frames.push(Frame::pack(&mut compressor, part, offset, (&mut out, 0))?);
+        frames.push(Frame::pack(&mut compressor, part, offset, &mut out, 0)?);
     }
     put_table(&frames, &mut out);
     Ok(out)
@@ -198,11 +203,12 @@ pub fn unpack_object(bytes: &[u8], plain_bytes: u64) -> Result<Vec<u8>, Fault> {
     if Decoder::new(bytes).take::<(u32, u64)>()? != (MAGIC_PACKED, plain_bytes) {
         return Err(Fault::Field);
     }
-    let table_bytes = to_usize(plain_bytes.div_ceil(to_u64(FRAME_BYTES))) * ENTRY_BYTES + 4;
+    let table_bytes =
+        to_usize(plain_bytes.div_ceil(to_u64(FRAME_BYTES))) * ENTRY_BYTES + CHECKSUM_BYTES;
     let table_at = bytes.len().checked_sub(table_bytes).ok_or(Fault::Short)?;
-    let places = OBJECT_FRAMES_AT..to_u64(table_at);
+    let stored_range = OBJECT_FRAMES_AT..to_u64(table_at);
     let mut plain = Vec::new();
-    for frame in frames_in(&bytes[table_at..], plain_bytes, &places)? {
+    for frame in decode_frames(&bytes[table_at..], plain_bytes, &stored_range)? {
         let place = to_usize(frame.place);
         plain.extend(frame.unpack(&bytes[place..place + to_usize(frame.bytes.into())])?);
     }
@@ -212,30 +218,36 @@ pub fn unpack_object(bytes: &[u8], plain_bytes: u64) -> Result<Vec<u8>, Fault> {
 /// Appends the table of these frames.
 pub(crate) fn put_table(frames: &[Frame], out: &mut Vec<u8>) {
     let start = out.len();
-    frames.iter().for_each(|frame| put(frame, out));
+    for frame in frames {
+        put(frame, out);
+    }
     put(&checksum(&out[start..]), out);
 }
 
 impl Frame {
-    /// Compresses a part of the segment, and appends it to `out`, which the packed file has at
-    /// `out_at`.
+    /// Compresses the part of the segment at `offset`, and appends it to `out`. `out_at` is the
+    /// offset of `out` in the packed file.
     pub(crate) fn pack(
         compressor: &mut Compressor<'_>,
         plain: &[u8],
         offset: u64,
-        (out, out_at): (&mut Vec<u8>, u64),
+        out: &mut Vec<u8>,
+        out_at: u64,
     ) -> io::Result<Frame> {
         assert!((1..=FRAME_BYTES).contains(&plain.len()), "a frame has a limited length");
         let packed = compressor.compress(plain)?;
-        let (kind, bytes) = match packed.len() < plain.len() {
-            true => (FrameKind::Zstd, &packed[..]),
-            false => (FrameKind::Plain, plain),
+        let is_shorter = packed.len() < plain.len();
+        let stored = if is_shorter { &packed[..] } else { plain };
+        let frame = Frame {
+            offset,
+            place: out_at + to_u64(out.len()),
+            plain_bytes: to_u32(plain.len()),
+            bytes: to_u32(stored.len()),
+            kind: if is_shorter { FrameKind::Zstd } else { FrameKind::Plain },
+            checksum: checksum(stored),
         };
-        let place = out_at + to_u64(out.len());
-        out.extend_from_slice(bytes);
-        let plain_bytes = to_u32(plain.len());
-        let checksum = checksum(bytes);
-        Ok(Frame { offset, place, plain_bytes, bytes: to_u32(bytes.len()), kind, checksum })
+        out.extend_from_slice(stored);
+        Ok(frame)
     }
 
     /// The part of the segment, from the bytes in the packed file.
@@ -254,18 +266,18 @@ impl Frame {
         if plain.len() == plain_bytes { Ok(plain) } else { Err(Fault::Body) }
     }
 
-    /// Where it ends in the segment.
+    /// Where the frame ends in the segment; `None` if that overflows.
     pub(crate) fn end(&self) -> Option<u64> {
         self.offset.checked_add(self.plain_bytes.into())
     }
 
-    fn is_possible(&self, plain_bytes: u64, places: &Range<u64>) -> bool {
-        let end_place = self.place.checked_add(self.bytes.into());
+    fn is_possible(&self, plain_bytes: u64, stored_range: &Range<u64>) -> bool {
+        let stored_end = self.place.checked_add(self.bytes.into());
         (1..=to_u32(FRAME_BYTES)).contains(&self.plain_bytes)
             && (1..=self.plain_bytes).contains(&self.bytes)
             && self.end().is_some_and(|end| end <= plain_bytes)
-            && self.place >= places.start
-            && end_place.is_some_and(|end| end <= places.end)
+            && self.place >= stored_range.start
+            && stored_end.is_some_and(|end| end <= stored_range.end)
     }
 }
 

@@ -1,17 +1,14 @@
 //! Parity files: the data to find and rebuild damaged blocks of a sealed segment.
 //!
-//! Layout: FORMAT.md, "Digest and parity". This module also computes the digest over the records of
-//! a segment. `crate::segment::parity` computes the parity.
+//! Layout: FORMAT.md, "Digest and parity". `crate::segment::parity` computes the parity.
 //!
-//! Invariant Y1: header and checksums are stored at both ends of the file, so that damage at one
-//! place does not make the parity units useless.
-//!                                                       test
-//!                                                       `the_parts_of_a_parity_file_do_not_overlap`
+//! Invariants
+//!  PARITYFILE-1. Header and checksums are stored at both ends of the file, so that damage at one
+//!      position does not make the parity units useless.
+//!      Test: `the_parts_of_a_parity_file_do_not_overlap`.
 
-use super::batch::{BatchHeader, ProducerRun, Records, producer_runs};
 use super::bytes::{checksum, open_block, parse_number, put_block, to_u32, to_u64, to_usize};
 use super::limits::COUNT_MAX;
-use super::stream_runs::{StreamRun, stream_runs};
 use super::table::Digest;
 use super::version::{Fault, MAGIC_PARITY, VERSION};
 use crate::{Lsn, layout};
@@ -104,15 +101,16 @@ impl Layout {
     /// second ends with it.
     #[must_use]
     pub fn copies(self) -> [(u64, u64); 2] {
-        let table_again = self.parity_offset(self.slabs(), 0);
-        let header_again = table_again + to_u64(self.table_bytes());
-        [(0, to_u64(HEADER_BYTES)), (header_again, table_again)]
+        let second_table = self.parity_offset(self.slabs(), 0);
+        let second_header = second_table + to_u64(self.table_bytes());
+        [(0, to_u64(HEADER_BYTES)), (second_header, second_table)]
     }
 
     /// Bytes of the file.
     #[must_use]
     pub fn file_bytes(self) -> u64 {
-        self.copies()[1].0 + to_u64(HEADER_BYTES)
+        let [_, (second_header, _)] = self.copies();
+        second_header + to_u64(HEADER_BYTES)
     }
 }
 
@@ -137,16 +135,18 @@ layout! {
     }
 }
 
-/// The sizes by which this version divides segments. They follow the header.
-fn division() -> (u32, u32, u32) {
-    (to_u32(UNIT_BYTES), to_u32(SLAB_UNITS), to_u32(UNITS_PER_PARITY))
+/// The sizes by which this version divides segments. They are stored after the header.
+fn division() -> [u32; 3] {
+    [UNIT_BYTES, SLAB_UNITS, UNITS_PER_PARITY].map(to_u32)
 }
 
 impl ParityHeader {
     /// Encodes the header block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == HEADER_BYTES);
-        put_block((MAGIC_PARITY, VERSION), &(self.clone(), division()), block, CHECKSUM_AT);
+        let [unit_bytes, slab_units, units_per_parity] = division();
+        let fields = (self.clone(), unit_bytes, slab_units, units_per_parity);
+        put_block((MAGIC_PARITY, VERSION), &fields, block, CHECKSUM_AT);
     }
 
     /// Decodes the header block.
@@ -154,12 +154,12 @@ impl ParityHeader {
     /// # Errors
     /// The [`Fault`] that makes the header invalid.
     pub fn decode(block: &[u8]) -> Result<ParityHeader, Fault> {
-        let (header, stored): (ParityHeader, (u32, u32, u32)) =
+        let (header, unit_bytes, slab_units, units_per_parity): (ParityHeader, u32, u32, u32) =
             open_block(block, HEADER_BYTES, MAGIC_PARITY)?;
-        let possible = (1..COUNT_MAX).contains(&header.segment)
+        let is_possible = (1..COUNT_MAX).contains(&header.segment)
             && (1..=DATA_BYTES_MAX).contains(&header.segment_bytes)
-            && stored == division();
-        if possible { Ok(header) } else { Err(Fault::Field) }
+            && [unit_bytes, slab_units, units_per_parity] == division();
+        if is_possible { Ok(header) } else { Err(Fault::Field) }
     }
 }
 
@@ -184,29 +184,29 @@ impl UnitChecksums {
         UnitChecksums { layout, checksums }
     }
 
-    fn data_at(slab: usize, unit: usize) -> usize {
+    fn data_index(slab: usize, unit: usize) -> usize {
         slab * SLAB_UNITS + unit
     }
 
-    fn parity_at(&self, slab: usize, unit: usize) -> usize {
+    fn parity_index(&self, slab: usize, unit: usize) -> usize {
         self.layout.units + self.layout.first_parity_unit(slab) + unit
     }
 
     pub(crate) fn set_data(&mut self, slab: usize, unit: usize, bytes: &[u8]) {
-        self.checksums[UnitChecksums::data_at(slab, unit)] = unit_checksum(bytes);
+        self.checksums[UnitChecksums::data_index(slab, unit)] = unit_checksum(bytes);
     }
 
     pub(crate) fn set_parity(&mut self, slab: usize, unit: usize, bytes: &[u8]) {
-        let at = self.parity_at(slab, unit);
+        let at = self.parity_index(slab, unit);
         self.checksums[at] = unit_checksum(bytes);
     }
 
-    pub(crate) fn data_is_whole(&self, slab: usize, unit: usize, bytes: &[u8]) -> bool {
-        self.checksums[UnitChecksums::data_at(slab, unit)] == unit_checksum(bytes)
+    pub(crate) fn data_is_intact(&self, slab: usize, unit: usize, bytes: &[u8]) -> bool {
+        self.checksums[UnitChecksums::data_index(slab, unit)] == unit_checksum(bytes)
     }
 
-    pub(crate) fn parity_is_whole(&self, slab: usize, unit: usize, bytes: &[u8]) -> bool {
-        self.checksums[self.parity_at(slab, unit)] == unit_checksum(bytes)
+    pub(crate) fn parity_is_intact(&self, slab: usize, unit: usize, bytes: &[u8]) -> bool {
+        self.checksums[self.parity_index(slab, unit)] == unit_checksum(bytes)
     }
 
     /// Encodes the table and returns its checksum for the header.
@@ -237,80 +237,6 @@ impl UnitChecksums {
     }
 }
 
-/// Computes the digest over the records of a segment, added in order.
-#[derive(Debug)]
-pub(crate) struct DigestWriter {
-    hasher: blake3::Hasher,
-    /// A buffer: BLAKE3 hashes long inputs several times faster.
-    gathered: Vec<u8>,
-}
-
-/// The buffer is hashed as soon as it has this many bytes.
-const GATHERED_BYTES: usize = 128 << 10;
-
-impl DigestWriter {
-    pub(crate) fn new() -> DigestWriter {
-        DigestWriter { hasher: blake3::Hasher::new(), gathered: Vec::new() }
-    }
-
-    /// Adds a whole batch. Batches without records do not count.
-    pub(crate) fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), Fault> {
-        if header.record_count == 0 {
-            return Ok(());
-        }
-        let mut producers = RunsByRecord(producer_runs(header, batch));
-        let mut streams = RunsByRecord(stream_runs(header, batch));
-        streams.0.retain(|run| matches!(StreamRun::of(run), Some(StreamRun::Records { .. })));
-        producers.0.reverse();
-        streams.0.reverse();
-        let mut places = Records::new(header);
-        let mut number = 0;
-        while let Some(place) = places.next_in(batch)? {
-            let (producer_id, sequence) = producers.at(number).unwrap_or((0, 0));
-            for part in [
-                &header.base_lsn.plus(u64::from(number)).get().to_le_bytes()[..],
-                &header.epoch.get().to_le_bytes(),
-                &header.time_ms.to_le_bytes(),
-                &producer_id.to_le_bytes(),
-                &sequence.to_le_bytes(),
-                &to_u32(place.len()).to_le_bytes(),
-                &batch[place],
-            ] {
-                self.gathered.extend_from_slice(part);
-            }
-            if let Some((stream_id, sequence)) = streams.at(number) {
-                self.gathered.extend_from_slice(&stream_id.to_le_bytes());
-                self.gathered.extend_from_slice(&sequence.to_le_bytes());
-            }
-            if self.gathered.len() >= GATHERED_BYTES {
-                self.hasher.update(&self.gathered);
-                self.gathered.clear();
-            }
-            number += 1;
-        }
-        Ok(())
-    }
-
-    pub(crate) fn finish(mut self) -> Digest {
-        self.hasher.update(&self.gathered);
-        *self.hasher.finalize().as_bytes()
-    }
-}
-
-/// Runs that do not overlap, the last one first.
-struct RunsByRecord(Vec<ProducerRun>);
-
-impl RunsByRecord {
-    /// The id of the run with this record, and the record's sequence in it. Later calls ask for
-    /// later records.
-    fn at(&mut self, number: u32) -> Option<(u128, u64)> {
-        while self.0.pop_if(|run| run.first_record + run.record_count <= number).is_some() {}
-        let run = self.0.last().filter(|run| run.first_record <= number)?;
-        let sequence = u64::from(number - run.first_record);
-        Some((run.producer_id, run.first_sequence.wrapping_add(sequence)))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -319,7 +245,7 @@ mod tests {
     fn the_parts_of_a_parity_file_do_not_overlap() {
         for segment_bytes in [64 << 10, (64 << 10) + 512, 4 << 20, (4 << 20) + 4096, 64 << 20] {
             let layout = Layout::of(segment_bytes);
-            let [(header, table), (header_again, table_again)] = layout.copies();
+            let [(header, table), (second_header, second_table)] = layout.copies();
             let mut next = to_u64(HEADER_BYTES);
             assert_eq!((header, table), (0, next));
             next += to_u64(layout.table_bytes());
@@ -329,9 +255,9 @@ mod tests {
                     next += to_u64(UNIT_BYTES);
                 }
             }
-            assert_eq!(table_again, next);
-            assert_eq!(header_again, next + to_u64(layout.table_bytes()));
-            assert_eq!(layout.file_bytes(), header_again + to_u64(HEADER_BYTES));
+            assert_eq!(second_table, next);
+            assert_eq!(second_header, next + to_u64(layout.table_bytes()));
+            assert_eq!(layout.file_bytes(), second_header + to_u64(HEADER_BYTES));
         }
         let overhead = Layout::of(64 << 20).file_bytes();
         assert!(overhead < (64 << 20) / 29, "{overhead} bytes for 64 MiB");
@@ -354,8 +280,8 @@ mod tests {
         };
         let read = UnitChecksums::decode(&header, &table).unwrap();
         assert_eq!(read, checksums);
-        assert!(read.data_is_whole(1, 7, b"data") && !read.data_is_whole(1, 7, b"date"));
-        assert!(read.parity_is_whole(1, 1, b"parity") && !read.parity_is_whole(1, 0, b"parity"));
+        assert!(read.data_is_intact(1, 7, b"data") && !read.data_is_intact(1, 7, b"date"));
+        assert!(read.parity_is_intact(1, 1, b"parity") && !read.parity_is_intact(1, 0, b"parity"));
         table[9] ^= 1;
         assert_eq!(UnitChecksums::decode(&header, &table), Err(Fault::Checksum));
         let mut block = vec![0; HEADER_BYTES];

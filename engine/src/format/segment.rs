@@ -3,18 +3,15 @@
 //! Layout: FORMAT.md, "Segments".
 //!
 //! Invariants
-//!  G1. The end of the batches (`data_end`) depends only on the segment's length and block size. So
-//!      every replica starts the next segment at the same place.
-//!                                                       test
-//!                                                       `batches_index_and_trailer_do_not_overlap`
-//!  G2. A footer contains the number of its segment. A footer left in a recycled file is therefore
-//!      refused.
-//!                                                                        test
-//!                                                                        `every_flipped_bit_is_detected`
+//!  SEGMENTFORMAT-1. The end of the batches (`data_end`) depends only on the segment's length and
+//!      block size. So every replica starts the next segment at the same position.
+//!      Test: `batches_index_and_trailer_do_not_overlap`.
+//!  SEGMENTFORMAT-2. A footer contains the number of its segment. A footer left in a recycled file
+//!      is therefore refused. Test: `every_flipped_bit_is_detected`.
 
 use super::bytes::{block_is_valid, checksum, parse_number, put_block, round_up, to_u64, to_usize};
 use super::layout::{Decoder, Layout, put};
-use super::limits::COUNT_MAX;
+use super::limits::{COUNT_MAX, are_counts};
 use super::version::{Fault, MAGIC_SEGMENT, MAGIC_TRAILER, VERSION, VERSION_MIN};
 use crate::{Epoch, Lsn, layout};
 
@@ -40,10 +37,11 @@ pub fn parse_file_name(name: &str) -> Option<u64> {
 /// The end of the space for batches. The footer starts there.
 #[must_use]
 pub fn data_end(segment_bytes: u64, block_bytes: u32) -> u64 {
-    let entries = to_usize(segment_bytes / INDEX_INTERVAL_BYTES) + 1;
-    let block = to_usize(u64::from(block_bytes));
-    let index = round_up(entries * INDEX_ENTRY_BYTES, block);
-    segment_bytes - to_u64(index + block)
+    let entries_max = to_usize(segment_bytes / INDEX_INTERVAL_BYTES) + 1;
+    let block_bytes = to_usize(u64::from(block_bytes));
+    let index_bytes = round_up(entries_max * INDEX_ENTRY_BYTES, block_bytes);
+    // The trailer has one block.
+    segment_bytes - to_u64(index_bytes + block_bytes)
 }
 
 layout! {
@@ -101,7 +99,8 @@ impl SegmentHeader {
     pub(crate) fn is_possible(&self) -> bool {
         (1..COUNT_MAX).contains(&self.segment)
             && (1..COUNT_MAX).contains(&self.base_lsn.get())
-            && self.prev_end_offset.max(self.epoch.get()) < COUNT_MAX
+            && self.prev_end_offset < COUNT_MAX
+            && self.epoch.get() < COUNT_MAX
             && super::block_bytes_are_possible(self.block_bytes)
             && super::segment_bytes_are_possible(self.segment_bytes, self.block_bytes)
     }
@@ -169,8 +168,12 @@ impl Trailer {
     pub(crate) fn is_possible(&self) -> bool {
         self.base_lsn >= Lsn::FIRST
             && self.base_lsn <= self.end_lsn
-            && self.end_lsn.get().max(self.end_offset) < COUNT_MAX
-            && self.segment.max(self.last_epoch.get()) < COUNT_MAX
+            && are_counts([
+                self.end_lsn.get(),
+                self.end_offset,
+                self.segment,
+                self.last_epoch.get(),
+            ])
     }
 }
 
@@ -185,8 +188,8 @@ fn read_start<T: Layout>(block: &[u8], magic: u32) -> Result<(u16, T), Fault> {
     if block.len() < STRUCTURE_BYTES {
         return Err(Fault::Short);
     }
-    let mut from = Decoder::new(block);
-    if from.take::<u32>()? == magic { Ok(from.take()?) } else { Err(Fault::Magic) }
+    let mut decoder = Decoder::new(block);
+    if decoder.take::<u32>()? == magic { Ok(decoder.take()?) } else { Err(Fault::Magic) }
 }
 
 layout! {
@@ -205,7 +208,9 @@ layout! {
 /// Encodes consecutive entries.
 pub(crate) fn encode_index(entries: &[IndexEntry], bytes: &mut [u8]) {
     let mut out = bytes;
-    entries.iter().for_each(|entry| put(entry, &mut out));
+    for entry in entries {
+        put(entry, &mut out);
+    }
 }
 
 /// Bytes of an index with `count` entries.
@@ -224,8 +229,8 @@ pub(crate) fn decode_index(trailer: &Trailer, bytes: &[u8]) -> Result<Vec<IndexE
     if checksum(bytes) != trailer.index_checksum {
         return Err(Fault::Checksum);
     }
-    let mut from = Decoder::new(bytes);
-    Ok((0..trailer.index_count).map(|_| from.take()).collect::<Result<_, _>>()?)
+    let mut decoder = Decoder::new(bytes);
+    Ok((0..trailer.index_count).map(|_| decoder.take()).collect::<Result<_, _>>()?)
 }
 
 #[cfg(test)]

@@ -7,11 +7,11 @@
 use super::batch::{BatchHeader, ProducerRun, runs};
 use crate::{Lsn, LsnRange};
 
-/// The upper halves of the reserved ids.
+// The upper halves of the reserved ids. The lower half identifies a stream, if there is one.
 const RECORDS: u64 = u64::from_le_bytes(*b"CLstream");
 const OPERATIONS: u64 = u64::from_le_bytes(*b"CLoperat");
 const APPEND: u64 = u64::from_le_bytes(*b"CLappend");
-/// Never stored: the writer replaces it by `RECORDS`.
+/// Records of a stream that the same append creates. The writer replaces this id by `RECORDS`.
 const CREATED: u64 = u64::from_le_bytes(*b"CLcreate");
 
 /// The meaning of a run.
@@ -31,19 +31,23 @@ pub enum StreamRun {
     Append,
 }
 
-fn id(kind: u64, low: u64) -> u128 {
+/// The id with these upper and lower 64 bits.
+fn join_id(kind: u64, low: u64) -> u128 {
     u128::from(kind) << 64 | u128::from(low)
 }
 
-fn halves(id: u128) -> (u64, u64) {
-    let [high, low] = [id >> 64, id & u128::from(u64::MAX)];
-    (u64::try_from(high).expect("the upper half"), u64::try_from(low).expect("the lower half"))
+/// The upper and the lower 64 bits of an id.
+fn split_id(id: u128) -> (u64, u64) {
+    let high = u64::try_from(id >> 64).expect("the upper half");
+    let low = u64::try_from(id & u128::from(u64::MAX)).expect("the lower half");
+    (high, low)
 }
 
 /// Whether no producer can have this id.
 #[must_use]
 pub fn is_reserved(producer_id: u128) -> bool {
-    [RECORDS, OPERATIONS, APPEND, CREATED].contains(&halves(producer_id).0)
+    let (kind, _) = split_id(producer_id);
+    [RECORDS, OPERATIONS, APPEND, CREATED].contains(&kind)
 }
 
 /// Whether the records of a run belong to streams or are operations on them.
@@ -51,14 +55,15 @@ pub(crate) fn is_of_streams(run: &ProducerRun) -> bool {
     is_reserved(run.producer_id)
 }
 
+/// The key `stream` in the JSON of an operation, with the end of the preceding value.
 const STREAM_KEY: &[u8] = br#"","stream":"#;
 
 /// What an append does for the free space of a disk, the least helpful kind first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SpaceUse {
-    /// It has records, or operations of no other kind.
+    /// Records, or operations that are of neither kind below.
     Takes,
-    /// Positions of consumers in streams. They tell an operator what may be trimmed.
+    /// Positions of consumers in streams. They show an operator what may be trimmed.
     Positions,
     /// Deletions, trims and settings of streams, limits of logs, and positions in the whole log.
     Frees,
@@ -77,7 +82,7 @@ pub(crate) fn space_use<R: AsRef<[u8]>>(records: &[R], runs: &[ProducerRun]) -> 
 fn space_use_of_operation(record: &[u8]) -> SpaceUse {
     let operation = record.strip_prefix(br#"{"operation":""#).unwrap_or_default();
     let kind = operation.split(|byte| *byte == b'"').next().unwrap_or_default();
-    // No text in JSON contains these bytes.
+    // These bytes cannot occur inside a JSON string, because quotes are escaped there.
     let is_of_stream = || operation.windows(STREAM_KEY.len()).any(|part| part == STREAM_KEY);
     match kind {
         b"commit" if is_of_stream() => SpaceUse::Positions,
@@ -90,7 +95,7 @@ impl StreamRun {
     /// The meaning of a run; `None` if it is one of a producer.
     #[must_use]
     pub fn of(run: &ProducerRun) -> Option<StreamRun> {
-        match halves(run.producer_id) {
+        match split_id(run.producer_id) {
             (RECORDS, stream_id) => {
                 let stream_id = Lsn::new(stream_id);
                 let first_sequence = run.first_sequence;
@@ -107,44 +112,44 @@ impl StreamRun {
     pub fn over(self, first_record: u32, record_count: u32) -> ProducerRun {
         let (producer_id, first_sequence) = match self {
             StreamRun::Records { stream_id, first_sequence } => {
-                (id(RECORDS, stream_id.get()), first_sequence)
+                (join_id(RECORDS, stream_id.get()), first_sequence)
             }
-            StreamRun::Operations => (id(OPERATIONS, 0), 0),
-            StreamRun::Append => (id(APPEND, 0), 0),
+            StreamRun::Operations => (join_id(OPERATIONS, 0), 0),
+            StreamRun::Append => (join_id(APPEND, 0), 0),
         };
         ProducerRun { producer_id, first_sequence, first_record, record_count }
     }
 }
 
-/// The run for the first own records of a stream that the record `creator` of the same append
-/// creates.
+/// The run for the first records of a stream that their own append creates. `creator` is the index
+/// of the creating record in the append.
 pub(crate) fn of_created(
     creator: u32,
     first_sequence: u64,
     (first_record, record_count): (u32, u32),
 ) -> ProducerRun {
-    let producer_id = id(CREATED, creator.into());
+    let producer_id = join_id(CREATED, creator.into());
     ProducerRun { producer_id, first_sequence, first_record, record_count }
 }
 
-/// The run as it is stored, if its append gets the LSNs from `first_lsn` on.
+/// The run as it is stored, once its append is assigned the LSNs from `first_lsn` on.
 pub(crate) fn placed(run: ProducerRun, first_lsn: Lsn) -> ProducerRun {
-    match halves(run.producer_id) {
+    match split_id(run.producer_id) {
         (CREATED, creator) => {
-            ProducerRun { producer_id: id(RECORDS, first_lsn.plus(creator).get()), ..run }
+            ProducerRun { producer_id: join_id(RECORDS, first_lsn.plus(creator).get()), ..run }
         }
         _ => run,
     }
 }
 
-/// The runs of a whole batch that are not those of producers, in the order of their first records.
+/// The runs of an intact batch that are not those of producers, ordered by their first records.
 #[must_use]
 pub fn stream_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(is_of_streams).collect()
 }
 
-/// The records of a whole batch that belong to streams, and the ids of these, in the order of the
-/// log.
+/// The ranges of records in an intact batch that belong to streams, each with the id of its stream,
+/// in the order of the log.
 pub(crate) fn streams_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, Lsn)> {
     let of_stream = |run: ProducerRun| match StreamRun::of(&run)? {
         StreamRun::Records { stream_id, .. } => {
@@ -156,7 +161,8 @@ pub(crate) fn streams_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, L
     runs(header, batch).filter_map(of_stream).collect()
 }
 
-/// The start of the append that a cut at this LSN would split; otherwise the LSN itself.
+/// Moves a cut back so that it splits no append: returns the start of the append that a cut at `lsn`
+/// would split, or else `lsn`.
 pub(crate) fn whole_appends(header: &BatchHeader, batch: &[u8], lsn: Lsn) -> Lsn {
     let split = runs(header, batch).find(|run| {
         let first = header.base_lsn.plus(run.first_record.into());

@@ -7,7 +7,7 @@
 use super::batch::EpochStart;
 use super::bytes::{open_block_of, put_block, seal_block, to_u32, to_usize};
 use super::layout::{Decoder, Layout, Malformed, Sink, put};
-use super::limits::COUNT_MAX;
+use super::limits::{COUNT_MAX, are_counts};
 use super::segment::Trailer;
 use super::version::{
     Fault, LEVEL_MIN, LEVEL_STREAMS, MAGIC_SUPERBLOCK, VERSION, VERSION_LEVEL, is_high_level,
@@ -21,31 +21,33 @@ pub const COPY_BYTES: usize = 4096;
 pub const CELL_BYTES_MAX: usize = 1024;
 const CHECKSUM_AT: usize = COPY_BYTES - 4;
 const VERSION_AT: usize = 4;
-/// The level, if the version is [`VERSION_LEVEL`]. The flags follow.
+/// Offsets of the level and the flags. Only the version [`VERSION_LEVEL`] has them.
 const LEVEL_AT: usize = 6;
+const FLAGS_AT: usize = 7;
 /// The flag of a log with packed segments.
-const PACKED: u8 = 1;
+const FLAG_PACKED: u8 = 1;
 const CELL_LENGTH_AT: usize = 84;
 const CUT_KIND_AT: usize = 1364;
 
-/// What engines must know to read the log. Older ones refuse it.
+/// What an engine must support to read the log. An engine that lacks it refuses the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Needs {
+pub(crate) struct Requirements {
     /// What the log may contain.
     pub(crate) level: u8,
     /// Whether there may be packed segments.
     pub(crate) packing: bool,
 }
 
-impl Needs {
-    /// Every engine can read it.
-    pub(crate) const NOTHING: Needs = Needs { level: LEVEL_MIN, packing: false };
+impl Requirements {
+    /// The requirements of a log that every engine can read.
+    pub(crate) const NONE: Requirements = Requirements { level: LEVEL_MIN, packing: false };
 
-    /// Those in a valid copy.
-    pub(crate) fn of(block: &[u8]) -> Needs {
-        match u16::from(block[VERSION_AT]) == VERSION_LEVEL {
-            true => Needs { level: block[LEVEL_AT], packing: block[LEVEL_AT + 1] == PACKED },
-            false => Needs { level: block[VERSION_AT], packing: false },
+    /// The requirements that a valid copy of the superblock states.
+    pub(crate) fn of(block: &[u8]) -> Requirements {
+        if u16::from(block[VERSION_AT]) == VERSION_LEVEL {
+            Requirements { level: block[LEVEL_AT], packing: block[FLAGS_AT] == FLAG_PACKED }
+        } else {
+            Requirements { level: block[VERSION_AT], packing: false }
         }
     }
 }
@@ -234,7 +236,7 @@ layout! {
     }
 }
 
-/// The longest possible cell. Shorter ones are followed by zeros.
+/// The codec of the cell: always [`CELL_BYTES_MAX`] bytes, with zeros after a shorter cell.
 struct Cell;
 
 impl Layout<Vec<u8>> for Cell {
@@ -250,7 +252,7 @@ impl Layout<Vec<u8>> for Cell {
     }
 }
 
-/// Zeros stand for no epoch.
+/// The codec of the first epoch, in which zeros stand for `None`.
 struct FirstEpoch;
 
 layout! {
@@ -261,8 +263,14 @@ layout! {
 }
 
 impl Superblock {
-    /// Whether nothing at a position belongs to the log any longer, readable or not. This is so at
-    /// and after an unfinished cut, unless the cut has records to append again.
+    /// Whether this directory has promised an epoch to a leader. A log without replication never
+    /// does.
+    pub(crate) fn is_replicated(&self) -> bool {
+        self.promised_to.node != 0
+    }
+
+    /// Whether everything at a position is discarded, readable or not. That holds at and after an
+    /// unfinished cut, unless the cut has records to append again.
     pub(crate) fn is_discarded(&self, segment: u64, offset: u64) -> bool {
         let Superblock { cut, restore, .. } = self;
         cut.is_pending()
@@ -270,20 +278,23 @@ impl Superblock {
             && (segment, offset) >= (cut.segment, cut.offset)
     }
 
-    /// What starts an epoch in this directory. `nonce` is the random number of the open.
+    /// The identity of an epoch that this directory starts. `nonce` is the random number of the
+    /// open.
     pub(crate) fn epoch_start(&self, nonce: u128) -> EpochStart {
         EpochStart { lineage_id: self.lineage_id, incarnation: self.incarnation, nonce }
     }
 
-    /// Encodes the copy for a log with these needs.
-    pub(crate) fn encode(&self, Needs { level, packing }: Needs, block: &mut [u8]) {
+    /// Encodes the copy for a log with these requirements.
+    pub(crate) fn encode(&self, requirements: Requirements, block: &mut [u8]) {
+        let Requirements { level, packing } = requirements;
         assert!(block.len() == COPY_BYTES && self.cell.len() <= CELL_BYTES_MAX);
         let version = if packing { VERSION_LEVEL } else { VERSION_LEVEL.min(level.into()) };
         put_block((MAGIC_SUPERBLOCK, version), self, block, CHECKSUM_AT);
         if version == VERSION_LEVEL {
             block[LEVEL_AT] = level;
-            block[LEVEL_AT + 1] = if packing { PACKED } else { 0 };
+            block[FLAGS_AT] = if packing { FLAG_PACKED } else { 0 };
         }
+        // These two fields are not stored where `layout!` would put them.
         put(&to_u32(self.cell.len()), &mut &mut block[CELL_LENGTH_AT..]);
         put(&self.cut.kind, &mut &mut block[CUT_KIND_AT..]);
         seal_block(block, CHECKSUM_AT);
@@ -299,12 +310,15 @@ impl Superblock {
             open_block_of(&versions, block, COPY_BYTES, MAGIC_SUPERBLOCK)?;
         if u16::from(block[VERSION_AT]) == VERSION_LEVEL {
             let level = block[LEVEL_AT];
-            let flags = block[LEVEL_AT + 1];
-            let is_low = flags == PACKED && [LEVEL_MIN, LEVEL_STREAMS].contains(&level);
-            if flags > PACKED || !(is_low || is_high_level(level.into())) {
+            let flags = block[FLAGS_AT];
+            // A lower level needs this version only if the log has packed segments.
+            let is_packed_low_level =
+                flags == FLAG_PACKED && [LEVEL_MIN, LEVEL_STREAMS].contains(&level);
+            if flags > FLAG_PACKED || !(is_packed_low_level || is_high_level(level.into())) {
                 return Err(Fault::Version(u16::from_le_bytes([level, flags])));
             }
         }
+
         let cell_bytes: u32 = Decoder::new(&block[CELL_LENGTH_AT..]).take()?;
         superblock.cell.truncate(to_usize(cell_bytes.into()));
         superblock.cut.kind = Decoder::new(&block[CUT_KIND_AT..]).take()?;
@@ -314,13 +328,14 @@ impl Superblock {
 
     fn is_possible(&self) -> bool {
         let Superblock { cut, restore, truncations, beginning, missing, .. } = self;
-        let lsns = [cut.lsn, restore.end_lsn, truncations.last_lsn, beginning.state_lsn];
-        let epochs = [self.promised_epoch, cut.epoch, restore.epoch, beginning.epoch];
-        let counts = [self.sequence, self.start_counter, truncations.count];
-        let places = [cut.segment, cut.offset, beginning.offset];
-        let lsns = lsns.map(Lsn::get).into_iter().chain([missing.end_lsn.get()]);
-        let epochs = epochs.map(Epoch::get).into_iter().chain([missing.epoch.get()]);
-        lsns.chain(epochs).chain(counts).chain(places).all(|number| number < COUNT_MAX)
+        let lsns =
+            [cut.lsn, restore.end_lsn, truncations.last_lsn, beginning.state_lsn, missing.end_lsn];
+        let epochs =
+            [self.promised_epoch, cut.epoch, restore.epoch, beginning.epoch, missing.epoch];
+        are_counts(lsns.map(Lsn::get))
+            && are_counts(epochs.map(Epoch::get))
+            && are_counts([self.sequence, self.start_counter, truncations.count])
+            && are_counts([cut.segment, cut.offset, beginning.offset])
             && (1..COUNT_MAX).contains(&self.first_segment)
             && (1..COUNT_MAX).contains(&self.first_lsn.get())
             && (cut.kind == CutKind::Suffix || cut.is_pending())
@@ -384,18 +399,18 @@ mod tests {
             (LEVEL_LOGS, false, [4, 0, 4, 0]),
             (LEVEL_LOGS, true, [4, 0, 4, 1]),
         ] {
-            superblock.encode(Needs { level, packing }, &mut block);
+            superblock.encode(Requirements { level, packing }, &mut block);
             assert_eq!(block[VERSION_AT..VERSION_AT + 4], version);
             assert_eq!(Superblock::decode(&block).as_ref(), Ok(&superblock));
-            assert_eq!(Needs::of(&block), Needs { level, packing });
+            assert_eq!(Requirements::of(&block), Requirements { level, packing });
         }
         // A newer engine has written it.
-        superblock.encode(Needs { level: LEVEL_LOGS + 1, packing: false }, &mut block);
+        superblock.encode(Requirements { level: LEVEL_LOGS + 1, packing: false }, &mut block);
         assert_eq!(Superblock::decode(&block), Err(Fault::Version(u16::from(LEVEL_LOGS) + 1)));
         block[LEVEL_AT..LEVEL_AT + 2].copy_from_slice(&[LEVEL_LOGS, 2]);
         seal_block(&mut block, CHECKSUM_AT);
         assert!(matches!(Superblock::decode(&block), Err(Fault::Version(_))));
-        superblock.encode(Needs::NOTHING, &mut block);
+        superblock.encode(Requirements::NONE, &mut block);
         for bit in 0..block.len() * 8 {
             block[bit / 8] ^= 1 << (bit % 8);
             assert!(Superblock::decode(&block).is_err(), "bit {bit} was not detected");

@@ -12,12 +12,17 @@ use super::segment::{SegmentHeader, Trailer};
 use super::version::Fault;
 use crate::format::epoch::{EPOCHS_MAX, EpochEntry};
 
+/// A table starts with the number of its segments and the number of its epochs.
+const COUNTS_BYTES: usize = 16;
+
 /// Bytes of a segment entry.
 const ENTRY_BYTES: usize = 152;
 /// Maximum number of segments: 4 PiB in segments of 64 MiB.
 const TABLE_ENTRIES_MAX: u64 = 1 << 26;
 /// Maximum length of a table.
-pub(crate) const TABLE_BYTES_MAX: u64 = TABLE_ENTRIES_MAX * 152 + (EPOCHS_MAX as u64) * 80 + 16;
+pub(crate) const TABLE_BYTES_MAX: u64 = COUNTS_BYTES as u64
+    + TABLE_ENTRIES_MAX * ENTRY_BYTES as u64
+    + (EPOCHS_MAX * EpochEntry::BYTES_MIN) as u64;
 
 /// The digest over the records of a segment: see FORMAT.md, "Digest and parity".
 pub type Digest = [u8; 32];
@@ -36,25 +41,33 @@ pub struct TableEntry {
 /// Encodes the table.
 pub(crate) fn encode(entries: &[TableEntry], epochs: &[EpochEntry]) -> Vec<u8> {
     let epoch_bytes = epochs.len() * EpochEntry::BYTES_MIN;
-    let mut bytes = Vec::with_capacity(16 + entries.len() * ENTRY_BYTES + epoch_bytes);
+    let mut bytes = Vec::with_capacity(COUNTS_BYTES + entries.len() * ENTRY_BYTES + epoch_bytes);
     put(&(to_u64(entries.len()), to_u64(epochs.len())), &mut bytes);
-    entries.iter().for_each(|entry| put_entry(entry, &mut bytes));
-    epochs.iter().for_each(|epoch| put(epoch, &mut bytes));
+    for entry in entries {
+        put_entry(entry, &mut bytes);
+    }
+    for epoch in epochs {
+        put(epoch, &mut bytes);
+    }
     bytes
 }
 
-/// The fields that header and trailer share are there once.
-fn put_entry(TableEntry { header: h, trailer: t, digest }: &TableEntry, out: &mut Vec<u8>) {
-    put(&(h.segment, h.base_lsn, h.epoch, h.time_ms, h.segment_bytes), out);
-    put(&(h.prev_end_offset, h.prev_checksum, h.block_bytes), out);
-    put(&(t.end_lsn, t.end_offset, t.first_time_ms, t.last_time_ms, t.last_epoch), out);
-    put(&(t.batch_count, t.last_checksum, t.index_count, t.index_checksum), out);
+/// Encodes an entry. The fields that header and trailer share are stored once.
+fn put_entry(entry: &TableEntry, out: &mut Vec<u8>) {
+    let TableEntry { header, trailer, digest } = entry;
+    put(&(header.segment, header.base_lsn, header.epoch, header.time_ms), out);
+    put(&header.segment_bytes, out);
+    put(&(header.prev_end_offset, header.prev_checksum, header.block_bytes), out);
+    put(&(trailer.end_lsn, trailer.end_offset), out);
+    put(&(trailer.first_time_ms, trailer.last_time_ms, trailer.last_epoch), out);
+    put(&(trailer.batch_count, trailer.last_checksum), out);
+    put(&(trailer.index_count, trailer.index_checksum), out);
     put(&(u32::from(digest.is_some()), digest.unwrap_or_default()), out);
 }
 
-fn take_entry(from: &mut Decoder<'_>, log_id: u128) -> Result<TableEntry, Fault> {
-    let (segment, base_lsn, epoch, time_ms, segment_bytes) = from.take()?;
-    let (prev_end_offset, prev_checksum, block_bytes) = from.take()?;
+fn decode_entry(decoder: &mut Decoder<'_>, log_id: u128) -> Result<TableEntry, Fault> {
+    let (segment, base_lsn, epoch, time_ms, segment_bytes) = decoder.take()?;
+    let (prev_end_offset, prev_checksum, block_bytes) = decoder.take()?;
     let header = SegmentHeader {
         log_id,
         segment,
@@ -66,8 +79,8 @@ fn take_entry(from: &mut Decoder<'_>, log_id: u128) -> Result<TableEntry, Fault>
         prev_checksum,
         prev_end_offset,
     };
-    let (end_lsn, end_offset, first_time_ms, last_time_ms, last_epoch) = from.take()?;
-    let (batch_count, last_checksum, index_count, index_checksum) = from.take()?;
+    let (end_lsn, end_offset, first_time_ms, last_time_ms, last_epoch) = decoder.take()?;
+    let (batch_count, last_checksum, index_count, index_checksum) = decoder.take()?;
     let trailer = Trailer {
         log_id,
         segment,
@@ -82,7 +95,7 @@ fn take_entry(from: &mut Decoder<'_>, log_id: u128) -> Result<TableEntry, Fault>
         index_count,
         index_checksum,
     };
-    let (has_digest, digest): (u32, Digest) = from.take()?;
+    let (has_digest, digest): (u32, Digest) = decoder.take()?;
     if !header.is_possible() || !trailer.is_possible() || has_digest > 1 {
         return Err(Fault::Field);
     }
@@ -98,22 +111,27 @@ pub(crate) fn decode(
     bytes: &[u8],
     log_id: u128,
 ) -> Result<(Vec<TableEntry>, Vec<EpochEntry>), Fault> {
-    let mut from = Decoder::new(bytes);
-    let (entry_count, epoch_count): (u64, u64) = from.take()?;
+    let mut decoder = Decoder::new(bytes);
+    let (entry_count, epoch_count): (u64, u64) = decoder.take()?;
     if entry_count > TABLE_ENTRIES_MAX || epoch_count > to_u64(EPOCHS_MAX) {
         return Err(Fault::Field);
     }
     let epoch_bytes = to_usize(epoch_count) * EpochEntry::BYTES_MIN;
-    if from.left() != to_usize(entry_count) * ENTRY_BYTES + epoch_bytes {
+    if decoder.left() != to_usize(entry_count) * ENTRY_BYTES + epoch_bytes {
         return Err(Fault::Short);
     }
-    let entries: Result<Vec<_>, _> =
-        (0..entry_count).map(|_| take_entry(&mut from, log_id)).collect();
-    let entries = entries?;
-    let epochs: Result<Vec<EpochEntry>, _> = (0..epoch_count).map(|_| from.take()).collect();
-    let epochs = epochs?;
-    let grows = |w: &[EpochEntry]| w[0].epoch < w[1].epoch && w[0].lsn <= w[1].lsn;
-    let is_possible = epochs.iter().all(EpochEntry::is_possible) && epochs.windows(2).all(grows);
+
+    let mut entries = Vec::new();
+    for _ in 0..entry_count {
+        entries.push(decode_entry(&mut decoder, log_id)?);
+    }
+    let mut epochs: Vec<EpochEntry> = Vec::new();
+    for _ in 0..epoch_count {
+        epochs.push(decoder.take()?);
+    }
+
+    let is_possible = epochs.iter().all(EpochEntry::is_possible)
+        && epochs.is_sorted_by(|older, newer| older.epoch < newer.epoch && older.lsn <= newer.lsn);
     if is_possible { Ok((entries, epochs)) } else { Err(Fault::Field) }
 }
 

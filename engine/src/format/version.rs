@@ -10,10 +10,10 @@ use super::layout::Malformed;
 
 /// The version that the engine writes, except in lost ranges and for a higher level.
 pub const VERSION: u16 = 1;
-/// The version of lost ranges. Engines that know only version 1 refuse them.
+/// The version of lost ranges. Engines that support only version 1 refuse them.
 pub(crate) const VERSION_LOST_RANGE: u16 = 2;
-/// The version of a superblock with a level above [`LEVEL_STREAMS`]. Below, the level is the
-/// version.
+/// The version of a superblock that stores its level in a field of its own: one with a level above
+/// [`LEVEL_STREAMS`], or with packed segments. In other superblocks, the level is the version.
 pub(crate) const VERSION_LEVEL: u16 = 4;
 /// The oldest version that the engine reads.
 pub const VERSION_MIN: u16 = 1;
@@ -25,7 +25,7 @@ pub(crate) const LEVEL_STREAMS: u8 = 3;
 /// The log has a list of logs.
 pub(crate) const LEVEL_LOGS: u8 = 4;
 
-/// Whether a version of a batch, or of the level in a superblock, is a known level above
+/// Whether a version of a batch, or of the level in a superblock, is a supported level above
 /// [`LEVEL_STREAMS`].
 pub(crate) fn is_high_level(version: u16) -> bool {
     version > LEVEL_STREAMS.into() && version <= LEVEL_LOGS.into()

@@ -4,7 +4,7 @@
 //! for recovery but no records, so no append waits for it. Layout: FORMAT.md, "Watermark".
 
 use super::bytes::{open_block, put_block};
-use super::limits::COUNT_MAX;
+use super::limits::are_counts;
 use super::version::{Fault, MAGIC_WATERMARK, VERSION};
 use crate::{Epoch, Lsn, layout};
 
@@ -22,9 +22,9 @@ layout! {
         pub log_id: u128,
         /// The writer's epoch.
         pub epoch: Epoch,
-        /// Every record below it was durable here.
+        /// Every record below this LSN was durable in this directory.
         pub durable_lsn: Lsn,
-        /// Every record below it was committed.
+        /// Every record below this LSN was committed.
         pub commit_lsn: Lsn,
         /// Link of the last durable batch.
         pub checksum: u32,
@@ -44,8 +44,8 @@ impl Watermark {
     /// The [`Fault`] that makes the block invalid.
     pub fn decode(block: &[u8]) -> Result<Watermark, Fault> {
         let watermark: Watermark = open_block(block, BLOCK_BYTES, MAGIC_WATERMARK)?;
-        let greatest = watermark.sequence.max(watermark.durable_lsn.get());
-        if greatest < COUNT_MAX { Ok(watermark) } else { Err(Fault::Field) }
+        let is_possible = are_counts([watermark.sequence, watermark.durable_lsn.get()]);
+        if is_possible { Ok(watermark) } else { Err(Fault::Field) }
     }
 }
 

@@ -24,10 +24,10 @@ use crate::format::{
 };
 use crate::recovery::{open_existing, read_header};
 use crate::segment::batches::Window;
-use crate::segment::parity::open_segment;
+use crate::segment::open_segment;
 use crate::{ConsumerPosition, Corruption, Fault, IoFailure, Lsn, OpenError};
 
-/// Assumed if both copies of the superblock are damaged.
+/// The block size that is assumed if both copies of the superblock are damaged.
 const BLOCK_BYTES_GUESS: u32 = 4096;
 
 /// One item of a directory, in the order superblock, watermark, other files by name.
@@ -59,14 +59,14 @@ pub enum Inspected {
         /// Its trailer. Without a valid one the segment is not sealed, or its end is damaged.
         trailer: Result<Trailer, Fault>,
     },
-    /// A batch in its proper place.
+    /// A batch at the position that its header states.
     Batch {
         /// Its header.
         header: BatchHeader,
         /// Whether its body matches its checksum.
         body_is_whole: bool,
     },
-    /// A damaged area in front of a valid batch: its bytes are no batch of this place.
+    /// A damaged area before a valid batch. Its bytes are not a batch of this position.
     Damage(Corruption),
     /// A checkpoint.
     Checkpoint {
@@ -104,27 +104,27 @@ pub enum Inspected {
 }
 
 /// Receives each item, and returns whether to continue.
-type See<'a> = &'a mut dyn FnMut(Inspected) -> ControlFlow<()>;
+type Visit<'a> = &'a mut dyn FnMut(Inspected) -> ControlFlow<()>;
 
-/// Passes each item of a directory to `see`, until that returns [`ControlFlow::Break`].
+/// Passes each item of a directory to `visit`, until that returns [`ControlFlow::Break`].
 ///
 /// # Errors
 /// If the directory holds no log, or if it or one of its files cannot be read. Damage is not an
 /// error.
 pub fn inspect(
     directory: &Path,
-    see: &mut dyn FnMut(Inspected) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(Inspected) -> ControlFlow<()>,
 ) -> Result<(), OpenError> {
-    inspect_on(&open_existing(directory)?, see)
+    inspect_on(&open_existing(directory)?, visit)
 }
 
-/// Passes each item on a disk to `see`; see [`inspect`].
+/// Passes each item on a disk to `visit`; see [`inspect`].
 ///
 /// # Errors
 /// As for [`inspect`].
 pub fn inspect_on(
     disk: &dyn Disk,
-    see: &mut dyn FnMut(Inspected) -> ControlFlow<()>,
+    visit: &mut dyn FnMut(Inspected) -> ControlFlow<()>,
 ) -> Result<(), OpenError> {
     let failed = |error| IoFailure::new("inspect", &disk.describe(), error);
     let mut entries = disk.list().map_err(failed)?;
@@ -132,14 +132,15 @@ pub fn inspect_on(
     if !entries.iter().any(|entry| classify(&entry.name) != Name::Foreign) {
         return Err(OpenError::NotFound(disk.describe()));
     }
-    let mut viewer = Viewer { see, is_done: false };
-    inspect_roots(disk, &mut viewer).map_err(failed)?;
+
+    let mut visitor = Visitor { visit, is_done: false };
+    inspect_roots(disk, &mut visitor).map_err(failed)?;
     for entry in &entries {
-        if viewer.is_done {
+        if visitor.is_done {
             break;
         }
-        match inspect_entry(disk, entry, &mut viewer) {
-            // The writer has dropped it.
+        match inspect_entry(disk, entry, &mut visitor) {
+            // The writer has removed the file since it was listed.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => other.map_err(|error| IoFailure::new("read", &entry.name, error))?,
         }
@@ -148,27 +149,28 @@ pub fn inspect_on(
 }
 
 /// The caller's function, and whether it returned `Break`.
-struct Viewer<'a> {
-    see: See<'a>,
+struct Visitor<'a> {
+    visit: Visit<'a>,
     is_done: bool,
 }
 
-impl Viewer<'_> {
-    fn show(&mut self, found: Inspected) {
-        self.is_done = self.is_done || (self.see)(found).is_break();
+impl Visitor<'_> {
+    fn show(&mut self, item: Inspected) {
+        self.is_done = self.is_done || (self.visit)(item).is_break();
     }
 }
 
-fn inspect_roots(disk: &dyn Disk, viewer: &mut Viewer<'_>) -> io::Result<()> {
+/// Shows both copies of the superblock and both blocks of the watermark.
+fn inspect_roots(disk: &dyn Disk, visitor: &mut Visitor<'_>) -> io::Result<()> {
     for (copy, content) in (0..).zip(superblock_copies(disk)?) {
-        viewer.show(Inspected::Superblock { copy, content });
+        visitor.show(Inspected::Superblock { copy, content });
     }
     let blocks = match if_whole(disk.open(watermark::FILE_NAME, Access::Read))? {
         Some(file) => watermark::read_blocks(&*file)?,
         None => [Err(Fault::Missing), Err(Fault::Missing)],
     };
     for (block, content) in (0..).zip(blocks) {
-        viewer.show(Inspected::Watermark { block, content });
+        visitor.show(Inspected::Watermark { block, content });
     }
     Ok(())
 }
@@ -180,22 +182,27 @@ fn superblock_copies(disk: &dyn Disk) -> io::Result<superblock::Copies> {
     }
 }
 
-fn inspect_entry(disk: &dyn Disk, entry: &Entry, viewer: &mut Viewer<'_>) -> io::Result<()> {
+fn inspect_entry(disk: &dyn Disk, entry: &Entry, visitor: &mut Visitor<'_>) -> io::Result<()> {
     let name = entry.name.clone();
     let EntryKind::File(bytes) = entry.kind else {
-        viewer.show(Inspected::Other { name });
+        visitor.show(Inspected::Other { name });
         return Ok(());
     };
-    // Their headers have this length.
-    let first = || read_blocks(&*disk.open(&entry.name, Access::Read)?, 0, HEADER_BYTES);
+    // The headers of checkpoints, parity files and forks all have this length.
+    let read_header_block =
+        || read_blocks(&*disk.open(&entry.name, Access::Read)?, 0, HEADER_BYTES);
     let content = match classify(&name) {
         Name::Superblock | Name::Watermark => return Ok(()),
-        Name::Segment(number) => return inspect_segment(disk, number, bytes, viewer),
+        Name::Segment(number) => return inspect_segment(disk, number, bytes, visitor),
         Name::Checkpoint(..) => {
-            Inspected::Checkpoint { content: CheckpointHeader::decode(&first()?), name }
+            Inspected::Checkpoint { content: CheckpointHeader::decode(&read_header_block()?), name }
         }
-        Name::Parity(_) => Inspected::Parity { content: ParityHeader::decode(&first()?), name },
-        Name::Fork(..) => Inspected::Fork { content: ForkHeader::decode(&first()?), name },
+        Name::Parity(_) => {
+            Inspected::Parity { content: ParityHeader::decode(&read_header_block()?), name }
+        }
+        Name::Fork(..) => {
+            Inspected::Fork { content: ForkHeader::decode(&read_header_block()?), name }
+        }
         Name::Consumer(_) => match consumer_files::read_file(disk, &name)? {
             Stored::Position(position) => Inspected::Consumer { content: Ok(position), name },
             Stored::Damaged(fault) => Inspected::Consumer { content: Err(fault), name },
@@ -203,52 +210,55 @@ fn inspect_entry(disk: &dyn Disk, entry: &Entry, viewer: &mut Viewer<'_>) -> io:
         },
         _ => Inspected::Other { name },
     };
-    viewer.show(content);
+    visitor.show(content);
     Ok(())
 }
 
+/// Shows a segment file of `file_bytes` bytes, and then its batches.
 fn inspect_segment(
     disk: &dyn Disk,
     number: u64,
-    bytes: u64,
-    viewer: &mut Viewer<'_>,
+    file_bytes: u64,
+    visitor: &mut Visitor<'_>,
 ) -> io::Result<()> {
     let file = open_segment(disk, number, Access::Read)?;
     let plain_bytes = file.len()?;
     let mut superblocks = superblock_copies(disk)?.into_iter().flatten();
     let block_bytes = superblocks.next().map_or(BLOCK_BYTES_GUESS, |valid| valid.block_bytes);
+
     let header = read_header(&*file, block_bytes)?;
-    let length = u64::from(block_bytes);
-    let last_start = (plain_bytes / length * length).saturating_sub(length);
-    let trailer = Trailer::decode(&read_blocks(&*file, last_start, to_usize(length))?);
-    // Without a valid header of this segment its content is stale, and no damage is shown.
+    let block_bytes = u64::from(block_bytes);
+    let last_block = (plain_bytes / block_bytes * block_bytes).saturating_sub(block_bytes);
+    let trailer = Trailer::decode(&read_blocks(&*file, last_block, to_usize(block_bytes))?);
+    // Without a valid header of this segment, its content is stale, and no damage is shown.
     let is_started = header.as_ref().is_ok_and(|header| header.segment == number);
     let data_end = header.as_ref().map_or(plain_bytes, |header| header.data_end().min(plain_bytes));
-    viewer.show(Inspected::Segment { number, bytes, header, trailer });
-    let mut window = Window::new(file, true);
-    let mut offset = length;
+    visitor.show(Inspected::Segment { number, bytes: file_bytes, header, trailer });
+
+    let mut window = Window::direct(file);
+    let mut offset = block_bytes;
     let mut lsn = Lsn::NONE;
     let mut damage = None;
-    while !viewer.is_done && offset + length <= data_end {
-        let accept = |header: &BatchHeader| match (header.segment, header.offset) {
-            place if place == (number, offset) => Ok(()),
-            _ => Err(Fault::Misplaced),
+    while !visitor.is_done && offset + block_bytes <= data_end {
+        let accept = |header: &BatchHeader| {
+            let is_at_its_address = header.segment == number && header.offset == offset;
+            if is_at_its_address { Ok(()) } else { Err(Fault::Misplaced) }
         };
         match window.batch_at(offset, ALIGNMENT, accept)? {
             Ok((header, batch)) => {
                 let body_is_whole = header.body_is_whole(batch);
                 if let Some(damage) = damage.take() {
-                    viewer.show(Inspected::Damage(damage));
+                    visitor.show(Inspected::Damage(damage));
                 }
-                offset = header.end_offset().max(offset + length);
+                offset = header.end_offset().max(offset + block_bytes);
                 lsn = header.end_lsn();
-                viewer.show(Inspected::Batch { header, body_is_whole });
+                visitor.show(Inspected::Batch { header, body_is_whole });
             }
             Err(fault) => {
                 if is_started && damage.is_none() {
                     damage = Some(Corruption { segment: number, offset, lsn, fault });
                 }
-                offset += length;
+                offset += block_bytes;
             }
         }
     }

@@ -20,7 +20,7 @@ use crate::recovery::{
 };
 use crate::segment::batches::Window;
 use crate::segment::fork;
-use crate::segment::parity::open_segment;
+use crate::segment::open_segment;
 use crate::segment::{Extent, Segment, read_index};
 use crate::wal::scan::Chain;
 use crate::{CheckpointReader, Corruption, Fault, IoFailure, Lsn, LsnRange, OpenError, Verdict};
@@ -44,7 +44,7 @@ pub struct VerifyReport {
     pub records: u64,
     /// Their length in bytes.
     pub bytes: u64,
-    /// Every damaged place except the one in `verdict`. If parity can rebuild it, readers do not
+    /// All damage except that in `verdict`. If parity can rebuild a damaged range, readers do not
     /// notice it: see `notes`.
     pub damage: Vec<Corruption>,
     /// Checkpoint files, the engine's and the embedder's.
@@ -57,7 +57,7 @@ pub struct VerifyReport {
     /// Damaged checkpoint, parity and fork files. An older checkpoint replaces a damaged one, and
     /// the scrub of an open log writes parity again.
     pub damaged_files: Vec<DamagedFile>,
-    /// Records that an earlier repair gave up.
+    /// Records that an earlier repair marked as lost.
     pub lost: Vec<LsnRange>,
     /// Files that do not belong to the log.
     pub foreign: Vec<String>,
@@ -77,11 +77,11 @@ pub struct DamagedFile {
 }
 
 impl VerifyReport {
-    /// Whether everything that was durable is valid, except for records that a repair gave up.
+    /// Whether everything that was durable is valid, except for records that a repair marked lost.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        let torn_at_worst = matches!(self.verdict, Verdict::Clean | Verdict::TornTail { .. });
-        torn_at_worst && self.damage.is_empty() && self.damaged_files.is_empty()
+        let is_torn_at_worst = matches!(self.verdict, Verdict::Clean | Verdict::TornTail { .. });
+        is_torn_at_worst && self.damage.is_empty() && self.damaged_files.is_empty()
     }
 }
 
@@ -126,11 +126,12 @@ pub fn verify_on(
         writer_lives,
     };
     note_superblock(disk, &mut report)?;
-    let total: u64 = found.segments.iter().map(|s| s.extent().end_offset).sum();
-    let mut done = 0;
+
+    let total_bytes: u64 = found.segments.iter().map(|s| s.extent().end_offset).sum();
+    let mut done_bytes = 0;
     for segment in &found.segments {
         let verified = verify_segment(disk, segment, superblock.cut, &mut report, &mut |bytes| {
-            progress(done + bytes, total);
+            progress(done_bytes + bytes, total_bytes);
         });
         if writer_lives && superblock_of(disk)?.first_segment > segment.number() {
             // The writer may have reused the file.
@@ -144,14 +145,16 @@ pub fn verify_on(
             let fault = if is_missing { Fault::Missing } else { Fault::Unreadable };
             report.damage.push(segment.damage(0, fault));
         }
-        done += segment.extent().end_offset;
+        done_bytes += segment.extent().end_offset;
     }
+
     verify_files(disk, &superblock, &entries, &found.segments, &mut report);
     verify_after_damage(disk, &superblock, &entries, &mut report)
         .map_err(|error| IoFailure::new("verify", &disk.describe(), error))?;
     Ok(report)
 }
 
+/// Adds a note for each damaged copy of the superblock.
 fn note_superblock(disk: &dyn Disk, report: &mut VerifyReport) -> Result<(), OpenError> {
     let failed = |error| IoFailure::new("read", superblock::FILE_NAME, error);
     let file = disk.open(superblock::FILE_NAME, Access::Read).map_err(failed)?;
@@ -173,13 +176,14 @@ fn verify_segment(
     progress: &mut dyn FnMut(u64),
 ) -> std::io::Result<()> {
     let file = segment.file(disk)?;
-    let mut window = Window::new(Arc::clone(&file), true);
+    let mut window = Window::direct(Arc::clone(&file));
     let mut chain = Chain::at_segment(&segment.header, cut);
     let mut extent = Extent::empty(&segment.header);
     let mut digest = DigestWriter::new();
     let expected = segment.extent();
     let mut damage = Vec::new();
-    let see = |batch: &BatchHeader, bytes: &[u8]| {
+
+    let on_batch = |batch: &BatchHeader, bytes: &[u8]| {
         extent.extend(batch);
         // Lengths in a valid batch are right, unless its writer was wrong.
         let _ = digest.add(batch, bytes);
@@ -189,13 +193,14 @@ fn verify_segment(
         report.bytes += u64::from(batch.length);
         progress(batch.end_offset());
     };
-    let miss = |chain: &Chain, fault| damage.push(chain.damage(fault));
-    window.scan_over(&mut chain, expected.end_offset, see, miss)?;
+    let on_damage = |chain: &Chain, fault| damage.push(chain.damage(fault));
+    window.scan_past_damage(&mut chain, expected.end_offset, on_batch, on_damage)?;
+
     if !damage.is_empty() {
         // A footer cannot be compared with damaged batches.
         extent = expected;
     } else if segment.is_sealed() {
-        // Those that were taken when the segment was sealed.
+        // The table and the parity each have the digest from the time of sealing.
         let known = [segment.digest(), segment.digest_in_parity(disk)?];
         let digest = digest.finish();
         if known.iter().flatten().any(|known| *known != digest) {
@@ -204,6 +209,7 @@ fn verify_segment(
     }
     report.damage.extend(damage);
     check_footer(&*file, segment, extent, report)?;
+
     let number = segment.number();
     let is_damaged = report.damage.iter().any(|damage| damage.segment == number);
     if is_damaged && segment.parity(disk).is_ok_and(|parity| parity.can_rebuild(&*file)) {
@@ -232,16 +238,19 @@ fn verify_files(
             }
             Name::Parity(number) => {
                 report.parity_files += 1;
-                let mut sealed = segments.iter().filter(|segment| segment.is_sealed());
-                // If the segment was dropped or truncated, the next open removes this file.
-                let found = sealed.find(|segment| segment.number() == number);
-                found.map_or(Ok(()), |segment| check_parity(disk, segment))
+                match segments.iter().find(|s| s.number() == number && s.is_sealed()) {
+                    Some(segment) => check_parity(disk, segment),
+                    // The segment was dropped or truncated. The next open removes this file.
+                    None => Ok(()),
+                }
             }
             Name::Segment(number) => {
-                let is_known = report.damage.iter().any(|damage| damage.segment == number);
-                let mut packed = segments.iter().filter(|s| s.packed_bytes().is_some());
-                let found = packed.find(|segment| segment.number() == number && !is_known);
-                found.map_or(Ok(()), |segment| check_parity(disk, segment))
+                // A packed segment contains its parity.
+                let is_reported = report.damage.iter().any(|damage| damage.segment == number);
+                match segments.iter().find(|s| s.number() == number && s.packed_bytes().is_some()) {
+                    Some(segment) if !is_reported => check_parity(disk, segment),
+                    _ => Ok(()),
+                }
             }
             Name::Fork(lsn, epoch) => {
                 report.forks += 1;
@@ -253,44 +262,45 @@ fn verify_files(
             && error.kind() != std::io::ErrorKind::NotFound
         {
             let name = entry.name.clone();
-            let fault = fault_of(&error);
-            let fault = fault.unwrap_or(Fault::Unreadable);
+            let fault = fault_of(&error).unwrap_or(Fault::Unreadable);
             report.damaged_files.push(DamagedFile { name, fault });
         }
     }
 }
 
+/// Checks the parity of a segment. A packed file is also compared with its parity, because it has
+/// bytes that no batch covers.
 fn check_parity(disk: &dyn Disk, segment: &Segment) -> std::io::Result<()> {
     let parity = segment.parity(disk)?;
-    // A packed file also has bytes outside of all batches.
-    let matches = !parity.is_inside() || parity.matches(&*segment.file(disk)?, &|| ());
-    if matches && parity.is_whole() { Ok(()) } else { Err(Fault::Checksum.into()) }
+    let matches = !parity.is_embedded() || parity.matches(&*segment.file(disk)?, &|| ());
+    if matches && parity.is_intact() { Ok(()) } else { Err(Fault::Checksum.into()) }
 }
 
-/// Compares header and footer with what was found.
+/// Compares the header and the footer of a sealed segment with the `scanned` extent of its batches.
 fn check_footer(
     file: &dyn DiskFile,
     segment: &Segment,
-    found: Extent,
+    scanned: Extent,
     report: &mut VerifyReport,
 ) -> std::io::Result<()> {
     let header = &segment.header;
     let expected = segment.extent();
     let trailer = read_trailer(file, header.segment_bytes, header.block_bytes)?;
     let Some(trailer) = trailer.filter(|_| segment.is_sealed()) else { return Ok(()) };
-    let at_the_end = |offset, fault| {
+    let footer_damage = |offset, fault| {
         let damage = segment.damage(offset, fault);
         Corruption { lsn: trailer.end_lsn, ..damage }
     };
+
     if read_header(file, header.block_bytes)?.as_ref() != Ok(header) {
         report.damage.push(segment.damage(0, Fault::Checksum));
     }
     if read_index(file, header, &trailer)?.is_none() {
-        report.damage.push(at_the_end(header.data_end(), Fault::Checksum));
+        report.damage.push(footer_damage(header.data_end(), Fault::Checksum));
     }
-    if found.end_offset == expected.end_offset && found != expected {
+    if scanned.end_offset == expected.end_offset && scanned != expected {
         let offset = header.segment_bytes - u64::from(header.block_bytes);
-        report.damage.push(at_the_end(offset, Fault::Field));
+        report.damage.push(footer_damage(offset, Fault::Field));
     }
     Ok(())
 }
@@ -303,31 +313,32 @@ fn verify_after_damage(
     report: &mut VerifyReport,
 ) -> std::io::Result<()> {
     let Verdict::Damaged(corruption) = &report.verdict else { return Ok(()) };
-    let damaged = corruption.segment;
+    let damaged_segment = corruption.segment;
     let damaged_offset = corruption.offset;
-    for number in segment_files(entries).range(damaged..).map(|(number, _)| number) {
+    for number in segment_files(entries).range(damaged_segment..).map(|(number, _)| number) {
         let file = open_segment(disk, *number, Access::Read)?;
         let bytes = file.len()?;
         let block_bytes = to_usize(u64::from(superblock.block_bytes));
         let file: Arc<dyn DiskFile> = Arc::new(LenientFile::new(file, block_bytes));
         let Ok(header) = read_header(&*file, superblock.block_bytes)? else { continue };
-        let own = header.log_id == superblock.log_id && header.segment == *number;
-        if !own || header.segment_bytes != bytes {
+        let is_own = header.log_id == superblock.log_id && header.segment == *number;
+        if !is_own || header.segment_bytes != bytes {
             continue;
         }
+
         let mut chain = Chain::at_segment(&header, superblock.cut);
-        let mut window = Window::new(file, true);
+        let mut window = Window::direct(file);
         let mut records = 0;
-        let mut lsns = None;
-        let see = |batch: &BatchHeader, _: &[u8]| {
-            if *number > damaged || batch.offset > damaged_offset {
+        let mut lsns: Option<LsnRange> = None;
+        let on_batch = |batch: &BatchHeader, _: &[u8]| {
+            if *number > damaged_segment || batch.offset > damaged_offset {
                 records += u64::from(batch.record_count);
-                let first = lsns.map_or(batch.base_lsn, |(first, _)| first);
-                lsns = Some((first, batch.end_lsn()));
+                let first = lsns.as_ref().map_or(batch.base_lsn, |lsns| lsns.start);
+                lsns = Some(first..batch.end_lsn());
             }
         };
-        window.scan_over(&mut chain, header.data_end(), see, |_, _| {})?;
-        if let Some((first, end)) = lsns {
+        window.scan_past_damage(&mut chain, header.data_end(), on_batch, |_, _| {})?;
+        if let Some(LsnRange { start: first, end }) = lsns {
             report.notes.push(format!(
                 "segment {number}, after the damage, holds {records} valid records with LSNs {first}..{end}: \
                  `read --salvage` shows them"

@@ -1,48 +1,51 @@
-//! Removes everything after the end of the log, so that no later recovery takes it for valid.
+//! Removes everything after the end of the log, so that no later recovery finds it valid.
 //!
 //! Owns steps 2 and 3 of a truncation (RECOVERY.md, "Truncate"): record the cut, remove files, zero
 //! blocks, sync. `log::open` records that the cut is finished with its next change of the
-//! superblock. Does not decide that a tail is torn, and does not copy discarded records (`fork`).
+//! superblock. Does not decide that a tail is torn, and does not copy discarded records
+//! (`segment::fork`).
 //!
-//! [`renew`] rewrites an unsealed segment to a fresh file with the same batches: if readers hold
-//! the old file, if that is kept, or if the disk refuses a block. Without `O_DIRECT`, an open
-//! rewrites all unsealed segments (RECOVERY.md, the last assumption). After a failed write-back the
-//! page cache may hold bytes that look clean and are not on disk, and a sync does not report that.
-//! Only bytes that are written again and synced are known to be durable.
+//! Invariants
+//!  CUT-1. The superblock records a cut before a torn tail is zeroed, before a file is removed or
+//!      renamed, and while the watermark is lowered. Asserted in `finish_cut` and
+//!      `lower_watermark`.
+//!  CUT-2. Zeros are written only at or after the end of the log. Asserted in `zero_after_cut` and
+//!      `zero_leftovers`.
 //!
-//! Crash: before the cut is recorded, recovery finds the same torn tail. Afterwards everything
-//! after the cut is void, and recovery finishes it. A rewritten segment has the old or the new
-//! file.
+//! Crash: before the cut is recorded, the next recovery finds the same torn tail. Afterwards
+//! everything after the cut is void, and the next recovery finishes the cut.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
 use super::examine::read_trailer;
-use super::{Examined, Verdict};
+use super::renew::{OldFile, renew_last};
+use super::{BlockAddress, Examined, verdict_of};
 use crate::directory::file_names::{Name, classify};
-use crate::directory::files::{
-    NewFile, are_blank, keep_original, read_blocks, remove_if_there, rename_aside,
-};
+use crate::directory::files::{are_blank, read_blocks, remove_if_there, rename_aside};
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry};
 use crate::error::if_readable;
 use crate::format::checkpoint::Kind;
 use crate::format::{Cut, CutKind, Superblock, Watermark, file_name, pieces, to_u64, to_usize};
-use crate::segment::Segment;
-use crate::segment::batches::Window;
 use crate::segment::packed::PackedFile;
-use crate::segment::parity::open_segment;
-use crate::segment::rewriter::Rewriter;
+
+use crate::Verdict;
+use crate::directory::watermark;
+use crate::format::SegmentHeader;
+use crate::segment::open_segment;
 use crate::{IoFailure, Lsn};
 
 /// Zeros are written and compared in pieces of this size.
 const ZERO_BYTES: usize = 1 << 20;
 
-/// Removes everything after the end of the log. After an unfinished cut it removes or zeroes all of
-/// it. Otherwise it zeroes only blocks that start like a batch or header of this log. If the last
-/// segment has unreadable blocks there, it rewrites that segment.
+/// Removes everything after the end of the log.
+///
+/// After an unfinished cut, all of it is removed or zeroed. Otherwise only the blocks that start
+/// like a batch or header of this log are zeroed. If the last segment has unreadable blocks after
+/// the end, that segment is rewritten.
 pub(crate) fn finish_cut(
     disk: &dyn Disk,
     superblock: &mut SuperblockStore,
@@ -50,6 +53,11 @@ pub(crate) fn finish_cut(
     found: &mut Examined,
     entries: &[Entry],
 ) -> Result<(), IoFailure> {
+    assert!(
+        !verdict.is_loss() && !verdict_of(found).is_loss(),
+        "RECOVERY-3: a damaged log is not cut"
+    );
+
     let was_pending = superblock.current().cut.is_pending();
     if let Verdict::TornTail { segment, offset, lsn, .. } = *verdict {
         // No batch so far has a greater epoch.
@@ -59,6 +67,12 @@ pub(crate) fn finish_cut(
         let cut = Cut { lsn, segment, offset, epoch, kind };
         superblock.change(|s| s.cut = cut)?;
     }
+    let has_cut = was_pending || matches!(verdict, Verdict::TornTail { .. });
+    assert!(
+        !has_cut || superblock.current().cut.is_pending(),
+        "CUT-1: a cut is recorded before it is carried out"
+    );
+
     if was_pending {
         if superblock.current().cut.kind == CutKind::Damage {
             rename_after_cut(disk, superblock.current(), found, entries)?;
@@ -66,13 +80,14 @@ pub(crate) fn finish_cut(
         remove_after_cut(disk, superblock.current(), found, entries)?;
         return zero_after_cut(disk, found);
     }
+
     let last = found.segments.last().map(|segment| segment.number());
     if last.is_some_and(|last| found.is_unreadable(last)) {
         // An unreadable block may not accept writes either.
-        renew_last(disk, found, false)?;
-        found.remains.retain(|(segment, _)| Some(*segment) != last);
+        renew_last(disk, found, OldFile::Discard)?;
+        found.leftovers.retain(|block| Some(block.segment) != last);
     }
-    zero_remains(disk, found)
+    zero_leftovers(disk, found)
 }
 
 /// Renames the files that are about to be removed, because a damaged file may be the only copy.
@@ -85,15 +100,15 @@ fn rename_after_cut(
     let last = found.end.segment;
     for entry in entries {
         let name = &entry.name;
-        let put = match classify(name) {
-            // The files that are kept, and the fresh segment, need this disk space.
+        let result = match classify(name) {
+            // The renamed files and the fresh segment need this disk space.
             Name::Spare(_) | Name::Reserve => remove_if_there(disk, name),
             Name::Segment(number) if number > last && is_blank(disk, name) => {
                 remove_if_there(disk, name)
             }
             Name::Segment(number) if number > last => rename_aside(disk, name).map(drop),
-            // Except the one that came with an installed snapshot: it covers records that this log
-            // does not have yet.
+            // The checkpoint of an installed snapshot keeps its name: it covers records that this
+            // log does not have yet.
             Name::Checkpoint(Kind::State, lsn)
                 if lsn > superblock.cut.lsn && lsn != superblock.beginning.state_lsn =>
             {
@@ -101,7 +116,7 @@ fn rename_after_cut(
             }
             _ => Ok(()),
         };
-        put.map_err(|error| IoFailure::new("put aside", name, error))?;
+        result.map_err(|error| IoFailure::new("put aside", name, error))?;
     }
     Ok(())
 }
@@ -112,8 +127,8 @@ fn is_blank(disk: &dyn Disk, name: &str) -> bool {
     let mut offset = 0;
     loop {
         match read_blocks(&*file, offset, ZERO_BYTES) {
-            Ok(read) if read.is_empty() => return true,
-            Ok(read) if are_blank(&read) => offset += to_u64(read.len()),
+            Ok(bytes) if bytes.is_empty() => return true,
+            Ok(bytes) if are_blank(&bytes) => offset += to_u64(bytes.len()),
             _ => return false,
         }
     }
@@ -138,7 +153,7 @@ fn remove_after_cut(
             Name::Parity(number) => number > last || (number == last && !is_sealed),
             // A table that reaches the cut may list segments whose numbers are used again.
             Name::Checkpoint(Kind::Segments, lsn) => lsn >= superblock.cut.lsn || installs_snapshot,
-            // It came with an installed snapshot.
+            // This checkpoint came with an installed snapshot.
             Name::Checkpoint(Kind::State, lsn) if lsn == superblock.beginning.state_lsn => false,
             Name::Checkpoint(Kind::State, lsn) => lsn > kept_lsn || installs_snapshot,
             _ => false,
@@ -151,14 +166,26 @@ fn remove_after_cut(
     disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))
 }
 
-/// Whether no reader has the file open. Releases the lock at once: new readers only read what is
+/// Whether a reader has the file open. Releases the lock at once: new readers only read what is
 /// before the cut, and must not wait.
-fn is_unread(file: &dyn DiskFile) -> io::Result<bool> {
-    let is_unread = file.try_lock_exclusive()?;
-    if is_unread {
-        file.unlock()?;
+fn has_readers(file: &dyn DiskFile) -> io::Result<bool> {
+    if !file.try_lock_exclusive()? {
+        return Ok(true);
     }
-    Ok(is_unread)
+    file.unlock()?;
+    Ok(false)
+}
+
+/// Whether the file may have been sealed before the cut, and a reader has it open. Such a reader
+/// expects the batches that the footer describes.
+fn has_readers_of_footer(file: &dyn DiskFile, header: &SegmentHeader) -> io::Result<bool> {
+    let trailer = read_trailer(file, header.segment_bytes, header.block_bytes);
+    let was_sealed = match if_readable(trailer)? {
+        Some(trailer) => trailer.is_some(),
+        // An unreadable trailer may have been a valid one.
+        None => true,
+    };
+    Ok(was_sealed && has_readers(file)?)
 }
 
 /// Zeroes the active segment from the end of the log on, including the footer. Rewrites the segment
@@ -167,28 +194,26 @@ fn is_unread(file: &dyn DiskFile) -> io::Result<bool> {
 fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
     let Some(last) = found.segments.last() else { return Ok(()) };
     let Some(file) = last.writer() else { return Ok(()) };
-    let is_kept = found.end.cut.kind == CutKind::Damage;
-    let is_packed = PackedFile::of(&*file).is_some();
-    if is_kept || is_packed || found.is_unreadable(last.number()) {
-        return renew_last(disk, found, is_kept);
+    let number = last.number();
+    let failed = |error| IoFailure::new("cut", &file_name(number), error);
+
+    if found.end.cut.kind == CutKind::Damage {
+        return renew_last(disk, found, OldFile::Keep);
     }
-    let end = last.header.segment_bytes;
-    let block_bytes = last.header.block_bytes;
-    let trailer = if_readable(read_trailer(&*file, end, block_bytes));
-    // An unreadable trailer may have been a valid one.
-    let was_sealed = trailer.map(|trailer| trailer.is_none_or(|trailer| trailer.is_some()));
-    let is_read = was_sealed.and_then(|was_sealed| Ok(was_sealed && !is_unread(&*file)?));
-    if is_read.map_err(|error| IoFailure::new("cut", &file_name(last.number()), error))? {
-        return renew_last(disk, found, false);
+    if PackedFile::of(&*file).is_some()
+        || found.is_unreadable(number)
+        || has_readers_of_footer(&*file, &last.header).map_err(failed)?
+    {
+        return renew_last(disk, found, OldFile::Discard);
     }
-    let zeros = Aligned::zeroed(to_usize(end).min(ZERO_BYTES));
-    let zero = || -> io::Result<()> {
-        for (offset, length) in pieces(found.end.offset..end, ZERO_BYTES) {
-            file.write_at(&zeros[..length], offset)?;
-        }
-        file.sync()
-    };
-    zero().map_err(|error| IoFailure::new("cut", &file_name(last.number()), error))
+
+    assert!(found.end.offset == last.extent().end_offset, "CUT-2: zeros follow the last batch");
+    let file_bytes = last.header.segment_bytes;
+    let zeros = Aligned::zeroed(to_usize(file_bytes).min(ZERO_BYTES));
+    for (offset, length) in pieces(found.end.offset..file_bytes, ZERO_BYTES) {
+        file.write_at(&zeros[..length], offset).map_err(failed)?;
+    }
+    file.sync().map_err(failed)
 }
 
 /// Writes the end of the log to both blocks of the watermark, after an unfinished cut. When the cut
@@ -200,9 +225,10 @@ pub(crate) fn lower_watermark(
     end_lsn: Lsn,
     commit_lsn: Lsn,
 ) -> Result<(), IoFailure> {
-    let failed = |error| IoFailure::new("lower", crate::directory::watermark::FILE_NAME, error);
+    assert!(superblock.cut.is_pending(), "CUT-1: the watermark is lowered only during a cut");
+    let failed = |error| IoFailure::new("lower", watermark::FILE_NAME, error);
     let mut store = WatermarkStore::open(disk).map_err(failed)?;
-    for _ in 0..2 {
+    for _ in 0..watermark::BLOCK_COUNT {
         let lowered = Watermark {
             sequence: 0,
             log_id: superblock.log_id,
@@ -211,16 +237,18 @@ pub(crate) fn lower_watermark(
             commit_lsn: commit_lsn.min(end_lsn),
             checksum: 0,
         };
-        store.write(lowered, true).map_err(failed)?;
+        store.write_durably(lowered).map_err(failed)?;
     }
     Ok(())
 }
 
-/// Zeroes the blocks in `found.remains`.
-fn zero_remains(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
+/// Zeroes the blocks in `found.leftovers`, and syncs their files.
+fn zero_leftovers(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
     let mut files: BTreeMap<u64, Arc<dyn DiskFile>> = BTreeMap::new();
     let zeros = Aligned::zeroed(to_usize(u64::from(found.end.block_bytes)));
-    for (segment, offset) in &found.remains {
+    for block in &found.leftovers {
+        assert!(*block >= found.end_address(), "CUT-2: no block of the log is zeroed");
+        let BlockAddress { segment, offset } = block;
         let name = file_name(*segment);
         let failed = |error: io::Error| IoFailure::new("cut", &name, error);
         let file = match files.get(segment) {
@@ -233,6 +261,7 @@ fn zero_remains(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
         };
         file.write_at(&zeros, *offset).map_err(failed)?;
     }
+
     for (segment, file) in files {
         file.sync().map_err(|error| IoFailure::new("sync", &file_name(segment), error))?;
     }
@@ -243,16 +272,16 @@ fn zero_remains(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
 /// be appended there. Blocks of unused segments are not checked.
 pub(crate) fn read_back(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailure> {
     let length = to_usize(u64::from(found.end.block_bytes));
-    for (segment, offset) in &found.unreadable {
+    for BlockAddress { segment, offset } in &found.unreadable {
         if found.unused.contains(segment) {
             continue;
         }
         let name = file_name(*segment);
-        let read = disk
+        let block = disk
             .open(&name, Access::Read)
             .and_then(|file| read_blocks(&*file, *offset, length))
             .map_err(|error| IoFailure::new("read", &name, error))?;
-        if read.len() < length || !are_blank(&read) {
+        if block.len() < length || !are_blank(&block) {
             let error =
                 io::Error::other("a block does not return the zeros that were written to it");
             return Err(IoFailure::new("read", &name, error));
@@ -271,70 +300,4 @@ pub(crate) fn sync_tail(found: &Examined) -> Result<(), IoFailure> {
         }
     }
     Ok(())
-}
-
-/// Rewrites each unsealed segment that was read through the page cache, or perhaps from an old
-/// copy.
-pub(crate) fn renew_tail(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
-    renew_some(disk, found, false, |_, file| !file.reads_medium() || file.may_read_old_copies())
-}
-
-/// Rewrites the last segment up to the end of the log. With `is_kept`, the old file stays under
-/// another name.
-fn renew_last(disk: &dyn Disk, found: &mut Examined, is_kept: bool) -> Result<(), IoFailure> {
-    let last = found.segments.last().map(Segment::number);
-    renew_some(disk, found, is_kept, |segment, _| Some(segment.number()) == last)
-}
-
-/// Rewrites the unsealed segments that `is_due` chooses.
-fn renew_some(
-    disk: &dyn Disk,
-    found: &mut Examined,
-    is_kept: bool,
-    is_due: impl Fn(&Segment, &dyn DiskFile) -> bool,
-) -> Result<(), IoFailure> {
-    let mut is_renewed = false;
-    for segment in std::mem::take(&mut found.segments) {
-        let Some(file) = segment.writer().filter(|file| is_due(&segment, &**file)) else {
-            found.segments.push(segment);
-            continue;
-        };
-        let name = file_name(segment.number());
-        let fresh = renew(disk, &segment, file, &name, is_kept, &|| ());
-        let fresh = fresh.map_err(|error| IoFailure::new("renew", &name, error))?;
-        found.segments.push(segment.on_file(fresh));
-        is_renewed = true;
-    }
-    if is_renewed {
-        disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
-    }
-    Ok(())
-}
-
-/// Replaces an unsealed segment by a fresh file with the same batches, followed by zeros. With
-/// `is_kept`, the old file stays under another name. Calls `progress` after each piece. The caller
-/// syncs the directory.
-pub(crate) fn renew(
-    disk: &dyn Disk,
-    segment: &Segment,
-    file: Arc<dyn DiskFile>,
-    name: &str,
-    is_kept: bool,
-    progress: &dyn Fn(),
-) -> io::Result<Arc<dyn DiskFile>> {
-    let header = &segment.header;
-    let fresh = NewFile::create(disk, name, header.segment_bytes)?;
-    let mut rewriter = Rewriter::new(Arc::clone(&fresh), header, Cut::default());
-    // Read the way recovery did: the page cache may hold other bytes.
-    let direct = file.reads_medium();
-    let answers = |_: u64| {
-        progress();
-        Ok(())
-    };
-    rewriter.copy(&mut Window::new(file, direct), segment.extent().end_offset, &answers)?;
-    rewriter.finish(header, false, &|_| progress())?;
-    if is_kept {
-        keep_original(disk, name)?;
-    }
-    fresh.rename()
 }

@@ -1,12 +1,21 @@
 //! Examines a directory: which segments exist, where the chain of batches ends, and which evidence
-//! there is about that place. Only reads, bypassing the page cache.
+//! there is about that position. Only reads, bypassing the page cache.
 //!
-//! Owns [`examine`]. It takes sealed segments from the engine's checkpoint. Of segments that are
-//! not listed there it reads header and footer, and it scans the batches only of those without a
-//! valid footer.
+//! Owns [`examine`]. Sealed segments come from the engine's checkpoint (`sealed`). Of the other
+//! segments it reads header and footer (`ends`), and it scans the batches only of those without a
+//! valid footer. Then it searches the blocks after the end (`search`, `unreadable`).
+//!
+//! Invariants, all asserted in `assert_consistent`
+//!  EXAMINE-1. The segments have consecutive numbers from the first segment of the superblock on.
+//!      The first one starts at the first LSN, and each other one where its predecessor ends.
+//!  EXAMINE-2. The end of the log is the end of the last segment. Unless damage is certain, the
+//!      facts for the decision table describe this position.
+//!  EXAMINE-3. Trimmed files precede the log. Unused files, leftovers and unreadable blocks follow
+//!      it. So removing or zeroing them never affects a record of the log.
 //!
 //! Bounds: one window of memory; every length is checked before it is used.
 
+mod ends;
 mod sealed;
 mod search;
 mod unreadable;
@@ -15,46 +24,65 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
+use ends::{Ends, HeaderSource};
 use unreadable::UnreadableBlocks;
 
-use super::Examined;
+use super::{Examined, RejectedFile};
 use crate::checkpoint::{self, Table};
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Disk, DiskFile, Entry, EntryKind};
-use crate::error::{if_readable, is_of_the_file};
+use crate::error::is_of_the_file;
 use crate::format::{
-    SegmentHeader, Superblock, TableEntry, Trailer, Watermark, file_name, parse_file_name,
-    segment_bytes_are_possible, to_usize,
+    SegmentHeader, Superblock, TableEntry, Trailer, Watermark, file_name, parse_file_name, to_usize,
 };
 use crate::segment::batches::{ScanEnd, Window};
+use crate::segment::open_segment;
 use crate::segment::packed::PackedFile;
-use crate::segment::parity::{Parity, open_segment, rebuilt};
 use crate::segment::{Extent, Index, Segment};
 use crate::wal::scan::Chain;
 use crate::{Corruption, Fault, IoFailure, LogPosition, Lsn, OpenError};
 
+/// The state of one examination.
 struct Examiner<'a> {
     disk: &'a dyn Disk,
     superblock: &'a Superblock,
     access: Access,
+    /// See [`Examination::is_only_copy`].
+    is_only_copy: bool,
+    /// The length of each segment file that is not trimmed, by its number.
     files: BTreeMap<u64, u64>,
     found: Examined,
-    /// A segment that a newer version wrote, and that version.
-    newer: Option<(u64, u16)>,
     /// The last file after the end that was started and is not void.
-    started: Option<u64>,
-    refused: UnreadableBlocks,
-    is_only_copy: bool,
+    last_started: Option<u64>,
+    unreadable: UnreadableBlocks,
+}
+
+/// Where and why the sequence of valid segments ends.
+struct ChainEnd {
+    /// The number after the last segment of the log.
+    next_segment: u64,
+    /// Why the last scan stopped; `None` if no segment was scanned.
+    scan_end: Option<ScanEnd>,
+    /// The file with the number `next_segment`; `None` if there is none.
+    rejected: Option<RejectedFile>,
+}
+
+/// What a segment file turned out to be.
+enum FileOutcome {
+    Sealed,
+    Scanned(ScanEnd),
+    /// The file is not a segment of this log, or was not started.
+    Rejected(Fault),
 }
 
 /// How to examine a directory.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Examination {
-    /// Opens unsealed segments like this.
+    /// The access with which unsealed segments are opened.
     pub(crate) access: Access,
-    /// Unreadable blocks are damage: a replica can fetch the records from others.
+    /// Whether unreadable blocks count as damage, because other replicas have the records.
     pub(crate) gives_up: bool,
-    /// A missing segment is damage, because no other replica has it.
+    /// Whether a missing segment counts as damage, because no other replica has it.
     pub(crate) is_only_copy: bool,
 }
 
@@ -70,35 +98,83 @@ pub(crate) fn examine(
     superblock: &Superblock,
     watermark: Option<&Watermark>,
     entries: &[Entry],
-    Examination { access, gives_up, is_only_copy }: Examination,
+    examination: Examination,
 ) -> Result<Examined, OpenError> {
-    let is_odd = |e: &&Entry| e.kind == EntryKind::Other && parse_file_name(&e.name).is_some();
-    if let Some(odd) = entries.iter().find(is_odd) {
-        return Err(OpenError::NotAFile(odd.name.clone()));
+    for entry in entries {
+        if entry.kind == EntryKind::Other && parse_file_name(&entry.name).is_some() {
+            return Err(OpenError::NotAFile(entry.name.clone()));
+        }
     }
-    let files = segment_files(entries);
     let mut table = checkpoint::newest_table(disk, entries, superblock)
         .map_err(|error| IoFailure::new("read", "the checkpoints", error))?;
-    let evidence = evidence(superblock, watermark).max(table.evidence_lsn);
-    // While records of a cut batch still have to be appended again, everything before the cut
-    // counts as durable.
-    let kept = if superblock.restore.end_lsn > Lsn::NONE { superblock.cut.lsn } else { Lsn::NONE };
-    let evidence = evidence.max(kept);
-    let mut found = Examined::nothing(superblock, evidence);
-    found.notes = std::mem::take(&mut table.notes);
-    let refused = UnreadableBlocks { gives_up, segment: None, error: None };
-    let newer = None;
-    let started = None;
-    let mut examiner =
-        Examiner { disk, superblock, access, files, found, newer, started, refused, is_only_copy };
-    examiner.run(table)?;
-    match examiner.newer {
-        Some((segment, version)) => Err(OpenError::Version { file: file_name(segment), version }),
-        None => Ok(examiner.found),
+
+    let mut evidence_lsn = evidence(superblock, watermark).max(table.evidence_lsn);
+    if superblock.restore.end_lsn > Lsn::NONE {
+        // While records of a split batch still have to be appended again, everything before the
+        // cut counts as durable.
+        evidence_lsn = evidence_lsn.max(superblock.cut.lsn);
     }
+
+    let mut older_files = segment_files(entries);
+    let files = older_files.split_off(&superblock.first_segment);
+    let mut found = Examined::new(superblock, evidence_lsn);
+    found.trimmed = older_files.into_keys().collect();
+    found.notes = std::mem::take(&mut table.notes);
+
+    let mut examiner = Examiner {
+        disk,
+        superblock,
+        access: examination.access,
+        is_only_copy: examination.is_only_copy,
+        files,
+        found,
+        last_started: None,
+        unreadable: UnreadableBlocks::new(examination),
+    };
+    examiner.run(table)?;
+    assert_consistent(&examiner.found, superblock);
+    Ok(examiner.found)
 }
 
-/// The segment files in a listing, and their lengths.
+/// Asserts the invariants of the result. They hold for every content of the files, because a
+/// segment is added only after `Examiner::continues_in` has accepted its header, and because the
+/// search starts at the end of the last segment that was added.
+fn assert_consistent(found: &Examined, superblock: &Superblock) {
+    let mut next_segment = superblock.first_segment;
+    let mut next_lsn = superblock.first_lsn;
+    for segment in &found.segments {
+        assert!(
+            segment.number() == next_segment && segment.header.base_lsn == next_lsn,
+            "EXAMINE-1: each segment continues its predecessor"
+        );
+        next_segment += 1;
+        next_lsn = segment.extent().end_lsn;
+    }
+
+    let end = &found.end;
+    assert!(
+        end.segment + 1 == next_segment
+            && end.lsn == next_lsn
+            && found.segments.last().is_none_or(|last| last.extent().end_offset == end.offset),
+        "EXAMINE-2: the log ends with its last segment"
+    );
+    assert!(
+        found.corruption.is_some() || found.facts.lsn == end.lsn,
+        "EXAMINE-2: the decision table judges the end of the log"
+    );
+
+    assert!(
+        found.trimmed.iter().all(|number| *number < superblock.first_segment)
+            && found.unused.iter().all(|number| *number >= next_segment),
+        "EXAMINE-3: no segment of the log counts as trimmed or unused"
+    );
+    assert!(
+        found.leftovers.iter().chain(&found.unreadable).all(|block| *block >= found.end_address()),
+        "EXAMINE-3: leftovers and unreadable blocks follow the end of the log"
+    );
+}
+
+/// The length of each segment file in a listing, by the number of the segment.
 pub(crate) fn segment_files(entries: &[Entry]) -> BTreeMap<u64, u64> {
     let segment = |entry: &Entry| match entry.kind {
         EntryKind::File(bytes) => parse_file_name(&entry.name).map(|number| (number, bytes)),
@@ -107,8 +183,8 @@ pub(crate) fn segment_files(entries: &[Entry]) -> BTreeMap<u64, u64> {
     entries.iter().filter_map(segment).collect()
 }
 
-/// Records below this LSN were durable, according to the watermark. A cut that voids the watermark
-/// limits it.
+/// The LSN below which all records were durable, according to the watermark. If a cut makes the
+/// watermark void, this is the LSN of the cut.
 pub(crate) fn evidence(superblock: &Superblock, watermark: Option<&Watermark>) -> Lsn {
     let Some(watermark) = watermark.filter(|w| w.log_id == superblock.log_id) else {
         return Lsn::NONE;
@@ -122,164 +198,126 @@ pub(crate) fn evidence(superblock: &Superblock, watermark: Option<&Watermark>) -
 }
 
 impl Examiner<'_> {
-    fn run(&mut self, table: Table) -> Result<(), IoFailure> {
-        let first = self.superblock.first_segment;
-        let kept = self.files.split_off(&first);
-        self.found.trimmed = std::mem::replace(&mut self.files, kept).into_keys().collect();
-        let mut number = first;
-        let mut fault = None;
-        let mut stopped = None;
-        self.take_table(table);
-        number += self.found.segments.len() as u64;
+    fn run(&mut self, table: Table) -> Result<(), OpenError> {
+        self.accept_table(table);
+        let Some(chain_end) = self.accept_files()? else { return Ok(()) };
+
+        if let Err(error) = self.search_after_end(&chain_end) {
+            self.handle_read_error(self.found.end.segment, error)?;
+        }
+        self.check_unreadable()?;
+        self.check_missing(chain_end.next_segment);
+        self.check_version(&chain_end)
+    }
+
+    /// Adds the segments after the listed ones, as long as they continue the log. Returns `None`
+    /// if a read error has ended the examination, and was recorded as damage.
+    fn accept_files(&mut self) -> Result<Option<ChainEnd>, IoFailure> {
+        let mut number = self.superblock.first_segment + self.found.segments_listed;
+        let mut scan_end = None;
+        let mut rejected = None;
         while let Some(file_bytes) = self.files.get(&number).copied() {
-            match self.take_segment(number, file_bytes) {
-                Ok(Taken::Sealed) => {}
-                Ok(Taken::Scanned(end)) => fault = Some(end),
-                Ok(Taken::NotStarted(why)) => {
-                    stopped = Some((number, why));
+            match self.accept_file(number, file_bytes) {
+                Ok(FileOutcome::Sealed) => {}
+                Ok(FileOutcome::Scanned(end)) => scan_end = Some(end),
+                Ok(FileOutcome::Rejected(fault)) => {
+                    rejected = Some(RejectedFile { segment: number, fault });
                     break;
                 }
-                Err(error) => match self.end_at(number, 0, error) {
-                    Ok(_) => {
-                        stopped = Some((number, Fault::Unreadable));
-                        break;
+                Err(error) => {
+                    if let Err(error) = self.end_before_unreadable(number, 0, error) {
+                        self.handle_read_error(number, error)?;
+                        return Ok(None);
                     }
-                    Err(error) => return self.unreadable(number, error),
-                },
+                    rejected = Some(RejectedFile { segment: number, fault: Fault::Unreadable });
+                    break;
+                }
             }
             number += 1;
         }
-        self.newer = match (stopped, fault) {
-            (Some((segment, Fault::Version(version))), _) => Some((segment, version)),
-            (_, Some(ScanEnd::Fault(Fault::Version(version)))) => {
-                Some((self.found.end.segment, version))
-            }
-            _ => None,
-        };
-        if let Err(error) = self.search_after_end(number, fault, stopped) {
-            self.unreadable(self.found.end.segment, error)?;
+        Ok(Some(ChainEnd { next_segment: number, scan_end, rejected }))
+    }
+
+    /// Records damage if the file of the next segment is missing, although later files exist and
+    /// the log is known to have continued.
+    fn check_missing(&mut self, next_segment: u64) {
+        let has_gap = !self.files.contains_key(&next_segment) && !self.found.unused.is_empty();
+        let is_later_started = self.last_started.is_some_and(|number| number > next_segment);
+        let has_evidence = self.found.facts.evidence_lsn > self.found.end.lsn;
+        if has_gap && (is_later_started || has_evidence) && self.found.corruption.is_none() {
+            self.record_damage(next_segment, Fault::Missing);
         }
-        self.check_unreadable()?;
-        let missing = !self.files.contains_key(&number) && !self.found.unused.is_empty();
-        let started = self.started > Some(number);
-        let evidence = self.found.facts.evidence_lsn > self.found.end.lsn;
-        if missing && (started || evidence) && self.found.corruption.is_none() {
-            self.damaged(number, Fault::Missing);
+    }
+
+    /// Fails if the chain ends at a segment or a batch that a newer version wrote.
+    fn check_version(&self, chain_end: &ChainEnd) -> Result<(), OpenError> {
+        if let Some(RejectedFile { segment, fault: Fault::Version(version) }) = chain_end.rejected {
+            return Err(OpenError::Version { file: file_name(segment), version });
+        }
+        if let Some(ScanEnd::Fault(Fault::Version(version))) = chain_end.scan_end {
+            return Err(OpenError::Version { file: file_name(self.found.end.segment), version });
         }
         Ok(())
     }
 
-    /// An open for writing fails with this error. A reader reports damage instead, if the error is
-    /// about the file.
-    fn unreadable(&mut self, segment: u64, error: io::Error) -> Result<(), IoFailure> {
+    /// Handles a failed read of a segment. An open for writing fails with the error. A reader
+    /// reports damage instead, if the error is about the file.
+    fn handle_read_error(&mut self, segment: u64, error: io::Error) -> Result<(), IoFailure> {
         if self.access == Access::Write || !is_of_the_file(&error) {
             return Err(IoFailure::new("read", &file_name(segment), error));
         }
-        self.damaged(segment, Fault::Unreadable);
+        self.record_damage(segment, Fault::Unreadable);
         Ok(())
     }
 
     /// Records damage that is certain without the decision table.
-    fn damaged(&mut self, segment: u64, fault: Fault) {
+    fn record_damage(&mut self, segment: u64, fault: Fault) {
         let end = &self.found.end;
         let offset = if segment == end.segment { end.offset } else { 0 };
         self.found.corruption = Some(Corruption { segment, offset, lsn: end.lsn, fault });
     }
 
-    fn take_segment(&mut self, number: u64, file_bytes: u64) -> io::Result<Taken> {
+    /// Examines a segment file, and adds the segment if it continues the log.
+    fn accept_file(&mut self, number: u64, file_bytes: u64) -> io::Result<FileOutcome> {
         let file = open_segment(self.disk, number, self.access)?;
-        let bytes = if PackedFile::of(&*file).is_some() { file.len()? } else { file_bytes };
-        // The trailer replaces a damaged header, and parity replaces both.
-        let mut unreadable = None;
-        let mut header = match read_header(&*file, self.superblock.block_bytes) {
-            Err(error) if is_of_the_file(&error) => {
-                unreadable = Some(error);
-                Err(Fault::Unreadable)
-            }
-            other => other?,
-        };
-        let trailer = read_trailer(&*file, bytes, self.superblock.block_bytes);
-        let mut trailer = if_readable(trailer)?.flatten();
-        if (header.is_err() || trailer.is_none())
-            && let Some(rebuilt) = self.rebuilt(number, bytes, &file)
-        {
-            header = read_header(&*rebuilt, self.superblock.block_bytes)?;
-            trailer = read_trailer(&*rebuilt, bytes, self.superblock.block_bytes)?;
-            self.found.notes.push(format!("segment {number}: damaged, rebuilt from parity"));
-        }
-        let log_id = self.superblock.log_id;
-        let trailer = trailer.filter(|t| {
-            t.log_id == log_id && t.segment == number && !self.superblock.cut.voids_trailer(t)
-        });
-        let header = match header {
-            Ok(header) if header.log_id != log_id => Err(Fault::ForeignLog),
-            Ok(header) if header.segment != number => Err(Fault::Misplaced),
-            Ok(header) if header.segment_bytes != bytes => Err(Fault::Short),
-            other => other,
-        };
-        let possible = segment_bytes_are_possible(bytes, self.superblock.block_bytes);
-        let (header, noted) = match (header, &trailer) {
-            (Ok(header), _) => (header, None),
-            (Err(fault @ Fault::Version(_)), _) => return Ok(Taken::NotStarted(fault)),
-            (Err(_), Some(trailer)) if possible => {
-                let (header, is_sure) = self.header_from(trailer, bytes, &*file)?;
-                (header, Some(is_sure))
-            }
-            (Err(fault), Some(_)) => return Ok(Taken::NotStarted(fault)),
-            // If the header is unreadable, the block of the first batch shows whether the segment
-            // was started.
-            (Err(fault), None) => match unreadable {
-                Some(error) if !self.is_blank(&*file, self.superblock.block_bytes.into()) => {
-                    return Err(error);
-                }
-                _ => return Ok(Taken::NotStarted(fault)),
-            },
-        };
+        let plain_bytes = if PackedFile::of(&*file).is_some() { file.len()? } else { file_bytes };
+        let Ends { header, header_source, trailer } =
+            match self.read_ends(number, plain_bytes, &file)? {
+                Ok(ends) => ends,
+                Err(fault) => return Ok(FileOutcome::Rejected(fault)),
+            };
         if !self.continues_in(&header) {
-            return Ok(Taken::NotStarted(Fault::Chain));
+            return Ok(FileOutcome::Rejected(Fault::Chain));
         }
-        // So nothing was written to an unreadable block before it.
-        self.refused.segment = None;
-        if noted.is_some() {
+
+        // This segment continues the chain, so nothing was written to an unreadable block at the
+        // end of the previous one.
+        self.unreadable.segment_at_end = None;
+        if header_source != HeaderSource::Stored {
             let note = format!("segment {number}: damaged header, derived from the footer");
             self.found.notes.push(note);
         }
-        let trailer = trailer.filter(|t| t.base_lsn == header.base_lsn);
-        if let Some(trailer) = trailer {
-            self.find_epochs(&header, &Extent::sealed(&trailer));
-            self.take_sealed(TableEntry { header, trailer, digest: None }, file_bytes);
-            if let Some(taken) = self.found.segments.last_mut() {
-                taken.header_is_derived = noted == Some(false);
-            }
-            Ok(Taken::Sealed)
-        } else {
-            self.scan(header, file).map(Taken::Scanned)
+
+        let Some(trailer) = trailer.filter(|t| t.base_lsn == header.base_lsn) else {
+            return self.scan(header, file).map(FileOutcome::Scanned);
+        };
+        self.find_epochs(&header, &Extent::sealed(&trailer));
+        self.accept_sealed(TableEntry { header, trailer, digest: None }, file_bytes);
+        if let Some(segment) = self.found.segments.last_mut() {
+            segment.header_is_derived = header_source == HeaderSource::Estimated;
         }
+        Ok(FileOutcome::Sealed)
     }
 
     /// Finds the epochs that start in a sealed segment.
     fn find_epochs(&mut self, header: &SegmentHeader, extent: &Extent) {
-        if !self.found.epochs.read(self.disk, (header, extent), &|| ()) {
+        if !self.found.epochs.read_segment(self.disk, header, extent, &|| ()) {
             let note = format!("segment {}: unreadable epoch starts", header.segment);
             self.found.notes.push(note);
         }
     }
 
-    /// The segment as parity rebuilds it. Only sealed segments have parity.
-    fn rebuilt(
-        &self,
-        number: u64,
-        bytes: u64,
-        file: &Arc<dyn DiskFile>,
-    ) -> Option<Arc<dyn DiskFile>> {
-        let parity = Parity::open(self.disk, self.superblock.log_id, number, bytes);
-        let rebuilt = rebuilt(Arc::clone(file), parity.ok()?);
-        let trailer = read_trailer(&*rebuilt, bytes, self.superblock.block_bytes).ok()??;
-        let is_ours = trailer.segment == number && trailer.log_id == self.superblock.log_id;
-        (is_ours && !self.superblock.cut.voids_trailer(&trailer)).then_some(rebuilt)
-    }
-
-    /// Whether a segment continues the log. Of the oldest one only the LSN is known.
+    /// Whether a segment continues the log. For the oldest segment, only the LSN can be compared.
     fn continues_in(&self, header: &SegmentHeader) -> bool {
         if self.found.segments.is_empty() {
             return header.base_lsn == self.superblock.first_lsn
@@ -288,7 +326,8 @@ impl Examiner<'_> {
         self.found.end.continues_in(header)
     }
 
-    fn take_sealed(&mut self, entry: TableEntry, file_bytes: u64) {
+    /// Adds a sealed segment that continues the log.
+    fn accept_sealed(&mut self, entry: TableEntry, file_bytes: u64) {
         let end = &mut self.found.end;
         let trailer = &entry.trailer;
         *end = Chain::at_segment(&entry.header, self.superblock.cut);
@@ -298,51 +337,57 @@ impl Examiner<'_> {
         end.epoch = trailer.last_epoch;
         end.time_ms = trailer.last_time_ms;
         self.found.before_loss = None;
+
         // Everything in a sealed segment is durable.
         self.found.newest_durable_lsn = trailer.end_lsn;
+
         let segment = Segment::sealed(entry);
         segment.set_file_bytes(file_bytes);
         self.found.segments.push(segment);
     }
 
+    /// Adds an unsealed segment that continues the log, with the batches that continue the chain.
     fn scan(&mut self, header: SegmentHeader, file: Arc<dyn DiskFile>) -> io::Result<ScanEnd> {
-        let before = &self.found.end;
+        let previous_end = &self.found.end;
         let mut chain = Chain::at_segment(&header, self.superblock.cut);
-        chain.epoch = before.epoch;
-        chain.time_ms = before.time_ms;
+        chain.epoch = previous_end.epoch;
+        chain.time_ms = previous_end.time_ms;
+
         let mut extent = Extent::empty(&header);
         let mut index = Index::default();
-        let mut window = Window::new(Arc::clone(&file), true);
-        let mut newest = self.found.newest_durable_lsn;
+        let mut durable_lsn = self.found.newest_durable_lsn;
         let mut before_loss = self.found.before_loss;
-        let mut place = before_loss.unwrap_or_else(|| before.place());
+        // The end of the last batch that is not a lost range.
+        let mut intact_end = before_loss.unwrap_or_else(|| previous_end.place());
         let epochs = &mut self.found.epochs;
-        let end = window.scan(&mut chain, |batch, bytes| {
-            newest = newest.max(batch.durable_lsn);
+        let scanned = Window::direct(Arc::clone(&file)).scan(&mut chain, |batch, bytes| {
+            durable_lsn = durable_lsn.max(batch.durable_lsn);
             index.add(batch);
             epochs.note(batch, bytes);
             extent.extend(batch);
-            before_loss = batch.lost.map(|_| place);
-            if batch.lost.is_none() {
-                place = LogPosition::after(batch);
+            if batch.lost.is_some() {
+                before_loss = Some(intact_end);
+            } else {
+                before_loss = None;
+                intact_end = LogPosition::after(batch);
             }
         });
-        let end = end.or_else(|error| self.end_at(chain.segment, chain.offset, error))?;
-        self.found.newest_durable_lsn = newest;
+        let scan_end = match scanned {
+            Ok(scan_end) => scan_end,
+            Err(error) => {
+                self.end_before_unreadable(chain.segment, chain.offset, error)?;
+                ScanEnd::Fault(Fault::Unreadable)
+            }
+        };
+
+        self.found.newest_durable_lsn = durable_lsn;
         self.found.before_loss = before_loss;
         self.found.segments_scanned += 1;
         self.found.batches_scanned += extent.batch_count;
         self.found.end = chain;
         self.found.segments.push(Segment::unsealed(header, file, extent, index));
-        Ok(end)
+        Ok(scan_end)
     }
-}
-
-enum Taken {
-    Sealed,
-    Scanned(ScanEnd),
-    /// The file is not a segment of this log, or was not started.
-    NotStarted(Fault),
 }
 
 /// Reads the header of a segment, bypassing the page cache.
@@ -353,19 +398,19 @@ pub(crate) fn read_header(
     Ok(SegmentHeader::decode(&read_blocks(file, 0, to_usize(u64::from(block_bytes)))?))
 }
 
-/// Reads the trailer of a segment file of `bytes` bytes, bypassing the page cache. `None` if it is
-/// not valid.
+/// Reads the trailer of a segment file of this length, bypassing the page cache. Returns `None` if
+/// the trailer is not valid.
 pub(crate) fn read_trailer(
     file: &dyn DiskFile,
-    bytes: u64,
+    file_bytes: u64,
     block_bytes: u32,
 ) -> io::Result<Option<Trailer>> {
     let block_bytes = u64::from(block_bytes);
-    if bytes < block_bytes || !bytes.is_multiple_of(block_bytes) {
+    if file_bytes < block_bytes || !file_bytes.is_multiple_of(block_bytes) {
         return Ok(None);
     }
-    let block = read_blocks(file, bytes - block_bytes, to_usize(block_bytes))?;
-    Ok(Trailer::decode(&block).ok().filter(|t| t.end_offset <= bytes))
+    let block = read_blocks(file, file_bytes - block_bytes, to_usize(block_bytes))?;
+    Ok(Trailer::decode(&block).ok().filter(|t| t.end_offset <= file_bytes))
 }
 
 #[cfg(test)]

@@ -3,14 +3,17 @@
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Examination, Examined, decide, examine, read_header};
+use super::verdict_of;
+use super::{Examination, Examined, examine, read_header};
 use crate::directory::file_names::{Name, classify};
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Access, BackendChoice, Disk, Entry, OsDisk};
 use crate::error::not_found;
-use crate::format::{Cut, Superblock, Truncations, file_name};
+use crate::format::{Superblock, file_name};
+use crate::segment::Segment;
 use crate::segment::batches::Window;
+use crate::wal::scan::Chain;
 use crate::{Fault, IoFailure, OpenError, Verdict};
 
 /// Attempts to read a consistent state while a writer changes the directory.
@@ -24,17 +27,15 @@ pub(crate) fn open_existing(directory: &Path) -> Result<OsDisk, OpenError> {
         .map_err(|error| not_found(directory, error))
 }
 
+/// The state of a log's directory, as one examination found it.
 #[derive(Debug)]
 pub(crate) struct DirectoryState {
     pub(crate) superblock: Superblock,
     pub(crate) entries: Vec<Entry>,
     pub(crate) found: Examined,
     pub(crate) verdict: Verdict,
+    /// Whether a process had the log open for writing.
     pub(crate) writer_lives: bool,
-}
-
-fn truncations_of(superblock: &Superblock) -> (Truncations, Cut) {
-    (superblock.truncations, superblock.cut)
 }
 
 /// Examines a directory. A writer may drop segments and write batches meanwhile, which looks like
@@ -42,32 +43,45 @@ fn truncations_of(superblock: &Superblock) -> (Truncations, Cut) {
 pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     let mut attempts = 1;
     loop {
-        let before = superblock_of(disk)?;
-        let state = observe_once(disk, before.clone());
-        match state {
+        let may_retry = attempts < ATTEMPTS_MAX;
+        let superblock = superblock_of(disk)?;
+        match observe_once(disk, superblock.clone()) {
             Ok(mut state) if state.verdict.is_loss() && state.writer_lives => {
-                if continues(disk, &state.found)? {
-                    // The writer has continued the chain since, and the batches found after it were
-                    // newer.
+                if chain_has_grown(disk, &state.found)? {
+                    // The batches that were found after the end were written during the
+                    // examination.
                     state.verdict = Verdict::Clean;
                     return Ok(state);
                 }
-                if attempts == ATTEMPTS_MAX {
+                if !may_retry {
                     return Ok(state);
                 }
             }
-            // A truncation meanwhile may have mixed two states.
-            Ok(_)
-                if attempts < ATTEMPTS_MAX
-                    && truncations_of(&superblock_of(disk)?) != truncations_of(&before) => {}
-            Err(_) if attempts < ATTEMPTS_MAX && superblock_of(disk)? != before => {}
-            other => return other,
+            Ok(state) => {
+                // A truncation during the examination may have mixed two states of the log.
+                if !may_retry || !was_truncated_since(disk, &superblock)? {
+                    return Ok(state);
+                }
+            }
+            Err(error) => {
+                if !may_retry || superblock_of(disk)? == superblock {
+                    return Err(error);
+                }
+            }
         }
         std::thread::sleep(REFRESH_INTERVAL);
         attempts += 1;
     }
 }
 
+/// Whether a truncation has started or finished since `earlier` was read.
+fn was_truncated_since(disk: &dyn Disk, earlier: &Superblock) -> Result<bool, OpenError> {
+    let current = superblock_of(disk)?;
+    Ok(current.truncations != earlier.truncations || current.cut != earlier.cut)
+}
+
+/// Reads the superblock. A missing file is damage if the directory has segments. Otherwise the
+/// directory holds no log.
 pub(crate) fn superblock_of(disk: &dyn Disk) -> Result<Superblock, OpenError> {
     SuperblockStore::read(disk).map_err(|error| match error {
         OpenError::Io(failure) if failure.source.kind() == std::io::ErrorKind::NotFound => {
@@ -81,28 +95,30 @@ pub(crate) fn superblock_of(disk: &dyn Disk) -> Result<Superblock, OpenError> {
     })
 }
 
-/// Whether the chain of batches now continues where it was found to end.
-fn continues(disk: &dyn Disk, found: &Examined) -> Result<bool, OpenError> {
+/// Whether the chain of batches now continues where the examination found its end.
+fn chain_has_grown(disk: &dyn Disk, found: &Examined) -> Result<bool, OpenError> {
     let Some(last) = found.segments.last() else { return Ok(false) };
-    let next = || -> std::io::Result<bool> {
-        let file = last.file(disk)?;
-        if Window::new(file, true).next_batch(&found.end)?.is_ok() {
-            return Ok(true);
-        }
-        let file = disk.open(&file_name(last.number() + 1), Access::Read)?;
-        let header = read_header(&*file, found.end.block_bytes)?;
-        Ok(header.is_ok_and(|header| found.end.continues_in(&header)))
-    };
-    let unreadable = matches!(&found.corruption, Some(c) if c.fault == Fault::Unreadable);
-    match next() {
+    let was_unreadable = matches!(&found.corruption, Some(c) if c.fault == Fault::Unreadable);
+    match has_successor(disk, last, &found.end) {
+        Ok(has_grown) => Ok(has_grown),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         // The block is still unreadable, so the verdict stands.
-        Err(_) if unreadable => Ok(false),
-        other => Ok(other.map_err(|error| IoFailure::new("read", &disk.describe(), error))?),
+        Err(_) if was_unreadable => Ok(false),
+        Err(error) => Err(IoFailure::new("read", &disk.describe(), error).into()),
     }
 }
 
-/// Examines a log without a writer. The caller has made sure of that.
+/// Whether a batch in the segment `last`, or the header of the next segment, continues `end`.
+fn has_successor(disk: &dyn Disk, last: &Segment, end: &Chain) -> std::io::Result<bool> {
+    if Window::direct(last.file(disk)?).next_batch(end)?.is_ok() {
+        return Ok(true);
+    }
+    let next_file = disk.open(&file_name(last.number() + 1), Access::Read)?;
+    let header = read_header(&*next_file, end.block_bytes)?;
+    Ok(header.is_ok_and(|header| end.continues_in(&header)))
+}
+
+/// Examines a directory once. The caller has made sure that the log has no writer.
 pub(crate) fn observe_idle(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     observe_once(disk, superblock_of(disk)?)
 }
@@ -110,17 +126,10 @@ pub(crate) fn observe_idle(disk: &dyn Disk) -> Result<DirectoryState, OpenError>
 fn observe_once(disk: &dyn Disk, superblock: Superblock) -> Result<DirectoryState, OpenError> {
     let failed = |error| IoFailure::new("read", &disk.describe(), error);
     let writer_lives = disk.is_locked().map_err(failed)?;
-    // Read before the segments, so that these contain all records that it proves durable.
+    // Read before the segments, so that they contain every record that the watermark covers.
     let watermark = WatermarkStore::read(disk).map_err(failed)?;
     let entries = disk.list().map_err(failed)?;
     let found = examine(disk, &superblock, watermark.as_ref(), &entries, Examination::READ)?;
     let verdict = verdict_of(&found);
     Ok(DirectoryState { superblock, entries, found, verdict, writer_lives })
-}
-
-pub(crate) fn verdict_of(found: &Examined) -> Verdict {
-    match &found.corruption {
-        Some(corruption) => Verdict::Damaged(corruption.clone()),
-        None => decide(&found.facts),
-    }
 }

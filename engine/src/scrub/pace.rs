@@ -14,19 +14,19 @@ use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 
-/// While records are appended, the scrub runs at its rate divided by this number. An append may
-/// have to wait until a piece is read and checked. If 1 in 100 does, p99 shows it.
+/// While records are appended, the scrub runs at its rate divided by this number. An append may have
+/// to wait until a piece is read and checked, and p99 shows it if 1 in 100 appends does.
 const BUSY_DIVISOR: u64 = 32;
 
-/// With so many segments that wait for parity or for being packed, the scrub runs at its full rate,
-/// and with half of them at half of it. So it keeps up with the load.
+/// If this many segments wait for parity or packing, the scrub runs at its full rate even while
+/// records are appended. With half as many, it runs at half its rate. So it keeps up with the load.
 const BACKLOG_SEGMENTS: u64 = 256;
 
-/// Longest part of a pause, after which the scrub looks whether others wait for its turn.
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The longest wait within a pause, after which the scrub checks whether others need its turn.
+const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// A file that is read in small pieces at a limited rate, so that other requests do not wait behind
-/// a long read.
+/// A file that is read in small pieces at a limited rate, so that other requests do not have to wait
+/// for a long read.
 pub(super) struct PacedFile<'a> {
     shared: &'a LogShared,
     segment: &'a Arc<Segment>,
@@ -41,40 +41,52 @@ impl PacedFile<'_> {
     /// Reads the next piece, followed by zeros at the end of the file.
     pub(super) fn read(&self, piece: &mut Aligned, offset: u64) -> io::Result<()> {
         let filled = self.file.read_direct_at(piece, offset)?;
-        self.shared.note_scrub();
+        self.shared.note_scrub_progress();
         piece[filled..].fill(0);
         self.pause(to_u64(filled));
         Ok(())
     }
 
-    /// Counts the bytes, and waits as long as reading them may take.
-    pub(super) fn pause(&self, read: u64) {
+    /// Counts bytes that were read, and waits until the rate allows the next read.
+    pub(super) fn pause(&self, read_bytes: u64) {
         let batches = {
             let mut counters = self.shared.counters.lock();
-            counters.scrubbed_bytes += read;
+            counters.scrubbed_bytes += read_bytes;
             counters.batches
         };
-        let rate = self.shared.config.scrub_bytes_per_second;
-        if !self.shared.has_threads || rate == 0 {
+        if !self.shared.has_threads || self.shared.config.scrub_bytes_per_second == 0 {
             return;
         }
-        let is_busy = self.batches.replace(batches) != batches;
-        let waiting = self.shared.scrub.waiting.load(Ordering::Relaxed);
-        let behind = self.shared.segments.unprotected_count() + waiting;
-        let part = behind.clamp(BACKLOG_SEGMENTS / BUSY_DIVISOR, BACKLOG_SEGMENTS);
-        let is_free = !is_busy || self.shared.lacks_space.load(Ordering::Acquire);
-        let rate = if is_free { rate } else { rate / BACKLOG_SEGMENTS * part };
-        let takes = Duration::from_micros(read.saturating_mul(1_000_000) / rate.max(1));
-        self.due.set(self.due.get().max(Instant::now()) + takes);
-        // Nothing waits for the disk meanwhile. A repair or a truncation that waits for the turn
-        // ends the pause.
+        let bytes_per_second = self.current_rate(batches).max(1);
+        let duration =
+            Duration::from_micros(read_bytes.saturating_mul(1_000_000) / bytes_per_second);
+        self.due.set(self.due.get().max(Instant::now()) + duration);
+        self.wait_until_due();
+    }
+
+    /// The bytes per second that the scrub may read now. `batches` is the log's number of batches.
+    fn current_rate(&self, batches: u64) -> u64 {
+        let full_rate = self.shared.config.scrub_bytes_per_second;
+        let is_appending = self.batches.replace(batches) != batches;
+        let unpacked = self.shared.scrub.waiting.load(Ordering::Relaxed);
+        let backlog = self.shared.segments.unprotected_count() + unpacked;
+        if !is_appending || self.shared.lacks_space.load(Ordering::Acquire) {
+            return full_rate;
+        }
+        let backlog = backlog.clamp(BACKLOG_SEGMENTS / BUSY_DIVISOR, BACKLOG_SEGMENTS);
+        full_rate / BACKLOG_SEGMENTS * backlog
+    }
+
+    /// Waits until the next read is due, the log stops, or a repair or truncation needs the turn.
+    fn wait_until_due(&self) {
         while !self.shared.threads.is_stopping()
             && self.shared.scrub.wanted.load(Ordering::SeqCst) == 0
-            && let Some(rest) = self.due.get().checked_duration_since(Instant::now())
-            && !rest.is_zero()
+            && let Some(remaining) = self.due.get().checked_duration_since(Instant::now())
+            && !remaining.is_zero()
         {
-            self.shared.threads.stopping.wait_timeout(rest.min(PAUSE_MAX));
-            self.shared.note_scrub();
+            self.shared.threads.stopping.wait_timeout(remaining.min(WAIT_MAX));
+            // A pause must not look like a disk that hangs.
+            self.shared.note_scrub_progress();
         }
     }
 
@@ -98,7 +110,12 @@ impl LogShared {
     }
 
     /// Waits as long as the scrub may take to read this many bytes.
-    pub(crate) fn pace_scrub(&self, segment: &Arc<Segment>, file: &Arc<dyn DiskFile>, read: u64) {
-        self.paced(segment, &**file).pause(read);
+    pub(crate) fn pace_scrub(
+        &self,
+        segment: &Arc<Segment>,
+        file: &Arc<dyn DiskFile>,
+        read_bytes: u64,
+    ) {
+        self.paced(segment, &**file).pause(read_bytes);
     }
 }

@@ -1,21 +1,19 @@
 //! Packs old segments, and unpacks them for a truncation. The log keeps its segments, LSNs and
 //! offsets.
 //!
-//! A segment waits for being packed if it is sealed, has its digest and a committed record behind
-//! it, and is not the newest sealed one.
+//! A segment is ready for packing if it is sealed, has its digest, is followed by a committed
+//! record, and is not the newest sealed segment.
 //!
 //! Invariants
-//!  K1. The superblock says that there are packed segments before the first one has its name.
-//!                                         test `a_power_cut_at_every_operation_of_packing` in
-//!                                         tests/packing.rs
-//!  K2. A new file has its name only after it was read back, and the old one keeps its parity until
-//!      that name is durable.
-//!                                                                                                   same
-//!                                                                                                   test
-//!  K3. The superblock says so until none is left.
-//!      test `an_interrupted_unpack_can_be_repeated` in the same file
+//!  PACKING-1. The superblock records that there may be packed segments before the first one gets
+//!      its name. Test: `a_power_cut_at_every_operation_of_packing`.
+//!  PACKING-2. A new file gets its name only after it was read back, and the old file keeps its
+//!      parity until that name is durable. Test: `a_power_cut_at_every_operation_of_packing`.
+//!  PACKING-3. The superblock keeps that record until no packed segment is left.
+//!      Test: `an_interrupted_unpack_can_be_repeated`.
 //!
-//! Bounds: those of a rewriter; the pace of the scrub. Threads: the holder of the scrub's turn.
+//! Bounds: those of `segment::rewriter`; the pace of the scrub.
+//! Threads: the holder of the scrub's turn.
 //! Crash: the old or the new file, and temporary files that the next open removes.
 
 use std::cell::Cell;
@@ -23,23 +21,26 @@ use std::io;
 
 use zstd::bulk::Compressor;
 
-use super::{Found, PIECE_BYTES};
+use super::{Outcome, PIECE_BYTES};
 use crate::directory::file_names::RESERVE_FILE_NAME;
 use crate::directory::files::remove_if_there;
 use crate::disk::{Aligned, DiskFile};
 use crate::error::{if_whole, is_full};
-use crate::format::packed::FRAME_BYTES;
+use crate::format::packed::{FRAME_BYTES, LEVEL};
 use crate::format::{file_name, parity, to_u64};
 use crate::log::shared::LogShared;
 use crate::segment::Segment;
 use crate::segment::parity::rebuilt;
-use crate::segment::rewriter::rewrite;
+use crate::segment::rewriter::{Storage, rewrite};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::{Archive, ChangeError, IoFailure, Log};
 
 /// A segment that could not be packed is tried again after this time.
 const RETRY_MS: u64 = 60_000;
+
+/// An estimate compresses one in this many frames of a segment.
+const SAMPLE_INTERVAL_FRAMES: usize = 16;
 
 impl Log {
     /// What packing saves, or would save; see [`Config::pack`](crate::Config::pack).
@@ -56,6 +57,7 @@ impl Log {
             Some((_, saved)) => Some(saved * waiting),
             None => (waiting == 0).then_some(0),
         };
+
         let mut archive = Archive { waiting, could_save_bytes, error, ..Archive::default() };
         for segment in segments.all() {
             archive.segments += 1;
@@ -73,7 +75,8 @@ impl Log {
     /// meanwhile, call this again.
     ///
     /// # Errors
-    /// [`ChangeError::NotTaken`] if there is no room for a plain segment, or one is damaged.
+    /// [`ChangeError::NotTaken`] if the disk has no free space for a plain segment, or if a segment
+    /// is damaged.
     pub fn unpack(&self) -> Result<(), ChangeError> {
         for segment in self.shared.segments.all().iter().filter(|s| s.packed_bytes().is_some()) {
             self.shared.unpack(segment).map_err(ChangeError::NotTaken)?;
@@ -83,48 +86,56 @@ impl Log {
 }
 
 impl LogShared {
-    /// The segments that wait for being packed, oldest first.
+    /// The segments that are ready for packing, oldest first.
     pub(crate) fn unpacked(&self) -> Vec<Arc<Segment>> {
         let committed_lsn = self.commit_lsn();
-        let mut all = self.segments.all();
-        while all.pop_if(|segment| !segment.is_sealed()).is_some() {}
-        all.pop();
-        let waits = |segment: &Arc<Segment>| {
+        let mut segments = self.segments.all();
+        // Leave out the newest sealed segment, and the unsealed ones after it.
+        let newest_sealed = segments.iter().rposition(|segment| segment.is_sealed());
+        segments.truncate(newest_sealed.unwrap_or(0));
+        segments.retain(|segment| {
             segment.packed_bytes().is_none()
-                && !segment.stays_plain.load(Ordering::Relaxed)
+                && !segment.stays_plain()
                 && segment.digest().is_some()
                 && segment.extent().end_lsn < committed_lsn
-        };
-        all.retain(waits);
-        all
+        });
+        segments
     }
 
-    /// Packs the oldest segment that waits for it. Returns false if there is none, or if packing is
-    /// off.
+    /// Whether packing a segment has to wait, because of a recent failure or of known damage.
+    fn is_packing_postponed(&self, segment: &Segment, now_ms: u64) -> bool {
+        // A full disk postpones all segments: the next one would only use up the space that a
+        // checkpoint needs.
+        let has_failed =
+            self.scrub.pack_errors.lock().iter().any(|(number, (failed_ms, error))| {
+                now_ms.saturating_sub(*failed_ms) < RETRY_MS
+                    && (*number == segment.number() || is_full(error))
+            });
+        has_failed || self.scrub.fault_of(segment.number()).is_some()
+    }
+
+    /// Packs the oldest segment that is ready. Returns false if there is none, if packing is off, or
+    /// if it was interrupted.
     pub(crate) fn pack_next(&self) -> bool {
         if !self.config.pack || self.check_health().is_err() {
             return false;
         }
         let now_ms = self.disk.elapsed_ms();
-        let rests = |segment: &Arc<Segment>| {
-            // On a full disk, the next segment would only take the room for a checkpoint again.
-            self.scrub.pack_errors.lock().iter().any(|(number, (since_ms, error))| {
-                now_ms.saturating_sub(*since_ms) < RETRY_MS
-                    && (*number == segment.number() || is_full(error))
-            }) || self.scrub.fault_of(segment.number()).is_some()
-        };
+
         let waiting = self.unpacked();
         self.scrub.waiting.store(to_u64(waiting.len()), Ordering::Relaxed);
-        let Some(segment) = waiting.into_iter().find(|segment| !rests(segment)) else {
+        let Some(segment) =
+            waiting.into_iter().find(|segment| !self.is_packing_postponed(segment, now_ms))
+        else {
             return false;
         };
+
         let packed = self.pack(&segment);
-        if packed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Interrupted) {
-            return false;
-        }
-        if packed.as_ref().is_err_and(|error| !is_full(error)) {
-            // It may have damage that parity can repair.
-            self.scrub_segment(&segment);
+        match &packed {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => return false,
+            // The segment may have damage that parity can repair.
+            Err(error) if !is_full(error) => self.scrub_segment(&segment),
+            _ => {}
         }
         let mut errors = self.scrub.pack_errors.lock();
         match packed {
@@ -135,7 +146,7 @@ impl LogShared {
         true
     }
 
-    /// Packs a 16th of the newest segment that waits, without storing it.
+    /// Estimates what packing saves, from the newest segment that is ready. Writes nothing.
     pub(super) fn estimate_packing(&self) -> io::Result<()> {
         let Some(segment) = self.unpacked().pop() else { return Ok(()) };
         if self.scrub.estimate.lock().is_some_and(|(number, _)| number == segment.number()) {
@@ -146,53 +157,57 @@ impl LogShared {
         Ok(())
     }
 
-    /// About how much shorter a segment gets.
+    /// Estimates how many bytes packing saves, by compressing a sample of the segment.
     fn saved_by_packing(&self, segment: &Arc<Segment>) -> io::Result<u64> {
         let file = self.open_for_scrub(segment)?;
-        let end = segment.extent().end_offset;
-        let mut packer = Compressor::new(1)?;
-        let mut packed = 0;
-        let mut looked = 0;
+        let used_bytes = segment.extent().end_offset;
+        let mut compressor = Compressor::new(LEVEL)?;
+        let mut packed_bytes = 0;
+        let mut sampled_bytes = 0;
         let mut plain = Aligned::zeroed(FRAME_BYTES);
-        for offset in (0..end).step_by(16 * FRAME_BYTES) {
+        for offset in (0..used_bytes).step_by(SAMPLE_INTERVAL_FRAMES * FRAME_BYTES) {
             file.read_direct_at(&mut plain, offset)?;
-            looked += to_u64(FRAME_BYTES);
-            packed += to_u64(packer.compress(&plain)?.len());
-            self.note_scrub();
+            sampled_bytes += to_u64(FRAME_BYTES);
+            packed_bytes += to_u64(compressor.compress(&plain)?.len());
+            self.note_scrub_progress();
             if self.threads.is_stopping() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
         }
-        Ok(segment.header.segment_bytes.saturating_sub(end * packed / looked.max(1)))
+        let estimated_bytes = used_bytes * packed_bytes / sampled_bytes.max(1);
+        Ok(segment.header.segment_bytes.saturating_sub(estimated_bytes))
     }
 
+    /// Packs a segment, unless that saves less than a tenth of its length.
     fn pack(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        let _turn = self.take_turn_last().map_err(io::Error::other)?;
+        let _turn = self.take_turn_after_others().map_err(io::Error::other)?;
         if segment.packed_bytes().is_some() {
-            // By another thread.
+            // Another thread has packed the segment.
             return Ok(());
         }
         if self.saved_by_packing(segment)? < segment.header.segment_bytes / 10 {
-            // Otherwise each start would write it once more.
+            // Without the estimate, each start of the log would pack this segment in vain.
             self.segments.leave_plain(segment);
             return Ok(());
         }
+
         let file = self.open_for_scrub(segment)?;
         let paced = self.paced(segment, &*file);
-        let read = Cell::new(0);
+        let unpaced_bytes = Cell::new(0);
         let progress = |bytes: u64| {
-            self.note_scrub();
-            read.set(read.get() + bytes);
-            if read.get() < to_u64(PIECE_BYTES) {
+            self.note_scrub_progress();
+            unpaced_bytes.set(unpaced_bytes.get() + bytes);
+            if unpaced_bytes.get() < to_u64(PIECE_BYTES) {
                 return Ok(());
             }
-            paced.pause(read.take());
+            paced.pause(unpaced_bytes.take());
             if paced.should_continue() { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
         };
-        let replace = || self.replace(segment, Arc::clone(&file), true, &progress);
+
+        let replace = || self.replace(segment, Arc::clone(&file), Storage::Packed, &progress);
         match replace() {
-            // What frees space needs some. The space for a fork comes back afterwards, from the old
-            // file.
+            // Packing frees space, but needs some first, so it borrows the reserve for forks. The
+            // reserve is created again from the space of the old file.
             Err(error) if is_full(&error) && self.config.fork_reserve_bytes > 0 => {
                 self.scrub.reserve_taken_until_ms.store(u64::MAX, Ordering::SeqCst);
                 let replaced =
@@ -214,26 +229,27 @@ impl LogShared {
             if let Some(parity) = if_whole(segment.parity(&*self.disk))? {
                 file = rebuilt(file, parity);
             }
-            self.replace(segment, file, false, &|_| self.answered())
+            self.replace(segment, file, Storage::Plain, &|_| self.continue_rewrite())
         };
         unpack().map_err(|error| IoFailure::new("unpack", &file_name(segment.number()), error))
     }
 
     /// Writes a packed segment again, from a view that rebuilds its damaged units.
-    pub(super) fn mend_packed(
+    pub(super) fn repair_packed(
         &self,
         segment: &Arc<Segment>,
         rebuilt: Arc<dyn DiskFile>,
-        damaged: u64,
-    ) -> io::Result<Found> {
-        self.counters.lock().units_damaged += damaged;
-        self.replace(segment, rebuilt, true, &|_| self.answered())?;
-        self.counters.lock().units_mended += damaged;
-        Ok(Found::Whole)
+        damaged_units: u64,
+    ) -> io::Result<Outcome> {
+        self.counters.lock().units_damaged += damaged_units;
+        self.replace(segment, rebuilt, Storage::Packed, &|_| self.continue_rewrite())?;
+        self.counters.lock().units_mended += damaged_units;
+        Ok(Outcome::Intact)
     }
 
-    fn answered(&self) -> io::Result<()> {
-        self.note_scrub();
+    /// The progress callback of a rewrite that is not paced, and is never interrupted.
+    fn continue_rewrite(&self) -> io::Result<()> {
+        self.note_scrub_progress();
         Ok(())
     }
 
@@ -242,21 +258,21 @@ impl LogShared {
     fn replace(
         &self,
         segment: &Arc<Segment>,
-        from: Arc<dyn DiskFile>,
-        is_packed: bool,
+        source: Arc<dyn DiskFile>,
+        storage: Storage,
         progress: &dyn Fn(u64) -> io::Result<()>,
     ) -> io::Result<()> {
         let disk = &*self.disk;
         let number = segment.number();
-        let file = rewrite(disk, segment, from, is_packed, progress)?;
+        let is_packed = storage == Storage::Packed;
+        let file = rewrite(disk, segment, source, storage, progress)?;
         let bytes = file.len()?;
-        if is_packed
-            && segment.packed_bytes().is_none()
-            && bytes > segment.header.segment_bytes / 10 * 9
-        {
+        let saves_too_little = bytes > segment.header.segment_bytes / 10 * 9;
+        if is_packed && segment.packed_bytes().is_none() && saves_too_little {
             self.segments.leave_plain(segment);
             return Ok(());
         }
+
         let mut maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
         // The directory of a closed log may belong to another process.
         if self.lock_state().closed || !self.segments.has(segment) {
@@ -264,8 +280,9 @@ impl LogShared {
         }
         let allowed = maintenance.superblock.set_packing(true);
         allowed.map_err(|failure| io::Error::other(self.not_changed(failure)))?;
-        // The old file is not reused: a program that copies the directory may still read it. A
-        // truncation may have removed the new one.
+
+        // The old file is not reused, because a program that copies the directory may still read
+        // it. If the new file is gone, a truncation has removed it.
         file.rename().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => io::ErrorKind::Interrupted.into(),
             _ => error,

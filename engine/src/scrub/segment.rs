@@ -5,9 +5,11 @@
 
 use std::io;
 
-use super::{Found, LOOK_INTERVAL, PIECE_BYTES};
+use super::pace::PacedFile;
+use super::{Outcome, PIECE_BYTES, POLL_INTERVAL};
+use crate::Corruption;
 use crate::Fault;
-use crate::directory::file_names::MEND_SUFFIX;
+use crate::directory::file_names::SCRUB_SUFFIX;
 use crate::directory::files::NewFile;
 use crate::disk::{Aligned, DiskFile};
 use crate::error::if_whole;
@@ -20,132 +22,163 @@ use crate::segment::{Segment, check_ends};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 
+/// The result of reading all batches of a segment.
+enum Scan {
+    /// All batches are intact, and their records have this digest.
+    Intact(Digest),
+    Damaged(Corruption),
+    Interrupted,
+}
+
+/// The result of comparing a segment with the checksums in its parity.
+enum Comparison {
+    /// Parity can rebuild all damaged units. The number is 0 if the segment is intact.
+    Repairable {
+        damaged_units: u64,
+    },
+    Unrepairable,
+    Interrupted,
+}
+
 impl LogShared {
-    /// Compares a segment with its parity, and repairs the segment. `None` if new parity has to be
-    /// written, because there is none or it is damaged.
-    pub(super) fn check_parity(&self, segment: &Arc<Segment>) -> io::Result<Option<Found>> {
+    /// Checks a segment against its parity, or protects it if it has no usable parity.
+    pub(super) fn check_or_protect(&self, segment: &Arc<Segment>) -> io::Result<Outcome> {
+        match self.check_parity(segment)? {
+            Some(outcome) => Ok(outcome),
+            None => self.protect(segment),
+        }
+    }
+
+    /// Compares a segment with its parity, and repairs the segment. Returns `None` if new parity
+    /// has to be written, because there is none or it is damaged.
+    fn check_parity(&self, segment: &Arc<Segment>) -> io::Result<Option<Outcome>> {
         if !segment.has_parity() {
             return Ok(None);
         }
         let Some(parity) = if_whole(segment.parity(&*self.disk))? else { return Ok(None) };
         let file = self.open_for_scrub(segment)?;
         let paced = self.paced(segment, parity.protected(&*file));
-        let layout = parity.layout;
-        let mut damaged = 0;
-        let mut piece = Aligned::zeroed(PIECE_BYTES);
-        for slab in 0..layout.slabs() {
-            let mut is_whole = true;
-            for (offset, bytes) in pieces_of(layout, slab) {
-                let read = paced.read(&mut piece, offset);
-                is_whole &= read.is_ok() && parity.matches_at(offset, &piece[..bytes]);
-                if !paced.should_continue() {
-                    return Ok(Some(Found::Interrupted));
-                }
-            }
-            if is_whole {
-                continue;
-            }
-            match parity.rebuilt_slab(&*file, slab) {
-                Ok((_, units)) => damaged += to_u64(units),
-                // Parity does not suffice. The batches show what is left.
-                Err(_) => {
-                    return Ok(match self.read_once(segment, &file, None)? {
-                        // The parity belongs to other bytes, and is useless.
-                        Ok(digest) if digest == parity.header.digest => None,
-                        // The records are valid, but not those that were sealed. Only the parity
-                        // shows that, so it stays.
-                        Ok(_) => Some(not_sealed(segment)),
-                        Err(found) => Some(found),
-                    });
-                }
-            }
+        let damaged_units = match compare(&paced, &*file, &parity) {
+            Comparison::Repairable { damaged_units } => damaged_units,
+            Comparison::Unrepairable => return self.check_batches(segment, &file, &parity),
+            Comparison::Interrupted => return Ok(Some(Outcome::Interrupted)),
+        };
+
+        if parity.is_embedded() && (damaged_units > 0 || !parity.is_intact()) {
+            return self.repair_packed(segment, rebuilt(file, parity), damaged_units).map(Some);
         }
-        if parity.is_inside() && (damaged > 0 || !parity.is_whole()) {
-            return self.mend_packed(segment, rebuilt(file, parity), damaged).map(Some);
-        }
-        if damaged > 0 {
+        if damaged_units > 0 {
             if !self.still_has(segment)? {
-                return Ok(Some(Found::Interrupted));
+                return Ok(Some(Outcome::Interrupted));
             }
-            self.counters.lock().units_damaged += damaged;
+            self.counters.lock().units_damaged += damaged_units;
             self.replace_damaged(segment, &file, &parity)?;
-            self.counters.lock().units_mended += damaged;
+            self.counters.lock().units_mended += damaged_units;
         }
-        if !parity.is_whole() {
+
+        if !parity.is_intact() {
             return Ok(None);
         }
         self.segments.handle_protected(segment, parity.header.digest, true);
-        Ok(Some(Found::Whole))
+        Ok(Some(Outcome::Intact))
     }
 
-    /// Whether the log still has the segment, so that the bytes were read from it. Takes the lock,
-    /// because a truncation writes to files before it changes the table of segments.
+    /// Decides by the batches whether a segment is damaged, if its parity cannot rebuild it.
+    /// Returns `None` if the segment is intact and needs new parity.
+    fn check_batches(
+        &self,
+        segment: &Arc<Segment>,
+        file: &Arc<dyn DiskFile>,
+        parity: &Parity,
+    ) -> io::Result<Option<Outcome>> {
+        Ok(match self.scan_segment(segment, file, None)? {
+            // The parity belongs to other bytes, and is useless.
+            Scan::Intact(digest) if digest == parity.header.digest => None,
+            // Only the parity shows that the records have changed, so it stays.
+            Scan::Intact(_) => Some(digest_mismatch(segment)),
+            Scan::Damaged(corruption) => Some(Outcome::Damaged(corruption)),
+            Scan::Interrupted => Some(Outcome::Interrupted),
+        })
+    }
+
+    /// Whether the log still has the segment, so that the bytes were read from it. Takes the
+    /// maintenance lock, because a truncation writes to files before it changes the table of
+    /// segments.
     fn still_has(&self, segment: &Arc<Segment>) -> io::Result<bool> {
         let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
         Ok(self.segments.has(segment))
     }
 
     /// Reads a segment once: verifies its batches, computes its digest, and writes its parity.
-    pub(super) fn protect(&self, segment: &Arc<Segment>) -> io::Result<Found> {
-        // Otherwise a checkpoint needs the room: without one, nothing frees space.
-        let has_room = !self.lacks_space.load(Ordering::Acquire);
+    fn protect(&self, segment: &Arc<Segment>) -> io::Result<Outcome> {
+        // On a full disk, the remaining space is left to checkpoints: without a checkpoint,
+        // nothing can be trimmed.
+        let has_free_space = !self.lacks_space.load(Ordering::Acquire);
         let file = self.open_for_scrub(segment)?;
-        let number = segment.number();
         let bytes = segment.header.segment_bytes;
         let is_packed = segment.packed_bytes().is_some();
-        let name = parity::file_name(number);
-        let beside = match self.config.parity && !is_packed && has_room {
-            true => Some(NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes())?),
-            false => None,
+
+        let writes_parity = self.config.parity && !is_packed && has_free_space;
+        let parity_file = if writes_parity {
+            let name = parity::file_name(segment.number());
+            Some(NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes())?)
+        } else {
+            None
         };
-        let has_parity = beside.is_some();
-        let mut writer = beside.as_ref().map(|file| ParityWriter::new(Arc::clone(file), 0, bytes));
-        let read = self.read_once(segment, &file, writer.as_mut());
-        let digest = match read {
-            Ok(Ok(digest)) => digest,
-            other => return other.map(|found| found.expect_err("a digest was handled above")),
+        let mut writer =
+            parity_file.as_ref().map(|file| ParityWriter::new(Arc::clone(file), 0, bytes));
+
+        let digest = match self.scan_segment(segment, &file, writer.as_mut())? {
+            Scan::Intact(digest) => digest,
+            Scan::Damaged(corruption) => return Ok(Outcome::Damaged(corruption)),
+            Scan::Interrupted => return Ok(Outcome::Interrupted),
         };
         if segment.digest().is_some_and(|known| known != digest) {
-            return Ok(not_sealed(segment));
+            return Ok(digest_mismatch(segment));
         }
-        if !has_room && (is_packed || !self.config.pack) {
-            return Ok(Found::Interrupted);
+        // Without free space, only a plain segment that will be packed gets its digest.
+        if !has_free_space && (is_packed || !self.config.pack) {
+            return Ok(Outcome::Interrupted);
         }
         if is_packed {
-            return self.mend_packed(segment, file, 0);
+            // A packed file gets new parity only by being written again.
+            return self.repair_packed(segment, file, 0);
         }
-        if let (Some(writer), Some(file)) = (writer, beside) {
+
+        if let Some(writer) = writer
+            && let Some(parity_file) = parity_file
+        {
             writer.finish(&segment.header, segment.extent().end_lsn, digest)?;
             let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
             if !self.segments.has(segment) {
                 // The segment was dropped or truncated meanwhile.
-                return Ok(Found::Interrupted);
+                return Ok(Outcome::Interrupted);
             }
-            file.rename()?;
+            parity_file.rename()?;
             self.sync_directory()?;
         }
-        self.segments.handle_protected(segment, digest, has_parity);
+        self.segments.handle_protected(segment, digest, writes_parity);
         self.counters.lock().segments_protected += 1;
-        Ok(Found::Whole)
+        Ok(Outcome::Intact)
     }
 
-    /// The digest of a whole segment, or what was found instead.
-    fn read_once(
+    /// Reads a segment from start to end, and verifies its batches. Passes the bytes to `writer`.
+    fn scan_segment(
         &self,
         segment: &Arc<Segment>,
         file: &Arc<dyn DiskFile>,
         mut writer: Option<&mut ParityWriter>,
-    ) -> io::Result<Result<Digest, Found>> {
+    ) -> io::Result<Scan> {
         let mut assembler = Assembler::new(segment);
         let layout = Layout::of(segment.header.segment_bytes);
         let paced = self.paced(segment, &**file);
         let mut piece = Aligned::zeroed(PIECE_BYTES);
         for (offset, bytes) in (0..layout.slabs()).flat_map(|slab| pieces_of(layout, slab)) {
             if paced.read(&mut piece, offset).is_err() {
-                // The path to the disk may have changed.
-                self.disk.pause(LOOK_INTERVAL);
+                // Retry once: the path to the disk may be failing over.
+                self.disk.pause(POLL_INTERVAL);
                 if paced.read(&mut piece, offset).is_err() {
-                    return Ok(Err(Found::Damaged(assembler.chain.damage(Fault::Unreadable))));
+                    return Ok(Scan::Damaged(assembler.damage(Fault::Unreadable)));
                 }
             }
             assembler.add(&piece[..bytes]);
@@ -153,23 +186,27 @@ impl LogShared {
                 writer.add(&piece[..bytes])?;
             }
             if !paced.should_continue() {
-                return Ok(Err(Found::Interrupted));
+                return Ok(Scan::Interrupted);
             }
         }
-        let index = std::mem::take(&mut assembler.index);
-        let digest = assembler.finish();
-        if digest.is_err() || !self.config.is_replica {
-            return Ok(digest.map_err(Found::Damaged));
-        }
-        // Other replicas have copies of header and footer, so damage there can be repaired.
-        let ends = match segment.header_is_derived {
-            true => Some((0, Fault::Checksum)),
-            false => check_ends(&**file, &segment.header, &segment.extent(), Some(&index))?,
+        let assembled = match assembler.finish() {
+            Ok(assembled) => assembled,
+            Err(corruption) => return Ok(Scan::Damaged(corruption)),
         };
-        Ok(match ends {
-            None => digest.map_err(Found::Damaged),
-            Some((offset, fault)) => Err(Found::Damaged(segment.damage(offset, fault))),
-        })
+
+        // Only a replica reports a damaged header or footer, because it can fetch a copy.
+        if self.config.is_replica {
+            if segment.header_is_derived {
+                return Ok(Scan::Damaged(segment.damage(0, Fault::Checksum)));
+            }
+            let index = Some(&assembled.index);
+            if let Some((offset, fault)) =
+                check_ends(&**file, &segment.header, &segment.extent(), index)?
+            {
+                return Ok(Scan::Damaged(segment.damage(offset, fault)));
+            }
+        }
+        Ok(Scan::Intact(assembled.digest))
     }
 
     /// Replaces a damaged segment by a file that was rebuilt from parity.
@@ -181,8 +218,8 @@ impl LogShared {
     ) -> io::Result<()> {
         let name = file_name(segment.number());
         let bytes = segment.header.segment_bytes;
-        let file = NewFile::create_with_suffix(&*self.disk, &name, MEND_SUFFIX, bytes)?;
-        parity.restore(&**damaged, &**file, &|| self.note_scrub())?;
+        let file = NewFile::create_with_suffix(&*self.disk, &name, SCRUB_SUFFIX, bytes)?;
+        parity.restore(&**damaged, &**file, &|| self.note_scrub_progress())?;
         let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
         if !self.segments.has(segment) {
             return Ok(());
@@ -193,13 +230,37 @@ impl LogShared {
         Ok(())
     }
 }
+/// Compares a segment with the checksums in its parity, slab by slab. `paced` reads the bytes that
+/// the parity protects.
+fn compare(paced: &PacedFile<'_>, segment: &dyn DiskFile, parity: &Parity) -> Comparison {
+    let mut damaged_units = 0;
+    let mut piece = Aligned::zeroed(PIECE_BYTES);
+    for slab in 0..parity.layout.slabs() {
+        let mut is_intact = true;
+        for (offset, bytes) in pieces_of(parity.layout, slab) {
+            let read = paced.read(&mut piece, offset);
+            is_intact &= read.is_ok() && parity.matches_at(offset, &piece[..bytes]);
+            if !paced.should_continue() {
+                return Comparison::Interrupted;
+            }
+        }
+        if !is_intact {
+            let Ok(rebuilt) = parity.rebuilt_slab(segment, slab) else {
+                return Comparison::Unrepairable;
+            };
+            damaged_units += rebuilt.damaged_count();
+        }
+    }
+    Comparison::Repairable { damaged_units }
+}
+
 /// Offset and length of each piece of a slab. Pieces are whole units.
 fn pieces_of(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)> {
     let start = to_u64(slab * SLAB_BYTES);
     pieces(start..start + to_u64(layout.data_units(slab) * UNIT_BYTES), PIECE_BYTES)
 }
 
-/// The records are valid, but not those that were sealed.
-fn not_sealed(segment: &Segment) -> Found {
-    Found::Damaged(segment.damage(0, Fault::Digest))
+/// The outcome for a segment whose records are valid, but are not those that were sealed.
+fn digest_mismatch(segment: &Segment) -> Outcome {
+    Outcome::Damaged(segment.damage(0, Fault::Digest))
 }

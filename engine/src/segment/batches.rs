@@ -1,18 +1,14 @@
-//! Reads the batches of a segment in order, through a buffer that slides over the file. Can read
-//! past the page cache, because recovery and verify must see the disk. Readers of records have a
-//! [`Cursor`], which reads sealed segments of an open log through the page cache, and whose records
-//! share what was read.
+//! Reads the batches of a segment in order, through a buffer that slides over the file.
 //!
-//! An [`Assembler`] gets the batches from pieces of any length, which its caller reads for another
-//! purpose too. It checks that a segment is whole, and computes its digest.
+//! A [`Window`] can bypass the page cache, because recovery and verify must see the disk. `cursor`
+//! builds on it for readers of records. `assembler` verifies bytes that its caller has read.
 //!
 //! Invariants
-//!  K1. A failed read is an error and no signal.
-//!      test `a_failing_disk_kills_no_reader` in tests/regression.rs
+//!  BATCHES-1. A failed read returns an error, and never raises a signal: no file is mapped into
+//!      memory. Test: `a_failing_disk_kills_no_reader`.
 //!
 //! Bounds: [`SCAN_BYTES`] of memory, or one batch if that is larger; at most [`PREFETCH_BYTES`] are
-//! requested ahead of a reader. A length is trusted only after its header was accepted. An
-//! [`Assembler`] has one batch, or one piece if that is longer.
+//! requested ahead of a reader. A length is trusted only after its header was accepted.
 
 mod assembler;
 mod cursor;
@@ -32,65 +28,112 @@ use crate::wal::scan::Chain;
 pub(crate) use assembler::Assembler;
 pub(crate) use cursor::{Cursor, ReadMode, read_batch, read_failed};
 
-/// Bytes read at once past the page cache.
+/// Bytes read at once when the page cache is bypassed.
 const SCAN_BYTES: u64 = 1 << 20;
 /// Bytes read at once through the page cache. A piece of this size stays in the processor's cache
 /// until its batches are verified.
 const PIECE_BYTES: u64 = 128 << 10;
 /// If a read took longer, the data was not in memory.
-const WARM_MAX: Duration = Duration::from_micros(200);
+const CACHED_READ_TIME_MAX: Duration = Duration::from_micros(200);
 /// Bytes requested ahead, to keep the disk busy.
 const PREFETCH_BYTES: u64 = 16 << 20;
-/// Bytes of each such request.
-const PREFETCH_STEP: u64 = 2 << 20;
+/// Bytes of each prefetch request.
+const PREFETCH_STEP_BYTES: u64 = 2 << 20;
+
+/// How a read reaches the bytes of a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadPath {
+    /// The read bypasses the page cache, and returns what is on the disk.
+    Direct,
+    PageCache,
+}
+
+impl ReadPath {
+    /// Reads at an offset, and returns the number of bytes read.
+    pub(super) fn read(
+        self,
+        file: &dyn DiskFile,
+        buffer: &mut Aligned,
+        offset: u64,
+    ) -> io::Result<usize> {
+        match self {
+            ReadPath::Direct => file.read_direct_at(buffer, offset),
+            ReadPath::PageCache => file.read_at(buffer, offset),
+        }
+    }
+}
 
 /// A sliding view of a file.
 #[derive(Debug)]
 pub(crate) struct Window {
     file: Arc<dyn DiskFile>,
-    direct: bool,
+    path: ReadPath,
     /// Bytes read at once. A larger batch is read with one call.
     piece_bytes: usize,
-    /// Records may still use it.
+    /// The bytes that were read last. Records that were returned may still share the buffer.
     buffer: Arc<Aligned>,
+    /// The offset of `buffer` in the file.
     start: u64,
+    /// Number of valid bytes in `buffer`.
     filled: usize,
     /// No read-ahead before this offset: a block before it is unreadable.
     no_readahead_before: u64,
-    /// What was requested ahead ends here.
-    prefetched: u64,
-    /// Nothing is requested ahead from here on.
+    /// The end of what was prefetched.
+    prefetched_end: u64,
+    /// Nothing is prefetched from this offset on.
     prefetch_end: u64,
-    /// Some read so far had to wait for the disk. Only then is requesting ahead worth its cost.
-    waited: bool,
+    /// Whether a read had to wait for the disk. Only then is prefetching worth its cost.
+    has_waited: bool,
 }
 
 /// Why a scan stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ScanEnd {
-    /// The segment has no room for another batch.
+    /// The segment has no space for another batch.
     Full,
-    /// The bytes there do not continue the log.
+    /// The next bytes do not continue the log.
     Fault(Fault),
 }
 
+impl ScanEnd {
+    /// The fault to report if another batch was expected.
+    fn into_fault(self) -> Fault {
+        match self {
+            ScanEnd::Full => Fault::Short,
+            ScanEnd::Fault(fault) => fault,
+        }
+    }
+}
+
 impl Window {
+    /// A view of `file` that bypasses the page cache.
+    pub(crate) fn direct(file: Arc<dyn DiskFile>) -> Window {
+        Window::with_path(file, ReadPath::Direct)
+    }
+
     /// A view of `file`. With `direct`, reads bypass the page cache.
     pub(crate) fn new(file: Arc<dyn DiskFile>, direct: bool) -> Window {
-        let most = if direct { SCAN_BYTES } else { PIECE_BYTES };
+        Window::with_path(file, if direct { ReadPath::Direct } else { ReadPath::PageCache })
+    }
+
+    pub(crate) fn with_path(file: Arc<dyn DiskFile>, path: ReadPath) -> Window {
+        let bytes_max = match path {
+            ReadPath::Direct => SCAN_BYTES,
+            ReadPath::PageCache => PIECE_BYTES,
+        };
         // A small file needs no large buffer. If the length is unknown, the read reports the error.
-        let piece_bytes = file.len().map_or(most, |bytes| bytes.clamp(1, most));
+        let piece_bytes = file.len().map_or(bytes_max, |bytes| bytes.clamp(1, bytes_max));
         Window {
             file,
-            direct,
+            path,
             piece_bytes: to_usize(piece_bytes).next_multiple_of(ALIGNMENT),
             buffer: Arc::new(Aligned::zeroed(1)),
             start: 0,
             filled: 0,
             no_readahead_before: 0,
-            prefetched: 0,
+            prefetched_end: 0,
             prefetch_end: 0,
-            waited: false,
+            has_waited: false,
         }
     }
 
@@ -104,22 +147,24 @@ impl Window {
         Ok(&self.buffer[from..self.filled.min(from + bytes)])
     }
 
-    /// Reads the requested bytes, and ahead. An unreadable block after the requested bytes is no
-    /// error.
+    /// Reads the requested bytes, and reads ahead. An unreadable block after the requested bytes is
+    /// not an error.
     fn fill(&mut self, offset: u64, bytes: usize) -> io::Result<()> {
         if offset >= self.no_readahead_before {
             self.prefetch(offset);
-            let begun = Instant::now();
-            let ahead = bytes.next_multiple_of(self.piece_bytes);
-            // Large batches come in a row.
-            let ahead = if self.direct { ahead.max(self.buffer.len()) } else { ahead };
-            match self.read(offset, ahead) {
+            let started = Instant::now();
+            let mut read_bytes = bytes.next_multiple_of(self.piece_bytes);
+            if self.path == ReadPath::Direct {
+                // A large batch is usually followed by more of them, so keep a large buffer.
+                read_bytes = read_bytes.max(self.buffer.len());
+            }
+            match self.read(offset, read_bytes) {
                 Err(error) if is_of_the_file(&error) => {
-                    self.no_readahead_before = offset + to_u64(ahead);
+                    self.no_readahead_before = offset + to_u64(read_bytes);
                 }
-                read => {
-                    self.waited |= begun.elapsed() > WARM_MAX;
-                    return read;
+                result => {
+                    self.has_waited |= started.elapsed() > CACHED_READ_TIME_MAX;
+                    return result;
                 }
             }
         }
@@ -132,27 +177,27 @@ impl Window {
         }
         let buffer = Arc::get_mut(&mut self.buffer).expect("not shared");
         self.start = offset;
+        // If the read fails, the buffer holds nothing valid.
         self.filled = 0;
-        self.filled = match self.direct {
-            true => self.file.read_direct_at(buffer, offset)?,
-            false => self.file.read_at(buffer, offset)?,
-        };
+        self.filled = self.path.read(&*self.file, buffer, offset)?;
         Ok(())
     }
 
     fn prefetch(&mut self, offset: u64) {
-        let ahead = (offset + PREFETCH_BYTES).min(self.prefetch_end);
+        let end = (offset + PREFETCH_BYTES).min(self.prefetch_end);
         // Whole steps, so that every start is at a page boundary.
-        self.prefetched = self.prefetched.max(offset / PREFETCH_STEP * PREFETCH_STEP);
-        while self.waited && self.prefetched < ahead {
-            self.file.prefetch(self.prefetched, PREFETCH_STEP);
-            self.prefetched += PREFETCH_STEP;
+        self.prefetched_end =
+            self.prefetched_end.max(offset / PREFETCH_STEP_BYTES * PREFETCH_STEP_BYTES);
+        while self.has_waited && self.prefetched_end < end {
+            self.file.prefetch(self.prefetched_end, PREFETCH_STEP_BYTES);
+            self.prefetched_end += PREFETCH_STEP_BYTES;
         }
     }
 
-    /// The batch that starts at `offset`, if `accept` takes its header. Its body is not checked.
-    /// Reads at least one block of the log or, if its length is unknown, [`ALIGNMENT`]: some disks
-    /// read no less past the page cache.
+    /// The batch that starts at `offset`, if `accept` accepts its header. The body is not checked.
+    ///
+    /// `block_bytes` is the block size of the log, or [`ALIGNMENT`] if that is unknown. Some disks
+    /// cannot read less without the page cache.
     pub(crate) fn batch_at(
         &mut self,
         offset: u64,
@@ -168,20 +213,22 @@ impl Window {
         Ok(Ok((header, bytes)))
     }
 
-    /// Like [`Window::batch_at`], with a whole body.
-    pub(crate) fn whole_at(
+    /// Like [`Window::batch_at`], but verifies the body and returns a copy of the bytes.
+    pub(crate) fn intact_batch_at(
         &mut self,
         offset: u64,
         accept: impl FnOnce(&BatchHeader) -> Result<(), Fault>,
     ) -> io::Result<Result<(BatchHeader, BatchBytes), Fault>> {
-        let batch = self.batch_at(offset, ALIGNMENT, accept)?;
-        Ok(batch.and_then(|(header, bytes)| match header.body_is_whole(bytes) {
-            true => Ok((header, BatchBytes::Read(bytes.into()))),
-            false => Err(Fault::Body),
-        }))
+        Ok(match self.batch_at(offset, ALIGNMENT, accept)? {
+            Ok((header, bytes)) if header.body_is_whole(bytes) => {
+                Ok((header, BatchBytes::Read(bytes.into())))
+            }
+            Ok(_) => Err(Fault::Body),
+            Err(fault) => Err(fault),
+        })
     }
 
-    /// The next batch of the chain, whole and accepted.
+    /// The next batch of the chain, if it is intact and continues the chain.
     pub(crate) fn next_batch(
         &mut self,
         chain: &Chain,
@@ -197,51 +244,51 @@ impl Window {
         })
     }
 
-    /// Like [`Window::next_batch`], for records, which keep the bytes. Pieces of the page cache are
-    /// not copied.
-    fn next_kept(
+    /// Like [`Window::next_batch`], with bytes that records can keep. Bytes from the page cache
+    /// share the window's buffer, and are not copied.
+    fn next_shared(
         &mut self,
         chain: &Chain,
     ) -> io::Result<Result<(BatchHeader, BatchBytes), ScanEnd>> {
-        let direct = self.direct;
+        let is_direct = self.path == ReadPath::Direct;
         let header = match self.next_batch(chain)? {
-            Ok((header, bytes)) if direct => {
+            Ok((header, bytes)) if is_direct => {
                 return Ok(Ok((header, BatchBytes::Read(bytes.into()))));
             }
             Ok((header, _)) => header,
             Err(end) => return Ok(Err(end)),
         };
         let from = to_usize(header.offset - self.start);
-        let place = from..from + to_usize(u64::from(header.length));
-        Ok(Ok((header, BatchBytes::Piece(Arc::clone(&self.buffer), place))))
+        let range = from..from + to_usize(u64::from(header.length));
+        Ok(Ok((header, BatchBytes::Piece(Arc::clone(&self.buffer), range))))
     }
 
-    /// Like [`Window::next_kept`], from the disk: this window and the page cache may be older than
-    /// the batch.
+    /// Like [`Window::next_shared`], but reads from the disk, because this window and the page
+    /// cache may be older than the batch.
     fn next_on_disk(
         &mut self,
         chain: &Chain,
     ) -> io::Result<Result<(BatchHeader, BatchBytes), ScanEnd>> {
-        let direct = std::mem::replace(&mut self.direct, true);
+        let usual_path = std::mem::replace(&mut self.path, ReadPath::Direct);
         self.filled = 0;
-        let next = self.next_kept(chain);
-        if !direct {
-            self.direct = false;
+        let next = self.next_shared(chain);
+        if usual_path == ReadPath::PageCache {
+            self.path = ReadPath::PageCache;
             self.filled = 0;
         }
         next
     }
 
-    /// Follows the chain to its end, and calls `see` for every batch.
+    /// Follows the chain to its end, and calls `on_batch` for every batch.
     pub(crate) fn scan(
         &mut self,
         chain: &mut Chain,
-        mut see: impl FnMut(&BatchHeader, &[u8]),
+        mut on_batch: impl FnMut(&BatchHeader, &[u8]),
     ) -> io::Result<ScanEnd> {
         loop {
             match self.next_batch(chain)? {
                 Ok((header, bytes)) => {
-                    see(&header, bytes);
+                    on_batch(&header, bytes);
                     chain.advance(&header);
                 }
                 Err(end) => return Ok(end),
@@ -267,43 +314,42 @@ impl Window {
         Ok(None)
     }
 
-    /// The next whole batch of this segment after a damaged place.
-    pub(crate) fn next_whole(&mut self, chain: &Chain) -> io::Result<Option<BatchHeader>> {
-        let step = u64::from(chain.block_bytes);
-        let mut offset = chain.offset + step;
+    /// The next intact batch of this segment after the damage at the chain's position.
+    pub(crate) fn next_intact(&mut self, chain: &Chain) -> io::Result<Option<BatchHeader>> {
+        let block_bytes = u64::from(chain.block_bytes);
+        let mut offset = chain.offset + block_bytes;
         while let Some(header) = self.recognize(chain, offset, chain.data_end)? {
-            let fits = header.base_lsn >= chain.lsn
+            let may_follow = header.base_lsn >= chain.lsn
                 && header.epoch >= chain.epoch
                 && header.lost.is_none()
                 && header.bytes_end() <= chain.data_end;
-            if fits {
+            if may_follow {
                 let batch = self.get(header.offset, to_usize(u64::from(header.length)))?;
                 if header.body_is_whole(batch) {
                     return Ok(Some(header));
                 }
             }
-            offset = header.offset + step;
+            offset = header.offset + block_bytes;
         }
         Ok(None)
     }
 
-    /// Like [`Window::scan`], but continues after damage before `end_offset`. Calls `miss` for each
-    /// damaged place.
-    pub(crate) fn scan_over(
+    /// Like [`Window::scan`], but continues after damage that starts before `end_offset`. Calls
+    /// `on_damage` for each damaged range.
+    pub(crate) fn scan_past_damage(
         &mut self,
         chain: &mut Chain,
         end_offset: u64,
-        mut see: impl FnMut(&BatchHeader, &[u8]),
-        mut miss: impl FnMut(&Chain, Fault),
+        mut on_batch: impl FnMut(&BatchHeader, &[u8]),
+        mut on_damage: impl FnMut(&Chain, Fault),
     ) -> io::Result<()> {
         loop {
-            let fault = match self.scan(chain, &mut see)? {
-                _ if chain.offset >= end_offset => return Ok(()),
-                ScanEnd::Fault(fault) => fault,
-                ScanEnd::Full => Fault::Short,
-            };
-            miss(chain, fault);
-            match self.next_whole(chain)?.filter(|header| header.offset < end_offset) {
+            let scan_end = self.scan(chain, &mut on_batch)?;
+            if chain.offset >= end_offset {
+                return Ok(());
+            }
+            on_damage(chain, scan_end.into_fault());
+            match self.next_intact(chain)?.filter(|header| header.offset < end_offset) {
                 Some(header) => chain.continue_at(&header),
                 None => return Ok(()),
             }

@@ -4,8 +4,8 @@
 //! finds.
 //!
 //! Invariants
-//!  X1. Entries ascend in LSN, offset and time.                     asserted in `note`
-//!  X2. The first batch has an entry, so every record is at or after one.
+//!  FOOTER-1. Entries ascend in LSN, offset and time. Asserted in `note`.
+//!  FOOTER-2. The first batch with records has an entry, so every record is at or after an entry.
 //!
 //! Bounds: one entry for every [`INDEX_INTERVAL_BYTES`] of a segment, the footer, and one piece.
 
@@ -65,14 +65,16 @@ impl Index {
     }
 }
 
-/// The footer of a segment in which everything is durable: index and trailer.
+/// Builds the footer of a segment in which everything is durable. Returns the encoded index and
+/// trailer, and the trailer itself.
 pub(crate) fn footer(header: &SegmentHeader, extent: &Extent, index: &Index) -> (Aligned, Trailer) {
-    let mut zone = Aligned::zeroed(to_usize(header.segment_bytes - header.data_end()));
+    let mut footer_bytes = Aligned::zeroed(to_usize(header.segment_bytes - header.data_end()));
     let index_count = to_u32(index.entries.len());
     let index_end = index_bytes(index_count);
-    let trailer_start = zone.len() - to_usize(u64::from(header.block_bytes));
+    let trailer_start = footer_bytes.len() - to_usize(u64::from(header.block_bytes));
     assert!(index_end <= trailer_start, "an interval of the segment has one entry");
-    encode_index(&index.entries, &mut zone);
+    encode_index(&index.entries, &mut footer_bytes);
+
     let trailer = Trailer {
         log_id: header.log_id,
         segment: header.segment,
@@ -85,10 +87,10 @@ pub(crate) fn footer(header: &SegmentHeader, extent: &Extent, index: &Index) -> 
         batch_count: extent.batch_count,
         last_checksum: extent.checksum,
         index_count,
-        index_checksum: checksum(&zone[..index_end]),
+        index_checksum: checksum(&footer_bytes[..index_end]),
     };
-    trailer.encode(&mut zone[trailer_start..]);
-    (zone, trailer)
+    trailer.encode(&mut footer_bytes[trailer_start..]);
+    (footer_bytes, trailer)
 }
 
 /// Reads the index from the footer of a sealed segment; `None` if it is damaged.
@@ -98,21 +100,24 @@ pub(crate) fn read_index(
     trailer: &Trailer,
 ) -> io::Result<Option<Index>> {
     let bytes = index_bytes(trailer.index_count);
-    let room = header.segment_bytes - header.data_end();
-    if to_u64(bytes) > room {
+    let capacity = header.segment_bytes - header.data_end();
+    if to_u64(bytes) > capacity {
         return Ok(None);
     }
-    let block = to_usize(u64::from(header.block_bytes));
-    let mut read = read_blocks(file, header.data_end(), round_up(bytes.max(1), block))?;
-    read.truncate(bytes);
-    Ok(decode_index(trailer, &read).ok().map(|entries| Index { entries }))
+    let block_bytes = to_usize(u64::from(header.block_bytes));
+    let mut blocks = read_blocks(file, header.data_end(), round_up(bytes.max(1), block_bytes))?;
+    blocks.truncate(bytes);
+    Ok(decode_index(trailer, &blocks).ok().map(|entries| Index { entries }))
 }
 
-/// Bytes read at once.
+/// Bytes that [`check_ends`] reads at once.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// Compares the header and, with the `index` of a sealed segment, zeros and footer with what
-/// follows from the batches. Returns the offset and the fault of the first difference, or `None`.
+/// Checks the parts of a segment file around its batches. Returns the offset and the fault of the
+/// first difference, or `None`.
+///
+/// The header block is always checked. For a sealed segment, the caller passes its `index`. Then
+/// the zeros after the last batch and the footer are checked too.
 pub(crate) fn check_ends(
     file: &dyn DiskFile,
     header: &SegmentHeader,
@@ -124,15 +129,17 @@ pub(crate) fn check_ends(
     if read_blocks(file, 0, block.len())? != *block {
         return Ok(Some((0, Fault::Checksum)));
     }
+
     let Some(index) = index else { return Ok(None) };
     for (offset, length) in pieces(extent.end_offset..header.data_end(), PIECE_BYTES) {
         if !are_blank(&read_blocks(file, offset, length)?) {
             return Ok(Some((offset, Fault::Field)));
         }
     }
-    let (zone, _) = footer(header, extent, index);
-    let is_whole = read_blocks(file, header.data_end(), zone.len())? == *zone;
-    Ok((!is_whole).then_some((header.data_end(), Fault::Checksum)))
+
+    let (footer_bytes, _) = footer(header, extent, index);
+    let is_intact = read_blocks(file, header.data_end(), footer_bytes.len())? == *footer_bytes;
+    Ok((!is_intact).then_some((header.data_end(), Fault::Checksum)))
 }
 
 #[cfg(test)]

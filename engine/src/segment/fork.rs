@@ -1,19 +1,15 @@
-//! Writes and reads forks: copies of the records that a truncation discards.
+//! Writes and checks forks: copies of the records that a truncation discards.
 //!
-//! Owns the files (`format::fork`) and the reserve, a file that keeps disk space for a fork. Does
-//! not decide what is discarded (`log::truncate`).
+//! Owns the files (`format::fork`) and the reserve, a file that keeps disk space for a fork.
+//! `reader` reads their records. Does not decide what is discarded (`log::truncate`).
 //!
 //! Invariants
-//!  F1. A fork gets its name after it was synced, and nothing is discarded before that.
-//!                      test `a_power_cut_at_every_operation_of_a_truncation`
-//!  F2. A fork never replaces another one, which may be the only copy of its records.
-//!                      test `two_forks_of_one_position_are_both_kept` in
-//!                      tests/replica/divergence.rs
-//!  F3. Records are read in order and from whole batches. Damage is an error, never skipped.
-//!                      test `a_fork_contains_the_discarded_records` in tests/fork
+//!  FORK-1. A fork gets its name after it was synced, and nothing is discarded before that.
+//!      Test: `a_power_cut_at_every_operation_of_a_truncation`.
+//!  FORK-2. A fork never replaces another one, which may be the only copy of its records.
+//!      Test: `two_forks_of_one_position_are_both_kept`.
 //!
-//! Bounds: one piece of memory, or a window and one batch; a fork is at most
-//! `Config::fork_bytes_max` long.
+//! Bounds: one piece of memory; a fork is at most `Config::fork_bytes_max` long.
 //! Crash: a temporary file, which the next open removes.
 
 mod reader;
@@ -60,7 +56,7 @@ pub(crate) fn write(
     header.content_bytes = parts.iter().map(|part| part.offsets.end - part.offsets.start).sum();
     let bytes = to_u64(HEADER_BYTES) + header.content_bytes;
     let file = create(disk, &name, bytes)?;
-    write_to(&**file, &mut header, parts, progress)?;
+    write_content(&**file, &mut header, parts, progress)?;
     file.rename()?;
     disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))?;
     Ok(name)
@@ -79,7 +75,8 @@ fn create<'a>(disk: &'a dyn Disk, name: &str, bytes: u64) -> io::Result<NewFile<
     }
 }
 
-fn write_to(
+/// Copies the parts to the file, writes the header with their checksum, and syncs the file.
+fn write_content(
     file: &dyn DiskFile,
     header: &mut ForkHeader,
     parts: &[Part],
@@ -87,24 +84,25 @@ fn write_to(
 ) -> io::Result<()> {
     let mut checksum = crc32fast::Hasher::new();
     let mut piece = Aligned::zeroed(PIECE_BYTES);
-    let mut to = to_u64(HEADER_BYTES);
+    let mut target_offset = to_u64(HEADER_BYTES);
     for part in parts {
         // Zeros replace unreadable blocks.
         let block_bytes = to_usize(u64::from(header.block_bytes));
         let source = LenientFile::new(Arc::clone(&part.file), block_bytes);
-        for (from, length) in pieces(part.offsets.clone(), PIECE_BYTES) {
+        for (source_offset, length) in pieces(part.offsets.clone(), PIECE_BYTES) {
             if length != piece.len() {
                 piece = Aligned::zeroed(length);
             }
-            if source.read_direct_at(&mut piece, from)? < length {
+            if source.read_direct_at(&mut piece, source_offset)? < length {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             checksum.update(&piece);
-            file.write_at(&piece, to)?;
+            file.write_at(&piece, target_offset)?;
             progress();
-            to += to_u64(length);
+            target_offset += to_u64(length);
         }
     }
+
     header.content_checksum = checksum.finalize();
     let mut block = Aligned::zeroed(HEADER_BYTES);
     header.encode(&mut block);
@@ -112,15 +110,14 @@ fn write_to(
     file.sync()
 }
 
-type Opened = (ForkHeader, Arc<dyn DiskFile>);
-
-/// Opens the fork of this LSN and epoch.
-fn open(disk: &dyn Disk, lsn: Lsn, epoch: Epoch) -> io::Result<Opened> {
+/// Opens the fork of this LSN and epoch, and verifies its header.
+fn open(disk: &dyn Disk, lsn: Lsn, epoch: Epoch) -> io::Result<(ForkHeader, Arc<dyn DiskFile>)> {
     let file = disk.open(&file_name(lsn, epoch), Access::Read)?;
-    match ForkHeader::decode(&read_blocks(&*file, 0, HEADER_BYTES)?)? {
-        fork if (fork.lsn, fork.epoch) == (lsn, epoch) => Ok((fork, file)),
-        _ => Err(Fault::Misplaced.into()),
+    let header = ForkHeader::decode(&read_blocks(&*file, 0, HEADER_BYTES)?)?;
+    if header.lsn != lsn || header.epoch != epoch {
+        return Err(Fault::Misplaced.into());
     }
+    Ok((header, file))
 }
 
 /// The first batch of a fork. Some of its records were kept, and have to be appended again.
@@ -130,8 +127,9 @@ fn open(disk: &dyn Disk, lsn: Lsn, epoch: Epoch) -> io::Result<Opened> {
 pub(crate) fn first_batch(
     disk: &dyn Disk,
     log_id: u128,
-    Restore { end_lsn, epoch }: Restore,
+    restore: Restore,
 ) -> Result<(BatchHeader, BatchBytes), IoFailure> {
+    let Restore { end_lsn, epoch } = restore;
     let first = ForkReader::open_on(disk, end_lsn, epoch).and_then(|mut fork| fork.next_batch());
     let is_split = |header: &BatchHeader| (header.base_lsn..header.end_lsn()).contains(&end_lsn);
     let reason = match first {
@@ -148,20 +146,20 @@ pub(crate) fn first_batch(
 
 /// Checks that a fork is as it was written.
 pub(crate) fn check(disk: &dyn Disk, log_id: u128, lsn: Lsn, epoch: Epoch) -> io::Result<()> {
-    let (fork, file) = open(disk, lsn, epoch)?;
-    if fork.log_id != log_id {
+    let (header, file) = open(disk, lsn, epoch)?;
+    if header.log_id != log_id {
         return Err(Fault::ForeignLog.into());
     }
     let mut checksum = crc32fast::Hasher::new();
     let mut piece = Aligned::zeroed(PIECE_BYTES);
-    for (done, length) in pieces(0..fork.content_bytes, PIECE_BYTES) {
-        let filled = file.read_direct_at(&mut piece, to_u64(HEADER_BYTES) + done)?;
+    for (offset, length) in pieces(0..header.content_bytes, PIECE_BYTES) {
+        let filled = file.read_direct_at(&mut piece, to_u64(HEADER_BYTES) + offset)?;
         checksum.update(piece[..filled].get(..length).ok_or(Fault::Short)?);
     }
-    if checksum.finalize() == fork.content_checksum { Ok(()) } else { Err(Fault::Body.into()) }
+    if checksum.finalize() == header.content_checksum { Ok(()) } else { Err(Fault::Body.into()) }
 }
 
-/// Creates the reserve if it is missing. It takes its disk space at once.
+/// Creates the reserve if it is missing. Its disk space is allocated at once.
 pub(crate) fn make_reserve(disk: &dyn Disk, bytes: u64) -> io::Result<()> {
     match disk.create(RESERVE_FILE_NAME, bytes) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),

@@ -1,17 +1,16 @@
-//! One segment of an open log: its facts, and the handles to its file.
+//! One segment of an open log: its metadata, and the handles to its file.
 //!
-//! `wal::writer` writes segments, `log::maintenance` makes and drops them.
+//! `wal::writer` writes segments, and `log::maintenance` creates and drops them.
 //!
 //! Invariants
-//!  T2. A retired segment returns no new handle, so its file is reused only after the last reader
-//!      of this process has finished.
-//!      test `retiring_waits_for_readers`
-//!  T3. Facts are returned without waiting for the disk, also while another thread opens the file:
-//!      callers must send heartbeats.
-//!      test `a_slow_open_hides_nothing`
+//!  SEGMENT-1. A retired segment returns no new handle, so its file is reused only after the last
+//!      reader of this process has finished. Test: `retiring_waits_for_readers`.
+//!  SEGMENT-2. Metadata is returned without waiting for the disk, even while another thread opens
+//!      the file, because some callers must send heartbeats. Test: `a_slow_open_hides_nothing`.
 //!
-//! Bounds: a sealed segment holds no file descriptor unless it is read. Threads: any. Of the two
-//! locks, the one around the handles is taken first; it is held during disk operations.
+//! Bounds: a sealed segment holds no file descriptor unless it is read.
+//! Threads: any. The lock `handles` is taken before the lock `metadata`. Only `handles` is held
+//! during disk operations.
 
 use std::io;
 
@@ -20,12 +19,13 @@ use crate::directory::files::{are_blank, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{if_readable, if_whole};
 use crate::format::{BatchHeader, Digest, SegmentHeader, TableEntry, Trailer, file_name, to_usize};
-use crate::segment::parity::{Parity, open_segment};
-use crate::sync::atomic::AtomicBool;
+use crate::segment::open_segment;
+use crate::segment::parity::Parity;
+use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Arc, Mutex, Weak};
 use crate::{Corruption, Epoch, Fault, Lsn};
 
-/// The end of the batches in a segment.
+/// A summary of the batches in a segment: where they end, and their times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Extent {
     pub(crate) end_lsn: Lsn,
@@ -85,31 +85,31 @@ impl Extent {
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
-    /// The header was unreadable and was derived from the footer, so it may differ from other
-    /// replicas.
+    /// Whether the header was unreadable and was derived from the footer, so that it may differ
+    /// from the header on other replicas.
     pub(crate) header_is_derived: bool,
-    /// Packing it would save less than a tenth.
-    pub(crate) stays_plain: AtomicBool,
-    facts: Mutex<Facts>,
+    /// Whether packing the segment would save less than a tenth of its length.
+    stays_plain: AtomicBool,
+    metadata: Mutex<Metadata>,
     handles: Mutex<Handles>,
 }
 
-/// The facts of a segment. No thread waits for the disk under this lock.
+/// What is known about a segment. No thread waits for the disk under this lock.
 #[derive(Debug, Default)]
-struct Facts {
+struct Metadata {
     extent: Extent,
     trailer: Option<Trailer>,
-    /// Complete if the segment is not sealed; `None` if it is.
+    /// The index of all batches while the segment is unsealed; `None` once it is sealed.
     index: Option<Arc<Index>>,
-    /// Held until the segment is sealed.
+    /// The handle for writing, until the segment is sealed.
     writer: Option<Arc<dyn DiskFile>>,
     /// Digest of the records; `None` until all of them were read after sealing.
     digest: Option<Digest>,
-    /// A parity file exists. It may be damaged.
+    /// Whether a parity file exists. It may be damaged.
     has_parity: bool,
-    /// Length of the file if it is a packed one, which has its parity in itself.
+    /// Length of the file if it is packed. A packed file contains its parity.
     packed_bytes: Option<u64>,
-    retired: bool,
+    is_retired: bool,
 }
 
 /// Handles that the readers of this process share.
@@ -117,9 +117,9 @@ struct Facts {
 struct Handles {
     /// `None` if no thread of this process has opened the current file yet.
     file: Option<Weak<dyn DiskFile>>,
-    /// The handle in `file` is marked as read; see `mark_as_read`.
+    /// Whether the handle in `file` holds a shared lock; see `mark_as_read`.
     is_marked: bool,
-    /// The index of a sealed segment, while [`Segments`] keeps it.
+    /// The index of a sealed segment, while `Segments` keeps it in its cache.
     sealed_index: Weak<Index>,
 }
 
@@ -134,14 +134,14 @@ impl Segment {
         let handles = Handles { file: Some(Arc::downgrade(&file)), ..Handles::default() };
         let index = Some(Arc::new(index));
         let writer = Some(file);
-        Segment::new(header, Facts { extent, index, writer, ..Facts::default() }, handles)
+        Segment::new(header, Metadata { extent, index, writer, ..Metadata::default() }, handles)
     }
 
-    fn new(header: SegmentHeader, facts: Facts, handles: Handles) -> Segment {
-        let facts = Mutex::new(facts);
+    fn new(header: SegmentHeader, metadata: Metadata, handles: Handles) -> Segment {
+        let metadata = Mutex::new(metadata);
         let handles = Mutex::new(handles);
         let stays_plain = AtomicBool::new(false);
-        Segment { header, header_is_derived: false, stays_plain, facts, handles }
+        Segment { header, header_is_derived: false, stays_plain, metadata, handles }
     }
 
     /// A segment with a valid footer. Its file is opened for the first reader.
@@ -149,64 +149,64 @@ impl Segment {
         let TableEntry { header, trailer, digest } = entry;
         let extent = Extent::sealed(&trailer);
         let trailer = Some(trailer);
-        let facts = Facts { extent, trailer, digest, ..Facts::default() };
-        Segment::new(header, facts, Handles::default())
+        let metadata = Metadata { extent, trailer, digest, ..Metadata::default() };
+        Segment::new(header, metadata, Handles::default())
     }
 
-    /// The same segment, unsealed and with another file.
+    /// This segment as an unsealed one that is written through another file.
     pub(crate) fn on_file(self, file: Arc<dyn DiskFile>) -> Segment {
-        let facts = self.facts.into_inner();
-        let index = facts.index.map(Arc::unwrap_or_clone).unwrap_or_default();
-        Segment::unsealed(self.header, file, facts.extent, index)
+        let metadata = self.metadata.into_inner();
+        let index = metadata.index.map(Arc::unwrap_or_clone).unwrap_or_default();
+        Segment::unsealed(self.header, file, metadata.extent, index)
     }
 
     pub(crate) fn number(&self) -> u64 {
         self.header.segment
     }
 
-    /// Damage at an offset, as it is reported.
+    /// Describes damage at an offset of this segment.
     pub(crate) fn damage(&self, offset: u64, fault: Fault) -> Corruption {
         Corruption { segment: self.number(), offset, lsn: self.header.base_lsn, fault }
     }
 
     pub(crate) fn extent(&self) -> Extent {
-        self.facts.lock().extent
+        self.metadata.lock().extent
     }
 
     /// The entry for the engine's checkpoint; `None` if the segment is not sealed.
     pub(crate) fn table_entry(&self) -> Option<TableEntry> {
-        let facts = self.facts.lock();
-        let trailer = facts.trailer.clone()?;
-        Some(TableEntry { header: self.header.clone(), trailer, digest: facts.digest })
+        let metadata = self.metadata.lock();
+        let trailer = metadata.trailer.clone()?;
+        Some(TableEntry { header: self.header.clone(), trailer, digest: metadata.digest })
     }
 
-    /// The digest taken after sealing, if it is known.
+    /// The digest that was computed after sealing, if it is known.
     pub(crate) fn digest(&self) -> Option<Digest> {
-        self.facts.lock().digest
+        self.metadata.lock().digest
     }
 
     /// Whether the segment has its digest and, if wanted, its parity.
     pub(crate) fn is_protected(&self, wants_parity: bool) -> bool {
-        let facts = self.facts.lock();
-        let has_parity = facts.has_parity || facts.packed_bytes.is_some();
-        facts.digest.is_some() && (!wants_parity || has_parity)
+        let metadata = self.metadata.lock();
+        let has_parity = metadata.has_parity || metadata.packed_bytes.is_some();
+        metadata.digest.is_some() && (!wants_parity || has_parity)
     }
 
     /// Stores the digest and whether there is a parity file.
     pub(super) fn handle_protected(&self, digest: Digest, has_parity: bool) {
-        let mut facts = self.facts.lock();
-        facts.digest = Some(digest);
-        facts.has_parity = has_parity;
+        let mut metadata = self.metadata.lock();
+        metadata.digest = Some(digest);
+        metadata.has_parity = has_parity;
     }
 
     pub(crate) fn has_parity(&self) -> bool {
-        let facts = self.facts.lock();
-        facts.has_parity || facts.packed_bytes.is_some()
+        let metadata = self.metadata.lock();
+        metadata.has_parity || metadata.packed_bytes.is_some()
     }
 
-    /// The parity of the segment, as [`Parity::with`].
+    /// Opens the parity of the segment; see [`Parity::open_sealed`].
     pub(crate) fn parity(&self, disk: &dyn Disk) -> io::Result<Parity> {
-        Parity::with(disk, &self.header, self.extent().end_lsn)
+        Parity::open_sealed(disk, &self.header, self.extent().end_lsn)
     }
 
     /// The digest that was taken when the segment was sealed; `None` without valid parity.
@@ -216,21 +216,30 @@ impl Segment {
 
     /// Length of the file if it is a packed one.
     pub(crate) fn packed_bytes(&self) -> Option<u64> {
-        self.facts.lock().packed_bytes
+        self.metadata.lock().packed_bytes
     }
 
-    /// Stores the length of the file, and with it whether it is a packed one.
+    /// Stores the length of the file. A file of another length than the header states is packed.
     pub(crate) fn set_file_bytes(&self, bytes: u64) {
-        self.facts.lock().packed_bytes =
-            Some(bytes).filter(|bytes| *bytes != self.header.segment_bytes);
+        let is_packed = bytes != self.header.segment_bytes;
+        self.metadata.lock().packed_bytes = is_packed.then_some(bytes);
+    }
+
+    /// Whether packing was found to save too little.
+    pub(crate) fn stays_plain(&self) -> bool {
+        self.stays_plain.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_stays_plain(&self) {
+        self.stays_plain.store(true, Ordering::Relaxed);
     }
 
     /// Stores whether there is a parity file. It may be damaged.
     pub(crate) fn set_has_parity(&self, has_parity: bool) {
-        self.facts.lock().has_parity = has_parity;
+        self.metadata.lock().has_parity = has_parity;
     }
 
-    /// Another file has taken the segment's name: new readers open that one.
+    /// Notes that another file has the segment's name now. New readers open that file.
     pub(crate) fn handle_replaced(&self) {
         let mut handles = self.handles.lock();
         handles.file = None;
@@ -238,30 +247,30 @@ impl Segment {
     }
 
     pub(crate) fn is_sealed(&self) -> bool {
-        self.facts.lock().trailer.is_some()
+        self.metadata.lock().trailer.is_some()
     }
 
     /// Adds a durable batch.
     pub(crate) fn note(&self, batch: &BatchHeader) {
-        let mut facts = self.facts.lock();
-        if let Some(index) = &mut facts.index {
+        let mut metadata = self.metadata.lock();
+        if let Some(index) = &mut metadata.index {
             Arc::make_mut(index).add(batch);
         }
-        facts.extent.extend(batch);
+        metadata.extent.extend(batch);
     }
 
     /// The file that the segment is written through; `None` once the segment is sealed, released or
     /// retired.
     pub(crate) fn writer(&self) -> Option<Arc<dyn DiskFile>> {
-        self.facts.lock().writer.clone()
+        self.metadata.lock().writer.clone()
     }
 
     /// Marks the segment as sealed. From now on its index is read from the footer.
     pub(super) fn handle_sealed(&self, trailer: Trailer) {
-        let mut facts = self.facts.lock();
-        facts.trailer = Some(trailer);
-        facts.index = None;
-        facts.writer = None;
+        let mut metadata = self.metadata.lock();
+        metadata.trailer = Some(trailer);
+        metadata.index = None;
+        metadata.writer = None;
     }
 
     /// A handle for reading. Fails with `NotFound` if the segment was dropped or its file was
@@ -270,8 +279,9 @@ impl Segment {
         self.shared_file(&mut self.handles.lock(), disk)
     }
 
+    /// The handle that the readers of this process share. Opens the file if no reader holds it.
     fn shared_file(&self, handles: &mut Handles, disk: &dyn Disk) -> io::Result<Arc<dyn DiskFile>> {
-        if self.facts.lock().retired {
+        if self.metadata.lock().is_retired {
             return Err(io::ErrorKind::NotFound.into());
         }
         if let Some(file) = handles.file.as_ref().and_then(Weak::upgrade) {
@@ -282,6 +292,7 @@ impl Segment {
             }
             return Ok(file);
         }
+
         let file = open_segment(disk, self.number(), Access::Read)?;
         self.mark_as_read(disk, &*file)?;
         handles.is_marked = true;
@@ -289,8 +300,8 @@ impl Segment {
         Ok(file)
     }
 
-    /// Marks the file as read while the handle exists, so that other processes and later opens do
-    /// not reuse it. Returns `NotFound` if it was reused first.
+    /// Takes a shared lock on the file, which lasts as long as the handle, so that other processes
+    /// and later opens do not reuse the file. Returns `NotFound` if it was reused first.
     fn mark_as_read(&self, disk: &dyn Disk, file: &dyn DiskFile) -> io::Result<()> {
         match file.lock_shared() {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -298,8 +309,9 @@ impl Segment {
             }
             other => other?,
         }
+
         let block = read_blocks(file, 0, to_usize(u64::from(self.header.block_bytes)));
-        // An unreadable header says as little as a damaged one.
+        // An unreadable header is treated like a damaged one.
         let Some(block) = if_readable(block)? else { return Ok(()) };
         match SegmentHeader::decode(&block) {
             Ok(header) if header.segment != self.number() => Err(io::ErrorKind::NotFound.into()),
@@ -307,7 +319,11 @@ impl Segment {
             Err(_) if are_blank(&block) => {
                 let name = file_name(self.number());
                 disk.open(&name, Access::Read)?;
-                disk.has_file(&name, file).then_some(()).ok_or(io::ErrorKind::NotFound.into())
+                if disk.has_file(&name, file) {
+                    Ok(())
+                } else {
+                    Err(io::ErrorKind::NotFound.into())
+                }
             }
             // The header is damaged. Batches are verified one by one, so the segment can still be
             // read.
@@ -317,23 +333,24 @@ impl Segment {
 
     /// Marks an unsealed segment as read, for a reader in another process.
     pub(crate) fn mark_unsealed_as_read(&self, disk: &dyn Disk) -> io::Result<()> {
-        self.writer().map_or(Ok(()), |file| self.mark_as_read(disk, &*file))
+        let Some(file) = self.writer() else { return Ok(()) };
+        self.mark_as_read(disk, &*file)
     }
 
     /// Releases the writer's handle, because the file is about to be removed.
     pub(crate) fn release(&self) {
-        self.facts.lock().writer = None;
+        self.metadata.lock().writer = None;
     }
 
     /// The index. For a sealed segment it is read from the footer, unless it is still in memory.
     /// `None` if that index is damaged: the reader then starts at the first batch.
     pub(super) fn index(&self, disk: &dyn Disk) -> io::Result<Option<Arc<Index>>> {
         let trailer = {
-            let facts = self.facts.lock();
-            if facts.index.is_some() {
-                return Ok(facts.index.clone());
+            let metadata = self.metadata.lock();
+            if metadata.index.is_some() {
+                return Ok(metadata.index.clone());
             }
-            facts.trailer.clone().expect("a segment without an index is sealed")
+            metadata.trailer.clone().expect("a segment without an index is sealed")
         };
         let mut handles = self.handles.lock();
         if let Some(index) = handles.sealed_index.upgrade() {
@@ -345,14 +362,14 @@ impl Segment {
         Ok(index)
     }
 
-    /// Ends reading by new readers. Returns true if no reader of this process is left.
+    /// Refuses new readers from now on. Returns true if no reader of this process is left.
     pub(crate) fn retire(&self) -> bool {
         // Wait for threads that are opening the file.
         let handles = self.handles.lock();
         {
-            let mut facts = self.facts.lock();
-            facts.retired = true;
-            facts.writer = None;
+            let mut metadata = self.metadata.lock();
+            metadata.is_retired = true;
+            metadata.writer = None;
         }
         handles.file.as_ref().is_none_or(|file| file.strong_count() == 0)
     }

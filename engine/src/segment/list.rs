@@ -4,7 +4,7 @@
 //! `log::maintenance` makes and drops them.
 //!
 //! Invariants
-//!  T1. Numbers in the table are dense.                                    asserted in `add`
+//!  SEGMENTS-1. The numbers in the table are consecutive. Asserted in `add_to`.
 //!
 //! Bounds: [`INDEXES_MAX`] indexes of sealed segments are kept, about 24 KiB for each 64 MiB of
 //! segment.
@@ -16,7 +16,6 @@ use super::{Index, Segment};
 use crate::Lsn;
 use crate::disk::Disk;
 use crate::format::{Digest, TableEntry, Trailer};
-use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, Mutex, RwLock};
 
 /// Number of indexes of sealed segments kept in memory, for random reads.
@@ -92,35 +91,37 @@ impl Segments {
 
     /// Replaces all segments by those that a truncation left. Sealed segments that did not change
     /// stay the same for their readers. The others are retired.
-    pub(crate) fn handle_truncated(&self, found: Vec<Segment>) {
+    pub(crate) fn handle_truncated(&self, remaining: Vec<Segment>) {
         let mut table = self.table.write();
-        let behind = found.last().map_or(0, |last| last.number() + 1);
-        let unsealed = found.iter().find(|segment| !segment.is_sealed());
-        let first_changed = unsealed.map_or(behind, Segment::number);
+        let end_segment = remaining.last().map_or(0, |last| last.number() + 1);
+        let first_unsealed = remaining.iter().find(|segment| !segment.is_sealed());
+        let first_changed = first_unsealed.map_or(end_segment, Segment::number);
+
         let changed = table.split_off(&first_changed);
         for number in changed.keys() {
             self.unprotected.lock().remove(number);
             self.unsealed.lock().remove(number);
         }
-        for segment in found.into_iter().filter(|segment| segment.number() >= first_changed) {
+        for segment in remaining.into_iter().filter(|segment| segment.number() >= first_changed) {
             self.add_to(&mut table, segment);
         }
         drop(table);
+
         // Outside the lock: a reader may be opening one of them and wait for the disk.
         for segment in changed.values() {
             segment.retire();
         }
     }
 
-    /// Replaces the facts of a sealed segment by those in `entry`. Readers that have the old
+    /// Replaces a sealed segment by the one that `entry` describes. Readers that have the old
     /// segment keep it. Has no effect if the table holds another segment under this number by now.
     pub(crate) fn replace(&self, segment: &Arc<Segment>, entry: TableEntry) {
         let mut table = self.table.write();
         let number = segment.number();
         if table.get(&number).is_some_and(|current| Arc::ptr_eq(current, segment)) {
-            let renewed = Segment::sealed(entry);
-            renewed.set_has_parity(segment.has_parity());
-            table.insert(number, Arc::new(renewed));
+            let replacement = Segment::sealed(entry);
+            replacement.set_has_parity(segment.has_parity());
+            table.insert(number, Arc::new(replacement));
             self.unprotected.lock().insert(number);
         }
     }
@@ -160,9 +161,9 @@ impl Segments {
         }
     }
 
-    /// Packing does not make the segment shorter, so it needs a parity file.
+    /// Notes that packing a segment saves too little. The segment needs a parity file instead.
     pub(crate) fn leave_plain(&self, segment: &Segment) {
-        segment.stays_plain.store(true, Ordering::Relaxed);
+        segment.set_stays_plain();
         if !segment.has_parity() {
             self.unprotected.lock().insert(segment.number());
         }
@@ -191,7 +192,7 @@ impl Segments {
         self.table.read().values().next_back().cloned()
     }
 
-    /// Length of all segment files.
+    /// The total length of all segments as plain files.
     pub(crate) fn bytes(&self) -> u64 {
         self.table.read().values().map(|segment| segment.header.segment_bytes).sum()
     }

@@ -3,6 +3,7 @@
 //! | module | owns |
 //! | --- | --- |
 //! | `list`, `handle` | the segments of an open log, and the state of each |
+//! | `open` | opening the file of a segment, plain or packed |
 //! | `footer` | the index and trailer of a sealed segment |
 //! | `packed` | reading a compressed segment as a plain one |
 //! | `parity` | the parity of a sealed segment, and repair from it |
@@ -22,6 +23,7 @@ pub(crate) mod packed;
 pub(crate) mod parity;
 pub(crate) mod rewriter;
 
+pub(crate) use batches::ReadPath;
 pub(crate) use footer::{Index, check_ends, footer, read_index};
 pub(crate) use handle::{Extent, Segment};
 pub(crate) use list::Segments;

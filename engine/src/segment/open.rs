@@ -10,45 +10,51 @@ use super::parity::{Parity, RebuiltFile};
 
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Disk, DiskFile};
-use crate::format::packed::{PackedHeader, header_places, may_be_packed};
+use crate::format::packed::{PackedHeader, header_offsets, may_be_packed};
 use crate::format::parity::HEADER_BYTES;
 use crate::format::segment;
 use crate::format::version::MAGIC_SEGMENT;
 use crate::segment::packed::PackedFile;
 
-/// Opens the file of a segment. A packed one reads as the plain file that it stands for.
+/// Opens the file of a segment. A packed file reads as the plain file that it stands for.
 pub(crate) fn open_segment(
     disk: &dyn Disk,
     number: u64,
     access: Access,
 ) -> io::Result<Arc<dyn DiskFile>> {
     let raw = disk.open(&segment::file_name(number), access)?;
-    let Some(start) = parity_in(&*raw)? else { return Ok(raw) };
+    let Some(parity_offset) = packed_parity_offset(&*raw)? else { return Ok(raw) };
     if let Some(packed) = PackedFile::open(Arc::clone(&raw)) {
         return Ok(Arc::new(packed));
     }
-    // Header or table are damaged.
-    let parity = Parity::load(Arc::clone(&raw), start, start).ok();
-    let rebuilt = parity.map(|parity| RebuiltFile::new(Arc::clone(&raw), parity));
-    Ok(match rebuilt.and_then(|rebuilt| PackedFile::open(Arc::new(rebuilt))) {
-        Some(packed) => Arc::new(packed.through(raw)),
-        None => raw,
-    })
+
+    // No copy of header and table is intact, so read them with the help of parity.
+    match open_with_parity(&raw, parity_offset) {
+        Some(packed) => Ok(Arc::new(packed.with_raw_file(raw))),
+        // Readers find no batch in the raw bytes, and report the damage.
+        None => Ok(raw),
+    }
 }
 
-/// Where the parity starts in a packed file; `None` for a plain one.
-pub(super) fn parity_in(file: &dyn DiskFile) -> io::Result<Option<u64>> {
-    let bytes = file.len()?;
-    if !may_be_packed(bytes) {
+/// Opens a packed file through its parity; `None` if that cannot rebuild header and table.
+fn open_with_parity(raw: &Arc<dyn DiskFile>, parity_offset: u64) -> Option<PackedFile> {
+    let parity = Parity::load_embedded(Arc::clone(raw), parity_offset).ok()?;
+    PackedFile::open(Arc::new(RebuiltFile::new(Arc::clone(raw), parity)))
+}
+
+/// The offset of the parity in a packed file; `None` if the file is a plain segment.
+pub(super) fn packed_parity_offset(file: &dyn DiskFile) -> io::Result<Option<u64>> {
+    let file_bytes = file.len()?;
+    if !may_be_packed(file_bytes) {
         return Ok(None);
     }
-    for at in header_places(bytes) {
-        // An unreadable block says as little as a damaged one.
-        let block = read_blocks(file, at, HEADER_BYTES).unwrap_or_default();
+    for offset in header_offsets(file_bytes) {
+        // An unreadable block is treated like a damaged one.
+        let block = read_blocks(file, offset, HEADER_BYTES).unwrap_or_default();
         if let Ok(header) = PackedHeader::decode(&block) {
             return Ok(Some(header.parity_at));
         }
-        // The end of a plain segment may have records with any bytes.
+        // This is a plain segment. Its last blocks may hold records that look like a packed header.
         if block.starts_with(&MAGIC_SEGMENT.to_le_bytes()) {
             break;
         }

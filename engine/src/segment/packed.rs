@@ -1,12 +1,11 @@
 //! Reads a packed segment as the plain file that it stands for: the same bytes at the same offsets.
 //!
-//! `parity` decides whether a file is packed, and rebuilds its damaged units. `rewriter` writes
-//! packed files.
+//! `open` decides whether a file is packed, `parity` rebuilds its damaged units, and `rewriter`
+//! writes packed files.
 //!
-//! Invariant P1: a damaged frame reads as zeros, in which readers find no batch, so they report or
-//! rebuild it.
-//!                                                            test `damage_of_a_packed_segment` in
-//!                                                            tests/packing.rs
+//! Invariants
+//!  PACKEDFILE-1. A damaged frame reads as zeros. Readers find no batch in zeros, so they report or
+//!      rebuild the damage. Test: `damage_of_a_packed_segment`.
 //!
 //! Bounds: the table of frames, 32 KiB for 64 MiB of segment, and two frames.
 
@@ -14,102 +13,120 @@ use std::any::Any;
 use std::io;
 use std::sync::Arc;
 
+use super::ReadPath;
 use crate::directory::files::read_blocks;
 use crate::disk::{ALIGNMENT, Aligned, DiskFile};
-use crate::format::packed::{Frame, HEADER_BYTES, PackedHeader, header_places};
+use crate::format::packed::{Frame, HEADER_BYTES, PackedHeader, header_offsets};
 use crate::format::{to_u64, to_usize};
 use crate::sync::plain::Mutex;
 
-/// See the module documentation.
+/// A read-only view of a packed file that has the bytes of the plain segment.
 #[derive(Debug)]
 pub(crate) struct PackedFile {
-    /// The packed file.
-    pub(crate) raw: Arc<dyn DiskFile>,
+    raw: Arc<dyn DiskFile>,
     header: PackedHeader,
     frames: Arc<[Frame]>,
-    /// The frame that was read last through the page cache: most batches are shorter.
-    kept: Mutex<Option<(usize, Arc<[u8]>)>>,
+    /// The frame that was last read through the page cache. Most batches are shorter than a frame,
+    /// so the next read often needs it again.
+    cache: Mutex<Option<CachedFrame>>,
+}
+
+#[derive(Debug)]
+struct CachedFrame {
+    /// The index in `PackedFile::frames`.
+    index: usize,
+    content: Arc<[u8]>,
 }
 
 impl PackedFile {
     /// Opens a packed file; `None` if each copy of its header or table is damaged.
     pub(crate) fn open(raw: Arc<dyn DiskFile>) -> Option<PackedFile> {
-        let places = header_places(raw.len().ok()?);
-        places.into_iter().find_map(|at| PackedFile::open_at(&raw, at))
+        let offsets = header_offsets(raw.len().ok()?);
+        offsets.into_iter().find_map(|offset| PackedFile::open_at(&raw, offset))
     }
 
-    fn open_at(raw: &Arc<dyn DiskFile>, header_at: u64) -> Option<PackedFile> {
-        let read = |at, bytes: usize| {
-            read_blocks(&**raw, at, bytes.next_multiple_of(HEADER_BYTES)).unwrap_or_default()
-        };
-        let header = PackedHeader::decode(&read(header_at, HEADER_BYTES)).ok()?;
+    /// Opens the file with the copy of the header at this offset, and the matching copy of the
+    /// table.
+    fn open_at(raw: &Arc<dyn DiskFile>, header_offset: u64) -> Option<PackedFile> {
+        let block = read_blocks(&**raw, header_offset, HEADER_BYTES).ok()?;
+        let header = PackedHeader::decode(&block).ok()?;
         if header.parity_at > raw.len().ok()? {
             return None;
         }
-        let table_at = if header_at == 0 { header.table_at } else { header.tail_at() };
-        let table_start = table_at / to_u64(HEADER_BYTES) * to_u64(HEADER_BYTES);
-        let skipped = to_usize(table_at - table_start);
-        let table = read(table_start, skipped + header.table_bytes());
-        let frames = header.decode_table(table.get(skipped..)?).ok()?.into();
-        Some(PackedFile { raw: Arc::clone(raw), header, frames, kept: Mutex::new(None) })
+
+        // The first copy of the table may start in the middle of a block.
+        let table_offset = if header_offset == 0 { header.table_at } else { header.tail_at() };
+        let blocks_offset = table_offset / to_u64(HEADER_BYTES) * to_u64(HEADER_BYTES);
+        let skipped_bytes = to_usize(table_offset - blocks_offset);
+        let blocks_bytes = (skipped_bytes + header.table_bytes()).next_multiple_of(HEADER_BYTES);
+        let blocks = read_blocks(&**raw, blocks_offset, blocks_bytes).ok()?;
+        let frames = header.decode_table(blocks.get(skipped_bytes..)?).ok()?.into();
+        Some(PackedFile { raw: Arc::clone(raw), header, frames, cache: Mutex::new(None) })
     }
 
-    /// Whether the copies of header and table behind the parity are undamaged.
-    pub(crate) fn has_tail(&self) -> bool {
+    /// The file with the packed bytes.
+    pub(super) fn raw(&self) -> &Arc<dyn DiskFile> {
+        &self.raw
+    }
+
+    /// Whether the copies of header and table after the parity are intact.
+    pub(crate) fn is_tail_intact(&self) -> bool {
         let tail = self.header.tail(&self.frames);
         let read = read_blocks(&*self.raw, self.header.tail_at(), tail.len());
         read.is_ok_and(|read| read[..] == tail[..])
     }
 
-    /// The same segment, read through another file with the same bytes.
-    pub(crate) fn through(&self, raw: Arc<dyn DiskFile>) -> PackedFile {
+    /// A view of this segment that reads the packed bytes from another file.
+    pub(crate) fn with_raw_file(&self, raw: Arc<dyn DiskFile>) -> PackedFile {
         let frames = Arc::clone(&self.frames);
-        PackedFile { raw, header: self.header.clone(), frames, kept: Mutex::new(None) }
+        PackedFile { raw, header: self.header.clone(), frames, cache: Mutex::new(None) }
     }
 
-    /// The packed view behind a handle, if the segment is packed.
+    /// Downcasts a handle from `open_segment`; `None` if the segment is a plain one.
     pub(crate) fn of(file: &dyn DiskFile) -> Option<&PackedFile> {
         file.as_any().downcast_ref()
     }
 
-    /// The content of a frame; `None` if it is damaged.
-    fn content(&self, nth: usize, is_direct: bool) -> io::Result<Option<Arc<[u8]>>> {
-        if let Some((_, content)) = self.kept.lock().as_ref().filter(|kept| kept.0 == nth)
-            && !is_direct
+    /// The content of a frame; `None` if it is damaged. Direct reads do not use the cache.
+    fn read_frame(&self, index: usize, path: ReadPath) -> io::Result<Option<Arc<[u8]>>> {
+        if let Some(cached) = &*self.cache.lock()
+            && cached.index == index
+            && path == ReadPath::PageCache
         {
-            return Ok(Some(Arc::clone(content)));
+            return Ok(Some(Arc::clone(&cached.content)));
         }
-        let frame = &self.frames[nth];
-        let start = frame.place / to_u64(ALIGNMENT) * to_u64(ALIGNMENT);
-        let from = to_usize(frame.place - start);
+
+        let frame = &self.frames[index];
+        let aligned_offset = frame.place / to_u64(ALIGNMENT) * to_u64(ALIGNMENT);
+        let from = to_usize(frame.place - aligned_offset);
         let to = from + to_usize(frame.bytes.into());
-        let mut read = Aligned::zeroed(to.next_multiple_of(ALIGNMENT));
-        match is_direct {
-            true => self.raw.read_direct_at(&mut read, start)?,
-            false => self.raw.read_at(&mut read, start)?,
-        };
-        let Ok(content) = frame.unpack(&read[from..to]) else { return Ok(None) };
+        let mut buffer = Aligned::zeroed(to.next_multiple_of(ALIGNMENT));
+        path.read(&*self.raw, &mut buffer, aligned_offset)?;
+
+        let Ok(content) = frame.unpack(&buffer[from..to]) else { return Ok(None) };
         let content: Arc<[u8]> = content.into();
-        if !is_direct {
-            *self.kept.lock() = Some((nth, Arc::clone(&content)));
+        if path == ReadPath::PageCache {
+            *self.cache.lock() = Some(CachedFrame { index, content: Arc::clone(&content) });
         }
         Ok(Some(content))
     }
 
-    fn read(&self, bytes: &mut [u8], offset: u64, is_direct: bool) -> io::Result<usize> {
+    /// Fills `bytes` from `offset` on, and returns how many of them the plain file has.
+    fn read(&self, bytes: &mut [u8], offset: u64, path: ReadPath) -> io::Result<usize> {
         let end = self.header.segment_bytes.min(offset + to_u64(bytes.len()));
         let filled = to_usize(end.saturating_sub(offset));
         bytes[..filled].fill(0);
+
         let ends_before = |frame: &Frame| frame.end().is_some_and(|end| end <= offset);
-        let mut nth = self.frames.partition_point(ends_before);
-        while let Some(frame) = self.frames.get(nth).filter(|frame| frame.offset < end) {
-            if let Some(content) = self.content(nth, is_direct)? {
+        let mut index = self.frames.partition_point(ends_before);
+        while let Some(frame) = self.frames.get(index).filter(|frame| frame.offset < end) {
+            if let Some(content) = self.read_frame(index, path)? {
                 let from = frame.offset.max(offset);
                 let to = end.min(frame.offset + to_u64(content.len()));
                 let content = &content[to_usize(from - frame.offset)..to_usize(to - frame.offset)];
                 bytes[to_usize(from - offset)..to_usize(to - offset)].copy_from_slice(content);
             }
-            nth += 1;
+            index += 1;
         }
         Ok(filled)
     }
@@ -125,11 +142,11 @@ impl DiskFile for PackedFile {
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.read(bytes, offset, false)
+        self.read(bytes, offset, ReadPath::PageCache)
     }
 
     fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
-        self.read(bytes, offset, true)
+        self.read(bytes, offset, ReadPath::Direct)
     }
 
     fn reads_medium(&self) -> bool {

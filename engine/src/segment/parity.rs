@@ -1,18 +1,17 @@
-//! Parity of sealed segments: writes it, and rebuilds damaged segments from it. Opens the files of
-//! segments.
+//! Parity of sealed segments: loads it, checks a segment against it, and rebuilds damaged units.
 //!
-//! Owns the parity (`format::parity`), which is in a file beside a plain segment and at the end of
-//! a packed one, and [`rebuilt`], which rebuilds damaged units of a segment during reads. Does not
-//! decide when parity is written, and does not replace damaged segments (`scrub`).
+//! The parity (`format::parity`) is in a file beside a plain segment, and at the end of a packed
+//! one. `writer` computes it, and `rebuilt_file` rebuilds units during reads. `scrub` decides when
+//! parity is written, and replaces damaged segments.
 //!
 //! Invariants
-//!  Z1. A rebuilt unit matches the checksum that was taken when the segment was whole.
-//!      checked in `rebuild`
-//!  Z2. A parity file gets its name after it was synced. `finish` before `publish`
+//!  PARITY-1. A rebuilt unit matches the checksum that was computed when the segment was intact.
+//!      Checked in `rebuild`.
+//!  PARITY-2. A parity file gets its name only after it was synced: the scrub renames it after
+//!      `ParityWriter::finish`.
 //!
-//! Bounds: a `SlabEncoder` while parity is written; one slab (4 MiB), its parity, and 8 MiB for the
-//! decoder while units are rebuilt.
-//! Crash: perhaps a temporary file; the segment is then protected again.
+//! Bounds: one slab (4 MiB), its parity, and 8 MiB for the decoder while units are rebuilt.
+//! Crash: a temporary file may be left. The scrub then writes the parity again.
 
 mod encoder;
 mod rebuilt_file;
@@ -28,7 +27,7 @@ pub(super) use self::rebuilt_file::RebuiltFile;
 pub(crate) use self::rebuilt_file::rebuilt;
 pub(crate) use self::writer::ParityWriter;
 pub(crate) use super::open::open_segment;
-use super::open::parity_in;
+use super::open::packed_parity_offset;
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::format::parity::{
@@ -46,18 +45,33 @@ pub(crate) const SLAB_BYTES: usize = SLAB_UNITS * UNIT_BYTES;
 #[derive(Debug)]
 pub(crate) struct Parity {
     file: Arc<dyn DiskFile>,
-    /// Where it starts in its file. 0 if that is a file of its own.
+    /// Where the parity starts in `file`: 0 in a parity file, and after the frames in a packed one.
     start: u64,
     pub(crate) layout: Layout,
     checksums: UnitChecksums,
     pub(crate) header: ParityHeader,
-    /// Whether a copy of header or table is damaged, or one of those of a packed segment.
+    /// Whether a copy of the header or the table is damaged, of the parity or of the packed file.
     is_damaged: bool,
 }
 
+/// The content of a slab, and the numbers of its units that were damaged or unreadable on disk.
+pub(crate) struct Slab {
+    bytes: Aligned,
+    damaged_units: Vec<usize>,
+}
+
+impl Slab {
+    pub(crate) fn damaged_count(&self) -> u64 {
+        to_u64(self.damaged_units.len())
+    }
+}
+
 impl Parity {
-    /// Opens the parity of a segment. The error is `NotFound` if there is none. The fault is that
-    /// no copy of header and table is valid, or that they belong to another segment.
+    /// Opens the parity of a segment.
+    ///
+    /// # Errors
+    /// `NotFound` if the segment has no parity. A [`Fault`] if no copy of header and table is
+    /// valid, or if they belong to another segment.
     pub(crate) fn open(
         disk: &dyn Disk,
         log_id: u128,
@@ -65,140 +79,149 @@ impl Parity {
         segment_bytes: u64,
     ) -> io::Result<Parity> {
         let parity = match disk.open(&file_name(segment), Access::Read) {
+            Ok(file) => Parity::load(file, 0, segment_bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let raw = disk.open(&segment::file_name(segment), Access::Read)?;
-                let start = parity_in(&*raw)?.ok_or(error)?;
-                let has_tail = PackedFile::open(Arc::clone(&raw)).is_some_and(|p| p.has_tail());
-                let parity = Parity::load(raw, start, start)?;
-                Parity { is_damaged: parity.is_damaged || !has_tail, ..parity }
+                Parity::open_embedded(disk, segment)?.ok_or(error)?
             }
-            beside => Parity::load(beside?, 0, segment_bytes)?,
+            Err(error) => return Err(error),
         };
-        match &parity.header {
-            header if header.log_id != log_id => Err(Fault::ForeignLog.into()),
-            header if header.segment != segment => Err(Fault::Misplaced.into()),
-            _ => Ok(parity),
+        if parity.header.log_id != log_id {
+            return Err(Fault::ForeignLog.into());
         }
+        if parity.header.segment != segment {
+            return Err(Fault::Misplaced.into());
+        }
+        Ok(parity)
     }
 
-    /// The parity of `bytes` bytes that starts at this offset of a file.
-    pub(super) fn load(file: Arc<dyn DiskFile>, start: u64, bytes: u64) -> Result<Parity, Fault> {
-        let layout = Layout::of(bytes);
-        let mut found = Err(Fault::Short);
-        let mut is_damaged = false;
-        let read =
-            |at, bytes| read_blocks(&*file, start + at, bytes).map_err(|_| Fault::Unreadable);
-        let read_copy = |(header_at, table_at)| {
-            let header = ParityHeader::decode(&read(header_at, HEADER_BYTES)?)?;
-            if Layout::of(header.segment_bytes) != layout {
-                return Err(Fault::Misplaced);
-            }
-            let checksums = UnitChecksums::decode(&header, &read(table_at, layout.table_bytes())?)?;
-            Ok((header, checksums))
-        };
-        for places in layout.copies() {
-            match read_copy(places) {
-                Ok(copy) if found.is_err() => found = Ok(copy),
-                Ok(_) => {}
-                Err(fault) => {
-                    is_damaged = true;
-                    found = found.map_err(|_| fault);
-                }
-            }
-        }
-        let (header, checksums) = found?;
-        if header.segment_bytes != bytes {
-            return Err(Fault::Misplaced);
-        }
-        Ok(Parity { file, start, layout, checksums, header, is_damaged })
-    }
-
-    /// As [`Parity::open`]. It is also a fault if the segment had other records when the parity was
+    /// Like [`Parity::open`], and also fails if the segment had other records when the parity was
     /// written.
-    pub(crate) fn with(
+    pub(crate) fn open_sealed(
         disk: &dyn Disk,
         header: &SegmentHeader,
         end_lsn: Lsn,
     ) -> io::Result<Parity> {
         let parity = Parity::open(disk, header.log_id, header.segment, header.segment_bytes)?;
-        let lsns = header.base_lsn..end_lsn;
-        let its_lsns = parity.header.base_lsn..parity.header.end_lsn;
-        if its_lsns == lsns { Ok(parity) } else { Err(Fault::Chain.into()) }
+        if parity.header.base_lsn != header.base_lsn || parity.header.end_lsn != end_lsn {
+            return Err(Fault::Chain.into());
+        }
+        Ok(parity)
     }
 
-    /// Whether it is in the packed segment that it protects.
-    pub(crate) fn is_inside(&self) -> bool {
+    /// Opens the parity in a packed segment; `None` if the segment is a plain one.
+    fn open_embedded(disk: &dyn Disk, segment: u64) -> io::Result<Option<Parity>> {
+        let raw = disk.open(&segment::file_name(segment), Access::Read)?;
+        let Some(start) = packed_parity_offset(&*raw)? else { return Ok(None) };
+        let packed = PackedFile::open(Arc::clone(&raw));
+        let is_tail_intact = packed.is_some_and(|packed| packed.is_tail_intact());
+
+        let mut parity = Parity::load_embedded(raw, start)?;
+        parity.is_damaged |= !is_tail_intact;
+        Ok(Some(parity))
+    }
+
+    /// Loads the parity at the offset `start` of a packed file. It protects all bytes before it.
+    pub(super) fn load_embedded(raw: Arc<dyn DiskFile>, start: u64) -> Result<Parity, Fault> {
+        Parity::load(raw, start, start)
+    }
+
+    /// Loads the parity that starts at the offset `start` of a file, and protects `protected_bytes`
+    /// bytes. Uses the first valid copy of header and table.
+    fn load(file: Arc<dyn DiskFile>, start: u64, protected_bytes: u64) -> Result<Parity, Fault> {
+        let layout = Layout::of(protected_bytes);
+        let [first, second] = layout.copies().map(|(header_at, table_at)| {
+            read_copy(&*file, layout, start + header_at, start + table_at)
+        });
+        let is_damaged = first.is_err() || second.is_err();
+        let (header, checksums) = first.or(second)?;
+        if header.segment_bytes != protected_bytes {
+            return Err(Fault::Misplaced);
+        }
+        Ok(Parity { file, start, layout, checksums, header, is_damaged })
+    }
+
+    /// Whether the parity is inside the packed segment that it protects.
+    pub(crate) fn is_embedded(&self) -> bool {
         self.start > 0
     }
 
-    /// The bytes that it protects: those of the packed file, or those of the segment.
+    /// The file whose bytes the parity protects: the raw file if the parity is embedded, and
+    /// otherwise `segment` itself.
     pub(crate) fn protected<'f>(&self, segment: &'f dyn DiskFile) -> &'f dyn DiskFile {
         match PackedFile::of(segment) {
-            Some(packed) if self.is_inside() => &*packed.raw,
+            Some(packed) if self.is_embedded() => &**packed.raw(),
             _ => segment,
         }
     }
 
     /// Whether no byte of the parity file is damaged.
-    pub(crate) fn is_whole(&self) -> bool {
-        let all_whole = |slab| self.whole_parity(slab).iter().all(Option::is_some);
-        !self.is_damaged && (0..self.layout.slabs()).all(all_whole)
+    pub(crate) fn is_intact(&self) -> bool {
+        let is_slab_intact = |slab| self.read_parity_units(slab).iter().all(Option::is_some);
+        !self.is_damaged && (0..self.layout.slabs()).all(is_slab_intact)
     }
 
     /// The parity units of a slab; `None` for damaged ones.
-    fn whole_parity(&self, slab: usize) -> Vec<Option<Vec<u8>>> {
+    fn read_parity_units(&self, slab: usize) -> Vec<Option<Vec<u8>>> {
         let mut unit_bytes = Aligned::zeroed(UNIT_BYTES);
-        let mut read = |unit| {
+        let mut units = Vec::with_capacity(self.layout.parity_units(slab));
+        for unit in 0..self.layout.parity_units(slab) {
             let offset = self.start + self.layout.parity_offset(slab, unit);
-            let filled = self.file.read_direct_at(&mut unit_bytes, offset).ok()?;
-            let is_whole =
-                filled == UNIT_BYTES && self.checksums.parity_is_whole(slab, unit, &unit_bytes);
-            is_whole.then(|| unit_bytes.to_vec())
-        };
-        (0..self.layout.parity_units(slab)).map(&mut read).collect()
+            let read = self.file.read_direct_at(&mut unit_bytes, offset);
+            let is_intact = read.is_ok_and(|filled| filled == UNIT_BYTES)
+                && self.checksums.parity_is_intact(slab, unit, &unit_bytes);
+            units.push(is_intact.then(|| unit_bytes.to_vec()));
+        }
+        units
     }
 
-    /// Reads a slab of the segment, and returns which of its units are damaged or unreadable.
-    fn read_slab(&self, segment: &dyn DiskFile, slab: usize) -> (Aligned, Vec<usize>) {
+    /// Reads a slab of the segment as it is on disk.
+    fn read_slab(&self, segment: &dyn DiskFile, slab: usize) -> Slab {
         let segment = self.protected(segment);
         let units = self.layout.data_units(slab);
         let start = to_u64(slab * SLAB_BYTES);
         let mut bytes = Aligned::zeroed(units * UNIT_BYTES);
         if segment.read_direct_at(&mut bytes, start).is_err() {
-            // Reads each unit alone, to get those that are readable.
+            // Read each unit alone, to get those that are readable.
             let mut unit_bytes = Aligned::zeroed(UNIT_BYTES);
-            for (unit, place) in bytes.chunks_exact_mut(UNIT_BYTES).enumerate() {
+            for (unit, target) in bytes.chunks_exact_mut(UNIT_BYTES).enumerate() {
                 unit_bytes.fill(0);
                 let offset = start + to_u64(unit * UNIT_BYTES);
-                // The checksum also finds an unreadable unit.
+                // The error is not needed: an unreadable unit fails its checksum below.
                 let _ = segment.read_direct_at(&mut unit_bytes, offset);
-                place.copy_from_slice(&unit_bytes);
+                target.copy_from_slice(&unit_bytes);
             }
         }
-        let is_damaged = |(unit, bytes): (usize, &[u8])| {
-            (!self.checksums.data_is_whole(slab, unit, bytes)).then_some(unit)
-        };
-        let damaged = bytes.chunks_exact(UNIT_BYTES).enumerate().filter_map(is_damaged).collect();
-        (bytes, damaged)
+
+        let mut damaged_units = Vec::new();
+        for (unit, unit_bytes) in bytes.chunks_exact(UNIT_BYTES).enumerate() {
+            if !self.checksums.data_is_intact(slab, unit, unit_bytes) {
+                damaged_units.push(unit);
+            }
+        }
+        Slab { bytes, damaged_units }
     }
 
-    /// Whether whole units, read at an offset of the segment, are undamaged.
+    /// Whether the complete units in `bytes`, read at this offset of the segment, are intact.
     pub(crate) fn matches_at(&self, offset: u64, bytes: &[u8]) -> bool {
         let first = to_usize(offset) / UNIT_BYTES;
         bytes.chunks_exact(UNIT_BYTES).zip(first..).all(|(bytes, unit)| {
-            self.checksums.data_is_whole(unit / SLAB_UNITS, unit % SLAB_UNITS, bytes)
+            self.checksums.data_is_intact(unit / SLAB_UNITS, unit % SLAB_UNITS, bytes)
         })
     }
 
     /// Whether the whole segment is undamaged. Calls `progress` before each slab.
     pub(crate) fn matches(&self, segment: &dyn DiskFile, progress: &dyn Fn()) -> bool {
-        (0..self.layout.slabs()).all(|slab| {
+        for slab in 0..self.layout.slabs() {
             progress();
-            self.read_slab(segment, slab).1.is_empty()
-        })
+            if !self.read_slab(segment, slab).damaged_units.is_empty() {
+                return false;
+            }
+        }
+        true
     }
 
-    /// Writes the segment to a new file as it was, syncs the file, and reads it back.
+    /// Writes the original bytes of a damaged segment to a new file, syncs that file, and reads it
+    /// back.
     pub(crate) fn restore(
         &self,
         damaged: &dyn DiskFile,
@@ -208,7 +231,7 @@ impl Parity {
         let changed = || io::Error::other("the damage grew during the repair");
         for slab in 0..self.layout.slabs() {
             progress();
-            let (content, _) = self.rebuilt_slab(damaged, slab).map_err(|_| changed())?;
+            let content = self.rebuilt_slab(damaged, slab).map_err(|_| changed())?.bytes;
             let start = to_u64(slab * SLAB_BYTES);
             let end = self.header.segment_bytes.min(start + to_u64(content.len()));
             file.write_at(&content[..to_usize(end - start)], start)?;
@@ -222,47 +245,68 @@ impl Parity {
         (0..self.layout.slabs()).all(|slab| self.rebuilt_slab(segment, slab).is_ok())
     }
 
-    /// Reads a slab and rebuilds its damaged units. Returns the slab and the number of rebuilt
-    /// units, or a fault if too many are damaged or a rebuilt one does not match its checksum.
+    /// Reads a slab and rebuilds its damaged units. Fails if too many are damaged, or if a rebuilt
+    /// one does not match its checksum.
     pub(crate) fn rebuilt_slab(
         &self,
         segment: &dyn DiskFile,
-        slab: usize,
-    ) -> Result<(Aligned, usize), Fault> {
-        let (mut bytes, damaged) = self.read_slab(segment, slab);
-        if !damaged.is_empty() {
-            self.rebuild(slab, &mut bytes, &damaged)?;
+        number: usize,
+    ) -> Result<Slab, Fault> {
+        let mut slab = self.read_slab(segment, number);
+        if !slab.damaged_units.is_empty() {
+            self.rebuild(number, &mut slab.bytes, &slab.damaged_units)?;
         }
-        Ok((bytes, damaged.len()))
+        Ok(slab)
     }
 
+    /// Replaces the `damaged` units in the bytes of a slab by rebuilt ones.
     fn rebuild(&self, slab: usize, bytes: &mut Aligned, damaged: &[usize]) -> Result<(), Fault> {
-        let parity = self.whole_parity(slab);
+        let parity = self.read_parity_units(slab);
         if parity.iter().flatten().count() < damaged.len() {
             return Err(Fault::Body);
         }
-        // It would refuse other numbers and lengths of units.
-        let refused = |_| Fault::Body;
-        let data = self.layout.data_units(slab);
+
+        // The decoder fails only for a wrong number or length of units.
+        let invalid = |_| Fault::Body;
+        let data_units = self.layout.data_units(slab);
         let mut decoder =
-            DefaultRateDecoder::new(data, parity.len(), UNIT_BYTES, Naive::new(), None)
-                .map_err(refused)?;
+            DefaultRateDecoder::new(data_units, parity.len(), UNIT_BYTES, Naive::new(), None)
+                .map_err(invalid)?;
         for (unit, bytes) in bytes.chunks_exact(UNIT_BYTES).enumerate() {
             if !damaged.contains(&unit) {
-                decoder.add_original_shard(unit, bytes).map_err(refused)?;
+                decoder.add_original_shard(unit, bytes).map_err(invalid)?;
             }
         }
         for (unit, bytes) in parity.iter().enumerate() {
             if let Some(bytes) = bytes {
-                decoder.add_recovery_shard(unit, bytes).map_err(refused)?;
+                decoder.add_recovery_shard(unit, bytes).map_err(invalid)?;
             }
         }
-        for (unit, rebuilt) in decoder.decode().map_err(refused)?.restored_original_iter() {
-            if !self.checksums.data_is_whole(slab, unit, rebuilt) {
+
+        for (unit, rebuilt) in decoder.decode().map_err(invalid)?.restored_original_iter() {
+            if !self.checksums.data_is_intact(slab, unit, rebuilt) {
                 return Err(Fault::Checksum);
             }
             bytes[unit * UNIT_BYTES..][..UNIT_BYTES].copy_from_slice(rebuilt);
         }
         Ok(())
     }
+}
+
+/// Reads one copy of the header and the table of checksums.
+fn read_copy(
+    file: &dyn DiskFile,
+    layout: Layout,
+    header_offset: u64,
+    table_offset: u64,
+) -> Result<(ParityHeader, UnitChecksums), Fault> {
+    let block = read_blocks(file, header_offset, HEADER_BYTES).map_err(|_| Fault::Unreadable)?;
+    let header = ParityHeader::decode(&block)?;
+    if Layout::of(header.segment_bytes) != layout {
+        return Err(Fault::Misplaced);
+    }
+    let table =
+        read_blocks(file, table_offset, layout.table_bytes()).map_err(|_| Fault::Unreadable)?;
+    let checksums = UnitChecksums::decode(&header, &table)?;
+    Ok((header, checksums))
 }

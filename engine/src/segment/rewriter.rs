@@ -1,22 +1,21 @@
-//! Writes a segment to a new file, batch by batch: a plain or a packed one.
+//! Writes a segment to a new file, plain or packed, batch by batch.
 //!
-//! Owns [`Rewriter`]. The caller passes the batches, from the old file, its parity, another
-//! replica, or as marks of lost records. After [`Rewriter::finish`] it gives the file the name of
-//! the segment.
+//! The caller passes the batches: from the old file, from its parity, from another replica, or as
+//! lost ranges. After the [`Rewriter`] has finished, the caller gives the file the name of the
+//! segment.
 //!
 //! Invariants
-//!  R1. A finished file was synced and read back.
-//!      test `d11_a_lost_write_while_a_segment_is_repaired`
+//!  REWRITER-1. A finished file was synced and read back.
+//!      Test: `d11_a_lost_write_while_a_segment_is_repaired`.
 //!
-//! Bounds: one piece of [`GATHER_BYTES`], and one batch; for a packed file also its table, and a
-//! `ParityWriter`.
+//! Bounds: one piece of [`GATHER_BYTES`], and one batch; for a packed file also those of `packer`.
 
 mod packer;
 
 use std::io;
 
 use self::packer::Packer;
-use crate::directory::file_names::MEND_SUFFIX;
+use crate::directory::file_names::SCRUB_SUFFIX;
 use crate::directory::files::NewFile;
 use crate::disk::{Aligned, Disk, DiskFile};
 use crate::format::batch::{Kind, Lost, finish};
@@ -35,7 +34,7 @@ const GATHER_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct Rewriter {
     pub(crate) file: Arc<dyn DiskFile>,
-    /// What the next batch must be like.
+    /// The end of the batches so far, which the next batch must continue.
     pub(crate) chain: Chain,
     pub(crate) extent: Extent,
     pub(crate) index: Index,
@@ -46,28 +45,49 @@ pub(crate) struct Rewriter {
     packer: Option<Packer>,
 }
 
-/// Writes a sealed segment to a new file, packed or plain, from one that shows the same batches.
-/// Calls `progress` with the length of each batch, when it is written and when it is read back. The
-/// file has a temporary name.
+/// How a segment is stored in its file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Storage {
+    Plain,
+    Packed,
+}
+
+/// Whether a rewritten segment gets a footer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sealing {
+    Sealed,
+    Unsealed,
+}
+
+/// Copies a sealed segment from `source` to a new file, which has a temporary name. Calls
+/// `progress` with the length of each batch, when it is written and when it is read back.
 pub(crate) fn rewrite<'a>(
     disk: &'a dyn Disk,
     segment: &Segment,
-    from: Arc<dyn DiskFile>,
-    is_packed: bool,
+    source: Arc<dyn DiskFile>,
+    storage: Storage,
     progress: &dyn Fn(u64) -> io::Result<()>,
 ) -> io::Result<NewFile<'a>> {
     let header = &segment.header;
     let extent = segment.extent();
-    // A packed file grows while it is written.
-    let bytes = if is_packed { to_u64(HEADER_BYTES) } else { header.segment_bytes };
-    let file = NewFile::create_with_suffix(disk, &file_name(header.segment), MEND_SUFFIX, bytes)?;
+    let initial_bytes = match storage {
+        Storage::Plain => header.segment_bytes,
+        // A packed file grows while it is written.
+        Storage::Packed => to_u64(HEADER_BYTES),
+    };
+    let name = file_name(header.segment);
+    let file = NewFile::create_with_suffix(disk, &name, SCRUB_SUFFIX, initial_bytes)?;
+
     let mut rewriter = Rewriter::new(Arc::clone(&file), header, Cut::default());
-    rewriter.packer = if is_packed { Some(Packer::new(segment.digest())?) } else { None };
-    rewriter.copy(&mut Window::new(from, true), extent.end_offset, progress)?;
+    if storage == Storage::Packed {
+        rewriter.packer = Some(Packer::new(segment.digest())?);
+    }
+    rewriter.copy(&mut Window::direct(source), extent.end_offset, progress)?;
     if rewriter.extent != extent {
         return Err(io::Error::other("the batches differ from those that were sealed"));
     }
-    rewriter.finish(header, true, &|bytes| drop(progress(bytes)))?;
+    // An error of `progress` interrupts only the copy.
+    rewriter.finish_as(header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
     Ok(file)
 }
 
@@ -84,16 +104,16 @@ impl Rewriter {
         }
     }
 
-    /// Copies the next batches of another file up to an offset. Calls `progress` with the length of
-    /// each, and ends with its error.
+    /// Copies the next batches of another file, up to an offset. Calls `progress` with the length of
+    /// each batch, and stops if that returns an error.
     pub(crate) fn copy(
         &mut self,
-        from: &mut Window,
+        source: &mut Window,
         end_offset: u64,
         progress: &dyn Fn(u64) -> io::Result<()>,
     ) -> io::Result<()> {
         while self.chain.offset < end_offset {
-            let Ok((header, bytes)) = from.next_batch(&self.chain)? else {
+            let Ok((header, bytes)) = source.next_batch(&self.chain)? else {
                 return Err(io::Error::other("the segment has changed since it was verified"));
             };
             self.put(&header, bytes)?;
@@ -107,10 +127,11 @@ impl Rewriter {
         self.index.add(header);
         self.extent.extend(header);
         self.chain.advance(header);
+
         let mut piece_bytes = GATHER_BYTES;
         if let Some(packer) = &mut self.packer {
-            packer.digest.add(header, bytes).map_err(io::Error::other)?;
-            // So that a reader finds each short batch in one frame.
+            packer.add_to_digest(header, bytes)?;
+            // With pieces of this length, a reader finds each short batch in a single frame.
             piece_bytes = FRAME_BYTES;
         }
         if self.gathered.len() + bytes.len() > piece_bytes {
@@ -120,10 +141,12 @@ impl Rewriter {
             self.gathered_at = header.offset;
         }
         self.gathered.extend_from_slice(bytes);
+
         // A lost range covers more of the file than its batch.
         if header.end_offset() > header.bytes_end() { self.flush() } else { Ok(()) }
     }
 
+    /// Writes the gathered batches.
     fn flush(&mut self) -> io::Result<()> {
         if !self.gathered.is_empty() {
             let mut bytes = Aligned::zeroed(self.gathered.len());
@@ -141,37 +164,55 @@ impl Rewriter {
         }
     }
 
-    /// Writes the header, zeros after the last batch and, if the segment is sealed, its footer.
-    /// Then syncs the file, and reads it back, because the disk may have lost a write. Calls
-    /// `progress` with the length of each piece.
+    /// Completes the file; see [`Rewriter::finish_as`].
     pub(crate) fn finish(
         &mut self,
         header: &SegmentHeader,
         is_sealed: bool,
         progress: &dyn Fn(u64),
     ) -> io::Result<()> {
+        self.finish_as(
+            header,
+            if is_sealed { Sealing::Sealed } else { Sealing::Unsealed },
+            progress,
+        )
+    }
+
+    /// Writes the header, zeros after the last batch and, if the segment is sealed, its footer.
+    /// Then syncs the file, and reads it back, because the disk may have lost a write. Calls
+    /// `progress` with the length of each piece.
+    pub(crate) fn finish_as(
+        &mut self,
+        header: &SegmentHeader,
+        sealing: Sealing,
+        progress: &dyn Fn(u64),
+    ) -> io::Result<()> {
         self.flush()?;
         let mut block = Aligned::zeroed(to_usize(header.block_bytes.into()));
         header.encode(&mut block);
         self.write(&block, 0)?;
-        let end = if is_sealed { header.data_end() } else { header.segment_bytes };
+
+        let is_sealed = sealing == Sealing::Sealed;
+        let zeros_end = if is_sealed { header.data_end() } else { header.segment_bytes };
         let zeros = Aligned::zeroed(GATHER_BYTES);
-        for (offset, length) in pieces(self.extent.end_offset..end, GATHER_BYTES) {
+        for (offset, length) in pieces(self.extent.end_offset..zeros_end, GATHER_BYTES) {
             self.write(&zeros[..length], offset)?;
             progress(to_u64(length));
         }
         if is_sealed {
-            let (zone, _) = footer(header, &self.extent, &self.index);
-            self.write(&zone, end)?;
+            let (footer_bytes, _) = footer(header, &self.extent, &self.index);
+            self.write(&footer_bytes, zeros_end)?;
         }
+
         let file = match self.packer.take() {
             Some(packer) => packer.finish(&self.file, header, &self.extent, progress)?,
             None => Arc::clone(&self.file),
         };
         file.sync()?;
+
         let mut read = Extent::empty(header);
         let mut chain = Chain::at_segment(header, self.chain.cut);
-        Window::new(Arc::clone(&file), true).scan(&mut chain, |batch, _| {
+        Window::direct(Arc::clone(&file)).scan(&mut chain, |batch, _| {
             read.extend(batch);
             progress(batch.length.into());
         })?;
@@ -183,7 +224,8 @@ impl Rewriter {
     }
 }
 
-/// The control batch that marks the next records of a chain as lost, and its block.
+/// Builds the control batch that marks the next records of a chain as lost. Returns its header and
+/// its bytes.
 pub(crate) fn lost_range(chain: &Chain, lost: Lost) -> (BatchHeader, Vec<u8>) {
     let mut header = BatchHeader { lost: Some(lost), ..chain.batch_header(Kind::LostRange) };
     let mut block = vec![0; to_usize(u64::from(chain.block_bytes))];

@@ -26,7 +26,7 @@ fn noise(mut seed: u64, bytes: usize) -> Vec<u8> {
 fn pack(plain: &[u8], offset: u64) -> (Frame, Vec<u8>) {
     let mut out = Vec::new();
     let mut compressor = Compressor::new(1).unwrap();
-    let frame = Frame::pack(&mut compressor, plain, offset, (&mut out, 4096)).unwrap();
+    let frame = Frame::pack(&mut compressor, plain, offset, &mut out, 4096).unwrap();
     (frame, out)
 }
 

@@ -9,8 +9,9 @@
 use std::io;
 use std::sync::Arc;
 
+use super::RepairError;
+use super::plan::{EarlyEnd, Plan};
 use super::survey::{Piece, Surveyed};
-use super::{Plan, RepairError};
 use crate::directory::files::{NewFile, copy, keep, remove_if_there, rename_aside};
 use crate::directory::superblock::{FILE_NAME, SuperblockStore};
 use crate::disk::{Disk, DiskFile};
@@ -21,31 +22,32 @@ use crate::segment::batches::Window;
 use crate::segment::parity::Parity;
 use crate::segment::rewriter::{Rewriter, lost_range};
 use crate::wal::scan::Chain;
-use crate::{IoFailure, Lsn, checkpoint};
+use crate::{IoFailure, checkpoint};
 
-/// Carries out a plan, and returns the names of the copies.
+/// Carries out a plan. Returns the names under which the replaced files are kept.
 pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, RepairError> {
     let mut kept = Vec::new();
-    // First, because rewriting a segment removes the tables of segments.
+    // This comes first, because rewriting a segment removes the tables of segments.
     for name in &plan.damaged_files {
-        let aside = rename_aside(disk, name);
-        kept.push(aside.map_err(|error| IoFailure::new("put aside", name, error))?);
+        let new_name =
+            rename_aside(disk, name).map_err(|error| IoFailure::new("put aside", name, error))?;
+        kept.push(new_name);
     }
+
     for segment in &plan.segments {
-        let has_lost = segment.lost().next().is_some();
-        if has_lost || segment.is_mended || segment.has_damaged_ends {
+        if segment.has_lost() || segment.uses_parity || segment.has_damaged_ends {
             let name = file_name(segment.header.segment);
-            let rebuilt = rebuild(disk, plan, segment, has_lost, &mut kept);
-            rebuilt.map_err(|error| IoFailure::new("repair", &name, error))?;
+            rebuild(disk, plan, segment, &mut kept)
+                .map_err(|error| IoFailure::new("repair", &name, error))?;
         }
     }
-    if plan.is_rebuilt {
-        let replaced =
-            keep(disk, FILE_NAME, &mut kept).and_then(|()| remove_if_there(disk, FILE_NAME));
-        replaced.map_err(|error| IoFailure::new("repair", FILE_NAME, error))?;
+
+    if plan.has_new_superblock() {
+        let failed = |error| IoFailure::new("repair", FILE_NAME, error);
+        keep(disk, FILE_NAME, &mut kept).map_err(failed)?;
+        remove_if_there(disk, FILE_NAME).map_err(failed)?;
         SuperblockStore::create(disk, plan.superblock.clone())?;
-    } else if plan.cut.is_some() || plan.accepts_loss && plan.superblock.missing.end_lsn > Lsn::NONE
-    {
+    } else if plan.early_end.is_some() || plan.clears_data_loss() {
         let mut superblock = SuperblockStore::open(disk)?;
         superblock.mend(disk)?;
         superblock.change(|superblock| change_superblock(plan, superblock))?;
@@ -54,66 +56,88 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     Ok(kept)
 }
 
+/// Records the accepted loss, or the early end of a copied log.
 fn change_superblock(plan: &Plan, superblock: &mut Superblock) {
     if plan.accepts_loss {
         superblock.missing = Missing::default();
     }
-    if let Some((cut, end_lsn)) = plan.cut {
+    if let Some(EarlyEnd { cut, reached_lsn }) = plan.early_end {
         // The next open finishes the cut.
         superblock.cut = cut;
         superblock.promised_epoch = cut.epoch;
         let count = superblock.truncations.count + 1;
         superblock.truncations = Truncations { count, last_lsn: cut.lsn };
         if !plan.accepts_loss {
-            let end_lsn = end_lsn.max(superblock.missing.end_lsn);
+            let end_lsn = reached_lsn.max(superblock.missing.end_lsn);
             superblock.missing = Missing { end_lsn, epoch: cut.epoch };
         }
     }
 }
 
-/// Rewrites the file of a segment.
+/// Replaces the file of a segment, and adds the name of the old file's copy to `kept`.
 fn rebuild(
     disk: &dyn Disk,
     plan: &Plan,
     segment: &Surveyed,
-    has_lost: bool,
     kept: &mut Vec<String>,
 ) -> io::Result<()> {
-    let SegmentHeader { log_id, segment: number, segment_bytes, .. } = segment.header;
+    let SegmentHeader { segment: number, segment_bytes, .. } = segment.header;
     let name = file_name(number);
-    let source = segment.source.as_ref().filter(|_| segment.is_mended);
-    let mut parity = None;
-    if let Some(source) = source.filter(|_| !has_lost && segment.source_has_ends) {
-        // If parity rebuilds the whole file, every byte is as it was, and the parity stays valid. A
-        // packed segment is written as a plain one.
-        let found = if_whole(Parity::open(disk, log_id, number, segment_bytes))?;
-        let found = found.filter(|parity| !parity.is_inside() && parity.matches(&**source, &|| ()));
-        parity = found.map(|parity| (parity, source));
+    let rebuilt_source = segment.source.as_ref().filter(|_| segment.uses_parity);
+
+    if let Some(source) = rebuilt_source
+        && let Some(parity) = sufficient_parity(disk, segment, &**source)?
+    {
+        // Every byte is restored, so the parity and the tables of segments stay valid.
+        let file = NewFile::create(disk, &name, segment_bytes)?;
+        parity.restore(&**source, &**file, &|| ())?;
+        keep(disk, &name, kept)?;
+        return publish(disk, file);
     }
-    let is_mended_in_part = source.is_some() && parity.is_none();
-    if let Some(source) = source.filter(|_| is_mended_in_part) {
-        // First all that parity can rebuild, because the parity is removed below.
+
+    if let Some(source) = rebuilt_source {
+        // First store all that parity can rebuild, because the parity is removed below.
         let file = NewFile::create(disk, &name, segment_bytes)?;
         copy(&**source, &**file)?;
         keep(disk, &name, kept)?;
         file.publish()?;
     }
     let file = NewFile::create(disk, &name, segment_bytes)?;
-    match &parity {
-        Some((parity, source)) => parity.restore(&***source, &**file, &|| ())?,
-        None => write_pieces(plan, segment, &file)?,
-    }
-    if !is_mended_in_part {
+    write_pieces(plan, segment, &file)?;
+    if rebuilt_source.is_none() {
         keep(disk, &name, kept)?;
     }
-    if parity.is_none() {
-        // They were derived from the old segment. Both are written again later.
-        remove_if_there(disk, &parity::file_name(number))?;
-        for lsn in checkpoint::list(disk, Kind::Segments)? {
-            remove_if_there(disk, &checkpoint_name(Kind::Segments, lsn))?;
-        }
-        disk.sync_directory()?;
+    remove_derived_files(disk, number)?;
+    publish(disk, file)
+}
+
+/// The parity of a segment, if it restores the complete file from `source`. The parity inside a
+/// packed segment does not count, because a repair writes a plain file.
+fn sufficient_parity(
+    disk: &dyn Disk,
+    segment: &Surveyed,
+    source: &dyn DiskFile,
+) -> io::Result<Option<Parity>> {
+    if segment.has_lost() || !segment.source_has_ends {
+        return Ok(None);
     }
+    let header = &segment.header;
+    let parity = if_whole(Parity::open(disk, header.log_id, header.segment, header.segment_bytes))?;
+    Ok(parity.filter(|parity| !parity.is_embedded() && parity.matches(source, &|| ())))
+}
+
+/// Removes the files that were derived from the old segment: its parity, and the tables of
+/// segments. An open log writes both again.
+fn remove_derived_files(disk: &dyn Disk, number: u64) -> io::Result<()> {
+    remove_if_there(disk, &parity::file_name(number))?;
+    for lsn in checkpoint::list(disk, Kind::Segments)? {
+        remove_if_there(disk, &checkpoint_name(Kind::Segments, lsn))?;
+    }
+    disk.sync_directory()
+}
+
+/// Gives a file that is already synced its final name, durably.
+fn publish(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<()> {
     file.rename()?;
     disk.sync_directory()
 }
@@ -124,26 +148,27 @@ fn write_pieces(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io
     let mut rewriter = Rewriter::new(Arc::clone(file), header, plan.superblock.cut);
     for piece in &segment.pieces {
         match piece {
-            Piece::Whole { to, .. } => {
+            Piece::Intact(offsets) => {
                 let source = segment.source.as_ref().expect("valid batches have a source");
-                rewriter.copy(&mut Window::new(Arc::clone(source), true), *to, &|_| Ok(()))?;
+                rewriter.copy(&mut Window::direct(Arc::clone(source)), offsets.end, &|_| Ok(()))?;
             }
-            Piece::Lost { lost, .. } => {
+            Piece::Lost(loss) => {
                 let chain = &rewriter.chain;
-                // Greater than the epoch of any cut, so that none voids it.
+                // The epoch is greater than that of any cut, so that no cut makes this batch void.
                 let epoch = plan.superblock.promised_epoch.max(chain.epoch).next();
-                // Between the times of the batches around it. The segment was started after all
-                // earlier batches.
+                // The time lies between those of the neighbouring batches: the segment was started
+                // after all batches of earlier segments.
                 let time_ms = chain.time_ms.max(header.time_ms);
                 let chain = Chain { epoch, time_ms, ..chain.clone() };
-                let (batch, block) = lost_range(&chain, *lost);
+                let (batch, block) = lost_range(&chain, loss.lost);
                 rewriter.put(&batch, &block)?;
             }
         }
     }
+
     let end = rewriter.chain.place();
-    if (end.lsn, end.offset) != (segment.end.lsn, segment.end.offset) {
+    if end.lsn != segment.end.lsn || end.offset != segment.end.offset {
         return Err(io::Error::other("the segment changed during the repair"));
     }
-    rewriter.finish(header, segment.is_sealed, &|_| ())
+    rewriter.finish_as(header, segment.sealing, &|_| ())
 }

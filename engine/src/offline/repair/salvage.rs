@@ -1,20 +1,23 @@
 //! Reads the records that are left in a damaged log, without changing it.
 //!
-//! `repair::survey` decides what is damaged, so a repair gives up exactly the records that are
+//! `repair::survey` decides what is damaged, so a repair marks as lost exactly the records that are
 //! reported as lost here.
 //!
 //! Bounds: one window, one batch, and the survey.
 
+use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 
+use super::plan::Plan;
 use super::survey::{Piece, Surveyed};
-use super::{Plan, RepairError, Source};
-use crate::disk::Disk;
+use super::{RepairError, check_not_locked};
+use crate::disk::{Disk, DiskFile};
 use crate::format::{BatchHeader, file_name};
 use crate::record::{BatchBytes, BatchRecords};
 use crate::recovery::open_existing;
 use crate::segment::batches::Window;
-use crate::{Corruption, IoFailure, Lsn, LsnRange, OpenError, ReadError, Record};
+use crate::{Corruption, IoFailure, Lsn, LsnRange, ReadError, Record};
 
 /// The next item of a damaged log.
 #[derive(Clone, Debug)]
@@ -29,22 +32,31 @@ pub enum Salvaged {
 /// other readers.
 #[derive(Debug)]
 pub struct Salvage {
+    /// The parts that were not started yet.
     parts: std::vec::IntoIter<Part>,
+    /// Records below this LSN are skipped.
     from: Lsn,
+    /// The remaining batches of the current part.
     reading: Option<Reading>,
+    /// The remaining records of the current batch.
     batch: Option<BatchRecords>,
 }
 
-/// A part of a segment, with the number and the file of the segment.
-type Part = (u64, Option<Source>, Piece);
+/// A piece of a segment, with the file to read it from.
+#[derive(Debug)]
+struct Part {
+    segment: u64,
+    source: Option<Arc<dyn DiskFile>>,
+    piece: Piece,
+}
 
-/// Valid batches, from `offset` up to `to`.
+/// A range of intact batches that is being read.
 #[derive(Debug)]
 struct Reading {
     segment: u64,
     window: Window,
-    offset: u64,
-    to: u64,
+    /// The offsets of the batches that were not read yet.
+    offsets: Range<u64>,
 }
 
 impl Salvage {
@@ -56,19 +68,18 @@ impl Salvage {
         Salvage::open_on(&open_existing(directory)?, from)
     }
 
-    /// The same on any disk.
+    /// Like [`Salvage::open`], on any disk.
     ///
     /// # Errors
     /// As for [`repair`](super::repair).
     pub fn open_on(disk: &dyn Disk, from: Lsn) -> Result<Salvage, RepairError> {
-        let failed = |error| IoFailure::new("read", &disk.describe(), error);
-        if disk.is_locked().map_err(failed)? {
-            return Err(OpenError::Locked(disk.describe()).into());
-        }
+        check_not_locked(disk)?;
         let mut parts = Vec::new();
         for Surveyed { header, source, pieces, end, .. } in Plan::make(disk)?.segments {
             if end.lsn > from {
-                parts.extend(pieces.into_iter().map(|p| (header.segment, source.clone(), p)));
+                for piece in pieces {
+                    parts.push(Part { segment: header.segment, source: source.clone(), piece });
+                }
             }
         }
         Ok(Salvage { parts: parts.into_iter(), from, reading: None, batch: None })
@@ -84,32 +95,56 @@ impl Salvage {
             if let Some(record) = self.next_in_batch()? {
                 return Ok(Some(Salvaged::Record(record)));
             }
-            let lost = match self.reading.as_mut().filter(|reading| reading.offset < reading.to) {
-                Some(reading) => {
-                    // Without the batch, the place of the next one is unknown.
-                    let (header, bytes) = reading.next().inspect_err(|_| self.reading = None)?;
-                    match header.lost {
-                        Some(lost) => header.base_lsn..lost.end_lsn,
-                        None if header.record_count == 0 => continue,
-                        None => {
-                            self.batch = Some(BatchRecords::new(header, bytes));
-                            continue;
-                        }
-                    }
-                }
-                None => match self.parts.next() {
-                    Some((_, _, Piece::Lost { base_lsn, lost, .. })) => base_lsn..lost.end_lsn,
-                    Some((segment, source, Piece::Whole { from: offset, to })) => {
-                        let window = source.map(|source| Window::new(source, true));
-                        self.reading = window.map(|window| Reading { segment, window, offset, to });
-                        continue;
-                    }
-                    None => return Ok(None),
-                },
+            let lost_lsns = if let Some((header, bytes)) = self.next_batch()? {
+                self.start_batch(header, bytes)
+            } else if let Some(part) = self.parts.next() {
+                self.start_part(part)
+            } else {
+                return Ok(None);
             };
-            let lost = lost.start.max(self.from)..lost.end;
-            if !lost.is_empty() {
-                return Ok(Some(Salvaged::Lost(lost)));
+            if let Some(lsns) = lost_lsns {
+                let lsns = lsns.start.max(self.from)..lsns.end;
+                if !lsns.is_empty() {
+                    return Ok(Some(Salvaged::Lost(lsns)));
+                }
+            }
+        }
+    }
+
+    /// The next batch of the current part; `None` if it has no more.
+    fn next_batch(&mut self) -> Result<Option<(BatchHeader, BatchBytes)>, ReadError> {
+        let Some(reading) = &mut self.reading else { return Ok(None) };
+        if reading.offsets.is_empty() {
+            return Ok(None);
+        }
+        let batch = reading.next();
+        if batch.is_err() {
+            // Without this batch, the position of the next one is unknown.
+            self.reading = None;
+        }
+        batch.map(Some)
+    }
+
+    /// Makes a batch the current one. If it is a lost range, returns the lost records.
+    fn start_batch(&mut self, header: BatchHeader, bytes: BatchBytes) -> Option<LsnRange> {
+        if let Some(lost) = header.lost {
+            return Some(header.base_lsn..lost.end_lsn);
+        }
+        if header.record_count > 0 {
+            self.batch = Some(BatchRecords::new(header, bytes));
+        }
+        None
+    }
+
+    /// Makes a part the current one. If it is lost, returns the lost records.
+    fn start_part(&mut self, part: Part) -> Option<LsnRange> {
+        let Part { segment, source, piece } = part;
+        match piece {
+            Piece::Lost(loss) => Some(loss.lsns()),
+            Piece::Intact(offsets) => {
+                self.reading =
+                    source.map(|file| Reading { segment, window: Window::direct(file), offsets });
+                None
             }
         }
     }
@@ -127,11 +162,12 @@ impl Salvage {
 impl Reading {
     fn next(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
         let segment = self.segment;
-        let offset = self.offset;
+        let offset = self.offsets.start;
         let failed = |error| ReadError::Io(IoFailure::new("read", &file_name(segment), error));
         let damaged = |fault| Corruption { segment, offset, lsn: Lsn::NONE, fault };
-        let batch = self.window.whole_at(offset, |_| Ok(())).map_err(failed)?.map_err(damaged)?;
-        self.offset = batch.0.end_offset();
-        Ok(batch)
+        let batch = self.window.intact_batch_at(offset, |_| Ok(())).map_err(failed)?;
+        let (header, bytes) = batch.map_err(damaged)?;
+        self.offsets.start = header.end_offset();
+        Ok((header, bytes))
     }
 }

@@ -1,24 +1,21 @@
 //! Finds everything valid in a damaged log.
 //!
-//! Owns the walk over segments that continues after damage. Valid batches keep their place, and
-//! each damaged part becomes a lost range. Only reads, bypassing the page cache, with the help of
-//! parity. `repair::rebuild` writes the result.
+//! Owns the pass over all segments, which continues after damage. Valid batches keep their
+//! positions, and each damaged part becomes a lost range (`walk`). Only reads, bypassing the page
+//! cache, with the help of parity. `repair::rebuild` writes the result.
 //!
-//! Invariants
-//!  U1. The pieces of a segment are in order, do not overlap, and cover it from its first LSN to
-//!      its end.
-//!                                                        asserted in `Walk::push_lost`
-//!
-//! Bounds: one window, and one entry for each damaged place.
+//! Bounds: one window, and one entry for each damaged range.
 
 mod walk;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use self::walk::{End, Walk};
 use super::RepairError;
+use crate::LsnRange;
 use crate::directory::files::{LenientFile, are_blank, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::format::batch::{HEADER_BYTES, Lost};
@@ -28,18 +25,36 @@ use crate::format::{
 };
 use crate::recovery::{read_header, read_trailer};
 use crate::segment::batches::Window;
-use crate::segment::parity::{Parity, open_segment, rebuilt};
-use crate::segment::read_index;
+use crate::segment::parity::{Parity, rebuilt};
+use crate::segment::rewriter::Sealing;
+use crate::segment::{open_segment, read_index};
 use crate::wal::scan::Chain;
 use crate::{Config, Epoch, LogPosition, Lsn};
 
 /// A part of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Piece {
-    /// Valid batches between two offsets.
-    Whole { from: u64, to: u64 },
-    /// Records from `base_lsn` on are lost. The batch that marks them starts at `from`.
-    Lost { from: u64, base_lsn: Lsn, lost: Lost },
+    /// Valid batches at these offsets.
+    Intact(Range<u64>),
+    Lost(Loss),
+}
+
+/// A damaged part of a segment, which a lost range will replace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Loss {
+    /// Where the damage starts, and the batch that marks it.
+    pub(crate) offset: u64,
+    /// The first lost record.
+    pub(crate) base_lsn: Lsn,
+    /// Where the log continues.
+    pub(crate) lost: Lost,
+}
+
+impl Loss {
+    /// The lost records.
+    pub(crate) fn lsns(&self) -> LsnRange {
+        self.base_lsn..self.lost.end_lsn
+    }
 }
 
 /// What is left of a segment.
@@ -49,26 +64,30 @@ pub(crate) struct Surveyed {
     /// The file, read with the help of parity; `None` if it is missing or belongs to another
     /// segment.
     pub(crate) source: Option<Arc<dyn DiskFile>>,
-    /// Whether the file is damaged according to its parity. The source returns rebuilt blocks where
-    /// that is possible.
-    pub(crate) is_mended: bool,
+    /// Whether the file differs from its parity, so that `source` rebuilds blocks where it can.
+    pub(crate) uses_parity: bool,
     /// Whether header or footer in the file are damaged, or the log cannot continue in the file.
     pub(crate) has_damaged_ends: bool,
     /// Whether the source has a valid header and, if the segment is sealed, a valid footer,
     /// possibly rebuilt from parity.
     pub(crate) source_has_ends: bool,
-    pub(crate) is_sealed: bool,
+    pub(crate) sealing: Sealing,
     pub(crate) pieces: Vec<Piece>,
-    /// What the next batch must be like.
+    /// The end of the segment, which the next batch must continue.
     pub(crate) end: Chain,
 }
 
 impl Surveyed {
-    pub(crate) fn lost(&self) -> impl Iterator<Item = (&u64, &Lsn, &Lost)> {
+    /// The damaged parts, in order.
+    pub(crate) fn lost(&self) -> impl Iterator<Item = &Loss> {
         self.pieces.iter().filter_map(|piece| match piece {
-            Piece::Lost { from, base_lsn, lost } => Some((from, base_lsn, lost)),
-            Piece::Whole { .. } => None,
+            Piece::Lost(loss) => Some(loss),
+            Piece::Intact(_) => None,
         })
+    }
+
+    pub(crate) fn has_lost(&self) -> bool {
+        self.lost().next().is_some()
     }
 }
 
@@ -76,11 +95,33 @@ impl Surveyed {
 struct Opened {
     source: Arc<dyn DiskFile>,
     header: Option<SegmentHeader>,
-    /// Only a sealed segment has one.
+    /// `None` if the segment is not sealed, or if its trailer is damaged.
     trailer: Option<Trailer>,
-    is_mended: bool,
+    uses_parity: bool,
     has_damaged_ends: bool,
-    index_is_whole: bool,
+    is_index_intact: bool,
+}
+
+/// What the segments around a segment show about it.
+#[derive(Clone, Copy)]
+struct Neighbours<'a> {
+    /// `None` for the oldest segment.
+    previous: Option<&'a Surveyed>,
+    /// Where the segment ends according to the next one, if that is known.
+    next_start: Option<End>,
+    /// Whether no later file has data of this log.
+    is_last: bool,
+}
+
+/// What recovery has found at the end of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Tail {
+    /// The tail is clean or torn. It is not searched, because the next open removes a torn tail.
+    TornAtWorst,
+    /// The tail is searched, and all records up to the last header after its end count as lost.
+    Damaged,
+    /// Recovery has no verdict, because the superblock is damaged. The tail is searched.
+    Unknown,
 }
 
 /// The input of a survey.
@@ -89,38 +130,40 @@ pub(crate) struct Survey<'a> {
     pub(crate) superblock: &'a Superblock,
     /// Segment files and their lengths.
     pub(crate) files: &'a BTreeMap<u64, u64>,
-    /// Records below it were durable.
+    /// Records below this LSN were durable.
     pub(crate) evidence_lsn: Lsn,
-    /// Whether to search after the first fault of the last segment. A torn tail is not searched,
-    /// because the next open removes it.
-    pub(crate) searches_the_tail: bool,
-    /// Whether recovery calls the tail damaged. Then all records up to the last header after its
-    /// end count as lost.
-    pub(crate) is_damaged: bool,
+    pub(crate) tail: Tail,
 }
 
 impl Survey<'_> {
-    /// Every segment of the log, oldest first. The error is a [`RepairError`] if the log cannot be
-    /// repaired.
+    /// Surveys every segment of the log, oldest first. The error wraps a [`RepairError`] if the log
+    /// cannot be repaired.
     pub(crate) fn run(&self) -> io::Result<Vec<Surveyed>> {
         let first = self.superblock.first_segment;
         // The segment files with data of this log.
         let mut opened = BTreeMap::new();
         for (number, _) in self.files.range(first..) {
-            opened.extend(self.open(*number)?.map(|opened| (*number, opened)));
+            if let Some(file) = self.open(*number)? {
+                opened.insert(*number, file);
+            }
         }
+
         let last = opened.keys().next_back().copied().unwrap_or(first - 1);
         let mut surveyed: Vec<Surveyed> = Vec::new();
         for number in first..=last {
-            let before = surveyed.last();
-            let follows = self.follows(number, &opened)?;
+            let neighbours = Neighbours {
+                previous: surveyed.last(),
+                next_start: self.start_of_next(number, &opened)?,
+                is_last: number == last,
+            };
             let segment = match opened.get(&number) {
-                Some(opened) => self.survey(number, opened, before, number == last, follows)?,
-                None => self.gap(number, before, &opened, follows)?,
+                Some(file) => self.survey(number, file, neighbours)?,
+                None => self.missing_segment(number, &opened, neighbours)?,
             };
             surveyed.push(segment);
         }
-        let end_lsn = surveyed.last().map_or(self.superblock.first_lsn, |before| before.end.lsn);
+
+        let end_lsn = surveyed.last().map_or(self.superblock.first_lsn, |last| last.end.lsn);
         if self.evidence_lsn > end_lsn {
             for (number, _) in self.files.range(last + 1..) {
                 self.check_name(*number)?;
@@ -130,64 +173,69 @@ impl Survey<'_> {
         Ok(surveyed)
     }
 
-    /// Where this segment ends according to the next one: its header or, without an offset, its
-    /// first batch.
-    fn follows(&self, number: u64, opened: &BTreeMap<u64, Opened>) -> io::Result<Option<End>> {
+    /// Whether the last segment is searched after its first fault.
+    fn searches_tail(&self) -> bool {
+        self.tail != Tail::TornAtWorst
+    }
+
+    /// Where the segment `number` ends according to the next one. The header of the next segment
+    /// also has the offset. Its first batch does not.
+    fn start_of_next(
+        &self,
+        number: u64,
+        opened: &BTreeMap<u64, Opened>,
+    ) -> io::Result<Option<End>> {
         let Some(next) = opened.get(&(number + 1)) else { return Ok(None) };
         if let Some(header) = &next.header {
             let offset = Some(header.prev_end_offset);
             return Ok(Some(End { lsn: header.base_lsn, offset, link: header.prev_checksum }));
         }
-        let batch = self.first_batch(number + 1, &next.source)?;
-        let end = |batch: BatchHeader| End {
-            lsn: batch.base_lsn,
-            offset: None,
-            link: batch.prev_checksum,
-        };
-        Ok(batch.map(end))
+        let Some(batch) = self.first_batch(number + 1, &next.source)? else { return Ok(None) };
+        Ok(Some(End { lsn: batch.base_lsn, offset: None, link: batch.prev_checksum }))
     }
 
     /// A missing segment: all records up to the start of the next one are lost. If the next one is
     /// missing too, that one accounts for them.
-    fn gap(
+    fn missing_segment(
         &self,
         number: u64,
-        before: Option<&Surveyed>,
         opened: &BTreeMap<u64, Opened>,
-        follows: Option<End>,
+        neighbours: Neighbours<'_>,
     ) -> io::Result<Surveyed> {
-        let later = opened.range(number..).next().map(|(_, later)| later);
-        let bytes = later.and_then(|later| Some(later.header.as_ref()?.segment_bytes));
-        let bytes = bytes.or(before.map(|before| before.header.segment_bytes));
-        if follows.is_none() {
+        let Neighbours { previous, next_start, .. } = neighbours;
+        if next_start.is_none() {
             self.check_name(number)?;
         }
-        // Without any length, none is possible.
-        let header = self.derived_header(number, before, bytes.unwrap_or(0))?;
+
+        // The segment gets the length of a neighbour. Without one, `derived_header` refuses the 0.
+        let later_header = opened.range(number..).next().and_then(|(_, file)| file.header.as_ref());
+        let neighbour = later_header.or(previous.map(|previous| &previous.header));
+        let segment_bytes = neighbour.map_or(0, |header| header.segment_bytes);
+        let header = self.derived_header(number, previous, segment_bytes)?;
+
         let mut walk = Walk::at(&header, self.superblock.cut);
-        match follows {
+        match next_start {
             Some(end) => walk.reach(end).map_err(impossible)?,
             None => walk.push_empty(),
         }
-        Ok(walk.without_file(header, true))
+        Ok(walk.without_file(header, Sealing::Sealed))
     }
 
     /// Files after segment `last` in which the log cannot continue: the damaged one, and those of
     /// other logs.
     pub(crate) fn unusable_files(&self, last: u64, damaged: u64) -> io::Result<Vec<String>> {
         let Superblock { log_id, block_bytes, .. } = *self.superblock;
-        let mut strange = Vec::new();
+        let mut unusable = Vec::new();
         for (number, _) in self.files.range(last + 1..) {
-            let number = *number;
-            let is_foreign = || -> io::Result<bool> {
-                let header = self.header_in(number, block_bytes)?;
-                Ok(header.is_some_and(|header| header.log_id != log_id))
-            };
-            if number == damaged || is_foreign()? {
-                strange.push(file_name(number));
+            if *number == damaged
+                || self
+                    .header_in(*number, block_bytes)?
+                    .is_some_and(|header| header.log_id != log_id)
+            {
+                unusable.push(file_name(*number));
             }
         }
-        Ok(strange)
+        Ok(unusable)
     }
 
     /// The header in a file, whichever segment it names.
@@ -197,43 +245,48 @@ impl Survey<'_> {
         Ok(read_header(&source, block_bytes)?.ok())
     }
 
-    /// A segment for records that were durable after everything that is left.
-    fn lost_at_the_end(&self, number: u64, before: Option<&Surveyed>) -> io::Result<Surveyed> {
+    /// A new segment that marks the durable records after the last surviving one as lost.
+    fn lost_at_the_end(&self, number: u64, previous: Option<&Surveyed>) -> io::Result<Surveyed> {
         let block_bytes = self.superblock.block_bytes;
         let possible = |bytes: &u64| segment_bytes_are_possible(*bytes, block_bytes);
-        let like_others = self.files.values().copied().filter(possible).max();
-        let bytes = before.map(|before| before.header.segment_bytes).or(like_others);
+        let longest_file = self.files.values().copied().filter(possible).max();
+        let bytes = previous.map(|previous| previous.header.segment_bytes).or(longest_file);
         let bytes = bytes.unwrap_or(Config::default().segment_bytes);
-        let header = self.derived_header(number, before, bytes)?;
+        let header = self.derived_header(number, previous, bytes)?;
         let mut walk = Walk::at(&header, self.superblock.cut);
         walk.reach_lsn(self.evidence_lsn).map_err(impossible)?;
-        Ok(walk.without_file(header, false))
+        Ok(walk.without_file(header, Sealing::Unsealed))
     }
 
+    /// Opens a segment file; `None` if it holds no data of this segment.
     fn open(&self, number: u64) -> io::Result<Option<Opened>> {
         let Superblock { log_id, block_bytes, cut, .. } = *self.superblock;
         let file = open_segment(self.disk, number, Access::Read)?;
         let bytes = file.len()?;
-        let length = to_usize(u64::from(block_bytes));
-        let mut source: Arc<dyn DiskFile> = Arc::new(LenientFile::new(file, length));
+        let block_length = to_usize(u64::from(block_bytes));
+        let mut source: Arc<dyn DiskFile> = Arc::new(LenientFile::new(file, block_length));
+
         // The next open removes what an unfinished cut discarded.
         let is_own = |header: &SegmentHeader| {
-            (header.log_id, header.segment) == (log_id, number)
+            header.log_id == log_id
+                && header.segment == number
                 && !cut.voids(number, 0, header.epoch)
         };
         let header_of = |source: &dyn DiskFile| -> io::Result<Option<SegmentHeader>> {
             Ok(read_header(source, block_bytes)?.ok().filter(is_own))
         };
-        let raw_header = header_of(&*source)?;
-        let segment_bytes = raw_header.as_ref().map_or(bytes, |header| header.segment_bytes);
-        let mut is_mended = false;
+        let stored_header = header_of(&*source)?;
+        let segment_bytes = stored_header.as_ref().map_or(bytes, |header| header.segment_bytes);
+
+        let mut uses_parity = false;
         if let Ok(parity) = Parity::open(self.disk, log_id, number, segment_bytes) {
-            is_mended = !parity.matches(&*source, &|| ());
-            if is_mended {
-                // It keeps its file open, and 4 MiB in memory.
+            uses_parity = !parity.matches(&*source, &|| ());
+            if uses_parity {
+                // Only if needed: this view keeps the parity file open, and 4 MiB in memory.
                 source = rebuilt(source, parity);
             }
         }
+
         let header = header_of(&*source)?;
         let trailer = read_trailer(&*source, segment_bytes, block_bytes)?;
         let trailer =
@@ -242,22 +295,24 @@ impl Survey<'_> {
         if !is_started && !self.holds_batches(number, &source)? {
             return Ok(None);
         }
-        let index_is_whole = match (&header, &trailer) {
+
+        let is_index_intact = match (&header, &trailer) {
             (Some(header), Some(trailer)) => read_index(&*source, header, trailer)?.is_some(),
             _ => true,
         };
-        let has_damaged_ends = raw_header.is_none() || bytes != segment_bytes || !index_is_whole;
-        Ok(Some(Opened { source, header, trailer, is_mended, has_damaged_ends, index_is_whole }))
+        let has_damaged_ends =
+            stored_header.is_none() || bytes != segment_bytes || !is_index_intact;
+        Ok(Some(Opened { source, header, trailer, uses_parity, has_damaged_ends, is_index_intact }))
     }
 
-    /// Whether sealing was not started: the place of the trailer is blank, or has one of a segment
-    /// that used the file before.
+    /// Whether sealing was never started: the last block is blank, or has the trailer of a segment
+    /// that used the file earlier.
     fn has_no_footer(&self, number: u64) -> io::Result<bool> {
         let block_bytes = self.superblock.block_bytes;
         let file = open_segment(self.disk, number, Access::Read)?;
         let bytes = file.len()?;
-        let length = u64::from(block_bytes);
-        let last = read_blocks(&*file, bytes.saturating_sub(length), to_usize(length));
+        let block_length = u64::from(block_bytes);
+        let last = read_blocks(&*file, bytes.saturating_sub(block_length), to_usize(block_length));
         let Ok(last) = last else { return Ok(false) };
         Ok(are_blank(&last) || read_trailer(&*file, bytes, block_bytes)?.is_some())
     }
@@ -265,110 +320,116 @@ impl Survey<'_> {
     /// Whether a file without header and trailer holds a batch of this segment.
     fn holds_batches(&self, number: u64, source: &Arc<dyn DiskFile>) -> io::Result<bool> {
         let chain = self.chain_without_header(number, source.len()?);
-        Ok(Window::new(Arc::clone(source), true).next_whole(&chain)?.is_some())
+        Ok(Window::direct(Arc::clone(source)).next_intact(&chain)?.is_some())
     }
 
+    /// A chain that recognizes the batches of a segment whose header is lost.
     fn chain_without_header(&self, number: u64, data_end: u64) -> Chain {
         let front = Chain::in_front_of(self.superblock);
         Chain { segment: number, offset: 0, data_end, checksum: None, ..front }
     }
 
+    /// Surveys a segment that has a file.
     fn survey(
         &self,
         number: u64,
         opened: &Opened,
-        before: Option<&Surveyed>,
-        is_last: bool,
-        follows: Option<End>,
+        neighbours: Neighbours<'_>,
     ) -> io::Result<Surveyed> {
-        let header = match &opened.header {
-            Some(header) => header.clone(),
-            None => {
-                let mut header = self.derived_header(number, before, opened.source.len()?)?;
-                if before.is_none() {
-                    // Of the oldest segment, only the first batch knows the checksum before it.
-                    let first = self.first_batch(number, &opened.source)?;
-                    header.prev_checksum = first.map_or(0, |first| first.prev_checksum);
-                }
-                header
-            }
-        };
+        let is_last = neighbours.is_last;
+        let header = self.stored_or_derived_header(number, opened, neighbours.previous)?;
         let mut walk = Walk::at(&header, self.superblock.cut);
-        let mut window = Window::new(Arc::clone(&opened.source), true);
-        walk.run(&mut window, !is_last || self.searches_the_tail)?;
-        // The header of the next segment says where this one ends. Without it, the trailer says
-        // more than the next batch.
-        let own_end = |trailer: &Trailer| End {
-            lsn: trailer.end_lsn,
-            offset: Some(trailer.end_offset),
-            link: trailer.last_checksum,
-        };
-        let end = follows
-            .filter(|end| end.offset.is_some())
-            .or(opened.trailer.as_ref().map(own_end))
-            .or(follows);
+        let mut window = Window::direct(Arc::clone(&opened.source));
+        if is_last && !self.searches_tail() {
+            walk.follow_chain(&mut window)?;
+        } else {
+            walk.follow_past_damage(&mut window)?;
+        }
+
+        let end = known_end(opened, neighbours.next_start);
         if let Some(end) = end {
-            let reached = walk.reach(end);
-            reached.map_err(|reason| impossible(format!("segment {number}: {reason}")))?;
+            walk.reach(end).map_err(|reason| impossible(format!("segment {number}: {reason}")))?;
         } else if is_last {
-            let lost_lsn = self.evidence_lsn.max(self.started_after(&walk.chain, &mut window)?);
-            if lost_lsn > walk.chain.lsn {
-                // Without room here, a new segment stands for them.
+            let lost_lsn = self.evidence_lsn.max(self.evidence_after(walk.chain(), &mut window)?);
+            if lost_lsn > walk.chain().lsn {
+                // If this segment has no space for the lost range, `run` adds another segment.
                 let _ = walk.reach_lsn(lost_lsn);
             }
         }
-        if !is_last && walk.pieces.is_empty() && end.and_then(|end| end.offset).is_none() {
+        if !is_last && walk.is_empty() && end.is_none_or(|end| end.offset.is_none()) {
             walk.push_empty();
         }
-        let is_sealed = !is_last || opened.trailer.is_some();
+
         // The next open handles a footer that is missing after a crash, and a missing header at the
-        // end.
+        // end of the log.
         let has_damaged_ends = match &opened.trailer {
             Some(_) => opened.has_damaged_ends,
-            None if is_last => opened.has_damaged_ends && self.searches_the_tail,
+            None if is_last => opened.has_damaged_ends && self.searches_tail(),
             None => opened.has_damaged_ends || !self.has_no_footer(number)?,
         };
-        let has_trailer = opened.trailer.is_some() && opened.index_is_whole;
+        let is_sealed = !is_last || opened.trailer.is_some();
+        let has_footer = opened.trailer.is_some() && opened.is_index_intact;
         Ok(Surveyed {
             source: Some(Arc::clone(&opened.source)),
-            is_mended: opened.is_mended,
+            uses_parity: opened.uses_parity,
             has_damaged_ends,
-            source_has_ends: opened.header.is_some() && (has_trailer || !is_sealed),
-            is_sealed,
+            source_has_ends: opened.header.is_some() && (has_footer || !is_sealed),
+            sealing: if is_sealed { Sealing::Sealed } else { Sealing::Unsealed },
             end: walk.end(&header),
-            pieces: walk.pieces,
+            pieces: walk.into_pieces(),
             header,
         })
     }
 
-    /// How far records were durable, according to headers after the last valid batch. If the tail
-    /// is damaged, also the LSN at which the last of these batches starts.
-    fn started_after(&self, end: &Chain, window: &mut Window) -> io::Result<Lsn> {
+    fn stored_or_derived_header(
+        &self,
+        number: u64,
+        opened: &Opened,
+        previous: Option<&Surveyed>,
+    ) -> io::Result<SegmentHeader> {
+        if let Some(header) = &opened.header {
+            return Ok(header.clone());
+        }
+        let mut header = self.derived_header(number, previous, opened.source.len()?)?;
+        if previous.is_none() {
+            // For the oldest segment, only the first batch has the previous checksum.
+            let first = self.first_batch(number, &opened.source)?;
+            header.prev_checksum = first.map_or(0, |first| first.prev_checksum);
+        }
+        Ok(header)
+    }
+
+    /// The LSN below which records were durable, according to the headers after the last valid
+    /// batch. If the tail is damaged, the records before the last of these headers count too.
+    fn evidence_after(&self, end: &Chain, window: &mut Window) -> io::Result<Lsn> {
         let mut lsn = Lsn::NONE;
         let mut offset = end.offset;
-        while self.searches_the_tail
+        while self.searches_tail()
             && let Some(header) = window.recognize(end, offset, end.data_end)?
         {
-            let base_lsn = if self.is_damaged { header.base_lsn } else { Lsn::NONE };
-            lsn = lsn.max(header.durable_lsn).max(base_lsn);
+            lsn = lsn.max(header.durable_lsn);
+            if self.tail == Tail::Damaged {
+                lsn = lsn.max(header.base_lsn);
+            }
             offset = header.offset + u64::from(end.block_bytes);
         }
         Ok(lsn)
     }
 
+    /// The header of the first batch of a segment, if it is valid.
     fn first_batch(
         &self,
         number: u64,
         source: &Arc<dyn DiskFile>,
     ) -> io::Result<Option<BatchHeader>> {
         let block_bytes = u64::from(self.superblock.block_bytes);
-        let mut window = Window::new(Arc::clone(source), true);
+        let mut window = Window::direct(Arc::clone(source));
         let chain = self.chain_without_header(number, source.len()?);
         Ok(chain.recognize(window.get(block_bytes, HEADER_BYTES)?, block_bytes))
     }
 
-    /// Checks that a file does not hold another segment of this log than its name says. Then
-    /// perhaps nothing is lost.
+    /// Fails if the file of the segment `number` holds another segment of this log. The file was
+    /// probably renamed then, and perhaps nothing is lost.
     fn check_name(&self, number: u64) -> io::Result<()> {
         if self.files.contains_key(&number)
             && let Some(header) = self.header_in(number, self.superblock.block_bytes)?
@@ -386,19 +447,32 @@ impl Survey<'_> {
     fn derived_header(
         &self,
         number: u64,
-        before: Option<&Surveyed>,
+        previous: Option<&Surveyed>,
         segment_bytes: u64,
     ) -> io::Result<SegmentHeader> {
         let Superblock { log_id, block_bytes, first_lsn: lsn, .. } = *self.superblock;
-        let segment = number - 1;
-        let epoch = Epoch::new(1);
-        let front = LogPosition { segment, lsn, epoch, ..LogPosition::START };
+        let front =
+            LogPosition { segment: number - 1, lsn, epoch: Epoch::new(1), ..LogPosition::START };
         let front = Chain::behind(front, 0, log_id, block_bytes);
-        let chain = before.map_or(&front, |before| &before.end);
+        let chain = previous.map_or(&front, |previous| &previous.end);
         if chain.checksum.is_some() && segment_bytes_are_possible(segment_bytes, block_bytes) {
             return Ok(chain.segment_header(segment_bytes));
         }
         Err(impossible(format!("segment {number}: its place in the log is unknown")))
+    }
+}
+
+/// Where a segment ends, according to the best source: the header of the next segment, then its own
+/// trailer, then the first batch of the next segment.
+fn known_end(opened: &Opened, next_start: Option<End>) -> Option<End> {
+    let has_next_header = next_start.is_some_and(|end| end.offset.is_some());
+    match &opened.trailer {
+        Some(trailer) if !has_next_header => Some(End {
+            lsn: trailer.end_lsn,
+            offset: Some(trailer.end_offset),
+            link: trailer.last_checksum,
+        }),
+        _ => next_start,
     }
 }
 

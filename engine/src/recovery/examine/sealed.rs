@@ -1,62 +1,55 @@
-//! Takes sealed segments from the engine's checkpoint, and derives their unreadable headers.
+//! Accepts the sealed segments that the engine's checkpoint lists.
 //!
-//! Opens the files of listed segments only if the epochs before them are not known.
+//! Opens the file of a listed segment only to find epochs that the checkpoint lacks, or if the
+//! length of the file leaves in doubt whether it is packed.
 
 use std::io;
 
 use super::Examiner;
 use crate::checkpoint::Table;
-use crate::directory::files::read_blocks;
 use crate::directory::superblock::SuperblockStore;
-use crate::disk::{Access, DiskFile};
+use crate::disk::Access;
 use crate::epoch_history::EpochHistory;
-use crate::format::batch::Kind;
 use crate::format::packed::may_be_packed;
-use crate::format::{
-    BatchHeader, SegmentHeader, Superblock, TableEntry, Trailer, parity, to_usize,
-};
+use crate::format::{SegmentHeader, Superblock, TableEntry, parity};
+use crate::segment::open_segment;
 use crate::segment::packed::PackedFile;
-use crate::segment::parity::open_segment;
 use crate::segment::{Extent, Segment};
 
 impl Examiner<'_> {
-    /// Takes the listed segments without opening their files, up to the first whose file is missing
-    /// or has another length. The remaining ones are examined one by one. A replica also takes a
-    /// missing segment, if it can fetch it from others.
-    pub(super) fn take_table(&mut self, table: Table) {
+    /// Adds the listed segments, up to the first one whose file is missing or has another length.
+    /// The remaining ones are examined one by one. A replica also accepts a missing segment, if it
+    /// can fetch it from other replicas.
+    pub(super) fn accept_table(&mut self, table: Table) {
         let first = self.superblock.first_segment;
         let has_packed = SuperblockStore::read_needs(self.disk).packing;
-        // Opening each of many packed files would take long. A plain one that was cut short has its
-        // parity beside it.
-        let is_packed = |number| {
-            let beside = self.disk.open(&parity::file_name(number), Access::Read);
-            beside.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
-                || open_segment(self.disk, number, Access::Read)
-                    .is_ok_and(|file| PackedFile::of(&*file).is_some())
-        };
         for entry in table.entries.into_iter().skip_while(|entry| entry.header.segment < first) {
             let header = &entry.header;
-            let bytes = self.files.get(&header.segment).copied().unwrap_or_default();
-            let is_there = bytes == header.segment_bytes
-                || has_packed && may_be_packed(bytes) && is_packed(header.segment);
             // A table that starts after the first segment of the log does not describe this log.
             if header.segment != first + self.found.segments_listed {
                 break;
             }
+
+            let file_bytes = self.files.get(&header.segment).copied().unwrap_or_default();
+            let is_present = file_bytes == header.segment_bytes
+                || (has_packed && may_be_packed(file_bytes) && self.is_packed(header.segment));
+            let is_available = is_present || self.can_be_fetched(header);
             let is_void = self.superblock.cut.voids_trailer(&entry.trailer);
-            if !(is_there || self.others_have(header)) || is_void || !self.continues_in(header) {
+            if !is_available || is_void || !self.continues_in(header) {
                 break;
             }
-            if !is_there {
+
+            if !is_present {
                 let note =
                     "the file is missing or too short; fetch the segment from another replica";
                 self.found.notes.push(format!("segment {}: {note}", header.segment));
             }
             // A missing file counts as a plain one.
-            let file_bytes = if is_there { bytes } else { header.segment_bytes };
-            self.take_sealed(entry, file_bytes);
+            let file_bytes = if is_present { file_bytes } else { header.segment_bytes };
+            self.accept_sealed(entry, file_bytes);
             self.found.segments_listed += 1;
         }
+
         let end_segment = first + self.found.segments_listed;
         let Superblock { cut, first_epoch, .. } = *self.superblock;
         self.found.epochs =
@@ -65,9 +58,23 @@ impl Examiner<'_> {
         self.found.epochs.trim(self.superblock.first_lsn, first);
     }
 
-    /// A table lists no epochs before an epoch start that was unreadable when the table was
-    /// written. It may be readable again, and replicas need a common epoch to compare their logs.
-    /// If many epochs are known, a common one is among them.
+    /// Whether a file with the length of a packed segment is one, and not a plain segment that was
+    /// cut short. Opening each of many packed files would take long, so only a file that has a
+    /// parity file is opened: packed segments contain their parity.
+    fn is_packed(&self, number: u64) -> bool {
+        let parity_file = self.disk.open(&parity::file_name(number), Access::Read);
+        if parity_file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return true;
+        }
+        open_segment(self.disk, number, Access::Read)
+            .is_ok_and(|file| PackedFile::of(&*file).is_some())
+    }
+
+    /// Reads the epochs from the listed segments, if the table may lack older ones.
+    ///
+    /// A table omits the epochs before an epoch start that was unreadable when the table was
+    /// written. That epoch start may be readable again, and replicas need a common epoch to compare
+    /// their logs.
     fn find_older_epochs(&mut self) {
         let Superblock { cut, first_epoch, first_lsn, .. } = *self.superblock;
         if !self.found.epochs.may_have_older(first_lsn) {
@@ -82,41 +89,8 @@ impl Examiner<'_> {
 
     /// Whether a listed segment may be missing: other replicas have it, and the log continues after
     /// the segment. Reading from the segment fails until it is fetched.
-    fn others_have(&self, header: &SegmentHeader) -> bool {
-        let goes_on = self.files.range(header.segment + 1..).next().is_some();
-        self.superblock.promised_to.node != 0 && !self.is_only_copy && goes_on
-    }
-
-    /// The header that a segment must have had, and whether all of it is certain. Epoch and time
-    /// are those of the first batch if it has records, because both are written together. If the
-    /// segment starts with an epoch start, another leader may have created it. For the oldest
-    /// segment, only the first batch knows the previous checksum.
-    pub(super) fn header_from(
-        &self,
-        trailer: &Trailer,
-        bytes: u64,
-        file: &dyn DiskFile,
-    ) -> io::Result<(SegmentHeader, bool)> {
-        let end = &self.found.end;
-        let is_first = self.found.segments.is_empty();
-        let block_bytes = u64::from(self.superblock.block_bytes);
-        // An unreadable batch counts as a missing one.
-        let block = read_blocks(file, block_bytes, to_usize(block_bytes)).unwrap_or_default();
-        let first = BatchHeader::decode(&block).ok().filter(|first| {
-            (first.log_id, first.segment, first.offset, first.base_lsn)
-                == (trailer.log_id, trailer.segment, block_bytes, trailer.base_lsn)
-        });
-        let prev_checksum = match &first {
-            Some(first) if is_first => first.prev_checksum,
-            _ => end.checksum.unwrap_or_default(),
-        };
-        let told = first.filter(|first| first.kind == Kind::Records);
-        let (epoch, time_ms) = told
-            .as_ref()
-            .map_or((trailer.last_epoch, trailer.first_time_ms), |told| (told.epoch, told.time_ms));
-        let Trailer { segment, base_lsn, .. } = *trailer;
-        let known = end.segment_header(bytes);
-        let header = SegmentHeader { segment, base_lsn, epoch, time_ms, prev_checksum, ..known };
-        Ok((header, told.is_some() && !is_first))
+    fn can_be_fetched(&self, header: &SegmentHeader) -> bool {
+        let has_later_file = self.files.range(header.segment + 1..).next().is_some();
+        self.superblock.is_replicated() && !self.is_only_copy && has_later_file
     }
 }

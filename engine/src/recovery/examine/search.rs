@@ -4,125 +4,158 @@
 //! torn, or that records before them were durable and are now damaged. Only reads.
 
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
-use super::{Examiner, read_header, read_trailer};
+use super::{ChainEnd, Examiner, read_header, read_trailer};
 
 use crate::disk::DiskFile;
 use crate::error::{if_readable, is_of_the_file};
+use crate::format::Cut;
 use crate::format::batch::HEADER_BYTES;
 use crate::format::{BatchHeader, SegmentHeader, Trailer, to_usize};
+use crate::recovery::BlockAddress;
 use crate::segment::batches::{ScanEnd, Window};
-use crate::segment::parity::open_segment;
+use crate::segment::open_segment;
 use crate::wal::scan::Chain;
 use crate::{Fault, Lsn};
 
-/// The least that is searched for batches in a segment without a header.
+/// At least this many bytes of a segment without a header are searched for batches.
 const SEARCH_BYTES: u64 = 1 << 20;
 
 impl Examiner<'_> {
-    /// Collects the facts about the end for the decision table. `next` is the first file that was
-    /// not taken as a segment.
-    pub(super) fn search_after_end(
-        &mut self,
-        next: u64,
-        end: Option<ScanEnd>,
-        stopped: Option<(u64, Fault)>,
-    ) -> io::Result<()> {
-        let chain = self.found.end.clone();
+    /// Collects the facts about the end of the log for the decision table.
+    pub(super) fn search_after_end(&mut self, chain_end: &ChainEnd) -> io::Result<()> {
+        let end = self.found.end.clone();
         let facts = &mut self.found.facts;
-        facts.lsn = chain.lsn;
-        facts.fault = match end {
+        facts.lsn = end.lsn;
+        facts.fault = match chain_end.scan_end {
             Some(ScanEnd::Fault(fault)) => Some(fault),
-            _ => None,
+            Some(ScanEnd::Full) | None => None,
         };
+
         if let Some(last) = self.found.segments.last() {
-            facts.segment = chain.segment;
-            facts.offset = chain.offset;
+            facts.segment = end.segment;
+            facts.offset = end.offset;
             if let Some(file) = last.writer() {
-                // Twice the window: writes in flight span one, and a batch that proves the end
-                // durable starts in the second.
-                let window = facts.inflight_bytes_max.saturating_mul(2);
-                let to = chain.offset.saturating_add(window).min(chain.data_end);
-                self.search(&chain, &file, chain.offset, to, 0)?;
+                let search_end = end.offset.saturating_add(self.search_bytes()).min(end.data_end);
+                self.search(&end, &file, end.offset..search_end, 0)?;
             }
         }
-        let recognized_here = self.found.facts.recognized;
-        let mut before = 0;
-        let mut previous = (chain.segment, chain.offset);
-        for number in self.files.range(next..).map(|(n, _)| *n).collect::<Vec<_>>() {
-            before = self.search_unused(&chain, number, before, previous)?;
-            previous = (number, u64::from(chain.block_bytes));
+        let recognized_in_last = self.found.facts.recognized;
+
+        let mut distance = 0;
+        let mut previous = self.found.end_address();
+        let unused: Vec<u64> =
+            self.files.range(chain_end.next_segment..).map(|(n, _)| *n).collect();
+        for number in unused {
+            distance = self.search_unused(&end, number, previous, distance)?;
+            previous = BlockAddress { segment: number, offset: u64::from(end.block_bytes) };
             self.found.unused.push(number);
         }
+
         // A prepared segment starts with a block of zeros, so a header without its magic number is
-        // no damage by itself.
+        // not damage by itself.
         let facts = &mut self.found.facts;
-        let suspect = |(_, why): &(u64, Fault)| *why != Fault::Magic || facts.recognized > 0;
-        facts.suspect = stopped.filter(|s| recognized_here == 0 && suspect(s));
+        if let Some(rejected) = chain_end.rejected
+            && recognized_in_last == 0
+            && (rejected.fault != Fault::Magic || facts.recognized > 0)
+        {
+            facts.suspect = Some(rejected);
+        }
         Ok(())
     }
 
-    /// Searches a segment file after the end. `before` is the least number of bytes between the end
-    /// and `previous`, a place in an earlier segment. Returns the least number of bytes to this
-    /// segment. Only the header of the next segment says how far a segment was used.
+    /// How far the search reaches after the end of the log: twice the window of writes in flight.
+    /// These writes span one window, and a batch that proves the end durable starts in the second.
+    fn search_bytes(&self) -> u64 {
+        self.found.facts.inflight_bytes_max.saturating_mul(2)
+    }
+
+    /// Searches a segment file after the end of the log.
+    ///
+    /// `previous` is where the search of the preceding file started, at least `distance` bytes
+    /// after the end of the log. Returns this lower bound for the first batch of this file. It is
+    /// only a bound, because only the header of a segment says how far its predecessor was used.
     fn search_unused(
         &mut self,
         end: &Chain,
         number: u64,
-        before: u64,
-        previous: (u64, u64),
+        previous: BlockAddress,
+        mut distance: u64,
     ) -> io::Result<u64> {
         let file = open_segment(self.disk, number, self.access)?;
-        let header = match read_header(&*file, end.block_bytes) {
-            Err(error) if is_of_the_file(&error) => {
-                self.note_unreadable(number, 0, error);
-                None
-            }
-            other => other?.ok(),
+        let own_header = self.read_unused_header(end, number, &*file)?;
+        let chain = Chain { segment: number, data_end: file.len()?, ..end.clone() };
+        let first_offset = u64::from(end.block_bytes);
+
+        let Some(header) = own_header else {
+            let search_end = self.search_bytes_without_header(end, number).min(chain.data_end);
+            self.search(&chain, &file, first_offset..search_end, distance)?;
+            return Ok(distance);
         };
-        let is_foreign = header.as_ref().is_some_and(|header| header.log_id != end.log_id);
-        if is_foreign && !self.superblock.is_discarded(number, 0) {
-            self.damaged(number, Fault::ForeignLog);
+
+        if number == previous.segment + 1 {
+            distance += header.prev_end_offset.saturating_sub(previous.offset);
         }
-        let own = header.filter(|h| h.log_id == end.log_id && h.segment == number);
-        let mut chain = Chain { segment: number, ..end.clone() };
-        chain.data_end = file.len()?;
-        // If the segment before this one was nearly full, the writes in flight reach into this one.
-        // Its header may be lost and its batches not. They must be found now, or they look valid
-        // once the segment is started.
-        let window = self.found.facts.inflight_bytes_max.saturating_mul(2);
-        let is_next = number == end.segment + 1;
-        let on_its_way = if is_next {
-            window.saturating_sub(end.data_end.saturating_sub(end.offset))
-        } else {
-            0
-        };
-        let mut limit = chain.data_end.min(on_its_way.max(SEARCH_BYTES));
-        let mut before = before;
-        if let Some(header) = own {
-            limit = window.min(chain.data_end);
-            if number == previous.0 + 1 {
-                before += header.prev_end_offset.saturating_sub(previous.1);
-            }
-            self.found.remains.push((number, 0));
-            if end.cut.voids(number, 0, header.epoch) {
-                // The whole segment is void, and will be removed.
-                return Ok(before);
-            }
-            self.started = self.started.max(Some(number));
-            self.recognize(end.lsn, before);
-            if let Some(durable_lsn) = self.sealed_after_damage(&*file, &header)? {
-                self.recognize(durable_lsn, before);
-                return Ok(before);
-            }
+        self.found.leftovers.push(BlockAddress { segment: number, offset: 0 });
+        if end.cut.voids(number, 0, header.epoch) {
+            // The whole segment is void, and will be removed.
+            return Ok(distance);
         }
-        self.search(&chain, &file, u64::from(end.block_bytes), limit, before)?;
-        Ok(before)
+
+        self.last_started = self.last_started.max(Some(number));
+        self.recognize(end.lsn, distance);
+        if let Some(durable_lsn) = self.sealed_after_damage(&*file, &header)? {
+            self.recognize(durable_lsn, distance);
+            return Ok(distance);
+        }
+        let search_end = self.search_bytes().min(chain.data_end);
+        self.search(&chain, &file, first_offset..search_end, distance)?;
+        Ok(distance)
     }
 
-    /// The end LSN of a sealed segment, if there is certainly damage before it. Nothing else in the
-    /// segment matters then, so a long log is not searched.
+    /// The header of a file after the end, if it is the header of this segment of this log. Records
+    /// an unreadable header, and records the header of another log as damage.
+    fn read_unused_header(
+        &mut self,
+        end: &Chain,
+        number: u64,
+        file: &dyn DiskFile,
+    ) -> io::Result<Option<SegmentHeader>> {
+        let header = match read_header(file, end.block_bytes) {
+            Ok(Ok(header)) => header,
+            Ok(Err(_)) => return Ok(None),
+            Err(error) if is_of_the_file(&error) => {
+                self.record_unreadable(BlockAddress { segment: number, offset: 0 }, error);
+                return Ok(None);
+            }
+            Err(error) => return Err(error),
+        };
+        if header.log_id != end.log_id {
+            if !self.superblock.is_discarded(number, 0) {
+                self.record_damage(number, Fault::ForeignLog);
+            }
+            return Ok(None);
+        }
+        Ok((header.segment == number).then_some(header))
+    }
+
+    /// How far a file without a valid header is searched.
+    ///
+    /// If the last segment was nearly full, the writes in flight reach into the next file. Its
+    /// header may be lost while its batches are not. They must be found now, or they look valid
+    /// once the segment is started.
+    fn search_bytes_without_header(&self, end: &Chain, number: u64) -> u64 {
+        if number != end.segment + 1 {
+            return SEARCH_BYTES;
+        }
+        let free_bytes_in_last = end.data_end.saturating_sub(end.offset);
+        self.search_bytes().saturating_sub(free_bytes_in_last).max(SEARCH_BYTES)
+    }
+
+    /// The end LSN of a sealed segment, if there is certainly damage before the segment. Nothing
+    /// else in the segment matters then, so the rest of a long log is not searched.
     fn sealed_after_damage(
         &self,
         file: &dyn DiskFile,
@@ -135,29 +168,33 @@ impl Examiner<'_> {
         let trailer = read_trailer(file, header.segment_bytes, header.block_bytes);
         let trailer = if_readable(trailer)?.flatten();
         let is_own = |t: &Trailer| {
-            (t.log_id, t.segment, t.base_lsn) == (header.log_id, header.segment, header.base_lsn)
+            t.log_id == header.log_id
+                && t.segment == header.segment
+                && t.base_lsn == header.base_lsn
                 && !self.superblock.cut.voids_trailer(t)
         };
         Ok(trailer.filter(is_own).map(|trailer| trailer.end_lsn))
     }
 
-    /// Records below this LSN were durable on this disk, according to a batch after the end. On a
-    /// replica, only batches that this directory wrote as leader prove that.
+    /// The LSN below which all records were durable on this disk, according to a batch after the
+    /// end. On a replica, only batches that this directory wrote as leader prove that.
     fn evidence_of(&self, batch: &BatchHeader) -> Lsn {
         let superblock = self.superblock;
-        if superblock.promised_to.node == 0 {
+        if !superblock.is_replicated() {
             return batch.durable_lsn;
         }
-        let leads = match self.found.epochs.find(batch.epoch) {
-            Some(started) => started.start.incarnation == superblock.incarnation,
+        let was_leader = match self.found.epochs.find(batch.epoch) {
+            Some(entry) => entry.start.incarnation == superblock.incarnation,
             None => {
                 batch.epoch == superblock.promised_epoch
                     && superblock.promised_to.incarnation == superblock.incarnation
             }
         };
-        if leads { batch.durable_lsn } else { Lsn::NONE }
+        if was_leader { batch.durable_lsn } else { Lsn::NONE }
     }
 
+    /// Counts a header that starts `distance` bytes after the end of the log, and proves the records
+    /// below `durable_lsn` durable.
     fn recognize(&mut self, durable_lsn: Lsn, distance: u64) {
         let facts = &mut self.found.facts;
         facts.recognized += 1;
@@ -165,42 +202,44 @@ impl Examiner<'_> {
         facts.farthest_bytes = facts.farthest_bytes.max(distance);
     }
 
-    /// Searches every block from `from` to `to` for a batch of this segment. `before` is the number
-    /// of bytes from the end of the log to `from`.
+    /// Searches every block in `offsets` for a batch of the chain's segment. `distance` is the
+    /// number of bytes from the end of the log to the first of these blocks.
     fn search(
         &mut self,
         chain: &Chain,
         file: &Arc<dyn DiskFile>,
-        from: u64,
-        to: u64,
-        before: u64,
+        offsets: Range<u64>,
+        distance: u64,
     ) -> io::Result<()> {
-        let mut window = Window::new(Arc::clone(file), true);
-        let uncut = Chain { cut: Default::default(), ..chain.clone() };
-        let step = u64::from(chain.block_bytes);
-        let mut offset = from;
-        while offset + step <= to {
-            let bytes = match window.get(offset, to_usize(step)) {
+        let mut window = Window::direct(Arc::clone(file));
+        // Void batches prove nothing, but they have to be zeroed too.
+        let uncut = Chain { cut: Cut::default(), ..chain.clone() };
+        let block_bytes = u64::from(chain.block_bytes);
+
+        let mut offset = offsets.start;
+        while offset + block_bytes <= offsets.end {
+            let block = BlockAddress { segment: chain.segment, offset };
+            match window.get(offset, to_usize(block_bytes)) {
+                Ok(bytes) if bytes.len() < HEADER_BYTES => break,
+                Ok(bytes) => {
+                    if let Some(batch) = uncut.recognize(bytes, offset) {
+                        self.found.leftovers.push(block);
+                        if !chain.cut.voids(batch.segment, batch.offset, batch.epoch) {
+                            self.last_started = self.last_started.max(Some(chain.segment));
+                            let distance = distance + (offset - offsets.start);
+                            self.recognize(self.evidence_of(&batch), distance);
+                        }
+                    }
+                }
                 Err(error) if is_of_the_file(&error) => {
-                    if !self.note_unreadable(chain.segment, offset, error) {
+                    self.record_unreadable(block, error);
+                    if !self.needs_blocks_after(block) {
                         break;
                     }
-                    offset += step;
-                    continue;
                 }
-                other => other?,
-            };
-            if bytes.len() < HEADER_BYTES {
-                break;
+                Err(error) => return Err(error),
             }
-            if let Some(batch) = uncut.recognize(bytes, offset) {
-                self.found.remains.push((chain.segment, offset));
-                if !chain.cut.voids(batch.segment, batch.offset, batch.epoch) {
-                    self.started = self.started.max(Some(chain.segment));
-                    self.recognize(self.evidence_of(&batch), before + (offset - from));
-                }
-            }
-            offset += step;
+            offset += block_bytes;
         }
         Ok(())
     }

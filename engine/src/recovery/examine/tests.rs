@@ -8,6 +8,7 @@ use crate::disk::sim::SimDisk;
 use crate::format::checkpoint::Kind;
 use crate::format::superblock::LeaderId;
 use crate::format::{CheckpointHeader, table};
+use crate::recovery::BlockAddress;
 use crate::{Config, Log};
 
 /// Of many segments only a few are searched, and the last one still shows what was durable.
@@ -40,8 +41,8 @@ fn sealed_segments_behind_damage_are_not_searched() {
     let last = disk.open(&file_name(40), Access::Read).unwrap();
     let last = read_header(&*last, followed.block_bytes).unwrap().unwrap();
     assert_eq!(of_follower.facts.evidence_lsn, last.base_lsn);
-    let searched = found.remains.iter().filter(|(_, offset)| *offset > 0);
-    let searched: BTreeSet<u64> = searched.map(|(segment, _)| *segment).collect();
+    let searched = found.leftovers.iter().filter(|block| block.offset > 0);
+    let searched: BTreeSet<u64> = searched.map(|block| block.segment).collect();
     assert!(searched.len() < 10 && searched.contains(&40), "{searched:?}");
 }
 
@@ -68,7 +69,8 @@ fn what_stands_in_a_segment_without_a_header_is_found() {
     let entries = disk.list().unwrap();
     let found = examine(&disk, &superblock, None, &entries, Examination::READ).unwrap();
     assert_eq!(found.end.lsn, Lsn::new(3));
-    assert!(found.remains.iter().any(|at| *at > (2, 3 << 20)), "{:?}", found.remains);
+    let first_batch_end = BlockAddress { segment: 2, offset: 3 << 20 };
+    assert!(found.leftovers.iter().any(|block| *block > first_batch_end), "{:?}", found.leftovers);
 }
 
 /// If such a table were accepted, its last segment would also count as a file after the end of the

@@ -3,120 +3,147 @@
 //! Owns the rules of RECOVERY.md, "Unreadable blocks". A torn write leaves readable bytes, and an
 //! unreadable block may hide evidence. So a block is ignored only if readable blocks show that
 //! nothing was written there, or after an unfinished cut. Otherwise it is an error, or damage if a
-//! replica can fetch the records.
-//! Only reads; `recovery::cut` zeroes the blocks, or rewrites the segment.
+//! replica can fetch the records. Only reads: `recovery::cut` zeroes the blocks, or has the segment
+//! rewritten.
 //!
 //! Invariants
-//!  W1. An unreadable block at the end of the log is never called torn, even if it is readable a
-//!      moment later.
-//!                                        test `a_short_read_failure_loses_nothing` in
-//!                                        tests/replica/damaged.rs
+//!  UNREADABLE-1. If the chain ends at an unreadable block that is not void, the log is damaged,
+//!      even if the block is readable a moment later. Asserted in `check_unreadable`.
+//!      Test: `a_short_read_failure_loses_nothing`.
 
 use std::io;
 
 use rustix::io::Errno;
 
-use super::{Examined, Examiner};
+use super::{Examination, Examiner};
 use crate::directory::files::{are_blank, read_blocks};
 use crate::disk::DiskFile;
 use crate::format::{file_name, to_usize};
-use crate::recovery::decide;
+use crate::recovery::{BlockAddress, decide};
 use crate::segment::Segment;
-use crate::segment::batches::ScanEnd;
 use crate::{Fault, IoFailure, Verdict, is_of_the_medium};
 
 /// An unsealed segment has at most two files after it: the one being written, and a prepared one.
-const FILES_BEHIND_MAX: usize = 2;
+const FILES_AFTER_MAX: usize = 2;
 
-/// Unreadable blocks that are not void.
+/// What is known about the unreadable blocks that are not void.
 #[derive(Debug)]
 pub(super) struct UnreadableBlocks {
-    /// Whether they count as damage.
-    pub(super) gives_up: bool,
-    /// The segment in which the log may continue with an unreadable block.
-    pub(super) segment: Option<u64>,
-    /// The error of a block after the end. An error that is not about the disk has precedence.
-    pub(super) error: Option<io::Error>,
+    /// Whether they count as damage instead of an error.
+    count_as_damage: bool,
+    /// The segment in which the chain ends at an unreadable block, so that the log may continue.
+    pub(super) segment_at_end: Option<u64>,
+    /// The error of a block after the end. An error that is not about the medium has precedence.
+    error: Option<io::Error>,
 }
 
-impl Examined {
-    /// Whether a segment has unreadable blocks after the end of the log.
-    pub(crate) fn is_unreadable(&self, segment: u64) -> bool {
-        self.unreadable.iter().any(|(number, _)| *number == segment)
+impl UnreadableBlocks {
+    pub(super) fn new(examination: Examination) -> UnreadableBlocks {
+        UnreadableBlocks {
+            count_as_damage: examination.gives_up,
+            segment_at_end: None,
+            error: None,
+        }
     }
 }
 
 impl Examiner<'_> {
-    /// Ends the log before an unreadable place, if that is allowed. Otherwise returns the error.
-    pub(super) fn end_at(
+    /// Ends the log before an unreadable block, if the block is void or counts as damage. Otherwise
+    /// returns `error`.
+    pub(super) fn end_before_unreadable(
         &mut self,
         segment: u64,
         offset: u64,
         error: io::Error,
-    ) -> io::Result<ScanEnd> {
-        let is_void = self.superblock.is_discarded(segment, offset);
-        let is_newest = self.files.range(segment + 1..).count() <= FILES_BEHIND_MAX;
-        let is_damage = self.refused.gives_up && is_newest;
-        if !is_of_the_medium(&error) || !(is_void || is_damage) {
+    ) -> io::Result<()> {
+        if !is_of_the_medium(&error) {
             return Err(error);
         }
-        if !is_void {
-            self.refused.segment = Some(segment);
-            self.found.is_in_doubt = true;
-        }
-        Ok(ScanEnd::Fault(Fault::Unreadable))
-    }
-
-    /// Records an unreadable block after the end. Returns whether later blocks matter, because a
-    /// disk may need seconds for each error.
-    pub(super) fn note_unreadable(&mut self, segment: u64, offset: u64, error: io::Error) -> bool {
-        self.found.unreadable.push((segment, offset));
         if self.superblock.is_discarded(segment, offset) {
-            return false;
+            return Ok(());
         }
-        self.found.is_in_doubt |= self.refused.gives_up;
-        if self.refused.error.as_ref().is_none_or(is_of_the_medium) {
-            self.refused.error = Some(error);
+        let may_be_unsealed = self.files.range(segment + 1..).count() <= FILES_AFTER_MAX;
+        if !(self.unreadable.count_as_damage && may_be_unsealed) {
+            return Err(error);
         }
-        self.refused.segment.is_none()
+        self.unreadable.segment_at_end = Some(segment);
+        self.found.is_in_doubt = true;
+        Ok(())
     }
 
-    /// Decides about the unreadable blocks after the end, once everything else was read.
+    /// Records an unreadable block after the end of the log.
+    pub(super) fn record_unreadable(&mut self, block: BlockAddress, error: io::Error) {
+        self.found.unreadable.push(block);
+        if self.is_discarded(block) {
+            return;
+        }
+        self.found.is_in_doubt |= self.unreadable.count_as_damage;
+        if self.unreadable.error.as_ref().is_none_or(is_of_the_medium) {
+            self.unreadable.error = Some(error);
+        }
+    }
+
+    /// Whether the blocks after an unreadable one can still change the verdict. Otherwise they are
+    /// not read, because a disk may need seconds for each error.
+    pub(super) fn needs_blocks_after(&self, unreadable: BlockAddress) -> bool {
+        !self.is_discarded(unreadable) && self.unreadable.segment_at_end.is_none()
+    }
+
+    fn is_discarded(&self, block: BlockAddress) -> bool {
+        self.superblock.is_discarded(block.segment, block.offset)
+    }
+
+    /// Decides about the unreadable blocks, once everything else was read.
     pub(super) fn check_unreadable(&mut self) -> Result<(), IoFailure> {
-        if let Some(segment) = self.refused.segment
+        if let Some(segment) = self.unreadable.segment_at_end
             && self.found.corruption.is_none()
         {
-            self.damaged(segment, Fault::Unreadable);
+            self.record_damage(segment, Fault::Unreadable);
         }
-        let superblock = self.superblock;
-        let mut blocks = self.found.unreadable.iter();
-        let counts = blocks.find(|(segment, offset)| !superblock.is_discarded(*segment, *offset));
-        let Some((segment, offset)) = counts.copied() else { return Ok(()) };
+        self.check_unreadable_after_end()?;
+
+        assert!(
+            self.unreadable.segment_at_end.is_none() || self.found.corruption.is_some(),
+            "UNREADABLE-1: a log that ends at an unreadable block is damaged"
+        );
+        Ok(())
+    }
+
+    /// Decides about the unreadable blocks that the search after the end has found.
+    fn check_unreadable_after_end(&mut self) -> Result<(), IoFailure> {
+        let first = self.found.unreadable.iter().copied().find(|block| !self.is_discarded(*block));
+        let Some(BlockAddress { segment, offset }) = first else { return Ok(()) };
+
         let verdict = decide(&self.found.facts);
         if self.found.corruption.is_some() || matches!(verdict, Verdict::Damaged(_)) {
             // More evidence would not change the verdict.
             return Ok(());
         }
-        if verdict != Verdict::Clean || !self.end_is_blank() {
-            let error = self.refused.error.take().unwrap_or_else(|| Errno::IO.into());
-            return match self.end_at(segment, offset, error) {
-                Ok(_) => {
-                    self.damaged(segment, Fault::Unreadable);
-                    Ok(())
-                }
-                Err(error) => self.unreadable(segment, error),
-            };
+        if verdict == Verdict::Clean && self.end_is_blank() {
+            self.ignore_unreadable();
+            return Ok(());
         }
-        for (segment, offset) in &self.found.unreadable {
+
+        let error = self.unreadable.error.take().unwrap_or_else(|| Errno::IO.into());
+        if let Err(error) = self.end_before_unreadable(segment, offset, error) {
+            return self.handle_read_error(segment, error);
+        }
+        self.record_damage(segment, Fault::Unreadable);
+        Ok(())
+    }
+
+    /// Reports the unreadable blocks as unused. Those in the last segment have to be zeroed.
+    fn ignore_unreadable(&mut self) {
+        for block in &self.found.unreadable {
+            let BlockAddress { segment, offset } = block;
             let note = format!(
                 "segment {segment}: unreadable block at offset {offset}, which is not in use"
             );
             self.found.notes.push(note);
             if !self.found.unused.contains(segment) {
-                self.found.remains.push((*segment, *offset));
+                self.found.leftovers.push(*block);
             }
         }
-        Ok(())
     }
 
     /// Whether the block after the last batch was never written, and no later segment was started.
@@ -125,8 +152,9 @@ impl Examiner<'_> {
         let end = &self.found.end;
         let is_full = end.offset + u64::from(end.block_bytes) > end.data_end;
         let active = self.found.segments.last().and_then(Segment::writer);
-        let goes_on_blank = active.is_none_or(|file| is_full || self.is_blank(&*file, end.offset));
-        goes_on_blank && self.found.unused.iter().all(|number| self.is_not_started(*number))
+        let is_next_block_blank =
+            active.is_none_or(|file| is_full || self.is_blank(&*file, end.offset));
+        is_next_block_blank && self.found.unused.iter().all(|number| self.is_not_started(*number))
     }
 
     /// Whether a block is readable and contains only zeros.
@@ -139,11 +167,12 @@ impl Examiner<'_> {
     /// Whether a segment has no header or, if that is unreadable, no first batch.
     fn is_not_started(&self, number: u64) -> bool {
         let Ok(file) = self.disk.open(&file_name(number), self.access) else { return false };
-        let first = if self.found.unreadable.contains(&(number, 0)) {
+        let header_block = BlockAddress { segment: number, offset: 0 };
+        let offset = if self.found.unreadable.contains(&header_block) {
             u64::from(self.superblock.block_bytes)
         } else {
             0
         };
-        self.is_blank(&*file, first)
+        self.is_blank(&*file, offset)
     }
 }

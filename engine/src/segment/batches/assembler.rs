@@ -5,24 +5,32 @@
 //! Bounds: one batch, or one piece if that is longer.
 
 use crate::format::batch::HEADER_BYTES;
-use crate::format::{Cut, Digest, DigestWriter, to_u64, to_usize};
+use crate::format::{Cut, Digest, DigestWriter, to_usize};
 use crate::segment::{Extent, Index, Segment};
 use crate::wal::scan::Chain;
 use crate::{Corruption, Fault};
 
-/// See the module documentation.
+/// Assembles the batches of a sealed segment from its bytes, and verifies them.
 pub(crate) struct Assembler {
-    pub(crate) chain: Chain,
-    /// The expected content.
+    /// The position of the next batch.
+    chain: Chain,
+    /// The extent that the footer states.
     expected: Extent,
     digest: DigestWriter,
     /// The index of the batches so far.
-    pub(crate) index: Index,
-    /// Bytes from the chain's offset on.
+    index: Index,
+    /// The bytes from the chain's offset on, which are not a complete batch yet.
     pending: Vec<u8>,
-    /// Bytes to skip before the next batch.
-    skip: usize,
+    /// Bytes to skip before the next batch: the segment header, or the gap after a lost range.
+    skip_bytes: usize,
+    /// The first fault. No batch is accepted after it.
     fault: Option<Fault>,
+}
+
+/// What follows from the batches of an intact segment.
+pub(crate) struct Assembled {
+    pub(crate) digest: Digest,
+    pub(crate) index: Index,
 }
 
 impl Assembler {
@@ -34,26 +42,27 @@ impl Assembler {
             digest: DigestWriter::new(),
             index: Index::default(),
             pending: Vec::new(),
-            skip: to_usize(u64::from(segment.header.block_bytes)),
+            skip_bytes: to_usize(u64::from(segment.header.block_bytes)),
             fault: None,
         }
     }
 
-    fn is_complete(&self) -> bool {
+    fn is_done(&self) -> bool {
         self.fault.is_some() || self.chain.offset >= self.expected.end_offset
     }
 
     /// Adds the next bytes of the segment.
     pub(crate) fn add(&mut self, bytes: &[u8]) {
-        let skipped = self.skip.min(bytes.len());
-        self.skip -= skipped;
-        if self.is_complete() {
+        let skipped = self.skip_bytes.min(bytes.len());
+        self.skip_bytes -= skipped;
+        if self.is_done() {
             return;
         }
         self.pending.extend_from_slice(&bytes[skipped..]);
-        let mut used = 0;
-        while !self.is_complete() {
-            let rest = &self.pending[used..];
+
+        let mut consumed = 0;
+        while !self.is_done() {
+            let rest = &self.pending[consumed..];
             if rest.len() < HEADER_BYTES {
                 break;
             }
@@ -64,39 +73,48 @@ impl Assembler {
                     break;
                 }
             };
+
             let length = to_usize(u64::from(header.length));
             let Some(batch) = rest.get(..length) else { break };
-            let added = match header.body_is_whole(batch) {
-                true => self.digest.add(&header, batch),
-                false => Err(Fault::Body),
+            let added = if header.body_is_whole(batch) {
+                self.digest.add(&header, batch)
+            } else {
+                Err(Fault::Body)
             };
             if let Err(fault) = added {
                 self.fault = Some(fault);
                 break;
             }
+
             self.index.add(&header);
             self.chain.advance(&header);
             // A lost range is followed by a gap.
             let gap = to_usize(header.end_offset() - header.bytes_end());
-            let passed = gap.min(rest.len() - length);
-            self.skip = gap - passed;
-            used += length + passed;
+            let gap_in_rest = gap.min(rest.len() - length);
+            self.skip_bytes = gap - gap_in_rest;
+            consumed += length + gap_in_rest;
         }
-        self.pending.drain(..used);
+        self.pending.drain(..consumed);
     }
 
-    /// The digest, if all batches are whole and match the expected content.
-    pub(crate) fn finish(self) -> Result<Digest, Corruption> {
+    /// Damage at the position of the next batch.
+    pub(crate) fn damage(&self, fault: Fault) -> Corruption {
+        self.chain.damage(fault)
+    }
+
+    /// Succeeds if all batches were intact, and end as the footer states.
+    pub(crate) fn finish(self) -> Result<Assembled, Corruption> {
+        if let Some(fault) = self.fault {
+            return Err(self.damage(fault));
+        }
         let expected = &self.expected;
-        let is_all = self.chain.offset == expected.end_offset
+        let ends_as_expected = self.chain.offset == expected.end_offset
             && self.chain.lsn == expected.end_lsn
             && (expected.batch_count == 0 || self.chain.checksum == Some(expected.checksum));
-        let fault = match self.fault {
-            None if is_all => return Ok(self.digest.finish()),
-            None if to_u64(self.pending.len()) == 0 => Fault::Short,
-            None => Fault::Chain,
-            Some(fault) => fault,
-        };
-        Err(self.chain.damage(fault))
+        if !ends_as_expected {
+            let fault = if self.pending.is_empty() { Fault::Short } else { Fault::Chain };
+            return Err(self.damage(fault));
+        }
+        Ok(Assembled { digest: self.digest.finish(), index: self.index })
     }
 }

@@ -6,33 +6,33 @@
 use std::io;
 use std::sync::Arc;
 
-use super::{ScanEnd, Window};
+use super::{ReadPath, Window};
 use crate::disk::{ALIGNMENT, Access, Disk};
 use crate::format::segment::IndexEntry;
 use crate::format::{BatchHeader, Cut, file_name};
 use crate::record::BatchBytes;
-use crate::segment::parity::{Parity, open_segment, rebuilt};
-use crate::segment::{Index, Segment};
+use crate::segment::parity::{Parity, rebuilt};
+use crate::segment::{Index, Segment, open_segment};
 use crate::wal::scan::Chain;
-use crate::{Fault, IoFailure, Lsn, ReadError};
+use crate::{IoFailure, Lsn, ReadError};
 
 /// Reads the verified batches of one segment in order.
 #[derive(Debug)]
 pub(crate) struct Cursor {
-    /// The place of the next batch.
+    /// The position of the next batch.
     pub(crate) chain: Chain,
     window: Window,
     segment_bytes: u64,
-    /// The segment is damaged, and read with the help of its parity.
+    /// Whether the segment is damaged, and is read with the help of its parity.
     pub(crate) is_mending: bool,
 }
 
-/// How a segment is read.
+/// Who reads a segment. That decides whether reads use the page cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadMode {
-    /// Past the page cache until it is sealed.
+    /// A reader in the writer's process. It bypasses the page cache until the segment is sealed.
     InProcess,
-    /// Through the page cache.
+    /// A reader in another process. It always uses the page cache.
     OtherProcess,
 }
 
@@ -41,21 +41,22 @@ impl Cursor {
     pub(crate) fn at_start(
         disk: &dyn Disk,
         segment: &Segment,
-        way: ReadMode,
+        mode: ReadMode,
     ) -> Result<Cursor, ReadError> {
-        Cursor::at(disk, segment, way, Chain::at_segment(&segment.header, Cut::default()))
+        Cursor::at(disk, segment, mode, Chain::at_segment(&segment.header, Cut::default()))
     }
 
     /// A cursor at a batch at or before `lsn`, as near as the index leads.
     pub(crate) fn near(
         disk: &dyn Disk,
         segment: &Segment,
-        way: ReadMode,
+        mode: ReadMode,
         index: Option<&Index>,
         lsn: Lsn,
     ) -> Result<Cursor, ReadError> {
         let mut chain = Chain::at_segment(&segment.header, Cut::default());
         let extent = segment.extent();
+
         let leads_to_a_batch = |entry: &IndexEntry| {
             (chain.lsn..extent.end_lsn).contains(&entry.lsn)
                 && (chain.offset..extent.end_offset).contains(&entry.offset)
@@ -67,18 +68,23 @@ impl Cursor {
             chain.offset = entry.offset;
             chain.checksum = None;
         }
-        Cursor::at(disk, segment, way, chain)
+        Cursor::at(disk, segment, mode, chain)
     }
 
     fn at(
         disk: &dyn Disk,
         segment: &Segment,
-        way: ReadMode,
+        mode: ReadMode,
         chain: Chain,
     ) -> Result<Cursor, ReadError> {
         let file = segment.file(disk).map_err(|error| read_failed(segment, error))?;
         let is_sealed = segment.is_sealed();
-        let mut window = Window::new(file, way == ReadMode::InProcess && !is_sealed);
+        let path = if mode == ReadMode::InProcess && !is_sealed {
+            ReadPath::Direct
+        } else {
+            ReadPath::PageCache
+        };
+        let mut window = Window::with_path(file, path);
         if is_sealed {
             window.prefetch_end = segment.extent().end_offset;
         }
@@ -99,47 +105,49 @@ impl Cursor {
     /// Reads the next batch. Damage that parity covers is repaired in memory; the file stays as it
     /// is.
     pub(crate) fn next(&mut self, disk: &dyn Disk) -> Result<(BatchHeader, BatchBytes), ReadError> {
-        match self.next_as_it_is() {
-            Err(error) if !self.is_mending && self.mend(disk) => {
-                self.next_as_it_is().map_err(|_| error)
-            }
-            other => other,
+        let error = match self.next_without_repair() {
+            Ok(batch) => return Ok(batch),
+            Err(error) => error,
+        };
+        if self.is_mending || !self.switch_to_parity(disk) {
+            return Err(error);
         }
+        // If parity does not help, the first error describes the damage.
+        self.next_without_repair().map_err(|_| error)
     }
 
     /// Continues with the help of parity. Returns false if there is none.
-    fn mend(&mut self, disk: &dyn Disk) -> bool {
+    fn switch_to_parity(&mut self, disk: &dyn Disk) -> bool {
         let number = self.chain.segment;
         let parity = Parity::open(disk, self.chain.log_id, number, self.segment_bytes);
-        let (Ok(parity), Ok(file)) = (parity, open_segment(disk, number, Access::Read)) else {
-            return false;
-        };
-        self.window = Window::new(rebuilt(file, parity), true);
+        let file = open_segment(disk, number, Access::Read);
+        let Ok(parity) = parity else { return false };
+        let Ok(file) = file else { return false };
+        self.window = Window::direct(rebuilt(file, parity));
         self.is_mending = true;
         true
     }
 
-    fn next_as_it_is(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
-        let mut read = self.window.next_kept(&self.chain);
+    fn next_without_repair(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
+        let mut read = self.window.next_shared(&self.chain);
         if let Ok(Err(_)) = read {
             read = self.window.next_on_disk(&self.chain);
         }
-        match read.map_err(|error| IoFailure::new("read", &file_name(self.chain.segment), error)) {
+        match read {
             Ok(Ok((header, bytes))) => {
                 self.chain.advance(&header);
                 Ok((header, bytes))
             }
-            Ok(Err(end)) => {
-                let fault = if let ScanEnd::Fault(fault) = end { fault } else { Fault::Short };
-                Err(self.chain.damage(fault).into())
+            Ok(Err(end)) => Err(self.chain.damage(end.into_fault()).into()),
+            Err(error) => {
+                Err(ReadError::Io(IoFailure::new("read", &file_name(self.chain.segment), error)))
             }
-            Err(failure) => Err(ReadError::Io(failure)),
         }
     }
 }
 
-/// The batch that starts with the record `lsn`, at this offset of its segment. Reads nothing around
-/// it.
+/// Reads the batch that starts with the record `lsn`, and is expected at `offset` of its segment.
+/// Reads nothing around it, unless it is not there.
 pub(crate) fn read_batch(
     disk: &dyn Disk,
     segment: &Segment,
@@ -154,19 +162,21 @@ pub(crate) fn read_batch(
     let mut cursor = Cursor::at(disk, segment, ReadMode::OtherProcess, chain)?;
     cursor.window.piece_bytes = ALIGNMENT;
     cursor.window.prefetch_end = 0;
-    if let Ok(found) = cursor.next_as_it_is() {
-        return Ok(found);
+    if let Ok(batch) = cursor.next_without_repair() {
+        return Ok(batch);
     }
-    // The place may be wrong, or the segment damaged.
+
+    // The offset may be wrong, or the segment may be damaged.
     let mut cursor = Cursor::near(disk, segment, mode, index().as_deref(), lsn)?;
     loop {
-        let found = cursor.next(disk)?;
-        if found.0.end_lsn() > lsn {
-            return Ok(found);
+        let (header, bytes) = cursor.next(disk)?;
+        if header.end_lsn() > lsn {
+            return Ok((header, bytes));
         }
     }
 }
 
+/// The error of a reader that could not open the file of a segment.
 pub(crate) fn read_failed(segment: &Segment, error: io::Error) -> ReadError {
     if error.kind() == io::ErrorKind::NotFound {
         return ReadError::Missing { segment: segment.number(), lsn: segment.header.base_lsn };

@@ -28,7 +28,7 @@ pub enum ForkError {
     /// A system call failed, or there is no such fork.
     #[error(transparent)]
     Io(#[from] IoFailure),
-    /// The file is damaged. Records returned before are whole.
+    /// The file is damaged. The records that were returned before are intact.
     #[error("{name} is damaged at offset {offset}: {fault}")]
     Damaged {
         /// The file.
@@ -46,7 +46,9 @@ pub struct ForkReader {
     name: String,
     window: Window,
     header: ForkHeader,
+    /// The offset of the next batch in the file.
     offset: u64,
+    /// The remaining records of the current batch.
     batch: Option<BatchRecords>,
 }
 
@@ -99,7 +101,7 @@ impl ForkReader {
             Some(fault) => damaged(&name, 0, fault),
             None => IoFailure::new("open", &name, error).into(),
         })?;
-        let window = Window::new(file, true);
+        let window = Window::direct(file);
         Ok(ForkReader { name, window, header, offset: to_u64(HEADER_BYTES), batch: None })
     }
 
@@ -122,7 +124,8 @@ impl ForkReader {
                     Err(corruption) => {
                         let length = batch.header.length;
                         let error = self.refuse(length, corruption.fault);
-                        (self.batch, self.offset) = (None, self.end());
+                        self.batch = None;
+                        self.offset = self.end();
                         return Err(error);
                     }
                     Ok(record) => return Ok(record),
@@ -133,7 +136,7 @@ impl ForkReader {
         }
     }
 
-    /// The error for the last batch, which is this long.
+    /// The error for a fault in the batch that was read last, which has `length` bytes.
     pub(crate) fn refuse(&self, length: u32, fault: Fault) -> ForkError {
         damaged(&self.name, self.offset - u64::from(length), fault)
     }
@@ -143,28 +146,36 @@ impl ForkReader {
         to_u64(HEADER_BYTES) + self.header.content_bytes
     }
 
-    /// The next whole batch; `None` at the end.
+    /// The next batch, verified; `None` at the end.
     pub(crate) fn next_batch(&mut self) -> Result<Option<(BatchHeader, BatchBytes)>, ForkError> {
-        let at = self.offset;
+        let offset = self.offset;
         let end = self.end();
-        // Stop after a fault.
+        // If this call fails, the next one returns `None`.
         self.offset = end;
-        if at >= end {
+        if offset >= end {
             return Ok(None);
         }
+
         let log_id = self.header.log_id;
-        let accept = |header: &BatchHeader| match () {
-            () if header.log_id != log_id => Err(Fault::ForeignLog),
-            () if u64::from(header.length) > (end - at).min(BATCH_BYTES_MAX) => Err(Fault::Short),
-            () => Ok(()),
+        let accept = |header: &BatchHeader| {
+            if header.log_id != log_id {
+                return Err(Fault::ForeignLog);
+            }
+            if u64::from(header.length) > (end - offset).min(BATCH_BYTES_MAX) {
+                return Err(Fault::Short);
+            }
+            Ok(())
         };
-        let batch = self.window.whole_at(at, accept);
-        let batch = batch.map_err(|error| IoFailure::new("read", &self.name, error))?;
-        let batch = batch.map_err(|fault| damaged(&self.name, at, fault))?;
-        // Bytes that were lost in the log are there, too.
-        let BatchHeader { offset, .. } = batch.0;
-        self.offset = at.saturating_add(batch.0.end_offset().saturating_sub(offset).max(1));
-        Ok(Some(batch))
+        let (header, bytes) = self
+            .window
+            .intact_batch_at(offset, accept)
+            .map_err(|error| IoFailure::new("read", &self.name, error))?
+            .map_err(|fault| damaged(&self.name, offset, fault))?;
+
+        // A fork also contains the gap that follows a lost range.
+        let covered_bytes = header.end_offset().saturating_sub(header.offset).max(1);
+        self.offset = offset.saturating_add(covered_bytes);
+        Ok(Some((header, bytes)))
     }
 }
 

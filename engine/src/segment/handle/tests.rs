@@ -1,4 +1,4 @@
-//! Tests of `segment`.
+//! Tests of the handles of a segment.
 
 use super::*;
 use crate::disk::sim::SimDisk;
@@ -42,13 +42,13 @@ fn a_slow_open_hides_nothing() {
     let (_, trailer) = footer(&header, &Extent::empty(&header), &Index::default());
     let segment = Arc::new(Segment::sealed(TableEntry { header, trailer, digest: None }));
     let opening = segment.handles.lock();
-    let asked = Arc::clone(&segment);
-    let (answers, answered) = std::sync::mpsc::channel();
+    let shared = Arc::clone(&segment);
+    let (sender, receiver) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        let known = (asked.extent().end_lsn, asked.is_sealed(), asked.digest());
-        answers.send((known, asked.is_protected(false), asked.table_entry().is_some()))
+        let metadata = (shared.extent().end_lsn, shared.is_sealed(), shared.digest());
+        sender.send((metadata, shared.is_protected(false), shared.table_entry().is_some()))
     });
-    let told = answered.recv_timeout(std::time::Duration::from_secs(60));
-    assert_eq!(told, Ok(((Lsn::FIRST, true, None), false, true)));
+    let received = receiver.recv_timeout(std::time::Duration::from_secs(60));
+    assert_eq!(received, Ok(((Lsn::FIRST, true, None), false, true)));
     drop(opening);
 }

@@ -5,8 +5,8 @@
 //! running sum.
 //!
 //! Invariants
-//!  N1. The parity equals that of the crate's own encoder.
-//!      test `parity_is_that_of_the_crate`
+//!  ENCODER-1. The parity equals that of the crate's own encoder.
+//!      Test: `parity_is_that_of_the_crate`.
 //!
 //! Bounds: two chunks of memory, 256 KiB for a full slab.
 
@@ -19,14 +19,15 @@ use crate::format::parity::UNIT_BYTES;
 type Cell = [u8; 64];
 const UNIT_CELLS: usize = UNIT_BYTES / size_of::<Cell>();
 
+/// Computes the parity units of one slab.
 pub(super) struct SlabEncoder {
-    /// The faster engines need tables of 8 MiB. This one encodes 480 MB/s, and the scrub reads 64
-    /// MiB/s.
+    /// The faster engines need tables of 8 MiB. This engine encodes 480 MB/s, which is enough for a
+    /// scrub that reads 64 MiB/s.
     engine: Naive,
     data_units: usize,
     parity_units: usize,
     chunk_units: usize,
-    pub(super) added_units: usize,
+    added_units: usize,
     /// The sum of the chunks so far, and the current chunk.
     cells: Vec<Cell>,
 }
@@ -41,10 +42,16 @@ impl SlabEncoder {
         SlabEncoder { engine, data_units, parity_units, chunk_units, added_units: 0, cells }
     }
 
+    /// Number of data units that were added so far.
+    pub(super) fn added_units(&self) -> usize {
+        self.added_units
+    }
+
+    /// Adds the next data unit.
     pub(super) fn add(&mut self, unit: &[u8]) {
         assert!(self.added_units < self.data_units, "the slab is full");
-        let place = self.chunk_units + self.added_units % self.chunk_units;
-        let cells = &mut self.cells[place * UNIT_CELLS..][..UNIT_CELLS];
+        let slot = self.chunk_units + self.added_units % self.chunk_units;
+        let cells = &mut self.cells[slot * UNIT_CELLS..][..UNIT_CELLS];
         cells.as_flattened_mut().copy_from_slice(unit);
         self.added_units += 1;
         if self.added_units.is_multiple_of(self.chunk_units) || self.added_units == self.data_units
@@ -53,6 +60,7 @@ impl SlabEncoder {
         }
     }
 
+    /// Transforms the current chunk, and adds it to the sum.
     fn add_chunk(&mut self) {
         let chunk_units = self.chunk_units;
         let start = (self.added_units - 1) / chunk_units * chunk_units;

@@ -13,53 +13,66 @@ use crate::format::{to_u64, to_usize};
 use crate::segment::packed::PackedFile;
 use crate::sync::plain::Mutex;
 
-/// A sealed segment whose damaged units are rebuilt when they are read. Units that cannot be
-/// rebuilt are returned as they are, and the reader finds the damage by its checksums.
+/// A view of a sealed segment whose damaged units are rebuilt when they are read. Units that cannot
+/// be rebuilt are returned as they are, and the reader finds the damage by its checksums.
 pub(crate) fn rebuilt(file: Arc<dyn DiskFile>, parity: Parity) -> Arc<dyn DiskFile> {
     match PackedFile::of(&*file) {
-        Some(packed) if parity.is_inside() => {
-            let raw = RebuiltFile::new(Arc::clone(&packed.raw), parity);
-            Arc::new(packed.through(Arc::new(raw)))
+        Some(packed) if parity.is_embedded() => {
+            let raw = RebuiltFile::new(Arc::clone(packed.raw()), parity);
+            Arc::new(packed.with_raw_file(Arc::new(raw)))
         }
         _ => Arc::new(RebuiltFile::new(file, parity)),
     }
 }
 
-/// See [`rebuilt`].
+/// A file that is read slab by slab, with the help of the parity that protects it.
 #[derive(Debug)]
 pub(crate) struct RebuiltFile {
     segment: Arc<dyn DiskFile>,
     parity: Parity,
     /// The slab that was read last.
-    slab: Mutex<Option<(usize, Aligned)>>,
+    cache: Mutex<Option<CachedSlab>>,
+}
+
+#[derive(Debug)]
+struct CachedSlab {
+    number: usize,
+    bytes: Aligned,
 }
 
 impl RebuiltFile {
     pub(crate) fn new(segment: Arc<dyn DiskFile>, parity: Parity) -> RebuiltFile {
-        RebuiltFile { segment, parity, slab: Mutex::new(None) }
+        RebuiltFile { segment, parity, cache: Mutex::new(None) }
     }
 
+    /// Fills `bytes` from `offset` on, and returns how many of them the file has.
     fn read(&self, bytes: &mut [u8], offset: u64) -> usize {
         let end = self.parity.header.segment_bytes.min(offset + to_u64(bytes.len()));
-        let mut at = offset;
-        while at < end {
-            let slab = to_usize(at / to_u64(SLAB_BYTES));
-            let slab_start = to_u64(slab * SLAB_BYTES);
-            let stop = end.min(slab_start + to_u64(SLAB_BYTES));
-            let mut kept = self.slab.lock();
-            if kept.as_ref().is_none_or(|(number, _)| *number != slab) {
-                let file = &*self.segment;
-                let parity = &self.parity;
-                let rebuilt = parity.rebuilt_slab(file, slab);
-                let content = rebuilt.unwrap_or_else(|_| (parity.read_slab(file, slab).0, 0)).0;
-                *kept = Some((slab, content));
-            }
-            let (_, content) = kept.as_ref().expect("read above");
-            let from = &content[to_usize(at - slab_start)..to_usize(stop - slab_start)];
-            bytes[to_usize(at - offset)..to_usize(stop - offset)].copy_from_slice(from);
-            at = stop;
+        let mut from = offset;
+        while from < end {
+            let number = to_usize(from / to_u64(SLAB_BYTES));
+            let slab_start = to_u64(number * SLAB_BYTES);
+            let to = end.min(slab_start + to_u64(SLAB_BYTES));
+
+            let mut cache = self.cache.lock();
+            let slab = match &mut *cache {
+                Some(slab) if slab.number == number => slab,
+                outdated => outdated.insert(self.load_slab(number)),
+            };
+            let source = &slab.bytes[to_usize(from - slab_start)..to_usize(to - slab_start)];
+            bytes[to_usize(from - offset)..to_usize(to - offset)].copy_from_slice(source);
+            from = to;
         }
         to_usize(end.saturating_sub(offset))
+    }
+
+    /// Reads a slab: rebuilt if that is possible, and otherwise as it is on disk.
+    fn load_slab(&self, number: usize) -> CachedSlab {
+        let slab = match self.parity.rebuilt_slab(&*self.segment, number) {
+            Ok(slab) => slab,
+            Err(_) => self.parity.read_slab(&*self.segment, number),
+        };
+        CachedSlab { number, bytes: slab.bytes }
     }
 }
 

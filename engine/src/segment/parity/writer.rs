@@ -17,58 +17,61 @@ use crate::format::{Digest, SegmentHeader};
 /// Computes and writes the parity of a segment that is read from start to end.
 pub(crate) struct ParityWriter {
     file: Arc<dyn DiskFile>,
-    /// Where the parity starts in its file.
+    /// Where the parity starts in `file`.
     start: u64,
-    /// How many bytes it protects.
-    bytes: u64,
+    /// Length of the data that the parity protects.
+    protected_bytes: u64,
     layout: Layout,
     checksums: UnitChecksums,
+    /// The number of the slab that `encoder` works on.
     slab: usize,
     encoder: SlabEncoder,
 }
 
 impl ParityWriter {
-    /// Writes the parity of `bytes` bytes to a file, from `start` on.
-    pub(crate) fn new(file: Arc<dyn DiskFile>, start: u64, bytes: u64) -> ParityWriter {
-        let layout = Layout::of(bytes);
+    /// Writes the parity of `protected_bytes` bytes to a file, from `start` on.
+    pub(crate) fn new(file: Arc<dyn DiskFile>, start: u64, protected_bytes: u64) -> ParityWriter {
+        let layout = Layout::of(protected_bytes);
         let checksums = UnitChecksums::new(layout);
         let encoder = SlabEncoder::new(layout.data_units(0), layout.parity_units(0));
-        ParityWriter { file, start, bytes, layout, checksums, slab: 0, encoder }
+        ParityWriter { file, start, protected_bytes, layout, checksums, slab: 0, encoder }
     }
 
-    /// Adds the next whole units. The caller fills up the last unit of the segment with zeros.
+    /// Adds the next complete units. The caller pads the last unit of the segment with zeros.
     pub(crate) fn add(&mut self, bytes: &[u8]) -> io::Result<()> {
         assert!(bytes.len().is_multiple_of(UNIT_BYTES), "units come whole");
         for unit in bytes.chunks_exact(UNIT_BYTES) {
-            self.checksums.set_data(self.slab, self.encoder.added_units, unit);
+            self.checksums.set_data(self.slab, self.encoder.added_units(), unit);
             self.encoder.add(unit);
-            if self.encoder.added_units == self.layout.data_units(self.slab) {
+            if self.encoder.added_units() == self.layout.data_units(self.slab) {
                 self.finish_slab()?;
             }
         }
         Ok(())
     }
 
+    /// Writes the parity units of the current slab, and starts the next slab.
     fn finish_slab(&mut self) -> io::Result<()> {
         let slab = self.slab;
         let layout = self.layout;
         let mut units = Aligned::zeroed(layout.parity_units(slab) * UNIT_BYTES);
-        let places = units.chunks_exact_mut(UNIT_BYTES);
-        for (unit, (bytes, place)) in self.encoder.finish().zip(places).enumerate() {
+        let targets = units.chunks_exact_mut(UNIT_BYTES);
+        for (unit, (bytes, target)) in self.encoder.finish().zip(targets).enumerate() {
             self.checksums.set_parity(slab, unit, bytes);
-            place.copy_from_slice(bytes);
+            target.copy_from_slice(bytes);
         }
         self.file.write_at(&units, self.start + layout.parity_offset(slab, 0))?;
+
         self.slab += 1;
         if self.slab < layout.slabs() {
-            let data = layout.data_units(self.slab);
-            let parity = layout.parity_units(self.slab);
-            self.encoder = SlabEncoder::new(data, parity);
+            let data_units = layout.data_units(self.slab);
+            let parity_units = layout.parity_units(self.slab);
+            self.encoder = SlabEncoder::new(data_units, parity_units);
         }
         Ok(())
     }
 
-    /// Writes the header and syncs the file.
+    /// Writes both copies of the header and the table of checksums, and syncs the file.
     pub(crate) fn finish(
         &self,
         segment: &SegmentHeader,
@@ -82,12 +85,13 @@ impl ParityWriter {
             segment: segment.segment,
             base_lsn: segment.base_lsn,
             end_lsn,
-            segment_bytes: self.bytes,
+            segment_bytes: self.protected_bytes,
             digest,
             table_checksum: self.checksums.encode(&mut table),
         };
         let mut block = Aligned::zeroed(HEADER_BYTES);
         header.encode(&mut block);
+
         for (header_at, table_at) in self.layout.copies() {
             self.file.write_at(&block, self.start + header_at)?;
             self.file.write_at(&table, self.start + table_at)?;

@@ -8,6 +8,7 @@ use zstd::bulk::Compressor;
 
 use crate::directory::files::are_blank;
 use crate::disk::{Aligned, DiskFile};
+use crate::format::BatchHeader;
 use crate::format::bytes::to_u32;
 use crate::format::packed::{FRAME_BYTES, Frame, HEADER_BYTES, LEVEL, PackedHeader, put_table};
 use crate::format::{Digest, DigestWriter, SegmentHeader, pieces, to_u64, to_usize};
@@ -19,15 +20,17 @@ use crate::sync::Arc;
 /// Bytes written at once, and read for the parity.
 const PIECE_BYTES: usize = 1 << 20;
 
+/// Compresses the bytes of a segment into the frames of a packed file.
 pub(super) struct Packer {
     compressor: Compressor<'static>,
     frames: Vec<Frame>,
-    /// What the file gets at `pending_at`.
+    /// Bytes that are not written yet. They belong at the offset `pending_at` of the file.
     pending: Vec<u8>,
     pending_at: u64,
-    pub(super) digest: DigestWriter,
-    /// The digest that the records must have.
-    known: Option<Digest>,
+    /// The digest of the records so far.
+    digest: DigestWriter,
+    /// The digest that the records must have, if it is known.
+    expected_digest: Option<Digest>,
 }
 
 impl std::fmt::Debug for Packer {
@@ -37,29 +40,40 @@ impl std::fmt::Debug for Packer {
 }
 
 impl Packer {
-    pub(super) fn new(known: Option<Digest>) -> io::Result<Packer> {
+    pub(super) fn new(expected_digest: Option<Digest>) -> io::Result<Packer> {
         Ok(Packer {
             compressor: Compressor::new(LEVEL)?,
             frames: Vec::new(),
             pending: Vec::new(),
             pending_at: to_u64(HEADER_BYTES),
             digest: DigestWriter::new(),
-            known,
+            expected_digest,
         })
+    }
+
+    /// Adds the records of a batch to the digest, which the parity header stores.
+    pub(super) fn add_to_digest(&mut self, header: &BatchHeader, batch: &[u8]) -> io::Result<()> {
+        self.digest.add(header, batch).map_err(io::Error::other)
     }
 
     /// Adds a part of the segment. Zeros need no frame.
     pub(super) fn add(&mut self, file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<()> {
         for (plain, offset) in bytes.chunks(FRAME_BYTES).zip((offset..).step_by(FRAME_BYTES)) {
             if !are_blank(plain) {
-                let out = (&mut self.pending, self.pending_at);
-                self.frames.push(Frame::pack(&mut self.compressor, plain, offset, out)?);
+                let frame = Frame::pack(
+                    &mut self.compressor,
+                    plain,
+                    offset,
+                    &mut self.pending,
+                    self.pending_at,
+                )?;
+                self.frames.push(frame);
             }
         }
         if self.pending.len() >= PIECE_BYTES { self.write(file) } else { Ok(()) }
     }
 
-    /// Writes the whole blocks of what is pending.
+    /// Writes the complete blocks of `pending`.
     fn write(&mut self, file: &dyn DiskFile) -> io::Result<()> {
         let mut piece = Aligned::zeroed(self.pending.len() / HEADER_BYTES * HEADER_BYTES);
         let rest = self.pending.split_off(piece.len());
@@ -80,9 +94,10 @@ impl Packer {
         progress: &dyn Fn(u64),
     ) -> io::Result<Arc<dyn DiskFile>> {
         let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
-        if self.known.is_some_and(|known| known != digest) {
+        if self.expected_digest.is_some_and(|expected_digest| expected_digest != digest) {
             return Err(io::Error::other("the records differ from those that were sealed"));
         }
+
         self.frames.sort_unstable_by_key(|frame| frame.offset);
         let table_at = self.pending_at + to_u64(self.pending.len());
         put_table(&self.frames, &mut self.pending);
@@ -90,6 +105,7 @@ impl Packer {
         let parity_at = data_end.next_multiple_of(to_u64(HEADER_BYTES));
         self.pending.resize(to_usize(parity_at - self.pending_at), 0);
         self.write(&**file)?;
+
         let header = PackedHeader {
             log_id: segment.log_id,
             segment: segment.segment,
@@ -102,9 +118,11 @@ impl Packer {
         let mut block = Aligned::zeroed(HEADER_BYTES);
         header.encode(&mut block);
         file.write_at(&block, 0)?;
-        (self.pending, self.pending_at) = (header.tail(&self.frames), header.tail_at());
+        self.pending = header.tail(&self.frames);
+        self.pending_at = header.tail_at();
         self.write(&**file)?;
         file.sync()?;
+
         let mut parity = ParityWriter::new(Arc::clone(file), parity_at, parity_at);
         for (offset, length) in pieces(0..parity_at, PIECE_BYTES) {
             let mut piece = Aligned::zeroed(length);
@@ -113,8 +131,9 @@ impl Packer {
             progress(to_u64(length));
         }
         parity.finish(segment, extent.end_lsn, digest)?;
+
         match PackedFile::open(Arc::clone(file)) {
-            Some(packed) if packed.has_tail() => Ok(Arc::new(packed)),
+            Some(packed) if packed.is_tail_intact() => Ok(Arc::new(packed)),
             _ => Err(io::Error::other("the packed file differs from what was written")),
         }
     }

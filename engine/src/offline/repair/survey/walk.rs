@@ -5,26 +5,30 @@
 //!      its end. Asserted in `Walk::push_lost`.
 
 use std::io;
+use std::ops::Range;
 
-use super::{Piece, Surveyed};
+use super::{Loss, Piece, Surveyed};
 use crate::Lsn;
 use crate::format::batch::Lost;
-use crate::format::{BatchHeader, Cut, SegmentHeader};
+use crate::format::{Cut, SegmentHeader};
 use crate::segment::batches::Window;
+use crate::segment::rewriter::Sealing;
 use crate::wal::scan::Chain;
 
 /// Where a segment ends, according to one source.
 #[derive(Clone, Copy)]
 pub(super) struct End {
     pub(super) lsn: Lsn,
+    /// The end of the last batch; `None` if the source does not state it.
     pub(super) offset: Option<u64>,
+    /// The checksum that the next batch continues.
     pub(super) link: u32,
 }
 
 /// The walk over one segment.
 pub(super) struct Walk {
-    pub(super) chain: Chain,
-    pub(super) pieces: Vec<Piece>,
+    chain: Chain,
+    pieces: Vec<Piece>,
 }
 
 impl Walk {
@@ -32,57 +36,77 @@ impl Walk {
         Walk { chain: Chain::at_segment(header, cut), pieces: Vec::new() }
     }
 
-    pub(super) fn run(&mut self, window: &mut Window, passes_damage: bool) -> io::Result<()> {
+    /// The position that the walk has reached.
+    pub(super) fn chain(&self) -> &Chain {
+        &self.chain
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.pieces.is_empty()
+    }
+
+    pub(super) fn into_pieces(self) -> Vec<Piece> {
+        self.pieces
+    }
+
+    /// Follows the chain of batches up to its first fault.
+    pub(super) fn follow_chain(&mut self, window: &mut Window) -> io::Result<()> {
+        while let Ok((header, _)) = window.next_batch(&self.chain)? {
+            let offset = self.chain.offset;
+            self.chain.advance(&header);
+            self.push_intact(offset..self.chain.offset);
+        }
+        Ok(())
+    }
+
+    /// Follows the batches up to the last intact one, and marks the damage between them as lost.
+    pub(super) fn follow_past_damage(&mut self, window: &mut Window) -> io::Result<()> {
         loop {
-            while let Ok((header, _)) = window.next_batch(&self.chain)? {
-                let from = self.chain.offset;
-                self.chain.advance(&header);
-                self.push_whole(from, self.chain.offset);
-            }
-            if !passes_damage {
-                return Ok(());
-            }
-            let Some(header) = window.next_whole(&self.chain)? else { return Ok(()) };
-            let BatchHeader { base_lsn: end_lsn, offset: end_offset, prev_checksum: link, .. } =
-                header;
-            self.push_lost(Lost { end_lsn, end_offset, link });
+            self.follow_chain(window)?;
+            let Some(next) = window.next_intact(&self.chain)? else { return Ok(()) };
+            self.push_lost(Lost {
+                end_lsn: next.base_lsn,
+                end_offset: next.offset,
+                link: next.prev_checksum,
+            });
         }
     }
 
-    /// What the next batch must be like. It is not older than the segment, even if no batch is
-    /// left.
+    /// The chain that the next batch must continue. Its epoch and time are not older than those of
+    /// the segment, even if no batch is left.
     pub(super) fn end(&self, header: &SegmentHeader) -> Chain {
         let mut end = self.chain.clone();
-        (end.epoch, end.time_ms) = (end.epoch.max(header.epoch), end.time_ms.max(header.time_ms));
+        end.epoch = end.epoch.max(header.epoch);
+        end.time_ms = end.time_ms.max(header.time_ms);
         end
     }
 
     /// A segment that has no file, so all of it is lost.
-    pub(super) fn without_file(self, header: SegmentHeader, is_sealed: bool) -> Surveyed {
+    pub(super) fn without_file(self, header: SegmentHeader, sealing: Sealing) -> Surveyed {
         Surveyed {
             source: None,
-            is_mended: false,
+            uses_parity: false,
             has_damaged_ends: true,
             source_has_ends: false,
-            is_sealed,
+            sealing,
             end: self.end(&header),
             pieces: self.pieces,
             header,
         }
     }
 
-    fn push_whole(&mut self, from: u64, to: u64) {
+    fn push_intact(&mut self, offsets: Range<u64>) {
         match self.pieces.last_mut() {
-            Some(Piece::Whole { to: end, .. }) if *end == from => *end = to,
-            _ => self.pieces.push(Piece::Whole { from, to }),
+            Some(Piece::Intact(last)) if last.end == offsets.start => last.end = offsets.end,
+            _ => self.pieces.push(Piece::Intact(offsets)),
         }
     }
 
     fn push_lost(&mut self, lost: Lost) {
-        let from = self.chain.offset;
+        let offset = self.chain.offset;
         let base_lsn = self.chain.lsn;
-        assert!(lost.end_offset > from && lost.end_lsn >= base_lsn, "a walk goes forward");
-        self.pieces.push(Piece::Lost { from, base_lsn, lost });
+        assert!(lost.end_offset > offset && lost.end_lsn >= base_lsn, "a walk goes forward");
+        self.pieces.push(Piece::Lost(Loss { offset, base_lsn, lost }));
         self.chain.offset = lost.end_offset;
         self.chain.lsn = lost.end_lsn;
         self.chain.checksum = Some(lost.link);
@@ -98,25 +122,28 @@ impl Walk {
         self.push_lost(Lost { end_lsn: lsn, end_offset, link });
     }
 
-    /// As `reach`, if only the LSN is known.
+    /// Like [`Walk::reach`], if only the LSN is known.
     pub(super) fn reach_lsn(&mut self, lsn: Lsn) -> Result<(), String> {
         self.reach(End { lsn, offset: None, link: self.chain.checksum.unwrap_or_default() })
     }
 
-    /// Moves to the place where the log continues, and marks everything before it as lost.
-    pub(super) fn reach(&mut self, End { lsn, offset, link }: End) -> Result<(), String> {
+    /// Moves to the position at which the log continues, and marks everything before it as lost.
+    /// The error says why a lost range cannot lead there.
+    pub(super) fn reach(&mut self, end: End) -> Result<(), String> {
+        let End { lsn, offset, link } = end;
         let chain = &self.chain;
-        let is_there = chain.lsn == lsn
+        let is_reached = chain.lsn == lsn
             && offset.is_none_or(|offset| offset == chain.offset)
             && chain.checksum.is_none_or(|checksum| checksum == link);
-        if is_there {
+        if is_reached {
             return Ok(());
         }
-        let end_offset = offset.unwrap_or(chain.offset + u64::from(chain.block_bytes));
-        let has_room = end_offset >= chain.offset + u64::from(chain.block_bytes)
-            && chain.offset + u64::from(chain.block_bytes) <= chain.data_end
-            && end_offset <= chain.data_end;
-        if !has_room || lsn < chain.lsn {
+
+        // The batch that marks the loss needs one block.
+        let marker_end = chain.offset + u64::from(chain.block_bytes);
+        let end_offset = offset.unwrap_or(marker_end);
+        let has_space = (marker_end..=chain.data_end).contains(&end_offset);
+        if !has_space || lsn < chain.lsn {
             return Err(format!(
                 "its valid part ends at offset {} with LSN {}, and cannot continue with LSN {lsn}",
                 chain.offset, chain.lsn

@@ -1,0 +1,92 @@
+//! The digest over the records of a segment. It does not depend on how they are divided into
+//! batches.
+//!
+//! Layout: FORMAT.md, "Digest and parity".
+
+use super::batch::{BatchHeader, ProducerRun, Records, producer_runs};
+use super::bytes::to_u32;
+use super::stream_runs::{StreamRun, stream_runs};
+use super::table::Digest;
+use super::version::Fault;
+
+/// Computes the digest over the records of a segment, added in order.
+#[derive(Debug)]
+pub(crate) struct DigestWriter {
+    hasher: blake3::Hasher,
+    /// Bytes that are not hashed yet. BLAKE3 hashes long inputs several times faster.
+    gathered: Vec<u8>,
+}
+
+/// The buffer is hashed as soon as it has this many bytes.
+const GATHERED_BYTES: usize = 128 << 10;
+
+impl DigestWriter {
+    pub(crate) fn new() -> DigestWriter {
+        DigestWriter { hasher: blake3::Hasher::new(), gathered: Vec::new() }
+    }
+
+    /// Adds an intact batch. Batches without records do not count.
+    pub(crate) fn add(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), Fault> {
+        if header.record_count == 0 {
+            return Ok(());
+        }
+        let mut producers = RunsByRecord::new(producer_runs(header, batch));
+        let mut runs = stream_runs(header, batch);
+        runs.retain(|run| matches!(StreamRun::of(run), Some(StreamRun::Records { .. })));
+        let mut streams = RunsByRecord::new(runs);
+        let mut records = Records::new(header);
+        let mut index = 0;
+        while let Some(range) = records.next_in(batch)? {
+            // Zeros stand for a record without a producer.
+            let (producer_id, sequence) = producers.at(index).unwrap_or((0, 0));
+            for part in [
+                &header.base_lsn.plus(u64::from(index)).get().to_le_bytes()[..],
+                &header.epoch.get().to_le_bytes(),
+                &header.time_ms.to_le_bytes(),
+                &producer_id.to_le_bytes(),
+                &sequence.to_le_bytes(),
+                &to_u32(range.len()).to_le_bytes(),
+                &batch[range],
+            ] {
+                self.gathered.extend_from_slice(part);
+            }
+            if let Some((stream_id, sequence)) = streams.at(index) {
+                self.gathered.extend_from_slice(&stream_id.to_le_bytes());
+                self.gathered.extend_from_slice(&sequence.to_le_bytes());
+            }
+            if self.gathered.len() >= GATHERED_BYTES {
+                self.hasher.update(&self.gathered);
+                self.gathered.clear();
+            }
+            index += 1;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(mut self) -> Digest {
+        self.hasher.update(&self.gathered);
+        *self.hasher.finalize().as_bytes()
+    }
+}
+
+/// Finds the run of each record of a batch, in the order of the records.
+struct RunsByRecord {
+    /// The runs that have not ended yet, the last one first. They do not overlap.
+    remaining: Vec<ProducerRun>,
+}
+
+impl RunsByRecord {
+    fn new(mut runs: Vec<ProducerRun>) -> RunsByRecord {
+        runs.reverse();
+        RunsByRecord { remaining: runs }
+    }
+
+    /// The id of the run that contains the record `index`, and the record's sequence number. The
+    /// index must not be less than in the previous call.
+    fn at(&mut self, index: u32) -> Option<(u128, u64)> {
+        while self.remaining.pop_if(|run| run.first_record + run.record_count <= index).is_some() {}
+        let run = self.remaining.last().filter(|run| run.first_record <= index)?;
+        let sequence = u64::from(index - run.first_record);
+        Some((run.producer_id, run.first_sequence.wrapping_add(sequence)))
+    }
+}

@@ -1,0 +1,204 @@
+//! Plans a repair: what is damaged, what can be rebuilt, and which records are lost.
+//!
+//! Only reads. `repair::rebuild` carries out the plan.
+
+use super::survey::{Survey, Surveyed, Tail};
+use super::{RepairError, RepairReport, RepairStep, new_superblock};
+
+use crate::directory::file_names::{Name, classify};
+use crate::directory::watermark::WatermarkStore;
+use crate::disk::{Disk, Entry};
+use crate::format::checkpoint::file_name as checkpoint_name;
+use crate::format::{Cut, CutKind, Superblock, parse_file_name};
+use crate::recovery::{evidence, observe_idle, segment_files};
+use crate::{CheckpointReader, Corruption, IoFailure, Lsn, OpenError, Verdict, checkpoint};
+
+/// The plan of a repair.
+pub(super) struct Plan {
+    /// The verdict of recovery; `None` if both copies of the superblock are damaged.
+    verdict: Option<Verdict>,
+    /// The superblock of the log, or a new one; see [`Plan::has_new_superblock`].
+    pub(super) superblock: Superblock,
+    pub(super) segments: Vec<Surveyed>,
+    /// Damaged checkpoints, and unusable segment files after the end of the log.
+    pub(super) damaged_files: Vec<String>,
+    /// Where the log of a copy is ended.
+    pub(super) early_end: Option<EarlyEnd>,
+    /// Whether a replica counts towards quorums after the repair, although it has lost records.
+    pub(super) accepts_loss: bool,
+}
+
+/// The end of a copied log before its first lost record.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EarlyEnd {
+    pub(super) cut: Cut,
+    /// The end that the log had reached, as far as the copy shows.
+    pub(super) reached_lsn: Lsn,
+}
+
+impl Plan {
+    /// Plans the repair of an original directory, in which lost records are marked as lost.
+    pub(super) fn make(disk: &dyn Disk) -> Result<Plan, RepairError> {
+        let mut verdict = None;
+        let mut examined_evidence_lsn = Lsn::NONE;
+        let superblock = match observe_idle(disk) {
+            Ok(state) => {
+                verdict = Some(state.verdict);
+                examined_evidence_lsn = state.found.facts.evidence_lsn;
+                state.superblock
+            }
+            Err(OpenError::Superblock { .. }) => new_superblock::derive(disk)?,
+            Err(other) => return Err(other.into()),
+        };
+
+        let failed = |error| IoFailure::new("survey", &disk.describe(), error);
+        let entries = disk.list().map_err(failed)?;
+        let mut files = segment_files(&entries);
+        if let Some(Verdict::TornTail { segment, .. }) = &verdict {
+            // The next open removes everything after the torn tail.
+            files.retain(|number, _| number <= segment);
+        }
+        let watermark = WatermarkStore::read(disk).map_err(failed)?;
+        let table = checkpoint::newest_table(disk, &entries, &superblock).map_err(failed)?;
+        let evidence_lsn = evidence(&superblock, watermark.as_ref())
+            .max(table.evidence_lsn)
+            .max(examined_evidence_lsn);
+        let tail = match verdict {
+            Some(Verdict::Clean | Verdict::TornTail { .. }) => Tail::TornAtWorst,
+            Some(_) => Tail::Damaged,
+            None => Tail::Unknown,
+        };
+
+        let survey = Survey { disk, superblock: &superblock, files: &files, evidence_lsn, tail };
+        let mut segments = survey.run().map_err(|error| match error.downcast::<RepairError>() {
+            Ok(impossible) => impossible,
+            Err(error) => failed(error).into(),
+        })?;
+
+        let mut damaged_files = damaged_checkpoints(disk, &entries, superblock.log_id);
+        if let Some(Verdict::Damaged(Corruption { segment, .. })) = &verdict {
+            let last = segments.last().map_or(0, |last| last.header.segment);
+            match segments.iter_mut().find(|surveyed| surveyed.header.segment == *segment) {
+                // Perhaps no record is lost, but the log cannot continue in this file.
+                Some(surveyed) => surveyed.has_damaged_ends = true,
+                None => {
+                    damaged_files.extend(survey.unusable_files(last, *segment).map_err(failed)?);
+                }
+            }
+        }
+        Ok(Plan {
+            verdict,
+            superblock,
+            segments,
+            damaged_files,
+            early_end: None,
+            accepts_loss: true,
+        })
+    }
+
+    /// Whether the superblock was derived from the other files, and has to be written.
+    pub(super) fn has_new_superblock(&self) -> bool {
+        self.verdict.is_none()
+    }
+
+    /// Whether the superblock records a data loss that this repair accepts.
+    pub(super) fn clears_data_loss(&self) -> bool {
+        self.accepts_loss && self.superblock.missing.end_lsn > Lsn::NONE
+    }
+
+    /// Ends the log before the first lost record, instead of marking records as lost.
+    pub(super) fn end_before_loss(&mut self, disk: &dyn Disk) -> Result<(), RepairError> {
+        let mut segments = self.segments.iter().enumerate();
+        let first_loss =
+            segments.find_map(|(index, segment)| Some((index, *segment.lost().next()?)));
+        let Some((index, loss)) = first_loss else { return Ok(()) };
+
+        let superblock = &self.superblock;
+        if self.has_new_superblock() || superblock.cut.is_pending() {
+            let reason = "the superblock is damaged, or of the middle of a truncation";
+            return Err(cannot_end_early(reason));
+        }
+        if loss.base_lsn <= superblock.first_lsn {
+            return Err(cannot_end_early("the copy lacks the first record of the log"));
+        }
+
+        let mut reached_lsn = Lsn::NONE;
+        let mut epoch = new_superblock::epoch_beside_segments(disk, superblock.log_id)?;
+        epoch = epoch.max(superblock.promised_epoch);
+        for segment in &self.segments {
+            reached_lsn = reached_lsn.max(segment.end.lsn);
+            epoch = epoch.max(segment.end.epoch);
+        }
+
+        let header = &self.segments[index].header;
+        // Nothing is left of a segment that is lost from its first batch on.
+        let offset = if loss.offset > u64::from(header.block_bytes) { loss.offset } else { 0 };
+        let cut = Cut {
+            lsn: loss.base_lsn,
+            segment: header.segment,
+            offset,
+            epoch,
+            kind: CutKind::Damage,
+        };
+        self.early_end = Some(EarlyEnd { cut, reached_lsn });
+        self.segments.truncate(index);
+        // The next open renames the segments after the cut.
+        self.damaged_files.retain(|name| parse_file_name(name).is_none());
+        Ok(())
+    }
+
+    /// The steps of the plan, as not yet carried out.
+    pub(super) fn report(&self) -> RepairReport {
+        let mut steps = Vec::new();
+        if self.has_new_superblock() {
+            steps.push(RepairStep::RebuildSuperblock);
+        }
+        for surveyed in &self.segments {
+            let segment = surveyed.header.segment;
+            if surveyed.has_lost() {
+                for loss in surveyed.lost() {
+                    steps.push(RepairStep::GiveUp {
+                        segment,
+                        offset: loss.offset,
+                        lsns: loss.lsns(),
+                    });
+                }
+            } else if surveyed.uses_parity {
+                steps.push(RepairStep::MendSegment { segment });
+            } else if surveyed.has_damaged_ends {
+                steps.push(RepairStep::RewriteSegment { segment });
+            }
+        }
+        for name in &self.damaged_files {
+            steps.push(RepairStep::SetAside { name: name.clone() });
+        }
+        if let Some(EarlyEnd { cut, reached_lsn }) = self.early_end {
+            let lsns = cut.lsn..reached_lsn;
+            steps.push(RepairStep::EndLog { segment: cut.segment, offset: cut.offset, lsns });
+        }
+        if self.clears_data_loss() {
+            steps.push(RepairStep::AcceptLoss { end_lsn: self.superblock.missing.end_lsn });
+        }
+        RepairReport { verdict: self.verdict.clone(), steps, is_done: false, kept: Vec::new() }
+    }
+}
+
+/// The error for a copy whose log cannot be ended before its first lost record.
+fn cannot_end_early(reason: &str) -> RepairError {
+    RepairError::Impossible(format!(
+        "{reason}; without `copy`, a repair keeps what follows the missing part"
+    ))
+}
+
+/// The names of the damaged checkpoints.
+fn damaged_checkpoints(disk: &dyn Disk, entries: &[Entry], log_id: u128) -> Vec<String> {
+    let mut names = Vec::new();
+    for entry in entries {
+        let Name::Checkpoint(kind, lsn) = classify(&entry.name) else { continue };
+        let opened = CheckpointReader::open(disk, kind, lsn, log_id);
+        if opened.and_then(|mut reader| reader.check(&|| ())).is_err() {
+            names.push(checkpoint_name(kind, lsn));
+        }
+    }
+    names
+}

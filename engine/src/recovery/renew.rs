@@ -1,0 +1,122 @@
+//! Rewrites an unsealed segment to a fresh file with the same batches.
+//!
+//! That is needed if readers hold the old file, if the old file must be kept, or if the disk refuses
+//! one of its blocks. Without `O_DIRECT`, an open rewrites all unsealed segments (RECOVERY.md, the
+//! last assumption): after a failed write-back, the page cache may hold bytes that look clean and
+//! are not on disk, and a sync does not report that. Only bytes that are written again and synced
+//! are known to be durable.
+//!
+//! Invariants
+//!  RENEW-1. The fresh file gets the name of the segment only after it has all batches of the old
+//!      one, was synced, and was read back. Checked in `Rewriter::copy` and `Rewriter::finish`. A
+//!      failure is an error and no assertion, because it depends on what the disk returns.
+//!
+//! Crash: the segment has its old or its new file.
+
+use std::io;
+use std::sync::Arc;
+
+use super::{Examined, verdict_of};
+use crate::IoFailure;
+use crate::directory::files::{NewFile, keep_original};
+use crate::disk::{Disk, DiskFile};
+use crate::format::{Cut, file_name};
+use crate::segment::ReadPath;
+use crate::segment::Segment;
+use crate::segment::batches::Window;
+use crate::segment::rewriter::Rewriter;
+use crate::segment::rewriter::Sealing;
+
+/// What happens to the file that a fresh one replaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OldFile {
+    Discard,
+    /// The file stays under another name.
+    Keep,
+}
+
+/// Rewrites each unsealed segment that was read through the page cache, or possibly from an old
+/// copy of its file.
+pub(crate) fn renew_tail(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
+    assert!(!verdict_of(found).is_loss(), "RECOVERY-3: a damaged log is not rewritten");
+    renew_selected(disk, found, OldFile::Discard, |_, file| {
+        !file.reads_medium() || file.may_read_old_copies()
+    })
+}
+
+/// Rewrites the last segment up to the end of the log.
+pub(super) fn renew_last(
+    disk: &dyn Disk,
+    found: &mut Examined,
+    old_file: OldFile,
+) -> Result<(), IoFailure> {
+    let last = found.segments.last().map(Segment::number);
+    renew_selected(disk, found, old_file, |segment, _| Some(segment.number()) == last)
+}
+
+/// Rewrites the unsealed segments that `is_selected` chooses.
+fn renew_selected(
+    disk: &dyn Disk,
+    found: &mut Examined,
+    old_file: OldFile,
+    is_selected: impl Fn(&Segment, &dyn DiskFile) -> bool,
+) -> Result<(), IoFailure> {
+    let mut has_renamed = false;
+    for segment in std::mem::take(&mut found.segments) {
+        let Some(file) = segment.writer().filter(|file| is_selected(&segment, &**file)) else {
+            found.segments.push(segment);
+            continue;
+        };
+        let name = file_name(segment.number());
+        let fresh = renew_file(disk, &segment, file, &name, old_file, &|| ())
+            .map_err(|error| IoFailure::new("renew", &name, error))?;
+        found.segments.push(segment.on_file(fresh));
+        has_renamed = true;
+    }
+    if has_renamed {
+        disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
+    }
+    Ok(())
+}
+
+/// Replaces an unsealed segment by a fresh file with the same batches, followed by zeros. Calls
+/// `progress` after each piece. The caller syncs the directory.
+pub(crate) fn renew_file(
+    disk: &dyn Disk,
+    segment: &Segment,
+    file: Arc<dyn DiskFile>,
+    name: &str,
+    old_file: OldFile,
+    progress: &dyn Fn(),
+) -> io::Result<Arc<dyn DiskFile>> {
+    let header = &segment.header;
+    let fresh = NewFile::create(disk, name, header.segment_bytes)?;
+    let mut rewriter = Rewriter::new(Arc::clone(&fresh), header, Cut::default());
+
+    // Read the way recovery did: the page cache may hold other bytes than the disk.
+    let read_path = if file.reads_medium() { ReadPath::Direct } else { ReadPath::PageCache };
+    let mut source = Window::with_path(file, read_path);
+    rewriter.copy(&mut source, segment.extent().end_offset, &|_| {
+        progress();
+        Ok(())
+    })?;
+    rewriter.finish_as(header, Sealing::Unsealed, &|_| progress())?;
+
+    if old_file == OldFile::Keep {
+        keep_original(disk, name)?;
+    }
+    fresh.rename()
+}
+
+/// Replaces an unsealed segment by a fresh file; see [`renew_file`].
+pub(crate) fn renew(
+    disk: &dyn Disk,
+    segment: &Segment,
+    file: Arc<dyn DiskFile>,
+    name: &str,
+    is_kept: bool,
+    progress: &dyn Fn(),
+) -> io::Result<Arc<dyn DiskFile>> {
+    let old_file = if is_kept { OldFile::Keep } else { OldFile::Discard };
+    renew_file(disk, segment, file, name, old_file, progress)
+}
