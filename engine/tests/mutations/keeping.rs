@@ -7,8 +7,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "parity: the checksum of a rebuilt unit is not checked",
         edits: &[(
             "segment/parity.rs",
-            "if !self.checksums.data_is_whole(slab, unit, rebuilt) {",
-            "if false && !self.checksums.data_is_whole(slab, unit, rebuilt) {",
+            "if !self.checksums.data_is_intact(slab, unit, rebuilt) {",
+            "if false && !self.checksums.data_is_intact(slab, unit, rebuilt) {",
         )],
         test: "all::parity::d6_a_wrongly_rebuilt",
     },
@@ -16,20 +16,20 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "parity: the checksum of a parity unit is not checked",
         edits: &[(
             "segment/parity.rs",
-            "filled == UNIT_BYTES && self.checksums.parity_is_whole(slab, unit, &unit_bytes);",
-            "filled == UNIT_BYTES; let _ = UnitChecksums::parity_is_whole;",
+            "&& self.checksums.parity_is_intact(slab, unit, &unit_bytes);",
+            "; let _ = UnitChecksums::parity_is_intact;",
         )],
         test: "all::parity::d6_damage_of_the_parity",
     },
     Mutation {
         what: "parity: the file is renamed before it is synced",
-        edits: &[("segment/parity.rs", "        self.file.sync()\n", "        Ok(())\n")],
+        edits: &[("segment/parity/writer.rs", "        self.file.sync()\n", "        Ok(())\n")],
         test: "all::parity::a_power_cut_while_parity_is_written",
     },
     Mutation {
         what: "parity: the file is renamed before it is complete",
         edits: &[(
-            "scrub.rs",
+            "scrub/segment.rs",
             "NewFile::create(&*self.disk, &name, Layout::of(bytes).file_bytes())?",
             "NewFile::create_with_suffix(&*self.disk, &name, \"\", Layout::of(bytes).file_bytes())?",
         )],
@@ -38,7 +38,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "parity: the units of a slab are written at the offset of another one",
         edits: &[(
-            "segment/parity.rs",
+            "segment/parity/writer.rs",
             "self.file.write_at(&units, self.start + layout.parity_offset(slab, 0))?;",
             "self.file.write_at(&units, self.start + layout.parity_offset(0, 0))?;",
         )],
@@ -57,8 +57,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "parity: the parity of another log is accepted",
         edits: &[(
             "segment/parity.rs",
-            "header if header.log_id != log_id =>",
-            "header if header.log_id != log_id && false =>",
+            "if parity.header.log_id != log_id {",
+            "if parity.header.log_id != log_id && false {",
         )],
         test: "all::parity::d16_",
     },
@@ -67,10 +67,10 @@ pub(super) const KEEPING: &[Mutation] = &[
         edits: &[
             (
                 "segment/parity.rs",
-                "header if header.segment != segment =>",
-                "header if header.segment != segment && false =>",
+                "if parity.header.segment != segment {",
+                "if parity.header.segment != segment && false {",
             ),
-            ("segment/parity.rs", "if its_lsns == lsns {", "if its_lsns == lsns || true {"),
+            ("segment/parity.rs", "return Err(Fault::Chain.into());", ""),
         ],
         test: "all::parity::d16_",
     },
@@ -100,20 +100,20 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "scrub: a segment is repaired in place",
         edits: &[(
-            "scrub.rs",
-            "NewFile::create_with_suffix(&*self.disk, &name, MEND_SUFFIX, bytes)?;",
-            "NewFile::create_with_suffix(&*self.disk, &name, {_ = MEND_SUFFIX; \"\"}, bytes)?;",
+            "scrub/segment.rs",
+            "NewFile::create_with_suffix(&*self.disk, &name, SCRUB_SUFFIX, bytes)?;",
+            "NewFile::create_with_suffix(&*self.disk, &name, {_ = SCRUB_SUFFIX; \"\"}, bytes)?;",
         )],
         test: "all::parity::a_power_cut_while_a_segment_is_repaired",
     },
     Mutation {
         what: "scrub: readers do not switch to the repaired file",
-        edits: &[("scrub.rs", "        segment.handle_replaced();\n", "")],
+        edits: &[("scrub/segment.rs", "        segment.handle_replaced();\n", "")],
         test: "all::parity::readers_switch",
     },
     Mutation {
         what: "scrub: parity is computed from batches that were not verified",
-        edits: &[("segment/batches.rs", "match header.body_is_whole(batch) {", "match true {")],
+        edits: &[("segment/batches/assembler.rs", "if header.body_is_whole(batch) {", "if true {")],
         test: "all::parity::a_damaged_segment_gets_no_parity",
     },
     Mutation {
@@ -129,61 +129,68 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "scrub: damage that cannot be repaired is not reported",
         edits: &[(
             "scrub.rs",
-            "Ok(Found::Damaged(corruption)) => self.note_damage(segment, corruption),",
-            "Ok(Found::Damaged(corruption)) => drop(corruption),",
+            "Ok(Outcome::Damaged(corruption)) => self.note_damage(segment, corruption),",
+            "Ok(Outcome::Damaged(corruption)) => drop(corruption),",
         )],
         test: "all::parity::d6_as_many",
     },
     Mutation {
         what: "scrub: damaged parity is not repaired",
-        edits: &[("scrub.rs", "if !parity.is_whole() {", "if !parity.is_whole() && false {")],
+        edits: &[(
+            "scrub/segment.rs",
+            "if !parity.is_intact() {",
+            "if !parity.is_intact() && false {",
+        )],
         test: "all::parity::d6_damage_of_the_parity",
     },
     Mutation {
         what: "scrub: the digest is not compared",
         edits: &[(
-            "scrub.rs",
-            "Ok(digest) if digest == parity.header.digest => None,",
-            "Ok(_) if true => None,",
+            "scrub/segment.rs",
+            "Scan::Intact(digest) if digest == parity.header.digest => None,",
+            "Scan::Intact(digest) if digest == parity.header.digest || true => None,",
         )],
         test: "all::parity::d12_",
     },
     Mutation {
         what: "scrub: two threads scrub at once",
-        edits: &[("scrub.rs", "let Ok(_turn) = self.take_turn_last() else { return };", "")],
+        edits: &[(
+            "scrub.rs",
+            "let Ok(_turn) = self.take_turn_after_others() else { return };",
+            "",
+        )],
         test: "all::parity::a_power_cut_while_two_scrub",
     },
     Mutation {
         what: "repair: it changes files without confirmation",
-        edits: &[(
-            "offline/repair.rs",
-            "    if confirmed {\n        report.kept",
-            "    {\n        report.kept",
-        )],
+        edits: &[("offline/repair.rs", "if mode == Mode::CarryOut {", "{")],
         test: "all::repair::what_is_replaced_is_kept",
     },
     Mutation {
         what: "repair: replaced files are not kept",
-        edits: &[(
-            "offline/repair/rebuild.rs",
-            "    if !is_mended_in_part {\n        keep(disk, &name, kept)?;\n    }\n",
-            "",
-        )],
+        edits: &[
+            (
+                "offline/repair/rebuild.rs",
+                "keep(disk, &name, kept)?; return publish(disk, file);",
+                "return publish(disk, file);",
+            ),
+            ("offline/repair/rebuild.rs", "if rebuilt_source.is_none() {", "if false {"),
+        ],
         test: "all::repair::what_is_replaced_is_kept",
     },
     Mutation {
         what: "repair: parity is removed before the repaired segment is durable",
         edits: &[(
             "offline/repair/rebuild.rs",
-            "let is_mended_in_part = source.is_some() && parity.is_none();",
-            "let is_mended_in_part = false;",
+            "if let Some(source) = rebuilt_source {",
+            "let rebuilt_source = rebuilt_source.filter(|_| false); if let Some(source) = rebuilt_source {",
         )],
         test: "all::repair::a_power_cut_during_a_partial_repair_from_parity",
     },
     Mutation {
         what: "repair: segments after a torn tail count as a loss",
         edits: &[(
-            "offline/repair.rs",
+            "offline/repair/plan.rs",
             "files.retain(|number, _| number <= segment);",
             "_ = segment;",
         )],
@@ -191,7 +198,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "repair: a first segment without a header counts as trimmed",
-        edits: &[("offline/repair/rebuild.rs", ".range(..first.segment)", ".range(..0)")],
+        edits: &[("offline/repair/new_superblock.rs", ".range(..first.segment)", ".range(..0)")],
         test: "all::repair::d9_the_superblock_and_the_first_header_are_damaged",
     },
     Mutation {
@@ -235,8 +242,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         edits: &[
             (
                 "offline/repair/rebuild.rs",
-                "    file.rename()?;\n    disk.sync_directory()\n",
-                "    file.rename().map(drop)\n",
+                "file.rename()?; disk.sync_directory()",
+                "_ = disk; file.rename().map(drop)",
             ),
             (
                 "offline/repair/rebuild.rs",
@@ -257,8 +264,8 @@ pub(super) const KEEPING: &[Mutation] = &[
             ),
             (
                 "offline/repair/survey.rs",
-                "if lost_lsn > walk.chain.lsn {",
-                "if lost_lsn > walk.chain.lsn && false {",
+                "if lost_lsn > walk.chain().lsn {",
+                "if lost_lsn > walk.chain().lsn && false {",
             ),
         ],
         test: "all::repair::d13_",
@@ -293,9 +300,9 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "repair: the epochs of checkpoints are ignored",
         edits: &[(
-            "offline/repair/rebuild.rs",
-            "epoch = epoch.max(found.header.epoch);",
-            "let _ = found;",
+            "offline/repair/new_superblock.rs",
+            "epoch = epoch.max(reader.header.epoch);",
+            "let _ = reader;",
         )],
         test: "all::repair::d9_an_epoch",
     },
@@ -310,7 +317,11 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "checkpoints: no table without uncommitted segments is kept",
-        edits: &[("checkpoint/mod.rs", "|| stays == Some(nth)", "")],
+        edits: &[(
+            "checkpoint/mod.rs",
+            "|| committed_index == Some(index)",
+            "|| (committed_index == Some(index) && false)",
+        )],
         test: "unit::one_stays_that_no_cut",
     },
     Mutation {
@@ -424,7 +435,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "checkpoints: a damaged one is returned",
         edits: &[(
-            "checkpoint/mod.rs",
+            "checkpoint/reader.rs",
             "match opened.and_then(|mut reader| reader.check(progress).map(|()| reader)) {",
             "match opened.inspect(|_| _ = (CheckpointReader::check, progress)) {",
         )],
@@ -443,9 +454,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: a missing listed segment is not detected",
         edits: &[(
             "recovery/examine/sealed.rs",
-            "let is_there = bytes == header.segment_bytes
-                || has_packed && may_be_packed(bytes) && is_packed(header.segment);",
-            "let is_there = true || is_packed(header.segment) && may_be_packed(bytes) && has_packed;",
+            "let is_present = file_bytes == header.segment_bytes",
+            "let is_present = true",
         )],
         test: "all::checkpoints::a_missing_or_truncated_listed_segment_is_detected",
     },
@@ -462,8 +472,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "superblock: the older copy is used",
         edits: &[(
             "directory/superblock.rs",
-            ".max_by_key(|copy| copy.sequence)",
-            ".min_by_key(|copy| copy.sequence)",
+            "if first.sequence > second.sequence {",
+            "if first.sequence <= second.sequence {",
         )],
         test: "all::lies::a_lost_write_of_a_superblock_copy",
     },

@@ -15,17 +15,17 @@ pub(super) const REPLICATING: &[Mutation] = &[
     Mutation {
         what: "replica: the durable LSN of another replica counts as evidence",
         edits: &[(
-            "recovery/examine.rs",
-            "if leads { batch.durable_lsn } else { Lsn::NONE }",
-            "let _ = leads; batch.durable_lsn",
+            "recovery/examine/search.rs",
+            "if was_leader { batch.durable_lsn } else { Lsn::NONE }",
+            "let _ = was_leader; batch.durable_lsn",
         )],
         test: "all::replica::a_follower_continues_after_a_power_cut",
     },
     Mutation {
         what: "replica: a sealed segment after damage does not count as evidence",
         edits: &[(
-            "recovery/examine.rs",
-            "                self.recognize(durable_lsn, before);\n",
+            "recovery/examine/search.rs",
+            "                self.recognize(durable_lsn, distance);\n",
             "                let _ = durable_lsn;\n",
         )],
         test: "unit::sealed_segments_behind_damage",
@@ -121,8 +121,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "snapshot: its checkpoint counts as evidence",
         edits: &[(
             "checkpoint/mod.rs",
-            "if header.is_some() && is_own {",
-            "if header.is_some() && (is_own || true) {",
+            "if opened.is_some() && is_own {",
+            "if opened.is_some() && (is_own || true) {",
         )],
         test: "all::snapshot_install::a_snapshot_replaces_a_log",
     },

@@ -128,9 +128,9 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "open: an epoch start determines the epoch of a segment header",
         edits: &[(
-            "recovery/examine/sealed.rs",
-            "first.filter(|first| first.kind == Kind::Records);",
-            "first.filter(|first| first.kind != Kind::LostRange);",
+            "recovery/examine/ends.rs",
+            "if first.kind == Kind::Records {",
+            "if first.kind != Kind::LostRange {",
         )],
         test: "all::segment_repair::headers::a_header_is_not_derived_from_an_epoch_start",
     },
@@ -146,7 +146,7 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "scrub: changed records get a new digest",
         edits: &[(
-            "scrub.rs",
+            "scrub/segment.rs",
             "if segment.digest().is_some_and(|known| known != digest) {",
             "if false {",
         )],
@@ -155,9 +155,9 @@ pub(super) const SPLICING: &[Mutation] = &[
     Mutation {
         what: "scrub: only the batches of a segment are checked",
         edits: &[(
-            "scrub.rs",
-            "if digest.is_err() || !self.config.is_replica {",
-            "if digest.is_err() || self.config.is_replica {",
+            "scrub/segment.rs",
+            "if self.config.is_replica {",
+            "if !self.config.is_replica {",
         )],
         test: "all::segment_repair::damage::d6_damage_without_parity_is_repaired_from_another_replica",
     },

@@ -64,7 +64,7 @@ pub(super) const TRUNCATING: &[Mutation] = &[
         what: "the watermark is not lowered at a cut",
         edits: &[(
             "recovery/cut.rs",
-            "store.write(lowered, true).map_err(failed)?;",
+            "store.write_durably(lowered).map_err(failed)?;",
             "let _ = (&mut store, lowered);",
         )],
         test: TRUNCATE,
@@ -91,7 +91,7 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     Mutation {
         what: "a footer after a cut is accepted",
         edits: &[(
-            "recovery/examine.rs",
+            "recovery/examine/ends.rs",
             "t.log_id == log_id && t.segment == number && !self.superblock.cut.voids_trailer(t)",
             "t.log_id == log_id && t.segment == number",
         )],

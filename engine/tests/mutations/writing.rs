@@ -61,7 +61,11 @@ pub(super) const WRITING: &[Mutation] = &[
     },
     Mutation {
         what: "only one copy of the superblock is written",
-        edits: &[("directory/superblock.rs", ".and_then(|()| self.write_copy(1))", "")],
+        edits: &[(
+            "directory/superblock.rs",
+            "match self.write_copy(1).map_err(failed) {",
+            "match Ok::<(), IoFailure>(()) {",
+        )],
         test: "all::explorer::",
     },
     Mutation {
@@ -134,7 +138,11 @@ pub(super) const WRITING: &[Mutation] = &[
     },
     Mutation {
         what: "the checksum of a header is not checked",
-        edits: &[("format/batch.rs", "if stored != checksum(", "if false && stored != checksum(")],
+        edits: &[(
+            "format/batch.rs",
+            "if stored_checksum != checksum(",
+            "if false && stored_checksum != checksum(",
+        )],
         test: "all::lies::",
     },
     Mutation {
@@ -222,13 +230,13 @@ pub(super) const WRITING: &[Mutation] = &[
     },
     Mutation {
         what: "a checkpoint is renamed before it is synced",
-        edits: &[("checkpoint/mod.rs", "        self.file.sync()\n", "        Ok(())\n")],
+        edits: &[("checkpoint/writer.rs", "        self.file.sync()\n", "        Ok(())\n")],
         test: "all::explorer::",
     },
     Mutation {
         what: "a checkpoint is acknowledged before its name is durable",
         edits: &[(
-            "checkpoint/mod.rs",
+            "checkpoint/writer.rs",
             "disk.sync_directory().map_err(",
             "Ok::<(), std::io::Error>(()).map_err(",
         )],
@@ -247,9 +255,8 @@ pub(super) const WRITING: &[Mutation] = &[
         what: "all damage is reported as a torn tail",
         edits: &[(
             "recovery.rs",
-            "(false, true, false) | (true, true, _) => damaged(),",
-            "(false, true, false) | (true, true, _) => \
-             Verdict::TornTail { segment, offset, lsn, batches: 1 },",
+            "(false, true, false) | (true, true, _) => Verdict::Damaged(facts.damage()),",
+            "(false, true, false) | (true, true, _) => Verdict::TornTail { segment, offset, lsn, batches: 1 },",
         )],
         test: "all::lies::",
     },
