@@ -119,7 +119,7 @@ impl LogShared {
 
     /// Scrubs one sealed segment. Errors are only counted: the next round tries again.
     pub(crate) fn scrub_segment(&self, segment: &Arc<Segment>) {
-        if self.lock_state().writer.poison.is_some() {
+        if self.lock_state().writer.is_poisoned() {
             return;
         }
         let Ok(_turn) = self.take_turn_after_others() else { return };
@@ -230,8 +230,8 @@ impl LogShared {
 
     /// Opens a separate handle, which does not keep the file from being recycled.
     ///
-    /// The scrub is slow, and the log may drop the segment meanwhile. Without a file to recycle, the
-    /// next segment would be written twice: first with zeros, then with batches.
+    /// The scrub is slow, and the log may drop the segment meanwhile. Without a file to recycle,
+    /// the next segment would be written twice: first with zeros, then with batches.
     fn open_for_scrub(&self, segment: &Segment) -> io::Result<Arc<dyn DiskFile>> {
         open_segment(&*self.disk, segment.number(), Access::Read)
     }
@@ -245,8 +245,8 @@ impl LogShared {
 impl Log {
     /// Reads every sealed segment, repairs damage that parity covers, and returns when it is done.
     /// It reads at most [`Config::scrub_bytes_per_second`](crate::Config::scrub_bytes_per_second),
-    /// and less while records are appended. If that rate is 0, it does not pause. [`Log::stats`] and
-    /// [`Log::damage`] have the result.
+    /// and less while records are appended. If that rate is 0, it does not pause. [`Log::stats`]
+    /// and [`Log::damage`] have the result.
     ///
     /// # Errors
     /// [`ChangeError::Poisoned`].

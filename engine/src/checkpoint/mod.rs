@@ -121,8 +121,9 @@ fn of_kind(entries: &[Entry], kind: Kind) -> Vec<Lsn> {
 ///
 /// These checkpoints remain:
 /// - The newest `kept`, but at least [`CHECKPOINTS_KEPT_MIN`].
-/// - The newest one at or below `committed_lsn`, because a replica may truncate its log down to that
-///   LSN. If there is none, the oldest one, because after an open a lower LSN may count as committed.
+/// - The newest one at or below `committed_lsn`, because a replica may truncate its log down to
+///   that LSN. If there is none, the oldest one, because after an open a lower LSN may count as
+///   committed.
 /// - Those in `pinned`.
 pub(crate) fn prune(
     disk: &dyn Disk,

@@ -98,8 +98,8 @@ impl PositionFile {
     }
 }
 
-/// Syncs the directory. A failure is marked with [`DirectoryInDoubt`], because it concerns the names
-/// of the log's segments too.
+/// Syncs the directory. A failure is marked with [`DirectoryInDoubt`], because it concerns the
+/// names of the log's segments too.
 fn sync_directory(disk: &dyn Disk) -> io::Result<()> {
     disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))
 }

@@ -37,7 +37,8 @@ pub(crate) fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
     }
 }
 
-/// Reads complete blocks, bypassing the page cache. Returns fewer bytes only at the end of the file.
+/// Reads complete blocks, bypassing the page cache. Returns fewer bytes only at the end of the
+/// file.
 pub(crate) fn read_blocks(file: &dyn DiskFile, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
     let mut buffer = Aligned::zeroed(bytes);
     let filled = file.read_direct_at(&mut buffer, offset)?;
@@ -183,8 +184,8 @@ fn free_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
 }
 
 /// A view of a file in which `read_direct_at` returns zeros for unreadable blocks. `read_at` still
-/// returns the error. Zeros are never mistaken for data, because no structure of the format consists
-/// of zeros.
+/// returns the error. Zeros are never mistaken for data, because no structure of the format
+/// consists of zeros.
 #[derive(Debug)]
 pub(crate) struct LenientFile {
     file: Arc<dyn DiskFile>,

@@ -32,8 +32,8 @@ pub(crate) struct WatermarkStore {
 impl WatermarkStore {
     /// Opens the file, or replaces it by a new one.
     ///
-    /// The file is replaced if it is missing or too short, if reads may return an old version of it,
-    /// or if it has an unreadable block, which may not accept writes either.
+    /// The file is replaced if it is missing or too short, if reads may return an old version of
+    /// it, or if it has an unreadable block, which may not accept writes either.
     pub(crate) fn open(disk: &dyn Disk) -> io::Result<WatermarkStore> {
         let mut last_known = None;
         match disk.open(FILE_NAME, Access::Write) {

@@ -227,8 +227,8 @@ pub fn batch_bytes(payload_bytes: usize, block_bytes: usize) -> usize {
     round_up(HEADER_BYTES + payload_bytes, block_bytes)
 }
 
-/// The level that an intact batch states. Batches state only levels above [`LEVEL_STREAMS`], so this
-/// is [`LEVEL_MIN`] for all others.
+/// The level that an intact batch states. Batches state only levels above [`LEVEL_STREAMS`], so
+/// this is [`LEVEL_MIN`] for all others.
 pub(crate) fn level_of(batch: &[u8]) -> u8 {
     batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_MIN)
 }
@@ -291,8 +291,8 @@ impl ProducerRun {
     }
 }
 
-/// The producer runs of an intact batch. Runs that go beyond its last record are left out; no writer
-/// produces them.
+/// The producer runs of an intact batch. Runs that go beyond its last record are left out; no
+/// writer produces them.
 #[must_use]
 pub fn producer_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(|run| !is_of_streams(run)).collect()

@@ -124,8 +124,8 @@ impl PackedHeader {
         self.parity_at + parity::Layout::of(self.parity_at).file_bytes()
     }
 
-    /// The bytes after the parity: a second copy of the table, and two copies of the header. A third
-    /// copy is added if the length of the file would otherwise be a power of two.
+    /// The bytes after the parity: a second copy of the table, and two copies of the header. A
+    /// third copy is added if the length of the file would otherwise be a power of two.
     pub(crate) fn tail(&self, frames: &[Frame]) -> Vec<u8> {
         let mut tail = Vec::new();
         let mut block = vec![0; HEADER_BYTES];

@@ -161,8 +161,8 @@ pub(crate) fn streams_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, L
     runs(header, batch).filter_map(of_stream).collect()
 }
 
-/// Moves a cut back so that it splits no append: returns the start of the append that a cut at `lsn`
-/// would split, or else `lsn`.
+/// Moves a cut back so that it splits no append: returns the start of the append that a cut at
+/// `lsn` would split, or else `lsn`.
 pub(crate) fn whole_appends(header: &BatchHeader, batch: &[u8], lsn: Lsn) -> Lsn {
     let split = runs(header, batch).find(|run| {
         let first = header.base_lsn.plus(run.first_record.into());

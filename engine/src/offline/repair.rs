@@ -5,8 +5,8 @@
 //! repair: the next open removes it.
 //!
 //! Invariants
-//!  REPAIR-1. Planning changes nothing. A repair keeps a copy of every file that it replaces, beside
-//!      the log. Test: `what_is_replaced_is_kept`.
+//!  REPAIR-1. Planning changes nothing. A repair keeps a copy of every file that it replaces,
+//!      beside the log. Test: `what_is_replaced_is_kept`.
 //!  REPAIR-2. A repaired segment replaces the damaged one only after it was synced and read back. A
 //!      power cut leaves one of the two. Test: `a_power_cut_during_a_repair`.
 //!  REPAIR-3. LSNs of lost records are never reused. A control batch marks them, and readers get a

@@ -358,7 +358,7 @@ impl Examiner<'_> {
         let mut durable_lsn = self.found.newest_durable_lsn;
         let mut before_loss = self.found.before_loss;
         // The end of the last batch that is not a lost range.
-        let mut intact_end = before_loss.unwrap_or_else(|| previous_end.place());
+        let mut intact_end = before_loss.unwrap_or_else(|| previous_end.position());
         let epochs = &mut self.found.epochs;
         let scanned = Window::direct(Arc::clone(&file)).scan(&mut chain, |batch, bytes| {
             durable_lsn = durable_lsn.max(batch.durable_lsn);

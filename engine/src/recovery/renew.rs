@@ -1,10 +1,10 @@
 //! Rewrites an unsealed segment to a fresh file with the same batches.
 //!
-//! That is needed if readers hold the old file, if the old file must be kept, or if the disk refuses
-//! one of its blocks. Without `O_DIRECT`, an open rewrites all unsealed segments (RECOVERY.md, the
-//! last assumption): after a failed write-back, the page cache may hold bytes that look clean and
-//! are not on disk, and a sync does not report that. Only bytes that are written again and synced
-//! are known to be durable.
+//! That is needed if readers hold the old file, if the old file must be kept, or if the disk
+//! refuses one of its blocks. Without `O_DIRECT`, an open rewrites all unsealed segments
+//! (RECOVERY.md, the last assumption): after a failed write-back, the page cache may hold bytes
+//! that look clean and are not on disk, and a sync does not report that. Only bytes that are
+//! written again and synced are known to be durable.
 //!
 //! Invariants
 //!  RENEW-1. The fresh file gets the name of the segment only after it has all batches of the old

@@ -14,8 +14,8 @@ use crate::segment::Segment;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 
-/// While records are appended, the scrub runs at its rate divided by this number. An append may have
-/// to wait until a piece is read and checked, and p99 shows it if 1 in 100 appends does.
+/// While records are appended, the scrub runs at its rate divided by this number. An append may
+/// have to wait until a piece is read and checked, and p99 shows it if 1 in 100 appends does.
 const BUSY_DIVISOR: u64 = 32;
 
 /// If this many segments wait for parity or packing, the scrub runs at its full rate even while
@@ -25,8 +25,8 @@ const BACKLOG_SEGMENTS: u64 = 256;
 /// The longest wait within a pause, after which the scrub checks whether others need its turn.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
-/// A file that is read in small pieces at a limited rate, so that other requests do not have to wait
-/// for a long read.
+/// A file that is read in small pieces at a limited rate, so that other requests do not have to
+/// wait for a long read.
 pub(super) struct PacedFile<'a> {
     shared: &'a LogShared,
     segment: &'a Arc<Segment>,
@@ -95,7 +95,7 @@ impl PacedFile<'_> {
     pub(super) fn should_continue(&self) -> bool {
         !self.shared.threads.is_stopping()
             && self.shared.segments.has(self.segment)
-            && self.shared.lock_state().writer.poison.is_none()
+            && !self.shared.lock_state().writer.is_poisoned()
     }
 }
 

@@ -114,8 +114,8 @@ impl LogShared {
         has_failed || self.scrub.fault_of(segment.number()).is_some()
     }
 
-    /// Packs the oldest segment that is ready. Returns false if there is none, if packing is off, or
-    /// if it was interrupted.
+    /// Packs the oldest segment that is ready. Returns false if there is none, if packing is off,
+    /// or if it was interrupted.
     pub(crate) fn pack_next(&self) -> bool {
         if !self.config.pack || self.check_health().is_err() {
             return false;

@@ -104,8 +104,8 @@ impl Rewriter {
         }
     }
 
-    /// Copies the next batches of another file, up to an offset. Calls `progress` with the length of
-    /// each batch, and stops if that returns an error.
+    /// Copies the next batches of another file, up to an offset. Calls `progress` with the length
+    /// of each batch, and stops if that returns an error.
     pub(crate) fn copy(
         &mut self,
         source: &mut Window,

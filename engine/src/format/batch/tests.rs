@@ -56,7 +56,7 @@ proptest! {
         prop_assert_eq!(producer_runs(&decoded, &batch), vec![run]);
     }
 
-    /// B2. Row I3 of FAULTS.md.
+    /// BATCH-2. Row I3 of FAULTS.md.
     #[test]
     fn records_stay_inside_the_payload(mut batch in prop::collection::vec(any::<u8>(), 512), count in 0_u32..200, runs in 0_u32..20) {
         let (_, mut header) = sample(&[vec![1]], &[]);

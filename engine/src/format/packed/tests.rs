@@ -126,7 +126,7 @@ fn frames_of_every_length_round_trip() {
     }
 }
 
-/// K1, with lengths and bytes that a valid checksum covers.
+/// FRAMES-1, with lengths and bytes that a valid checksum covers.
 #[test]
 fn damaged_frames_are_refused() {
     let (frame, packed) = pack(&b"a record ".repeat(900), 0);
@@ -154,7 +154,7 @@ fn damaged_frames_are_refused() {
     }
 }
 
-/// K2.
+/// FRAMES-2.
 #[test]
 fn impossible_tables_are_refused() {
     let first = pack(&[1; 4096], 0).0;

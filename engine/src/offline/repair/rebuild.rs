@@ -166,7 +166,7 @@ fn write_pieces(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io
         }
     }
 
-    let end = rewriter.chain.place();
+    let end = rewriter.chain.position();
     if end.lsn != segment.end.lsn || end.offset != segment.end.offset {
         return Err(io::Error::other("the segment changed during the repair"));
     }

@@ -453,7 +453,7 @@ impl Survey<'_> {
         let Superblock { log_id, block_bytes, first_lsn: lsn, .. } = *self.superblock;
         let front =
             LogPosition { segment: number - 1, lsn, epoch: Epoch::new(1), ..LogPosition::START };
-        let front = Chain::behind(front, 0, log_id, block_bytes);
+        let front = Chain::after(front, 0, log_id, block_bytes);
         let chain = previous.map_or(&front, |previous| &previous.end);
         if chain.checksum.is_some() && segment_bytes_are_possible(segment_bytes, block_bytes) {
             return Ok(chain.segment_header(segment_bytes));

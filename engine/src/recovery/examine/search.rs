@@ -193,8 +193,8 @@ impl Examiner<'_> {
         if was_leader { batch.durable_lsn } else { Lsn::NONE }
     }
 
-    /// Counts a header that starts `distance` bytes after the end of the log, and proves the records
-    /// below `durable_lsn` durable.
+    /// Counts a header that starts `distance` bytes after the end of the log, and proves the
+    /// records below `durable_lsn` durable.
     fn recognize(&mut self, durable_lsn: Lsn, distance: u64) {
         let facts = &mut self.found.facts;
         facts.recognized += 1;

@@ -1,8 +1,8 @@
 //! Walks over one segment, and divides it into intact and lost pieces.
 //!
 //! Invariants
-//!  WALK-1. The pieces of a segment are in order, do not overlap, and cover it from its first LSN to
-//!      its end. Asserted in `Walk::push_lost`.
+//!  WALK-1. The pieces of a segment are in order, do not overlap, and cover it from its first LSN
+//!      to its end. Asserted in `Walk::push_lost`.
 
 use std::io;
 use std::ops::Range;
