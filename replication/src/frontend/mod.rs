@@ -32,6 +32,15 @@
 //! | read all streams of a prefix | [`open_prefix`] | [`PrefixReader`] |
 //! | share records among workers | [`claim_with_records`], [`keep_claim`] | [`ClaimedRecords`] |
 //!
+//! A front end for clients that it does not trust also needs the following. All front ends of a
+//! process share one [`AccessPolicy`] and one [`Resources`].
+//!
+//! | task | types |
+//! | --- | --- |
+//! | decide who may do what | [`AccessPolicy`], [`Permissions`], [`Tokens`] |
+//! | limit the memory of all connections | [`Resources`], [`MemoryBudget`] |
+//! | read within that limit, once for many live readers | [`ChunkReader`], [`Encoder`] |
+//!
 //! # Example
 //!
 //! ```
@@ -80,25 +89,39 @@
 //! [`read_records`]: NodeStreams::read_records
 //! [`watch`]: NodeStreams::watch
 
+mod access;
 mod append;
+mod chunks;
 mod claims;
 mod describe;
 mod horizon;
 mod log_handle;
+mod memory;
 mod node_streams;
+mod permissions;
 mod prefix;
 mod read;
 mod receipt;
 pub(crate) mod released;
+mod resources;
 mod route;
 pub(crate) mod superseded;
+mod tokens;
 
 pub use cairnlog_engine::streams::StreamUse;
 
 pub use crate::node::read::watch::StreamWatch;
 pub use crate::node::work::OwnedRecord;
+pub use access::{AccessError, AccessPolicy, Caller};
+pub use chunks::{
+    Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
+};
 pub use claims::{ClaimedRecords, OpenClaim};
+pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use node_streams::NodeStreams;
+pub use permissions::{Permission, PermissionDenied, Permissions};
 pub use prefix::{PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord};
 pub use read::{ReadCursor, ReadProgress, RecordView};
 pub use receipt::{PartReceipt, Receipt, Tail};
+pub use resources::Resources;
+pub use tokens::{InvalidTokens, RandomUnavailable, Token, TokenFileError, Tokens};

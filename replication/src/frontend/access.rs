@@ -1,0 +1,211 @@
+//! Decides which clients may use streams, by the same rules for every protocol.
+//!
+//! How a token travels, and which further checks a protocol needs, is up to its front end.
+//!
+//! Invariants
+//!  ACCESS-1. Without a token file, no client on another machine is accepted.
+//!      Test: `without_tokens_only_local_clients_are_accepted`.
+//!  ACCESS-2. A token from another machine is accepted over an encrypted connection only.
+//!      Test: `tokens_travel_encrypted_or_locally`.
+//!  ACCESS-3. No error contains a secret: `AccessError` carries no data.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use thiserror::Error;
+
+use super::permissions::Permissions;
+use super::tokens::{TokenFile, TokenFileError};
+
+/// How a client is connected.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller {
+    is_local: bool,
+    is_encrypted: bool,
+}
+
+impl Caller {
+    /// A client that has connected from `peer` to this machine's address `own`, without TLS.
+    #[must_use]
+    pub fn plain(peer: IpAddr, own: IpAddr) -> Caller {
+        let is_local = peer.to_canonical().is_loopback() && own.to_canonical().is_loopback();
+        Caller { is_local, is_encrypted: false }
+    }
+
+    /// A client that has connected from `peer` to this machine's address `own`, with TLS.
+    #[must_use]
+    pub fn encrypted(peer: IpAddr, own: IpAddr) -> Caller {
+        Caller { is_encrypted: true, ..Caller::plain(peer, own) }
+    }
+
+    /// Whether both ends of the connection are loopback addresses.
+    #[must_use]
+    pub fn is_local(self) -> bool {
+        self.is_local
+    }
+
+    /// Whether the connection uses TLS.
+    #[must_use]
+    pub fn is_encrypted(self) -> bool {
+        self.is_encrypted
+    }
+}
+
+/// Decides who may use streams. All front ends of a process share one policy.
+///
+/// | client | without a token file | with a token file |
+/// | --- | --- | --- |
+/// | on this machine | may do everything | needs a token |
+/// | on another machine | is refused | needs a token and TLS |
+///
+/// ```
+/// use std::net::Ipv4Addr;
+///
+/// use cairnlog_replication::frontend::{AccessPolicy, Caller, Permission};
+///
+/// let policy = AccessPolicy::local_only();
+/// let caller = Caller::plain(Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into());
+/// let permissions = policy.authorize(caller, None)?;
+/// permissions.check(Permission::Append, "orders/eu")?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct AccessPolicy {
+    tokens: Option<TokenFile>,
+}
+
+impl AccessPolicy {
+    /// How often a server calls [`reload`](Self::reload).
+    pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+
+    /// A policy without tokens: clients on this machine may do everything, and others nothing.
+    #[must_use]
+    pub fn local_only() -> AccessPolicy {
+        AccessPolicy { tokens: None }
+    }
+
+    /// A policy under which every client needs a token from the file at `path`, which has the
+    /// format of [`Tokens`](super::Tokens).
+    ///
+    /// # Errors
+    /// The file cannot be read, or is not valid.
+    pub fn with_token_file(path: &Path) -> Result<AccessPolicy, TokenFileError> {
+        Ok(AccessPolicy { tokens: Some(TokenFile::open(path)?) })
+    }
+
+    /// Whether the policy has a token file.
+    #[must_use]
+    pub fn requires_token(&self) -> bool {
+        self.tokens.is_some()
+    }
+
+    /// Reads the token file again, if there is one. This blocks on the disk.
+    ///
+    /// The [`Permissions`] of tokens that were removed or changed end at once.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is not valid. The previous tokens stay in use.
+    pub fn reload(&self) -> Result<(), TokenFileError> {
+        match &self.tokens {
+            Some(tokens) => tokens.reload(),
+            None => Ok(()),
+        }
+    }
+
+    /// The permissions of a client. `secret` is the token that the client has sent, if any.
+    ///
+    /// # Errors
+    /// The client may not use streams at all.
+    pub fn authorize(
+        &self,
+        caller: Caller,
+        secret: Option<&str>,
+    ) -> Result<Permissions, AccessError> {
+        let Some(tokens) = &self.tokens else {
+            if !caller.is_local {
+                return Err(AccessError::NotLocal);
+            }
+            return Ok(Permissions::all());
+        };
+        if !caller.is_encrypted && !caller.is_local {
+            return Err(AccessError::NotEncrypted);
+        }
+
+        let secret = secret.ok_or(AccessError::TokenMissing)?;
+        let token = tokens.find(secret).ok_or(AccessError::TokenUnknown)?;
+        if token.has_expired() {
+            return Err(AccessError::TokenExpired);
+        }
+        Ok(Permissions::of_token(&token))
+    }
+}
+
+/// Why a client may not use streams. A retry with the same connection and token fails too.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum AccessError {
+    /// The client is on another machine, and the server has no token file.
+    #[error("streams are for programs on this machine")]
+    NotLocal,
+    /// The client is on another machine, and has connected without TLS.
+    #[error("from other machines, tokens travel encrypted only")]
+    NotEncrypted,
+    /// The client has sent no token.
+    #[error("a token is needed")]
+    TokenMissing,
+    /// The token file does not have the client's token.
+    #[error("the token is unknown")]
+    TokenUnknown,
+    /// The client's token is past its expiry.
+    #[error("the token has expired")]
+    TokenExpired,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frontend::{Permission, Token, Tokens};
+
+    fn address(text: &str) -> IpAddr {
+        text.parse().unwrap()
+    }
+
+    /// ACCESS-1.
+    #[test]
+    fn without_tokens_only_local_clients_are_accepted() {
+        let policy = AccessPolicy::local_only();
+        let local = Caller::plain(address("::ffff:127.0.0.1"), address("::1"));
+        assert!(policy.authorize(local, None).unwrap().allows(Permission::Manage, ""));
+
+        for peer in ["10.0.0.2", "127.0.0.1"] {
+            let caller = Caller::encrypted(address(peer), address("10.0.0.1"));
+            assert_eq!(policy.authorize(caller, None).unwrap_err(), AccessError::NotLocal);
+        }
+    }
+
+    /// ACCESS-2.
+    #[test]
+    fn tokens_travel_encrypted_or_locally() {
+        let mut token = Token::named("shop");
+        let secret = token.generate_secret().unwrap();
+        let mut expired = Token { expires: Some("2020-01-01".to_owned()), ..Token::named("old") };
+        let expired_secret = expired.generate_secret().unwrap();
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("tokens.toml");
+        std::fs::write(&path, Tokens::from(vec![token, expired]).to_toml()).unwrap();
+        let policy = AccessPolicy::with_token_file(&path).unwrap();
+        let refusal = |caller, secret: Option<&str>| policy.authorize(caller, secret).err();
+
+        let local = Caller::plain(address("127.0.0.1"), address("127.0.0.1"));
+        let plain = Caller::plain(address("10.0.0.2"), address("10.0.0.1"));
+        let encrypted = Caller::encrypted(address("10.0.0.2"), address("10.0.0.1"));
+        assert_eq!(refusal(local, Some(&secret)), None);
+        assert_eq!(refusal(encrypted, Some(&secret)), None);
+        assert_eq!(refusal(plain, Some(&secret)), Some(AccessError::NotEncrypted));
+        assert_eq!(refusal(local, None), Some(AccessError::TokenMissing));
+        assert_eq!(refusal(local, Some("other")), Some(AccessError::TokenUnknown));
+        assert_eq!(refusal(local, Some(&expired_secret)), Some(AccessError::TokenExpired));
+    }
+}

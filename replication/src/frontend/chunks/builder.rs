@@ -1,0 +1,209 @@
+//! Fills one chunk with records, and decides where it ends. Performs no I/O.
+
+use std::ops::ControlFlow;
+
+use super::{Chunk, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits};
+use crate::frontend::RecordView;
+use crate::frontend::memory::{MemoryBudget, Reservation};
+
+/// Everything that decides which records go into a chunk.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ChunkPlan {
+    pub(super) request: ChunkRequest,
+    pub(super) limits: ReadLimits,
+    pub(super) lineage: u32,
+    pub(super) first_sequence: u64,
+    /// The bytes of the first record that earlier chunks have delivered.
+    pub(super) delivered_bytes: usize,
+    /// The memory that is reserved for the chunk.
+    pub(super) capacity_bytes: usize,
+    /// Whether a first record that exceeds the capacity is split instead of left out.
+    pub(super) may_split: bool,
+}
+
+/// What has become of the last record that was offered to a [`ChunkBuilder`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ending {
+    /// The chunk has all records that were offered, each up to its end.
+    Complete,
+    /// The record is beyond the reader's limits.
+    Limited,
+    /// The chunk has a part of the record. `delivered_bytes` includes the earlier parts.
+    Split { delivered_bytes: usize },
+    /// The record was left out, because its remaining `bytes` exceed the capacity.
+    LeftOut { bytes: usize },
+}
+
+/// A chunk while records are added to it.
+#[derive(Debug)]
+pub(super) struct ChunkBuilder<E> {
+    encoder: E,
+    plan: ChunkPlan,
+    chunk: Chunk,
+    ending: Ending,
+}
+
+impl<E: Encoder> ChunkBuilder<E> {
+    pub(super) fn new(encoder: E, plan: ChunkPlan, reservation: Reservation) -> ChunkBuilder<E> {
+        let chunk = Chunk {
+            bytes: plan.request.header.to_vec(),
+            records: 0,
+            metered_bytes: 0,
+            next_sequence: plan.first_sequence,
+            last_record: None,
+            is_at_end: false,
+            is_closed: false,
+            cutoff: None,
+            reservation,
+        };
+        ChunkBuilder { encoder, plan, chunk, ending: Ending::Complete }
+    }
+
+    /// Offers the next record of the stream. Breaks when the chunk accepts no further one.
+    pub(super) fn add(&mut self, record: RecordView<'_>) -> ControlFlow<()> {
+        let metered_bytes = self.chunk.metered_bytes + self.encoder.metered_bytes(record);
+        let limits = self.plan.limits;
+        if limits.until_ms.is_some_and(|until_ms| record.time_ms >= until_ms)
+            || limits.metered_bytes.is_some_and(|limit| metered_bytes > limit)
+        {
+            self.ending = Ending::Limited;
+            return ControlFlow::Break(());
+        }
+
+        let is_first = self.chunk.records == 0;
+        let delivered_bytes = if is_first { self.plan.delivered_bytes } else { 0 };
+        let content = record.bytes.get(delivered_bytes..).unwrap_or_default();
+        if !self.has_capacity_for(content) {
+            if is_first && self.plan.may_split {
+                let part = &content[..self.plan.capacity_bytes];
+                self.write(RecordView { bytes: part, ..record });
+                self.ending = Ending::Split { delivered_bytes: delivered_bytes + part.len() };
+            } else {
+                self.ending = Ending::LeftOut { bytes: content.len() };
+            }
+            return ControlFlow::Break(());
+        }
+
+        self.write(RecordView { bytes: content, ..record });
+        let RecordView { sequence, lsn, time_ms, .. } = record;
+        self.chunk.metered_bytes = metered_bytes;
+        self.chunk.next_sequence = sequence + 1;
+        self.chunk.last_record = Some(LastRecord { lineage: self.plan.lineage, lsn, time_ms });
+
+        if self.is_full() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
+    /// The chunk, and why it ends.
+    pub(super) fn build(mut self) -> (Chunk, Ending) {
+        if self.ending == Ending::Limited {
+            self.chunk.cutoff = Some(Cutoff::Limit);
+        }
+        (self.chunk, self.ending)
+    }
+
+    /// A record that is too small for the budget to count always fits.
+    fn has_capacity_for(&self, content: &[u8]) -> bool {
+        // The header does not count against the first record, for which the capacity is chosen.
+        let used_bytes = if self.chunk.records == 0 { 0 } else { self.chunk.bytes.len() };
+        content.len() <= MemoryBudget::UNCOUNTED_BYTES_MAX
+            || used_bytes + content.len() <= self.plan.capacity_bytes
+    }
+
+    fn write(&mut self, record: RecordView<'_>) {
+        if self.chunk.records > 0 {
+            self.chunk.bytes.extend_from_slice(self.encoder.separator());
+        }
+        self.encoder.encode(record, &mut self.chunk.bytes);
+        self.chunk.records += 1;
+    }
+
+    fn is_full(&self) -> bool {
+        let request = &self.plan.request;
+        self.chunk.bytes.len() >= request.target_bytes
+            || self.chunk.next_sequence >= request.end_sequence
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::Lsn;
+
+    use super::*;
+
+    const CAPACITY: usize = 2 * MemoryBudget::UNCOUNTED_BYTES_MAX;
+
+    #[derive(Clone, PartialEq, Eq, Hash)]
+    struct Commas;
+
+    impl Encoder for Commas {
+        fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
+            output.extend_from_slice(record.bytes);
+        }
+
+        fn separator(&self) -> &[u8] {
+            b","
+        }
+    }
+
+    fn plan() -> ChunkPlan {
+        ChunkPlan {
+            request: ChunkRequest::new(CAPACITY),
+            limits: ReadLimits::default(),
+            lineage: 0,
+            first_sequence: 0,
+            delivered_bytes: 0,
+            capacity_bytes: CAPACITY,
+            may_split: false,
+        }
+    }
+
+    /// Offers records whose times are their numbers.
+    fn build(plan: ChunkPlan, records: &[&[u8]]) -> (Chunk, Ending) {
+        let mut builder = ChunkBuilder::new(Commas, plan, Reservation::default());
+        for (sequence, &bytes) in (0..).zip(records) {
+            let lsn = Lsn::new(sequence + 1);
+            if builder.add(RecordView { sequence, lsn, time_ms: sequence, bytes }).is_break() {
+                break;
+            }
+        }
+        builder.build()
+    }
+
+    #[test]
+    fn a_chunk_ends_where_it_is_requested_to() {
+        let by_length = ChunkRequest::new(4).with_header(b"[");
+        let by_number = ChunkRequest::new(CAPACITY).with_header(b"[").with_end_sequence(2);
+        for request in [by_length, by_number] {
+            let (chunk, ending) = build(ChunkPlan { request, ..plan() }, &[b"a", b"b", b"c"]);
+            assert_eq!(chunk.bytes, b"[a,b");
+            assert_eq!(chunk.next_sequence, 2);
+            assert_eq!(ending, Ending::Complete);
+        }
+    }
+
+    #[test]
+    fn limits_leave_records_out() {
+        let by_time = ReadLimits { until_ms: Some(2), ..ReadLimits::default() };
+        let by_bytes = ReadLimits { metered_bytes: Some(2), ..ReadLimits::default() };
+        for limits in [by_time, by_bytes] {
+            let (chunk, _) = build(ChunkPlan { limits, ..plan() }, &[b"a", b"b", b"c"]);
+            assert_eq!(chunk.bytes, b"a,b");
+            assert_eq!(chunk.cutoff, Some(Cutoff::Limit));
+        }
+    }
+
+    #[test]
+    fn only_a_first_record_is_split() {
+        let long = vec![b'x'; CAPACITY + 3];
+        let splitting = ChunkPlan { may_split: true, ..plan() };
+        assert_eq!(build(plan(), &[&long]).1, Ending::LeftOut { bytes: long.len() });
+        assert_eq!(build(splitting, &[b"a", &long]).1, Ending::LeftOut { bytes: long.len() });
+
+        let (chunk, ending) = build(splitting, &[&long]);
+        assert_eq!(chunk.next_sequence, 0);
+        assert_eq!(ending, Ending::Split { delivered_bytes: CAPACITY });
+
+        let (chunk, _) = build(ChunkPlan { delivered_bytes: CAPACITY, ..plan() }, &[&long, b"a"]);
+        assert_eq!(chunk.bytes, b"xxx,a");
+    }
+}

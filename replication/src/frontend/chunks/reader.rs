@@ -1,0 +1,349 @@
+//! The position of one client in a stream, and the reads that advance it.
+//!
+//! Bounds: a chunk has about as many bytes as requested, or one longer record. It holds that much
+//! of the response budget until it is sent. While the budget is scarce, a reader that splits long
+//! records holds at most [`PART_BYTES`] of one.
+
+use std::mem;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairnlog_engine::streams::StreamInfo;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::builder::{ChunkBuilder, ChunkPlan, Ending};
+use super::shared::{ReadKey, SharedRead, SharedReads};
+use super::{Chunk, ChunkError, ChunkRequest, Cutoff, Encoder, ReadLimits};
+use crate::frontend::memory::{MemoryBudget, MemoryExhausted};
+use crate::frontend::{NodeStreams, ReadCursor, Resources, StreamWatch};
+
+/// The length of one part of a split record. Each part costs another read of the whole record, but
+/// a slow client holds only this much.
+const PART_BYTES: usize = 1 << 20;
+/// The longest record in a shared read. Each reader reads a longer one itself.
+const SHARED_RECORD_BYTES_MAX: usize = 1 << 20;
+/// A shared read checks a stream this often, even if no change is reported.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Reads the committed records of a stream for one client, in the format of an [`Encoder`].
+///
+/// [`read`](Self::read) returns what the stream has now. [`follow`](Self::follow) also waits for
+/// new records, and all readers that wait for the same chunk share one read of the log and one
+/// encoding. Both stay within the response budget of the [`Resources`].
+///
+/// The reader checks no permissions: [check](crate::frontend::Permissions::check) them before the
+/// first read, and after each wait.
+#[derive(Debug)]
+pub struct ChunkReader<E> {
+    streams: NodeStreams,
+    info: StreamInfo,
+    encoder: E,
+    memory: MemoryBudget,
+    shared_reads: SharedReads,
+    limits: ReadLimits,
+    splits_long_records: bool,
+    /// Points at the record with which the next chunk begins.
+    cursor: ReadCursor,
+    /// The bytes of that record that earlier chunks have delivered.
+    delivered_bytes: usize,
+    /// The longest record that was left out of a chunk since the reader was last at the end of the
+    /// stream. Later chunks reserve this much, because long records tend to come in series.
+    longest_record_bytes: usize,
+    /// Whether more than a small chunk is likely to be waiting in the stream.
+    has_backlog: bool,
+    is_caught_up: bool,
+    /// Kept between shared reads, so that the stream is watched without a gap.
+    watch: Option<Arc<StreamWatch>>,
+}
+
+impl<E: Encoder> ChunkReader<E> {
+    /// A reader of the stream that `info` describes, from the record with the number `from` on.
+    #[must_use]
+    pub fn new(
+        streams: &NodeStreams,
+        resources: &Resources,
+        info: &StreamInfo,
+        from: u64,
+        encoder: E,
+    ) -> ChunkReader<E> {
+        let memory = resources.response_memory();
+        Self::with_parts(streams, memory, resources.shared_reads(), info, from, encoder)
+    }
+
+    fn with_parts(
+        streams: &NodeStreams,
+        memory: &MemoryBudget,
+        shared_reads: &SharedReads,
+        info: &StreamInfo,
+        from: u64,
+        encoder: E,
+    ) -> ChunkReader<E> {
+        let is_small_stream = info.bytes <= MemoryBudget::UNCOUNTED_BYTES_MAX as u64;
+        ChunkReader {
+            streams: streams.clone(),
+            info: info.clone(),
+            encoder,
+            memory: memory.clone(),
+            shared_reads: shared_reads.clone(),
+            limits: ReadLimits::default(),
+            splits_long_records: false,
+            cursor: ReadCursor::at(from),
+            delivered_bytes: 0,
+            longest_record_bytes: 0,
+            has_backlog: from < info.sequences.end && !is_small_stream,
+            is_caught_up: false,
+            watch: None,
+        }
+    }
+
+    /// Lets [`read`](Self::read) spread a long record over several chunks while memory is scarce.
+    ///
+    /// The encoder gets each part as if it were a record, so it must copy the content unchanged. Do
+    /// not combine this with [`follow`](Self::follow).
+    #[must_use]
+    pub fn splitting_long_records(self) -> ChunkReader<E> {
+        ChunkReader { splits_long_records: true, ..self }
+    }
+
+    /// The streams that the reader uses.
+    #[must_use]
+    pub fn streams(&self) -> &NodeStreams {
+        &self.streams
+    }
+
+    /// The stream, as it was when the reader was created.
+    #[must_use]
+    pub fn info(&self) -> &StreamInfo {
+        &self.info
+    }
+
+    /// The encoder of the chunks.
+    #[must_use]
+    pub fn encoder(&self) -> &E {
+        &self.encoder
+    }
+
+    /// The budget against which the chunks count.
+    #[must_use]
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.memory
+    }
+
+    /// The limits for the following chunks.
+    pub fn limits_mut(&mut self) -> &mut ReadLimits {
+        &mut self.limits
+    }
+
+    /// The number of the record with which the next chunk begins.
+    #[must_use]
+    pub fn next_sequence(&self) -> u64 {
+        self.cursor.next_sequence()
+    }
+
+    /// Whether the next chunk continues a split record.
+    #[must_use]
+    pub fn is_inside_record(&self) -> bool {
+        self.delivered_bytes > 0
+    }
+
+    /// Whether a read has reached the end of the stream. From then on, [`follow`](Self::follow)
+    /// waits for records.
+    #[must_use]
+    pub fn is_caught_up(&self) -> bool {
+        self.is_caught_up
+    }
+
+    /// Makes the next [`follow`](Self::follow) wait for records, or return at once.
+    pub fn set_caught_up(&mut self, is_caught_up: bool) {
+        self.is_caught_up = is_caught_up;
+    }
+
+    /// Reads the next chunk, without waiting for new records.
+    ///
+    /// A chunk has no records if the reader is at the end of the stream, if it has a
+    /// [cutoff](Chunk::cutoff), or if this node does not have the records yet.
+    ///
+    /// # Errors
+    /// The stream or the next record is gone, the log cannot be read, or no memory became free.
+    pub async fn read(&mut self, request: ChunkRequest) -> Result<Chunk, ChunkError> {
+        let mut chunk = self.read_unfinished(request).await?;
+        self.encoder.finish(&mut chunk);
+        Ok(chunk)
+    }
+
+    /// Reads the next chunk. If the reader [has caught up](Self::is_caught_up), waits for records
+    /// first, and returns `None` if none have arrived at the `deadline`.
+    ///
+    /// Other readers may hold the same chunk: use [`with_trailer`](Self::with_trailer) to get its
+    /// bytes. A reader without a backlog gets chunks of about 8 KiB, whatever it requests, so that
+    /// idle readers reserve no memory.
+    ///
+    /// # Errors
+    /// The stream or the next record is gone, the log cannot be read, or no memory became free.
+    pub async fn follow(
+        &mut self,
+        mut request: ChunkRequest,
+        deadline: Instant,
+    ) -> Result<Option<Arc<Chunk>>, ChunkError> {
+        if !self.has_backlog {
+            request.target_bytes = MemoryBudget::UNCOUNTED_BYTES_MAX;
+        }
+
+        if self.is_caught_up {
+            let shared_read = self.join_shared_read(request);
+            let Ok(shared) = timeout_at(deadline, shared_read).await else { return Ok(None) };
+            if let Some(chunk) = shared {
+                self.cursor = ReadCursor::at(chunk.next_sequence);
+                self.has_backlog = !chunk.is_at_end;
+                return Ok(Some(chunk));
+            }
+            // The shared read has met a closed stream, a cutoff or an error, which each reader
+            // finds again by reading itself.
+        }
+        Ok(Some(Arc::new(self.read(request).await?)))
+    }
+
+    /// The bytes of a chunk, followed by a `trailer` that only this reader's client gets. The chunk
+    /// is copied if other readers still hold it.
+    ///
+    /// # Errors
+    /// No memory became free for the copy.
+    pub async fn with_trailer(
+        &self,
+        chunk: Arc<Chunk>,
+        trailer: &[u8],
+    ) -> Result<Bytes, MemoryExhausted> {
+        match Arc::try_unwrap(chunk) {
+            Ok(mut chunk) => {
+                chunk.bytes.extend_from_slice(trailer);
+                Ok(chunk.into_bytes())
+            }
+            Err(shared) => {
+                let reservation = self.memory.reserve(shared.bytes.len() + trailer.len()).await?;
+                Ok(reservation.attach_to([shared.bytes.as_slice(), trailer].concat()))
+            }
+        }
+    }
+
+    /// Reads a chunk on which [`Encoder::finish`] has not been called yet.
+    async fn read_unfinished(&mut self, request: ChunkRequest) -> Result<Chunk, ChunkError> {
+        loop {
+            let (mut chunk, ending) = self.fill_chunk(request).await?;
+            if let Ending::LeftOut { bytes } = ending {
+                let limit = self.limits.record_bytes.unwrap_or(usize::MAX);
+                self.longest_record_bytes = self.longest_record_bytes.max(bytes).min(limit);
+                if chunk.records == 0 {
+                    if bytes <= limit {
+                        // The next attempt reserves enough for the record.
+                        continue;
+                    }
+                    chunk.cutoff = Some(Cutoff::RecordTooLong { bytes });
+                }
+            } else if chunk.is_at_end {
+                self.longest_record_bytes = 0;
+            }
+
+            self.has_backlog = !chunk.is_at_end;
+            self.is_caught_up |= chunk.is_at_end;
+            return Ok(chunk);
+        }
+    }
+
+    /// Reserves memory, reads the log once, and moves the reader to the end of the chunk.
+    async fn fill_chunk(&mut self, request: ChunkRequest) -> Result<(Chunk, Ending), ChunkError> {
+        let is_splitting = self.splits_long_records && self.memory.is_scarce();
+        let record_bytes_max = if is_splitting { PART_BYTES } else { usize::MAX };
+        let record_bytes = self.longest_record_bytes.min(record_bytes_max);
+        let capacity_bytes = request.target_bytes.max(record_bytes);
+        let reservation = self.memory.reserve(capacity_bytes).await?;
+
+        let plan = ChunkPlan {
+            request,
+            limits: self.limits,
+            lineage: self.streams.lineage(self.info.log),
+            first_sequence: self.next_sequence(),
+            delivered_bytes: self.delivered_bytes,
+            capacity_bytes,
+            may_split: capacity_bytes >= record_bytes_max,
+        };
+        let builder = ChunkBuilder::new(self.encoder.clone(), plan, reservation);
+        let (builder, progress) = self
+            .streams
+            .read_records(&self.info, &mut self.cursor, builder, ChunkBuilder::add)
+            .await?;
+        let (mut chunk, ending) = builder.build();
+        chunk.set_progress(progress);
+
+        if let Ending::Split { delivered_bytes } = ending {
+            self.delivered_bytes = delivered_bytes;
+        } else if chunk.last_record.is_some() {
+            self.delivered_bytes = 0;
+        }
+        if ending != Ending::Complete {
+            // The cursor has passed a record that the next chunk has to read again.
+            self.cursor = ReadCursor::at(chunk.next_sequence);
+        }
+        Ok((chunk, ending))
+    }
+
+    /// Joins the read that other readers of the same chunk wait for, or starts it.
+    fn join_shared_read(&mut self, request: ChunkRequest) -> SharedRead {
+        let key = ReadKey {
+            log: self.info.log,
+            stream_id: self.info.id,
+            sequences: self.next_sequence()..request.end_sequence,
+            header: request.header,
+            limits: self.limits,
+            encoder: self.encoder.clone(),
+        };
+        let shared_reads = self.shared_reads.clone();
+        shared_reads.join_or_start(key, || {
+            let watch = self.watch.get_or_insert_with(|| Arc::new(self.streams.watch(&self.info)));
+            let watch = Arc::clone(watch);
+            self.reader_for_sharing().wait_for_records(watch, request)
+        })
+    }
+
+    /// A second reader at the same position, which takes over this reader's open segment.
+    fn reader_for_sharing(&mut self) -> ChunkReader<E> {
+        let from = self.next_sequence();
+        let mut reader = Self::with_parts(
+            &self.streams,
+            &self.memory,
+            &self.shared_reads,
+            &self.info,
+            from,
+            self.encoder.clone(),
+        );
+        reader.limits = self.limits;
+        reader.limits.record_bytes.get_or_insert(SHARED_RECORD_BYTES_MAX);
+        mem::swap(&mut reader.cursor, &mut self.cursor);
+        reader
+    }
+
+    /// The task of a shared read. Returns the first chunk that has records, or `None` at a closed
+    /// stream, a cutoff or an error.
+    async fn wait_for_records(
+        mut self,
+        watch: Arc<StreamWatch>,
+        request: ChunkRequest,
+    ) -> Option<Arc<Chunk>> {
+        loop {
+            // Subscribe before the read, so that no record arrives unnoticed in between.
+            let changed = watch.changed();
+            let mut chunk = self.read_unfinished(request).await.ok()?;
+            if chunk.records > 0 {
+                self.encoder.finish(&mut chunk);
+                return Some(Arc::new(chunk));
+            }
+            if !chunk.is_at_end || chunk.is_closed {
+                return None;
+            }
+
+            // The empty chunk may hold memory that others need.
+            drop(chunk);
+            let _ = timeout(RECHECK_INTERVAL, changed).await;
+        }
+    }
+}

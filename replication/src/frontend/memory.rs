@@ -1,0 +1,168 @@
+//! Limits the memory that the requests or responses of all connections hold together.
+//!
+//! Invariants
+//!  BUDGET-1. The reservations of a budget never add up to more than its capacity.
+//!      Test: `a_full_budget_refuses_after_a_wait`.
+//!  BUDGET-2. Reserved bytes return to the budget when their last clone is dropped.
+//!      Test: `bytes_hold_their_reservation`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thiserror::Error;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+
+const DEFAULT_CAPACITY_BYTES: usize = 128 << 20;
+/// How long a reservation waits for free memory.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A limit on the bytes that many connections hold at once. Clones share the limit.
+///
+/// The budget only counts: it allocates nothing. Reserve before you allocate, and keep the
+/// [`Reservation`] as long as the memory. The default capacity is 128 MiB.
+#[derive(Clone, Debug)]
+pub struct MemoryBudget {
+    /// Has one permit for each free byte.
+    free: Arc<Semaphore>,
+    capacity_bytes: usize,
+}
+
+impl MemoryBudget {
+    /// Reservations of up to this size are not counted and never wait, so small requests still
+    /// succeed while large ones have exhausted the budget. A front end bounds their total by
+    /// limiting its connections.
+    pub const UNCOUNTED_BYTES_MAX: usize = 8 << 10;
+
+    /// A budget with this capacity. A single reservation above the capacity always fails, so choose
+    /// more than the longest request and the longest record.
+    #[must_use]
+    pub fn new(capacity_bytes: usize) -> MemoryBudget {
+        let capacity_bytes = capacity_bytes.min(Semaphore::MAX_PERMITS);
+        MemoryBudget { free: Arc::new(Semaphore::new(capacity_bytes)), capacity_bytes }
+    }
+
+    /// Reserves `bytes`. If they are not free, waits behind earlier callers.
+    ///
+    /// # Errors
+    /// The memory did not become free within 10 s.
+    pub async fn reserve(&self, bytes: usize) -> Result<Reservation, MemoryExhausted> {
+        if bytes <= Self::UNCOUNTED_BYTES_MAX {
+            return Ok(Reservation::default());
+        }
+
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
+        match timeout(WAIT_MAX, Arc::clone(&self.free).acquire_many_owned(permits)).await {
+            Ok(Ok(permit)) => Ok(Reservation(Some(permit))),
+            _ => Err(MemoryExhausted { capacity_bytes: self.capacity_bytes }),
+        }
+    }
+
+    /// Counts a finished buffer against the budget until the returned bytes are dropped.
+    ///
+    /// # Errors
+    /// The memory did not become free within 10 s.
+    pub async fn charge(&self, buffer: Vec<u8>) -> Result<Bytes, MemoryExhausted> {
+        let reservation = self.reserve(buffer.len()).await?;
+        Ok(reservation.attach_to(buffer))
+    }
+
+    /// Whether more than half of the capacity is reserved. Readers then use smaller buffers.
+    #[must_use]
+    pub fn is_scarce(&self) -> bool {
+        self.free.available_permits() < self.capacity_bytes / 2
+    }
+}
+
+impl Default for MemoryBudget {
+    fn default() -> MemoryBudget {
+        MemoryBudget::new(DEFAULT_CAPACITY_BYTES)
+    }
+}
+
+/// A part of a [`MemoryBudget`], which returns to the budget on drop. The default is empty.
+#[derive(Debug, Default)]
+#[must_use = "dropping a reservation releases its memory"]
+pub struct Reservation(Option<OwnedSemaphorePermit>);
+
+impl Reservation {
+    /// Turns `buffer` into bytes that keep this reservation until their last clone is dropped,
+    /// typically when they have been written to a socket.
+    #[must_use]
+    pub fn attach_to(self, buffer: Vec<u8>) -> Bytes {
+        Bytes::from_owner(ReservedBuffer { buffer, _reservation: self })
+    }
+
+    /// Adds `other` to this reservation.
+    ///
+    /// # Panics
+    /// If the two reservations are from different budgets.
+    pub fn merge(&mut self, other: Reservation) {
+        let Some(added) = other.0 else { return };
+        match &mut self.0 {
+            Some(permit) => permit.merge(added),
+            None => self.0 = Some(added),
+        }
+    }
+}
+
+struct ReservedBuffer {
+    buffer: Vec<u8>,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for ReservedBuffer {
+    fn as_ref(&self) -> &[u8] {
+        &self.buffer
+    }
+}
+
+/// Other clients hold the memory of a [`MemoryBudget`]. The client may retry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("long requests or answers already take {} MiB: try again", .capacity_bytes >> 20)]
+#[non_exhaustive]
+pub struct MemoryExhausted {
+    /// The capacity of the budget.
+    pub capacity_bytes: usize,
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// BUDGET-1.
+    #[tokio::test(start_paused = true)]
+    async fn a_full_budget_refuses_after_a_wait() {
+        let budget = MemoryBudget::new(2 * MIB);
+        let mut reservation = budget.reserve(MIB).await.unwrap();
+        assert!(!budget.is_scarce());
+        reservation.merge(budget.clone().reserve(MIB).await.unwrap());
+        assert!(budget.is_scarce());
+
+        let started = Instant::now();
+        drop(budget.reserve(MemoryBudget::UNCOUNTED_BYTES_MAX).await.unwrap());
+        let error = budget.reserve(MemoryBudget::UNCOUNTED_BYTES_MAX + 1).await.unwrap_err();
+        assert_eq!(started.elapsed(), WAIT_MAX);
+        assert_eq!(error.to_string(), "long requests or answers already take 2 MiB: try again");
+
+        drop(reservation);
+        drop(budget.reserve(2 * MIB).await.unwrap());
+    }
+
+    /// BUDGET-2.
+    #[tokio::test]
+    async fn bytes_hold_their_reservation() {
+        let budget = MemoryBudget::new(MIB);
+        let bytes = budget.charge(vec![0; MIB]).await.unwrap();
+        let last_part = bytes.slice(MIB - 1..);
+        drop(bytes);
+        assert!(budget.is_scarce());
+        drop(last_part);
+        assert!(!budget.is_scarce());
+    }
+}

@@ -1,0 +1,170 @@
+//! Access tokens, and the TOML file that lists them.
+//!
+//! The file has only the hashes of the secrets, so reading it gives no access. A secret is 32
+//! random bytes. It cannot be guessed from its SHA-256 hash, so the hash needs no salt.
+//!
+//! Invariants
+//!  TOKENS-1. The duration of a lookup does not depend on how much of a secret is correct.
+//!      See `Token::has_hash` and `TokenFile::find`.
+//!  TOKENS-2. A changed file takes effect at the next reload. While the file cannot be read, the
+//!      previous tokens stay in use. Test: `a_changed_file_is_used` in cli/tests/http.rs.
+//!  TOKENS-3. A waiting reader gets no more records once its token is revoked.
+//!      Test: `a_revoked_token_reads_no_more` in cli/tests/http.rs.
+
+mod file;
+mod list;
+#[cfg(test)]
+mod tests;
+
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use chrono::DateTime;
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom, SystemRandom};
+use serde::{Deserialize, Deserializer, Serialize};
+use thiserror::Error;
+use toml::value::Datetime;
+
+pub(super) use self::file::TokenFile;
+pub use self::list::{InvalidTokens, TokenFileError, Tokens};
+use crate::events::now_ms;
+
+/// Lets people, and tools that scan for leaked secrets, recognize a secret.
+const SECRET_PREFIX: &str = "cairnlog_";
+const SECRET_RANDOM_BYTES: usize = 32;
+/// The length of a SHA-256 hash in hexadecimal digits.
+const HASH_DIGITS: usize = 64;
+
+/// An access token without its secret: one entry of a token file.
+///
+/// Each list has prefixes of stream names. The prefix `""` stands for all streams.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Token {
+    /// A name for operators. Clients do not send it.
+    pub name: String,
+    /// The SHA-256 hash of the secret, in lowercase hexadecimal digits.
+    pub sha256: String,
+    /// When the token expires, for example `2027-12-31T23:59:59Z`. A time without a zone is UTC,
+    /// and a date alone means the beginning of that day.
+    #[serde(default, deserialize_with = "text_or_time", skip_serializing_if = "Option::is_none")]
+    pub expires: Option<String>,
+    /// The prefixes with [`Permission::Read`](super::Permission::Read).
+    #[serde(default, deserialize_with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
+    pub read: Vec<String>,
+    /// The prefixes with [`Permission::Append`](super::Permission::Append).
+    #[serde(default, deserialize_with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
+    pub append: Vec<String>,
+    /// The prefixes with [`Permission::Manage`](super::Permission::Manage).
+    #[serde(default, deserialize_with = "one_or_many", skip_serializing_if = "Vec::is_empty")]
+    pub manage: Vec<String>,
+}
+
+/// The parsed form of [`Token::expires`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Expiry {
+    Never,
+    /// Milliseconds since 1970.
+    At(i64),
+    /// The text is not a time, or it is the time 0.
+    Invalid,
+}
+
+impl Token {
+    /// A token that has no secret and no permissions yet.
+    #[must_use]
+    pub fn named(name: impl Into<String>) -> Token {
+        Token { name: name.into(), ..Token::default() }
+    }
+
+    /// Gives the token a new secret, and returns it. The token keeps only the hash.
+    ///
+    /// # Errors
+    /// The operating system provides no random numbers.
+    pub fn generate_secret(&mut self) -> Result<String, RandomUnavailable> {
+        let mut random = [0; SECRET_RANDOM_BYTES];
+        SystemRandom::new().fill(&mut random).map_err(|_| RandomUnavailable)?;
+
+        let secret = format!("{SECRET_PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(random));
+        self.sha256 = hash_of(&secret);
+        Ok(secret)
+    }
+
+    pub(super) fn has_expired(&self) -> bool {
+        match self.expiry() {
+            Expiry::Never => false,
+            Expiry::At(expiry_ms) => expiry_ms <= i64::try_from(now_ms()).unwrap_or(i64::MAX),
+            Expiry::Invalid => true,
+        }
+    }
+
+    fn expiry(&self) -> Expiry {
+        let Some(text) = &self.expires else { return Expiry::Never };
+        // RFC 3339 requires the time of day and the zone, which the file may leave out.
+        for completion in ["", "Z", "T00:00:00Z"] {
+            if let Ok(time) = DateTime::parse_from_rfc3339(&format!("{text}{completion}")) {
+                return match time.timestamp_millis() {
+                    0 => Expiry::Invalid,
+                    expiry_ms => Expiry::At(expiry_ms),
+                };
+            }
+        }
+        Expiry::Invalid
+    }
+
+    fn has_valid_hash(&self) -> bool {
+        self.sha256.len() == HASH_DIGITS
+            && self.sha256.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+    }
+
+    /// Compares in constant time (TOKENS-1). Both hashes must have [`HASH_DIGITS`] digits.
+    fn has_hash(&self, hash: &str) -> bool {
+        let mut differing_bits = 0;
+        for (own, other) in self.sha256.bytes().zip(hash.bytes()) {
+            differing_bits |= own ^ other;
+        }
+        std::hint::black_box(differing_bits) == 0
+    }
+}
+
+/// The operating system provides no random numbers, so no secret can be generated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("the system has no random numbers")]
+#[non_exhaustive]
+pub struct RandomUnavailable;
+
+fn hash_of(secret: &str) -> String {
+    let hash = digest(&SHA256, secret.as_bytes());
+    hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Accepts a time as a string, or as a TOML date or time.
+fn text_or_time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a time like 2027-12-31T23:59:59Z")]
+    enum Time {
+        Text(String),
+        Toml(Datetime),
+    }
+
+    match Time::deserialize(deserializer)? {
+        Time::Text(text) => Ok(Some(text)),
+        Time::Toml(time) => Ok(Some(time.to_string())),
+    }
+}
+
+/// Accepts a list of prefixes, or a single prefix without brackets.
+fn one_or_many<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<String>, D::Error> {
+    #[derive(Deserialize)]
+    #[serde(untagged, expecting = "expected a list of texts like [\"orders/\"]")]
+    enum Prefixes {
+        One(String),
+        Many(Vec<String>),
+    }
+
+    match Prefixes::deserialize(deserializer)? {
+        Prefixes::One(prefix) => Ok(vec![prefix]),
+        Prefixes::Many(prefixes) => Ok(prefixes),
+    }
+}

@@ -1,0 +1,90 @@
+//! Tests of tokens and their file.
+
+use super::{Expiry, Token, TokenFile, Tokens};
+use crate::frontend::{Permission, Permissions};
+
+/// The text of a file with one valid token, followed by `more` fields.
+fn file_with(more: &str) -> String {
+    format!("[[token]]\nname = \"a\"\nsha256 = \"{}\"\n{more}", "0".repeat(64))
+}
+
+#[test]
+fn a_file_has_hashes_only() {
+    let mut token = Token { read: vec!["orders/".to_owned()], ..Token::named("shop") };
+    let secret = token.generate_secret().unwrap();
+    let text = Tokens::from(vec![token]).to_toml();
+    assert!(!text.contains(&secret), "{text}");
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tokens.toml");
+    std::fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+    let file = TokenFile::open(&path).unwrap();
+
+    let found = file.find(&secret).unwrap();
+    let permissions = Permissions::of_token(&found);
+    assert!(!found.has_expired());
+    assert!(permissions.allows(Permission::Read, "orders/eu"));
+    assert!(!permissions.allows(Permission::Read, "order"));
+    assert!(!permissions.allows(Permission::Append, "orders/eu"));
+    assert!(file.find(&secret[1..]).is_none());
+    assert!(file.find("").is_none());
+}
+
+#[test]
+fn a_reload_revokes_only_changed_tokens() {
+    let mut token = Token { read: vec![String::new()], ..Token::named("shop") };
+    let secret = token.generate_secret().unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("tokens.toml");
+    let text = Tokens::from(vec![token]).to_toml();
+    std::fs::write(&path, &text).unwrap();
+    let file = TokenFile::open(&path).unwrap();
+    let permissions = Permissions::of_token(&file.find(&secret).unwrap());
+
+    file.reload().unwrap();
+    assert!(permissions.allows(Permission::Read, "a"));
+
+    std::fs::write(&path, "[[").unwrap();
+    file.reload().unwrap_err();
+    assert!(permissions.allows(Permission::Read, "a"));
+
+    std::fs::write(&path, text + "append = \"a\"").unwrap();
+    file.reload().unwrap();
+    assert!(!permissions.allows(Permission::Read, "a"));
+}
+
+#[test]
+fn mistakes_are_named() {
+    for (text, expected) in [
+        ("[[token]]\nname = 1", "line 2: "),
+        ("[[token]]\nname = \"a\"\nsha256 = \"1\"", "sha256 of the token \"a\""),
+        (&file_with("expires = \"soon\""), "expires of the token"),
+        (&file_with("write = []"), "unknown field `write`"),
+        ("[[token]]\nname = \"a\"\nread = 7", "line 3: expected a list of texts"),
+        ("[[token]]\nexpires = 2027", "line 2: expected a time like 2027-12-31T23:59:59Z"),
+    ] {
+        let error = Tokens::parse(text).unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn texts_and_dates_stand_alone() {
+    let parse = |more: &str| Tokens::parse(&file_with(more)).unwrap().tokens.remove(0);
+    assert_eq!(parse("read = \"jobs/\"\nappend = [\"a\", \"b\"]").read, ["jobs/"]);
+
+    let expiry = |text: &str| parse(&format!("expires = {text}")).expiry();
+    for text in ["2027-12-31", "\"2027-12-31\"", "2027-12-31T01:00:00+01:00"] {
+        assert_eq!(expiry(text), Expiry::At(1_830_211_200_000), "{text}");
+    }
+    for text in ["2027-12-31T18:00:00", "2027-12-31 18:00:00Z", "\"2027-12-31T18:00:00Z\""] {
+        assert_eq!(expiry(text), Expiry::At(1_830_276_000_000), "{text}");
+    }
+}
+
+#[test]
+fn a_token_ends() {
+    let token = |expires: &str| Token { expires: Some(expires.to_owned()), ..Token::default() };
+    assert!(token("2020-01-01T00:00:00Z").has_expired());
+    assert!(!token("2999-01-01T00:00:00+01:00").has_expired());
+}
