@@ -1,5 +1,6 @@
 //! Simulated clusters. Each seed is a run of 30 simulated seconds with power cuts, kills, pauses,
-//! network partitions, and disks that are slow, full or wiped.
+//! network partitions, and disks that are slow, full or wiped. Clients append at all ack levels,
+//! retry idempotent appends, use streams with conditions, and commit positions.
 //!
 //! | variable | meaning |
 //! | --- | --- |
@@ -16,9 +17,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use cairnlog_replication::sim::{Report, World};
+use cairnlog_replication::sim::{AppendReport, Report, World};
 
-fn asked(name: &str) -> Option<u64> {
+fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|text| text.parse().ok())
 }
 
@@ -28,31 +29,46 @@ fn nodes_of(seed: u64) -> u64 {
 
 fn world(seed: u64) -> World {
     let world = World::new(seed, nodes_of(seed));
-    if asked("CAIRNLOG_OLDER_COPIES").is_some() { world.with_older_copies() } else { world }
+    if variable("CAIRNLOG_OLDER_COPIES").is_some() { world.with_older_copies() } else { world }
 }
 
-fn run_of(seed: u64, world: World) -> Report {
-    let run = world.run();
+/// The statistics of one or more runs.
+#[derive(Debug, Default, PartialEq)]
+struct Statistics {
+    cluster: Report,
+    appends: AppendReport,
+}
+
+impl Statistics {
+    fn add(&mut self, other: &Statistics) {
+        self.cluster.add(&other.cluster);
+        self.appends.add(&other.appends);
+    }
+}
+
+fn run_of(seed: u64, world: World) -> Statistics {
+    let run =
+        world.run_with_append_report().map(|(cluster, appends)| Statistics { cluster, appends });
     run.unwrap_or_else(|broken| panic!("seed {seed}: {broken}; CAIRNLOG_SEED={seed} runs it again"))
 }
 
-fn run(seed: u64) -> Report {
+fn run(seed: u64) -> Statistics {
     run_of(seed, world(seed))
 }
 
-fn run_told(seed: u64) -> Report {
-    let is_told = asked("CAIRNLOG_TRACE").is_some();
+fn run_alone(seed: u64) -> Statistics {
+    let is_traced = variable("CAIRNLOG_TRACE").is_some();
     let world = world(seed);
-    run_of(seed, if is_told { world.with_listener(|line| println!("{line}")) } else { world })
+    run_of(seed, if is_traced { world.with_listener(|line| println!("{line}")) } else { world })
 }
 
 /// Runs the seeds in parallel, one on each processor, and adds up the reports. Fails with the
 /// lowest seed that failed.
-fn run_all(seeds: u64) -> Report {
-    let first = asked("CAIRNLOG_FIRST_SEED").unwrap_or(1);
+fn run_all(seeds: u64) -> Statistics {
+    let first = variable("CAIRNLOG_FIRST_SEED").unwrap_or(1);
     let next = AtomicU64::new(first);
     let failed = AtomicU64::new(u64::MAX);
-    let all = Mutex::new(Report::default());
+    let all = Mutex::new(Statistics::default());
     let work = || {
         // Seeds are taken in order, so all below a failed one are finished too.
         while failed.load(Ordering::Relaxed) == u64::MAX {
@@ -77,24 +93,36 @@ fn run_all(seeds: u64) -> Report {
     all.into_inner().expect("no panic while the lock was held")
 }
 
-/// P1, P6, P7. The faults include C10, K9 and N4, and K8 in clusters of five.
+/// P1, P6, P7, P10. The faults include C10, K9 and N4, and K8 in clusters of five.
 #[test]
 fn no_promise_is_broken() {
-    if let Some(seed) = asked("CAIRNLOG_SEED") {
-        println!("{:?}", run_told(seed));
+    if let Some(seed) = variable("CAIRNLOG_SEED") {
+        println!("{:?}", run_alone(seed));
         return;
     }
-    let seeds = asked("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 12 } else { 200 });
-    let all = run_all(seeds);
-    println!("{seeds} seeds: {all:?}");
-    assert!(
-        all.acknowledged > seeds * 20 && all.epochs > seeds,
-        "the clusters made progress: {all:?}"
-    );
-    assert!(all.given > seeds, "nodes campaigned by themselves in half of the clusters: {all:?}");
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 12 } else { 200 });
+    let Statistics { cluster, appends } = run_all(seeds);
+    println!("{seeds} seeds: {cluster:?} {appends:?}");
+    assert!(cluster.acknowledged > seeds * 20 && cluster.epochs > seeds, "too little progress");
+    assert!(cluster.given > seeds, "nodes campaign by themselves in half of the clusters");
+
+    let cases = [
+        ("buffered", appends.at_buffered),
+        ("all", appends.at_all),
+        ("degraded mode", appends.degraded),
+        ("duplicates", appends.duplicates),
+        ("duplicates in streams", appends.duplicates_in_streams),
+        ("duplicates after a failover", appends.duplicates_after_failover),
+        ("failed conditions", appends.failed_conditions),
+        ("committed positions", appends.committed_positions),
+        ("full disks", appends.refused_by_log),
+    ];
+    for (case, count) in cases {
+        assert!(count >= seeds, "{seeds} clusters had only {count} responses with {case}");
+    }
 }
 
-/// W1.
+/// WORLD-1.
 #[test]
 fn the_same_seed_gives_the_same_run() {
     for seed in [3, 4, 6] {
@@ -105,9 +133,9 @@ fn the_same_seed_gives_the_same_run() {
 /// Most nodes are lost, an operator continues the log with another one, and the lost nodes return.
 #[test]
 fn a_continued_log_stops_the_old_cluster() {
-    let seeds = asked("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 8 } else { 100 });
+    let seeds = variable("CAIRNLOG_SEEDS").unwrap_or(if cfg!(debug_assertions) { 8 } else { 100 });
     let mut old = 0;
-    for seed in asked("CAIRNLOG_SEED").map_or(0..seeds, |seed| seed..seed + 1) {
+    for seed in variable("CAIRNLOG_SEED").map_or(0..seeds, |seed| seed..seed + 1) {
         let run = World::new(seed, 3 + 2 * (seed % 2)).run_with_new_lineage();
         old += run.unwrap_or_else(|broken| panic!("seed {seed}: {broken}")).local;
     }

@@ -51,6 +51,13 @@ impl AckProgress {
             && self.durable_lsn >= end
     }
 
+    /// Whether a quorum has confirmed this leader since `requested_ms`, or its lease still holds.
+    /// Then no other node can have committed anything newer before that time.
+    pub(crate) fn is_confirmed(&self, requested_ms: u64, now_ms: u64, lease_ms: u64) -> bool {
+        self.confirmed_ms
+            .is_some_and(|sent_ms| sent_ms >= requested_ms || now_ms < sent_ms + lease_ms)
+    }
+
     /// The replicas that have all records below an LSN.
     pub(crate) fn having(&self, end: Lsn) -> Vec<NodeId> {
         self.replicas.iter().filter(|(_, lsn)| *lsn >= end).map(|(node, _)| *node).collect()

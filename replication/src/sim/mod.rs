@@ -1,6 +1,9 @@
 //! A simulated cluster in one thread: nodes, disks, network and clients. The same seed gives the
 //! same run, bit for bit.
 //!
+//! The nodes run the code of a server: the engine, the event loop with the protocol, and the
+//! admission and acknowledgement of appends.
+//!
 //! - [`world::World`] runs the cluster.
 //! - [`network`] loses, delays and blocks messages.
 //! - [`check`] verifies the promises to the clients.
@@ -8,7 +11,10 @@
 pub mod check;
 pub mod network;
 pub mod random;
+mod record;
+mod report;
 pub mod world;
 
-pub use check::{Broken, Report};
+pub use check::Broken;
+pub use report::{AppendReport, Report};
 pub use world::World;

@@ -9,10 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cairnlog_engine::EpochBoundary;
+use cairnlog_engine::replica::EpochBoundary;
 
 use super::random::Random;
-use crate::protocol::{Message, NodeId};
+use crate::protocol::message::Message;
+use crate::protocol::node_id::NodeId;
 
 /// The quality of the network in a run.
 #[derive(Clone, Copy, Debug)]
@@ -25,13 +26,41 @@ pub struct Weather {
     pub loss_per_mille: u64,
 }
 
-/// One side of a connection.
+impl Weather {
+    pub(super) fn pick(random: &mut Random) -> Weather {
+        let delay_ms_min = 1 + random.below(3);
+        Weather {
+            delay_ms_min,
+            delay_ms_max: delay_ms_min + random.below(20),
+            loss_per_mille: random.below(200),
+        }
+    }
+
+    fn pick_delay_ms(&self, random: &mut Random) -> u64 {
+        self.delay_ms_min + random.below(self.delay_ms_max - self.delay_ms_min + 1)
+    }
+}
+
+/// One direction of the link between two nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Direction {
+    pub(super) from: NodeId,
+    pub(super) to: NodeId,
+}
+
+impl Direction {
+    pub(super) fn reversed(self) -> Direction {
+        Direction { from: self.to, to: self.from }
+    }
+}
+
+/// A connection, as the node at one end sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Half {
-    /// Number of the connection, equal on both sides. Messages of older connections are dropped.
-    number: u64,
-    /// Earliest delivery of the next message.
-    next_ms: u64,
+struct Side {
+    /// The number of the connection, equal on both sides.
+    connection: u64,
+    /// When the last message from this side arrives. The next one must not overtake it.
+    last_arrival_ms: u64,
     /// A message was lost on a cut link, so no later one may be delivered.
     is_broken: bool,
 }
@@ -39,128 +68,133 @@ struct Half {
 /// The connections between the nodes, and the cut links.
 #[derive(Debug)]
 pub(super) struct Network {
-    pub(super) weather: Weather,
-    halves: BTreeMap<(NodeId, NodeId), Half>,
-    /// Links, as sender and receiver, that deliver nothing.
-    cut: BTreeSet<(NodeId, NodeId)>,
-    /// Links that deliver no datagrams.
-    mute: BTreeSet<(NodeId, NodeId)>,
-    last_number: u64,
+    weather: Weather,
+    /// The open sides, by the direction in which they send.
+    sides: BTreeMap<Direction, Side>,
+    /// The directions that deliver nothing.
+    cut: BTreeSet<Direction>,
+    /// The directions that deliver no datagrams.
+    muted: BTreeSet<Direction>,
+    last_connection: u64,
 }
 
 impl Network {
     pub(super) fn new(weather: Weather) -> Network {
         Network {
             weather,
-            halves: BTreeMap::new(),
+            sides: BTreeMap::new(),
             cut: BTreeSet::new(),
-            mute: BTreeSet::new(),
-            last_number: 0,
+            muted: BTreeSet::new(),
+            last_connection: 0,
         }
     }
 
     /// Connects two nodes, and returns the number of the connection. `None` if they are connected
-    /// already, or a link between them is cut. If only one side has noticed the end of their last
-    /// connection, this one replaces it.
-    pub(super) fn connect(&mut self, now_ms: u64, one: NodeId, other: NodeId) -> Option<u64> {
-        let sides = [(one, other), (other, one)];
-        let is_connected = sides.iter().all(|side| self.halves.contains_key(side));
-        if is_connected || sides.iter().any(|side| self.cut.contains(side)) {
+    /// already, or their link is cut. If only one side has noticed the end of their last
+    /// connection, the new one replaces it.
+    pub(super) fn connect(&mut self, now_ms: u64, from: NodeId, to: NodeId) -> Option<u64> {
+        let outbound = Direction { from, to };
+        let directions = [outbound, outbound.reversed()];
+        let is_connected = directions.iter().all(|direction| self.sides.contains_key(direction));
+        if is_connected || directions.iter().any(|direction| self.cut.contains(direction)) {
             return None;
         }
-        self.last_number += 1;
-        let half = Half { number: self.last_number, next_ms: now_ms, is_broken: false };
-        self.halves.insert((one, other), half);
-        self.halves.insert((other, one), half);
-        Some(self.last_number)
+        self.last_connection += 1;
+        let side =
+            Side { connection: self.last_connection, last_arrival_ms: now_ms, is_broken: false };
+        for direction in directions {
+            self.sides.insert(direction, side);
+        }
+        Some(self.last_connection)
     }
 
-    /// Closes one side of a connection, and returns its number. `None` if it was not open.
-    pub(super) fn disconnect(&mut self, node: NodeId, peer: NodeId) -> Option<u64> {
-        Some(self.halves.remove(&(node, peer))?.number)
+    /// Closes the sending side, and returns the number of its connection. `None` if it was closed.
+    pub(super) fn disconnect(&mut self, direction: Direction) -> Option<u64> {
+        Some(self.sides.remove(&direction)?.connection)
     }
 
-    /// Whether this side of a connection is open, and the other side is closed or unreachable.
-    pub(super) fn is_stale(&self, node: NodeId, peer: NodeId) -> bool {
-        let Some(half) = self.halves.get(&(node, peer)) else { return false };
-        let other = self.halves.get(&(peer, node));
-        let is_whole = |other: &Half| other.number == half.number && !other.is_broken;
-        half.is_broken || !other.is_some_and(is_whole)
+    /// Whether the sending side is open, although the other side is closed or unreachable.
+    pub(super) fn is_stale(&self, direction: Direction) -> bool {
+        let Some(own) = self.sides.get(&direction) else { return false };
+        let Some(other) = self.sides.get(&direction.reversed()) else { return true };
+        own.is_broken || other.is_broken || other.connection != own.connection
     }
 
-    /// Whether this side has closed the connection with this number.
-    pub(super) fn is_over(&self, node: NodeId, peer: NodeId, number: u64) -> bool {
-        self.halves.get(&(node, peer)).is_none_or(|half| half.number != number)
+    /// Whether the sending side still has the connection with this number.
+    pub(super) fn is_open(&self, direction: Direction, connection: u64) -> bool {
+        self.sides.get(&direction).is_some_and(|side| side.connection == connection)
     }
 
-    pub(super) fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
-        self.cut.contains(&(from, to))
+    /// Drops all messages in one direction.
+    pub(super) fn cut(&mut self, direction: Direction) {
+        self.cut.insert(direction);
     }
 
-    pub(super) fn cut(&mut self, from: NodeId, to: NodeId) {
-        self.cut.insert((from, to));
-    }
-
-    /// Drops all heartbeats and their responses on a link.
-    pub(super) fn mute(&mut self, from: NodeId, to: NodeId) {
-        self.mute.insert((from, to));
+    /// Drops the heartbeats and their responses in one direction.
+    pub(super) fn mute(&mut self, direction: Direction) {
+        self.muted.insert(direction);
     }
 
     pub(super) fn heal(&mut self) {
         self.cut.clear();
-        self.mute.clear();
+        self.muted.clear();
     }
 
-    /// Sends a message. Returns the time of arrival and the number of the connection, once for each
-    /// copy that arrives. That is none if the message is lost, and two for some datagrams.
+    /// Sends a message. Returns the time of arrival of each copy: none if the message is lost, and
+    /// two for some datagrams.
     pub(super) fn send(
         &mut self,
         now_ms: u64,
-        (from, to): (NodeId, NodeId),
+        direction: Direction,
         message: &Message,
         random: &mut Random,
-    ) -> Vec<(u64, u64)> {
-        let Weather { delay_ms_min, delay_ms_max, loss_per_mille } = self.weather;
-        let is_cut = self.is_cut(from, to);
-        let is_mute = self.mute.contains(&(from, to));
-        let Some(half) = self.halves.get_mut(&(from, to)) else { return Vec::new() };
-        let mut arrives = || now_ms + delay_ms_min + random.below(delay_ms_max - delay_ms_min + 1);
+    ) -> Vec<u64> {
+        let is_cut = self.cut.contains(&direction);
+        let Some(side) = self.sides.get_mut(&direction) else { return Vec::new() };
+
         if is_datagram(message) {
-            let times = vec![(arrives(), half.number), (arrives(), half.number)];
-            let copies = match random.below(1000) {
-                at if is_cut || is_mute || at < loss_per_mille => 0,
-                at if at < 2 * loss_per_mille => 2,
-                _ => 1,
+            let draw = random.below(1000);
+            let loss_per_mille = self.weather.loss_per_mille;
+            let copies = if is_cut || self.muted.contains(&direction) || draw < loss_per_mille {
+                0
+            } else if draw < 2 * loss_per_mille {
+                2
+            } else {
+                1
             };
-            return times.into_iter().take(copies).collect();
+            return (0..copies).map(|_| now_ms + self.weather.pick_delay_ms(random)).collect();
         }
-        half.next_ms = half.next_ms.max(arrives());
-        // The message never arrives, because the connection is closed first.
-        half.is_broken |= is_cut;
-        if half.is_broken { Vec::new() } else { vec![(half.next_ms, half.number)] }
+
+        side.is_broken |= is_cut;
+        if side.is_broken {
+            return Vec::new();
+        }
+        let arrival_ms = now_ms + self.weather.pick_delay_ms(random);
+        side.last_arrival_ms = side.last_arrival_ms.max(arrival_ms);
+        vec![side.last_arrival_ms]
     }
 
-    /// Whether a message that arrives over this connection is delivered.
+    /// Whether a message that arrives now over this connection is delivered.
     pub(super) fn delivers(
         &mut self,
-        from: NodeId,
-        to: NodeId,
+        direction: Direction,
         message: &Message,
-        number: u64,
+        connection: u64,
     ) -> bool {
-        let is_cut = self.is_cut(from, to);
-        if let Some(half) = self.halves.get_mut(&(from, to))
-            && half.number == number
+        let is_cut = self.cut.contains(&direction);
+        if let Some(sender) = self.sides.get_mut(&direction)
+            && sender.connection == connection
             && !is_datagram(message)
         {
-            half.is_broken |= is_cut;
-            if half.is_broken {
+            sender.is_broken |= is_cut;
+            if sender.is_broken {
                 return false;
             }
         }
-        // The node must ignore what arrives late over a replaced connection.
-        let half = self.halves.get(&(to, from));
-        half.is_some_and(|half| half.number >= number) && !is_cut
+        // A message that arrives late over a replaced connection is delivered: the node itself must
+        // ignore it.
+        let receiver = self.sides.get(&direction.reversed());
+        !is_cut && receiver.is_some_and(|receiver| receiver.connection >= connection)
     }
 }
 
@@ -175,12 +209,15 @@ pub(super) fn brief(message: &Message) -> String {
             format!("Batches {stream} {after:?} to {end:?}, {} bytes", bytes.len())
         }
         Message::Hello { summary, .. } => {
-            let begun = |begun: &EpochBoundary| {
-                (begun.epoch.get(), begun.start.incarnation % 10_000, begun.after)
-            };
-            let epochs: Vec<_> = summary.epochs.iter().map(begun).collect();
-            format!("Hello {:?} {:?} {epochs:?}", summary.promised, summary.end)
+            let epochs: Vec<String> = summary.epochs.iter().map(brief_epoch).collect();
+            format!("Hello {:?} {:?} [{}]", summary.promised, summary.end, epochs.join(", "))
         }
         other => format!("{other:?}"),
     }
+}
+
+/// The epoch, the last digits of its leader's incarnation, and where it starts.
+fn brief_epoch(boundary: &EpochBoundary) -> String {
+    let leader = boundary.start.incarnation % 10_000;
+    format!("{} of {leader} after {:?}", boundary.epoch, boundary.after)
 }

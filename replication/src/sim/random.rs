@@ -29,9 +29,25 @@ impl Random {
         self.below(1000) < times
     }
 
-    /// Picks one of these. There must be at least one.
-    pub fn pick<T: Copy>(&mut self, of: &[T]) -> T {
-        let at = self.below(of.len() as u64);
-        of[usize::try_from(at).unwrap_or(0)]
+    /// Picks one of the choices. There must be at least one.
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.index(choices.len())]
+    }
+
+    /// An index into a list of this length, which is above 0.
+    pub(super) fn index(&mut self, length: usize) -> usize {
+        usize::try_from(self.below(length as u64)).expect("it is below a length")
+    }
+
+    /// Picks one of the choices, each with a probability in proportion to its weight.
+    pub(super) fn pick_weighted<T: Copy>(&mut self, choices: &[(T, u64)]) -> T {
+        let mut draw = self.below(choices.iter().map(|(_, weight)| weight).sum());
+        for (choice, weight) in choices {
+            if draw < *weight {
+                return *choice;
+            }
+            draw -= weight;
+        }
+        unreachable!("the draw is below the sum of the weights")
     }
 }

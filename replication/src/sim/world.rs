@@ -1,226 +1,202 @@
-//! Runs a simulated cluster: the nodes, the order of events, and the faults. Everything follows
-//! from the seed.
+//! Runs a simulated cluster: the order of events, and the state that all of them share.
 //!
-//! - W1. The same seed gives the same run. Test: `the_same_seed_gives_the_same_run`.
+//! | module | simulates |
+//! | --- | --- |
+//! | `process`, `machine` | the process of a node, and the disk that survives it |
+//! | `event_loop`, `disk_thread` | the threads of a node |
+//! | `connections`, `register` | the network between the nodes, and the register of epochs |
+//! | `appends`, `tables` | the admission of appends, and the tables that it needs |
+//! | `clients`, `request` | the clients |
+//! | `faults`, `damage`, `lineages` | crashes, partitions, bad disks, and operators |
+//! | `responses`, `notices`, `streams`, `recovered` | nothing: they check promises |
+//!
+//! Invariant WORLD-1. The same seed gives the same run. Test: `the_same_seed_gives_the_same_run`.
 //!
 //! Times are milliseconds of simulated time.
 
+mod appends;
 mod clients;
-mod driving;
+mod connections;
+mod damage;
+mod disk_thread;
+mod event_loop;
 mod faults;
 mod lineages;
+mod machine;
+mod notices;
+mod process;
+mod recovered;
 mod register;
-mod resting;
-mod rot;
+mod request;
+mod responses;
+mod streams;
+mod tables;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 
-use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::streams::ReplicaStreams;
-use cairnlog_engine::{LeaderId, Lsn};
-
-use self::clients::{Clients, Waiting};
-use self::driving::{Kept, Requests};
-use self::lineages::Parting;
-use self::register::{Asked, Register};
-use self::resting::AppState;
-use self::rot::SCRUB_MS;
-use super::check::{Broken, Checker, Report};
-use super::network::{Network, Weather, brief};
+use self::clients::Clients;
+use self::damage::TailLoss;
+use self::lineages::Split;
+use self::machine::{LogSettings, Machine};
+use self::process::Process;
+use self::register::{Register, RegisterRequest};
+use self::request::Request;
+use super::check::{Broken, Checker};
+use super::network::{Network, Weather};
 use super::random::Random;
-use crate::driver::handle::Event as NodeEvent;
-use crate::driver::{Mender, NodeLoop, SnapshotSender, Storage};
-use crate::protocol::{
-    Job, Lineages, Lookup, Members, Message, Node, NodeId, Operation, OtherReplica, Settings,
-};
-use crate::wire::frame::{LENGTH_BYTES, decode};
+use super::report::{AppendReport, Report};
+use crate::driver::event::Event as NodeEvent;
+use crate::protocol::members::Members;
+use crate::protocol::node_id::NodeId;
 
-/// Faults end at this time, and everything recovers.
-const FAULTS_MS: u64 = 20_000;
-/// Clients append for this time longer.
-const AFTER_MS: u64 = 4000;
-/// Then the cluster must recover within this time. A wiped replica has to fetch the whole log with
-/// a small window.
-const REST_MS: u64 = 30_000;
-/// Interval of the checks whether it has recovered.
-const REST_LOOK_MS: u64 = 250;
+/// The clients and the faults start at these times.
+const CLIENTS_START_MS: u64 = 500;
+const FAULTS_START_MS: u64 = 1000;
+/// The faults end at this time, and all nodes start again.
+const FAULTS_END_MS: u64 = 20_000;
+/// The clients append until this time.
+const APPENDS_END_MS: u64 = 24_000;
+/// The cluster must have recovered by this time. A wiped replica has to fetch the whole log with a
+/// small window.
+const RECOVERY_END_MS: u64 = 54_000;
+/// The interval of the checks whether it has recovered.
+const RECOVERY_CHECK_MS: u64 = 250;
+
 const HEARTBEAT_MS: u64 = 50;
 const LEASE_MS: u64 = 250;
-/// Number of runs in 1000 in which nodes campaign by themselves. In the others, an operator
-/// promotes them.
+/// The share of runs in which nodes campaign by themselves. In the others, an operator promotes
+/// them.
 const AUTOMATIC_PER_MILLE: u64 = 500;
-/// Minimum time until a node closes a connection that delivers nothing.
-const GIVE_UP_MS: u64 = 300;
 
+/// Something that happens at a certain time.
 enum Event {
+    /// A message arrives over the connection with this number.
     Deliver {
         from: NodeId,
         to: NodeId,
-        number: u64,
+        connection: u64,
         frame: Vec<u8>,
     },
-    /// Something is due in this process of a node.
-    Due {
+    /// Work is due in a process, unless that has ended.
+    Work {
         node: NodeId,
-        life: u64,
+        process: u64,
         work: Work,
     },
     Start {
         node: NodeId,
     },
-    /// A node loses power.
     CutPower {
         node: NodeId,
     },
     Connect {
-        one: NodeId,
-        other: NodeId,
+        node: NodeId,
+        peer: NodeId,
     },
-    GiveUp {
+    /// A node closes its side of a connection if that is dead.
+    CloseIfStale {
         node: NodeId,
         peer: NodeId,
     },
     /// A full disk gets free space.
-    MakeRoom {
+    FreeSpace {
         node: NodeId,
     },
-    /// A request to the register arrives.
+    /// The request of a process arrives at the register.
     Register {
         node: NodeId,
-        life: u64,
-        asked: Asked,
+        process: u64,
+        request: RegisterRequest,
     },
+    /// The clients append.
     Append,
+    /// A client reads.
     Read,
     Fault,
+    /// All faults end.
     Heal,
-    /// The cluster may have recovered.
-    Rest,
+    /// The run ends if the cluster has recovered.
+    CheckRecovery,
 }
 
-/// What a process of a node does.
+/// What a process does. A paused process does it later.
 enum Work {
-    /// The loop gets an event.
-    Tell(Box<NodeEvent>),
-    /// The loop handles its events and timeouts.
-    Run,
-    /// The disk finishes the first operation in its queue.
-    Finish,
+    /// The event loop receives an event.
+    Receive(Box<NodeEvent>),
+    /// The event loop handles its events and timeouts.
+    RunLoop,
+    /// The requests of a client arrive.
+    OpenLane(Vec<Request>),
+    UpdateTables,
+    /// The disk finishes the first job in its queue.
+    FinishDiskJob,
     /// A lookup for another node is done.
-    LookUp,
+    FinishLookup,
     /// A repair job is done.
-    Repair,
-    /// Verifies the sealed segments.
+    FinishRepair,
+    /// The node verifies its sealed segments.
     Scrub,
 }
 
-/// A running process of a node.
-struct Live {
-    life: u64,
-    node_loop: NodeLoop,
-    storage: Arc<Storage>,
-    /// What the loop requests.
-    requests: Requests,
-    /// Events that the loop has not handled yet.
-    inbox: VecDeque<NodeEvent>,
-    /// Operations on the log. `None` writes the appended records.
-    queue: VecDeque<Option<Operation>>,
-    /// When the disk can start the next operation.
-    disk_free_ms: u64,
-    /// Until then, every operation of the disk may take seconds.
-    slow_ms: u64,
-    lookups: VecDeque<Lookup>,
-    /// Checkpoints that are being sent to other nodes.
-    snapshots: SnapshotSender,
-    /// The `commit_lsn` that was checked.
-    checked_lsn: Lsn,
-    /// The state after the committed records, and the segment at the last checkpoint.
-    state: AppState,
-    state_segment: u64,
-    streams: Option<ReplicaStreams>,
-    mender: Mender,
-    /// The jobs of the mender.
-    jobs: VecDeque<Job>,
-    /// Unanswered appends, in the order of their LSNs.
-    waiting: VecDeque<Waiting>,
-    /// Refused appends whose clients were not told yet.
-    refused: Vec<Waiting>,
-    /// The process is paused until then.
-    paused_ms: u64,
-    due_ms: Option<u64>,
-}
-
-impl Live {
-    fn node(&self) -> &Node {
-        &self.node_loop.node
-    }
-}
-
-struct Machine {
-    disk: SimDisk,
-    /// Incarnation of the directory on the disk.
-    incarnation: u128,
-    /// Whether the free space is limited.
-    is_full: bool,
-    /// What it stored of the log's lineages.
-    lineages: Lineages,
-    /// Segments before this one may have been trimmed.
-    first_segment: u64,
-    /// An earlier copy of the disk.
-    older: Option<SimDisk>,
-    live: Option<Live>,
+/// Orders the events: by time, and at the same time in the order in which they were scheduled.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct EventKey {
+    time_ms: u64,
+    number: u64,
 }
 
 /// A simulated cluster.
 pub struct World {
     random: Random,
     now_ms: u64,
-    events: BTreeMap<(u64, u64), Event>,
-    next_event: u64,
+    events: BTreeMap<EventKey, Event>,
+    last_event_number: u64,
+    last_process_number: u64,
     network: Network,
     machines: BTreeMap<NodeId, Machine>,
-    checker: Checker,
-    report: Report,
-    /// The first members.
-    members: Members,
-    /// All directories that became members since.
-    past_members: BTreeSet<u128>,
-    /// Nodes whose directory was wiped or restored from an older copy. So few that the others can
-    /// still commit.
-    lost: BTreeSet<NodeId>,
-    /// The node that an operator removes and adds again. The others must be able to work without
-    /// it.
-    removable: Option<NodeId>,
-    /// Nodes with an older copy of their directory, and the name that it had in the newest set.
-    restored: BTreeMap<NodeId, u128>,
-    /// Whether directories may be restored from older copies.
-    has_older_copies: bool,
-    /// Receives a line of text for each event.
-    listener: Option<fn(&str)>,
-    next_life: u64,
-    clients: Clients,
-    /// Maximum time between two faults.
-    fault_ms_max: u64,
-    /// If an operator chooses the leader: number of faults in 1000 that are promotions instead.
-    stand_per_mille: u64,
-    /// Maximum time between two appends.
-    append_ms_max: u64,
-    window_bytes: u64,
-    kept: Kept,
-    /// Damaged segments of nodes that are not known to be repaired.
-    rotten: BTreeMap<NodeId, BTreeSet<u64>>,
-    /// When a node was last found to be repaired.
-    mended_ms: Option<u64>,
     /// The register, if nodes campaign by themselves.
     register: Option<Register>,
-    /// Nodes that lost records at the end of their log and don't have them back. The value is
-    /// whether they have reported the loss.
-    lacking: BTreeMap<NodeId, bool>,
+    clients: Clients,
+    checker: Checker,
+    report: Report,
+    append_report: AppendReport,
+    /// Receives a line of text for each event.
+    listener: Option<fn(&str)>,
+
+    // The parameters of this run.
+    fault_interval_ms_max: u64,
+    append_interval_ms_max: u64,
+    /// If an operator chooses the leader: the share of faults that are promotions instead.
+    promotions_per_mille: u64,
+    window_bytes: u64,
+    log_settings: LogSettings,
+    degrade_after_ms: Option<u64>,
+    out_of_service_ms: u64,
+    /// Whether directories may be restored from older copies.
+    has_older_copies: bool,
+
+    // What the faults have done so far.
+    first_members: Members,
+    /// The incarnations of all directories that have become members since.
+    later_members: BTreeSet<u128>,
+    /// The nodes whose directories were wiped or restored from an older copy, and do not count
+    /// again yet. They are so few that the others can still commit.
+    lost: BTreeSet<NodeId>,
+    /// The nodes that have lost durable records at any time.
+    ever_lost_data: BTreeSet<NodeId>,
+    /// The nodes with an older copy of their directory, each with the incarnation under which the
+    /// newest membership knew it.
+    restored: BTreeMap<NodeId, u128>,
+    /// The node that an operator removes and adds again. The others must work without it.
+    removable: Option<NodeId>,
+    /// For each node, its damaged segments, until a scrub finds all of them repaired.
+    damaged_segments: BTreeMap<NodeId, BTreeSet<u64>>,
+    /// When a scrub last found a node repaired.
+    last_repair_ms: Option<u64>,
+    /// The nodes that have lost the end of their log, until they have the records again.
+    tail_losses: BTreeMap<NodeId, TailLoss>,
     /// Set when an operator has continued the log in a new lineage.
-    parting: Option<Parting>,
-    /// Some records are appended to streams.
-    has_streams: bool,
+    split: Option<Split>,
 }
 
 impl World {
@@ -228,60 +204,63 @@ impl World {
     #[must_use]
     pub fn new(seed: u64, nodes: u64) -> World {
         let mut random = Random::new(seed);
-        let delay_ms_min = 1 + random.below(3);
-        let weather = Weather {
-            delay_ms_min,
-            delay_ms_max: delay_ms_min + random.below(20),
-            loss_per_mille: random.below(200),
-        };
-        let fault_ms_max = random.pick(&[800, 300, 100]);
-        let stand_per_mille = random.pick(&[150, 400]);
+        let log_settings = LogSettings::pick(&mut random);
+        let machines: BTreeMap<NodeId, Machine> = (1..=nodes)
+            .filter_map(NodeId::new)
+            .map(|id| (id, Machine::new(seed ^ id.get(), log_settings)))
+            .collect();
         // Frequent appends get a large window, so that followers keep up.
-        let (window_bytes, append_ms_max) = random.pick(&[(8 << 10, 30), (128 << 10, 10)]);
-        let kept = Kept::pick(&mut random);
-        let register = random.per_mille(AUTOMATIC_PER_MILLE).then(Register::default);
-        let ids: Vec<NodeId> = (1..=nodes).filter_map(NodeId::new).collect();
-        let machines: BTreeMap<NodeId, Machine> =
-            ids.iter().map(|id| (*id, Machine::new(seed ^ id.get(), kept))).collect();
-        let members = machines.iter().map(|(id, machine)| (*id, machine.incarnation)).collect();
+        let (window_bytes, append_interval_ms_max) = random.pick(&[(8 << 10, 30), (128 << 10, 10)]);
+        let clients = if seed.is_multiple_of(2) {
+            Clients::with_streams(&mut random)
+        } else {
+            Clients::without_streams(&mut random)
+        };
+
         let mut world = World {
-            random,
             now_ms: 0,
             events: BTreeMap::new(),
-            next_event: 0,
-            network: Network::new(weather),
-            machines,
+            last_event_number: 0,
+            last_process_number: 0,
+            network: Network::new(Weather::pick(&mut random)),
+            register: random.per_mille(AUTOMATIC_PER_MILLE).then(Register::default),
+            clients,
             checker: Checker::default(),
             report: Report::default(),
-            members,
-            past_members: BTreeSet::new(),
-            lost: BTreeSet::new(),
-            removable: None,
-            restored: BTreeMap::new(),
-            has_older_copies: false,
+            append_report: AppendReport::default(),
             listener: None,
-            next_life: 1,
-            clients: Clients::default(),
-            fault_ms_max,
-            stand_per_mille,
-            append_ms_max,
+            fault_interval_ms_max: random.pick(&[800, 300, 100]),
+            append_interval_ms_max,
+            promotions_per_mille: random.pick(&[150, 400]),
             window_bytes,
-            kept,
-            rotten: BTreeMap::new(),
-            mended_ms: None,
-            register,
-            lacking: BTreeMap::new(),
-            parting: None,
-            has_streams: seed.is_multiple_of(2),
+            log_settings,
+            degrade_after_ms: random.pick(&[None, None, Some(200)]),
+            out_of_service_ms: random.pick(&[u64::MAX, 1000]),
+            has_older_copies: false,
+            first_members: machines
+                .iter()
+                .map(|(id, machine)| (*id, machine.incarnation))
+                .collect(),
+            later_members: BTreeSet::new(),
+            lost: BTreeSet::new(),
+            ever_lost_data: BTreeSet::new(),
+            restored: BTreeMap::new(),
+            removable: None,
+            damaged_segments: BTreeMap::new(),
+            last_repair_ms: None,
+            tail_losses: BTreeMap::new(),
+            split: None,
+            machines,
+            random,
         };
-        for id in ids {
-            world.at(0, Event::Start { node: id });
+        for node in world.ids() {
+            world.schedule(0, Event::Start { node });
         }
-        world.at(500, Event::Append);
-        world.at(500, Event::Read);
-        world.at(1000, Event::Fault);
-        world.at(FAULTS_MS, Event::Heal);
-        world.at(FAULTS_MS + AFTER_MS + REST_LOOK_MS, Event::Rest);
+        world.schedule(CLIENTS_START_MS, Event::Append);
+        world.schedule(CLIENTS_START_MS, Event::Read);
+        world.schedule(FAULTS_START_MS, Event::Fault);
+        world.schedule(FAULTS_END_MS, Event::Heal);
+        world.schedule(APPENDS_END_MS + RECOVERY_CHECK_MS, Event::CheckRecovery);
         world
     }
 
@@ -304,86 +283,85 @@ impl World {
     ///
     /// # Errors
     /// The first promise that was violated.
-    pub fn run(mut self) -> Result<Report, Broken> {
-        while let Some(((time_ms, _), event)) = self.events.pop_first() {
-            self.now_ms = time_ms;
+    pub fn run(self) -> Result<Report, Broken> {
+        let (report, _) = self.run_with_append_report()?;
+        Ok(report)
+    }
+
+    /// Runs the cluster to the end, and also returns the statistics of its appends.
+    ///
+    /// # Errors
+    /// The first promise that was violated.
+    pub fn run_with_append_report(mut self) -> Result<(Report, AppendReport), Broken> {
+        while let Some((key, event)) = self.events.pop_first() {
+            self.now_ms = key.time_ms;
             self.report.events += 1;
-            if matches!(event, Event::Rest) {
-                if time_ms > FAULTS_MS + AFTER_MS + REST_MS || self.is_at_rest().is_ok() {
-                    break;
-                }
-                self.at(time_ms + REST_LOOK_MS, Event::Rest);
-            } else {
-                self.handle(event)?;
+            if matches!(event, Event::CheckRecovery)
+                && (self.now_ms > RECOVERY_END_MS || self.check_recovered().is_ok())
+            {
+                break;
             }
+            self.handle(event)?;
         }
         self.check_end()?;
+
         self.report.milliseconds = self.now_ms;
-        self.report.acknowledged = self.checker.acknowledged() as u64;
-        self.report.local = self.checker.local();
+        self.report.acknowledged = self.checker.quorum_count();
+        self.report.local = self.checker.local_count();
         self.report.trace ^= self.random.number();
-        Ok(self.report)
+        Ok((self.report, self.append_report))
     }
 
-    /// Passes a line about a node to the listener.
-    fn log_line(&self, id: NodeId, what: impl FnOnce() -> String) {
-        if let Some(listener) = self.listener {
-            listener(&format!("{:>6} node {id} {}", self.now_ms, what()));
+    fn handle(&mut self, event: Event) -> Result<(), Broken> {
+        match event {
+            Event::Deliver { from, to, connection, frame } => {
+                self.deliver(from, to, connection, &frame)?;
+            }
+            Event::Work { node, process, work } => {
+                if self.process(node).is_some_and(|running| running.number == process) {
+                    self.do_work(node, work)?;
+                }
+            }
+            Event::Start { node } => self.start(node)?,
+            Event::CutPower { node } => self.cut_power(node),
+            Event::Connect { node, peer } => self.connect(node, peer)?,
+            Event::CloseIfStale { node, peer } => self.close_if_stale(node, peer)?,
+            Event::FreeSpace { node } => self.free_space(node),
+            Event::Register { node, process, request } => {
+                self.handle_register_request(node, process, request);
+            }
+            Event::Append => self.send_appends()?,
+            Event::Read => self.read_as_client()?,
+            Event::Fault => self.inject_fault()?,
+            Event::Heal => self.heal()?,
+            Event::CheckRecovery => {
+                self.schedule(self.now_ms + RECOVERY_CHECK_MS, Event::CheckRecovery);
+            }
         }
+        Ok(())
     }
 
-    fn at(&mut self, time_ms: u64, event: Event) {
-        self.next_event += 1;
-        self.events.insert((time_ms, self.next_event), event);
-    }
-
-    /// The other node, if there are two nodes and a register. Then each continues alone if the
-    /// other fails.
-    fn other_replica(&self, id: NodeId) -> Option<OtherReplica> {
-        let is_one_of_two = self.register.is_some() && self.machines.len() == 2;
-        let node = self.machines.keys().copied().find(|node| is_one_of_two && *node != id)?;
-        Some(OtherReplica { node, alone_after_ms: 3 * LEASE_MS })
-    }
-
-    fn ids(&self) -> Vec<NodeId> {
-        self.machines.keys().copied().collect()
-    }
-
-    fn live(&mut self, node: NodeId) -> Option<&mut Live> {
-        self.machines.get_mut(&node)?.live.as_mut()
-    }
-
-    /// The running processes, with their nodes.
-    fn lives(&self) -> impl Iterator<Item = (NodeId, &Live)> + Clone {
-        self.machines.iter().filter_map(|(id, machine)| Some((*id, machine.live.as_ref()?)))
-    }
-
-    /// Schedules what the current process of a node does.
-    fn plan(&mut self, node: NodeId, time_ms: u64, work: Work) {
-        if let Some(life) = self.live(node).map(|live| live.life) {
-            self.at(time_ms, Event::Due { node, life, work });
-        }
-    }
-
-    /// A paused process does its work later.
-    fn work(&mut self, id: NodeId, life: u64, mut work: Work) -> Result<(), Broken> {
+    /// Lets the process of a node do some work, now or at the end of its pause.
+    fn do_work(&mut self, id: NodeId, mut work: Work) -> Result<(), Broken> {
         let now_ms = self.now_ms;
-        let Some(live) = self.live(id).filter(|live| live.life == life) else { return Ok(()) };
-        if let Work::Tell(event) = work {
-            // They stay in their order.
-            live.inbox.push_back(*event);
-            work = Work::Run;
+        let Some(process) = self.process_mut(id) else { return Ok(()) };
+        if let Work::Receive(event) = work {
+            // The inbox keeps the events in their order, also during a pause.
+            process.inbox.push_back(*event);
+            work = Work::RunLoop;
         }
-        if live.paused_ms > now_ms {
-            let later = live.paused_ms;
-            self.plan(id, later, work);
+        if process.paused_until_ms > now_ms {
+            let resume_ms = process.paused_until_ms;
+            self.schedule_work(id, resume_ms, work);
             return Ok(());
         }
         match work {
-            Work::Tell(_) | Work::Run => self.run_loop(id),
-            Work::Finish => self.finish(id),
-            Work::LookUp => self.answer_lookup(id),
-            Work::Repair => self.repair_next(id),
+            Work::Receive(_) | Work::RunLoop => self.run_loop(id),
+            Work::OpenLane(requests) => self.open_lane(id, requests),
+            Work::UpdateTables => self.update_tables(id),
+            Work::FinishDiskJob => self.finish_disk_job(id),
+            Work::FinishLookup => self.finish_lookup(id),
+            Work::FinishRepair => self.finish_repair(id),
             Work::Scrub => {
                 self.scrub(id);
                 Ok(())
@@ -391,153 +369,57 @@ impl World {
         }
     }
 
+    fn schedule(&mut self, time_ms: u64, event: Event) {
+        self.last_event_number += 1;
+        self.events.insert(EventKey { time_ms, number: self.last_event_number }, event);
+    }
+
+    /// Schedules work for the current process of a node, if it has one.
+    fn schedule_work(&mut self, node: NodeId, time_ms: u64, work: Work) {
+        if let Some(process) = self.process(node) {
+            self.schedule(time_ms, Event::Work { node, process: process.number, work });
+        }
+    }
+
+    /// Passes a line about a node to the listener.
+    fn trace(&self, id: NodeId, text: impl FnOnce() -> String) {
+        if let Some(listener) = self.listener {
+            listener(&format!("{:>6} node {id} {}", self.now_ms, text()));
+        }
+    }
+
     fn is_healed(&self) -> bool {
-        self.now_ms >= FAULTS_MS
+        self.now_ms >= FAULTS_END_MS
     }
 
-    fn handle(&mut self, event: Event) -> Result<(), Broken> {
-        match event {
-            Event::Deliver { from, to, number, frame } => {
-                let message = decode(&frame[LENGTH_BYTES..]);
-                let message = message.map_err(|fault| Broken(format!("from node {from}: {fault}")));
-                self.deliver(from, to, number, message?)?;
-            }
-            Event::Due { node, life, work } => self.work(node, life, work)?,
-            Event::Start { node } => self.start(node)?,
-            Event::CutPower { node } => self.cut_power(node),
-            Event::Connect { one, other } => self.connect(one, other)?,
-            Event::GiveUp { node, peer } => self.give_up(node, peer)?,
-            Event::MakeRoom { node } => self.make_room(node),
-            Event::Register { node, life, asked } => self.register(node, life, asked),
-            Event::Append => self.append()?,
-            Event::Read => self.read_as_client()?,
-            Event::Fault => self.fault()?,
-            Event::Heal => self.heal()?,
-            Event::Rest => {}
-        }
-        Ok(())
+    fn ids(&self) -> Vec<NodeId> {
+        self.machines.keys().copied().collect()
     }
 
-    /// Starts a node, and connects it to the others.
-    fn start(&mut self, id: NodeId) -> Result<(), Broken> {
-        if self.live(id).is_some() {
-            return Ok(());
-        }
-        let Some(replica) = self.open(id)? else { return Ok(()) };
-        let storage = Arc::new(Storage::new(replica));
-        let cluster_state = storage
-            .notes()
-            .ok_or_else(|| Broken(format!("node {id} has an invalid cluster state")))?;
-        let identity = storage.identity();
-        let incarnation = identity.incarnation;
-        let nonce = identity.nonce;
-        let settings = Settings {
-            node: id,
-            leader: LeaderId { node: id.get(), incarnation, nonce },
-            members: cluster_state.members,
-            shown: cluster_state.shown,
-            window_bytes: self.window_bytes,
-            heartbeat_interval_ms: HEARTBEAT_MS,
-            lease_ms: LEASE_MS,
-            partner: self.other_replica(id),
-            standing_ms_max: 1000,
-        };
-        let checked_lsn = storage.replica().commit_lsn();
-        let state = AppState::restored(storage.replica()).unwrap_or_default();
-        let life = self.next_life;
-        self.next_life += 1;
-        self.checker.handle_restart(id);
-        let (node_loop, requests) = self.node_loop(settings, &storage);
-        let live = Live {
-            life,
-            node_loop,
-            storage,
-            requests,
-            inbox: VecDeque::new(),
-            queue: VecDeque::new(),
-            disk_free_ms: 0,
-            slow_ms: 0,
-            lookups: VecDeque::new(),
-            snapshots: SnapshotSender::default(),
-            checked_lsn,
-            state,
-            state_segment: 0,
-            streams: None,
-            mender: Mender::default(),
-            jobs: VecDeque::new(),
-            waiting: VecDeque::new(),
-            refused: Vec::new(),
-            paused_ms: 0,
-            due_ms: None,
-        };
-        self.log_line(id, || format!("starts with {:?}", live.storage.replica().durable_place()));
-        let soon = self.now_ms + self.random.below(SCRUB_MS);
-        let machine = self.machines.get_mut(&id).expect("it is one of them");
-        let begun = machine.live.insert(live).node_loop.begin(&machine.lineages);
-        begun.map_err(|error| Broken(format!("node {id}: {error}")))?;
-        self.plan(id, soon, Work::Scrub);
-        self.retain(id);
-        for other in self.ids() {
-            if other != id {
-                let soon = self.now_ms + 1 + self.random.below(50);
-                self.at(soon, Event::Connect { one: id, other });
-            }
-        }
-        self.act(id)
+    fn machine_mut(&mut self, id: NodeId) -> &mut Machine {
+        self.machines.get_mut(&id).expect("every node has a machine")
     }
 
-    fn connect(&mut self, one: NodeId, other: NodeId) -> Result<(), Broken> {
-        if self.live(one).is_none() {
-            return Ok(());
-        }
-        let is_there = self.live(other).is_some();
-        let number = is_there.then(|| self.network.connect(self.now_ms, one, other)).flatten();
-        let Some(number) = number else {
-            let later = self.now_ms + 100 + self.random.below(200);
-            self.at(later, Event::Connect { one, other });
-            return Ok(());
-        };
-        for (node, peer) in [(one, other), (other, one)] {
-            let link = self.live(node).expect("looked at above").requests.link(peer, number);
-            self.tell(node, NodeEvent::Connected { peer, number, link })?;
-        }
-        Ok(())
+    /// The process of a node; `None` while the node is down.
+    fn process(&self, id: NodeId) -> Option<&Process> {
+        self.machines.get(&id)?.process.as_ref()
     }
 
-    /// Closes one side of a connection if the other side is gone.
-    fn give_up(&mut self, node: NodeId, peer: NodeId) -> Result<(), Broken> {
-        if !self.network.is_stale(node, peer) {
-            return Ok(());
-        }
-        let number = self.network.disconnect(node, peer);
-        if let (Some(number), true) = (number, self.live(node).is_some()) {
-            self.tell(node, NodeEvent::Disconnected { peer, number })?;
-            let soon = self.now_ms + 1 + self.random.below(100);
-            self.at(soon, Event::Connect { one: node, other: peer });
-        }
-        Ok(())
+    fn process_mut(&mut self, id: NodeId) -> Option<&mut Process> {
+        self.machines.get_mut(&id)?.process.as_mut()
     }
 
-    fn deliver(
-        &mut self,
-        from: NodeId,
-        to: NodeId,
-        number: u64,
-        message: Message,
-    ) -> Result<(), Broken> {
-        if !self.network.delivers(from, to, &message, number) {
-            self.schedule_disconnect(from, to);
-            return Ok(());
-        }
-        self.log_line(to, || format!("gets from {from}: {}", brief(&message)));
-        self.tell(to, NodeEvent::Message { peer: from, number, message })
+    /// The process of a node that is known to run.
+    fn running(&self, id: NodeId) -> &Process {
+        self.process(id).expect("the node runs")
     }
 
-    /// Both sides notice the loss of a connection, each at its own time.
-    fn schedule_disconnect(&mut self, one: NodeId, other: NodeId) {
-        for (node, peer) in [(one, other), (other, one)] {
-            let later = self.now_ms + GIVE_UP_MS + self.random.below(GIVE_UP_MS);
-            self.at(later, Event::GiveUp { node, peer });
-        }
+    fn running_mut(&mut self, id: NodeId) -> &mut Process {
+        self.process_mut(id).expect("the node runs")
+    }
+
+    /// The nodes that run, with their processes.
+    fn processes(&self) -> impl Iterator<Item = (NodeId, &Process)> + Clone {
+        self.machines.iter().filter_map(|(id, machine)| Some((*id, machine.process.as_ref()?)))
     }
 }

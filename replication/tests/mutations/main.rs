@@ -6,6 +6,7 @@
 //!
 //! Takes minutes. It is therefore ignored by default, and a part of `.ci/deep`.
 
+mod admission;
 mod durability;
 mod election;
 mod event_loop;
@@ -26,6 +27,7 @@ static REPLICATION: Subject = Subject {
     without: &[("replication/Cargo.toml", &["stateright"]), ("engine/Cargo.toml", &["proptest."])],
     env: &[("CAIRNLOG_SEEDS", "200")],
     mutations: &[
+        admission::ADMISSION,
         durability::DURABILITY,
         peer_repair::PEER_REPAIR,
         election::ELECTION,

@@ -9,252 +9,348 @@
 use cairnlog_engine::disk::sim::PowerCut;
 use tokio::sync::oneshot;
 
-use super::{Event, FAULTS_MS, GIVE_UP_MS, Machine, NodeEvent, World};
-use crate::protocol::{MembershipChange, NodeId, RoleKind};
+use super::connections::IDLE_TIMEOUT_MS;
+use super::machine::Machine;
+use super::{Event, FAULTS_END_MS, NodeEvent, World};
+use crate::protocol::members::MembershipChange;
+use crate::protocol::node_id::NodeId;
+use crate::protocol::view::RoleKind;
 use crate::sim::Broken;
+use crate::sim::network::Direction;
 
-/// If nodes campaign by themselves: number of faults in 1000 that are promotions by an operator.
-const PROMOTED_PER_MILLE: u64 = 40;
-/// Number of faults in 1000 that also disconnect a node from the register, or reconnect all.
-const CUT_OFF_PER_MILLE: u64 = 100;
-/// Number of slow or full disks in 1000 that stay so for long.
-const LASTS_PER_MILLE: u64 = 300;
-/// Number of slow or full disks in 1000 that are the leader's, if there is one.
-const LEADERS_PER_MILLE: u64 = 700;
-/// With a register and more than three nodes: number of faults in 1000 that are changes of the
-/// members.
-const CHANGED_PER_MILLE: u64 = 60;
+/// If nodes campaign by themselves: the share of faults that are promotions by an operator.
+const PROMOTIONS_PER_MILLE: u64 = 40;
+/// With a register and more than three nodes: the share of faults that change the members.
+const MEMBERSHIP_CHANGES_PER_MILLE: u64 = 60;
+/// The share of faults that also disconnect a node from the register, or reconnect all.
+const REGISTER_FAULTS_PER_MILLE: u64 = 100;
+/// The share of cut links that are cut in both directions.
+const BOTH_DIRECTIONS_PER_MILLE: u64 = 600;
+const PAUSE_MS_MAX: u64 = 1500;
+
+/// The share of slow or full disks that are the leader's, if there is one.
+const LEADER_DISK_PER_MILLE: u64 = 700;
+/// A disk is slow or full for at most this time.
+const DISK_TROUBLE_MS_MAX: u64 = 4000;
+/// For this share, the limit is so long that another node must lead.
+const LONG_TROUBLE_PER_MILLE: u64 = 300;
+const LONG_TROUBLE_MS_MAX: u64 = 12_000;
+/// A full disk has at most this much free space.
+const FREE_BYTES_MAX: u64 = 200 << 10;
+/// If older copies are enabled: the share of lost directories that are restored from one.
+const OLDER_COPY_PER_MILLE: u64 = 700;
+
+/// The power fails within this many operations of the disk.
+const POWER_CUT_OPERATIONS_MAX: u64 = 12;
+const DOWNTIME_MS_MAX: u64 = 1500;
+/// If logs are trimmed: the share of crashed nodes that stay down until the others have trimmed
+/// what they need, and the bounds of that additional time.
+const LONG_DOWNTIME_PER_MILLE: u64 = 300;
+const LONG_DOWNTIME_MS_MIN: u64 = 2000;
+const LONG_DOWNTIME_MS_MAX: u64 = 8000;
+
+/// After the faults have ended, the operator looks for a leader at this interval.
+const HEAL_INTERVAL_MS: u64 = 1000;
+/// At this time, the operator promotes a node even if another one leads.
+const LAST_PROMOTION_MS: u64 = FAULTS_END_MS + 3 * HEAL_INTERVAL_MS;
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Kill,
+    CutPower,
+    /// C10: all nodes lose power at the same time.
+    CutAllPower,
+    CutLink,
+    HealNetwork,
+    Pause,
+    LoseHeartbeats,
+    SlowDisk,
+    FullDisk,
+    LoseDirectory,
+    DamageSegment,
+    DamageTail,
+}
+
+/// Each fault with its relative frequency.
+const FAULTS: [(Fault, u64); 12] = [
+    (Fault::Kill, 2),
+    (Fault::CutPower, 4),
+    (Fault::CutAllPower, 1),
+    (Fault::CutLink, 6),
+    (Fault::HealNetwork, 3),
+    (Fault::Pause, 3),
+    (Fault::LoseHeartbeats, 2),
+    (Fault::SlowDisk, 1),
+    (Fault::FullDisk, 1),
+    (Fault::LoseDirectory, 1),
+    (Fault::DamageSegment, 3),
+    (Fault::DamageTail, 1),
+];
 
 impl World {
-    /// Injects a fault, or promotes a node.
-    pub(super) fn fault(&mut self) -> Result<(), Broken> {
+    /// Injects a fault or lets an operator act, and schedules the next one.
+    pub(super) fn inject_fault(&mut self) -> Result<(), Broken> {
         if self.is_healed() {
             return Ok(());
         }
-        let later = self.now_ms + 1 + self.random.below(self.fault_ms_max);
-        self.at(later, Event::Fault);
+        let next_ms = self.now_ms + 1 + self.random.below(self.fault_interval_ms_max);
+        self.schedule(next_ms, Event::Fault);
+
         let ids = self.ids();
         let id = self.random.pick(&ids);
-        let is_leaderless = self.leader().is_none();
         let is_promotion = match &self.register {
-            Some(_) => self.random.per_mille(PROMOTED_PER_MILLE),
-            None => is_leaderless || self.random.per_mille(self.stand_per_mille),
+            Some(_) => self.random.per_mille(PROMOTIONS_PER_MILLE),
+            None => self.leader().is_none() || self.random.per_mille(self.promotions_per_mille),
         };
         if is_promotion {
-            return self.campaign(id);
+            return self.promote(id);
         }
-        if self.register.is_some() && ids.len() > 3 && self.random.per_mille(CHANGED_PER_MILLE) {
+        if self.register.is_some()
+            && ids.len() > 3
+            && self.random.per_mille(MEMBERSHIP_CHANGES_PER_MILLE)
+        {
             return self.change_members(id);
         }
+
         self.report.faults += 1;
-        let fault = self.random.below(28);
-        self.log_line(id, || format!("has fault {fault}"));
-        if self.random.per_mille(CUT_OFF_PER_MILLE) {
-            self.cut_off_register(id);
+        let fault = self.random.pick_weighted(&FAULTS);
+        self.trace(id, || format!("has the fault {fault:?}"));
+        if self.random.per_mille(REGISTER_FAULTS_PER_MILLE) {
+            self.disturb_register(id);
         }
-        match fault {
-            0 | 1 => self.kill(id),
-            2..=5 => self.cut_power(id),
-            // C10: all nodes lose power at the same time.
-            6 => ids.into_iter().for_each(|id| self.cut_power(id)),
-            7..=12 => {
-                let other = self.random.pick(&ids);
-                let both = self.random.per_mille(600);
-                self.network.cut(id, other);
-                if both {
-                    self.network.cut(other, id);
-                }
-            }
-            13..=15 => self.network.heal(),
-            16..=18 => {
-                let until_ms = self.now_ms + self.random.below(1500);
-                if let Some(live) = self.live(id) {
-                    live.paused_ms = until_ms;
-                }
-            }
-            19 | 20 => {
-                for other in ids {
-                    self.network.mute(id, other);
-                }
-            }
-            21 => {
-                let id = self.pick_disk(id);
-                let until_ms = self.now_ms + self.trouble_ms();
-                if let Some(live) = self.live(id) {
-                    live.slow_ms = until_ms;
-                }
-            }
-            22 => {
-                let id = self.pick_disk(id);
-                self.fill(id);
-            }
-            23 => self.lose(id),
-            27 => self.rot_at_end(id),
-            _ => self.rot(id),
-        }
+        self.apply_fault(id, fault);
         Ok(())
     }
 
-    /// Picks a node whose disk becomes slow or full. Mostly the leader, which then should hand
-    /// over.
-    fn pick_disk(&mut self, id: NodeId) -> NodeId {
-        let is_leaders = self.random.per_mille(LEADERS_PER_MILLE);
-        self.leader().filter(|_| is_leaders).unwrap_or(id)
+    fn apply_fault(&mut self, id: NodeId, fault: Fault) {
+        let ids = self.ids();
+        match fault {
+            Fault::Kill => self.kill(id),
+            Fault::CutPower => self.cut_power(id),
+            Fault::CutAllPower => {
+                for id in ids {
+                    self.cut_power(id);
+                }
+            }
+            Fault::CutLink => {
+                let direction = Direction { from: id, to: self.random.pick(&ids) };
+                self.network.cut(direction);
+                if self.random.per_mille(BOTH_DIRECTIONS_PER_MILLE) {
+                    self.network.cut(direction.reversed());
+                }
+            }
+            Fault::HealNetwork => self.network.heal(),
+            Fault::Pause => {
+                let until_ms = self.now_ms + self.random.below(PAUSE_MS_MAX);
+                if let Some(process) = self.process_mut(id) {
+                    process.paused_until_ms = until_ms;
+                }
+            }
+            Fault::LoseHeartbeats => {
+                for to in ids {
+                    self.network.mute(Direction { from: id, to });
+                }
+            }
+            Fault::SlowDisk => {
+                let id = self.prefer_leader(id);
+                let until_ms = self.now_ms + self.pick_disk_trouble_ms();
+                if let Some(process) = self.process_mut(id) {
+                    process.disk_slow_until_ms = until_ms;
+                }
+            }
+            Fault::FullDisk => {
+                let id = self.prefer_leader(id);
+                self.fill_disk(id);
+            }
+            Fault::LoseDirectory => self.lose_directory(id),
+            Fault::DamageSegment => self.damage_segment(id),
+            Fault::DamageTail => self.damage_tail(id),
+        }
     }
 
-    /// How long a disk is slow or full. Sometimes so long that another node must lead.
-    fn trouble_ms(&mut self) -> u64 {
-        let lasts = self.random.per_mille(LASTS_PER_MILLE);
-        self.random.below(if lasts { 12_000 } else { 4000 })
+    /// Mostly the leader instead of this node, because a leader with a bad disk should hand over.
+    fn prefer_leader(&mut self, id: NodeId) -> NodeId {
+        match self.leader() {
+            Some(leader) if self.random.per_mille(LEADER_DISK_PER_MILLE) => leader,
+            _ => id,
+        }
+    }
+
+    fn pick_disk_trouble_ms(&mut self) -> u64 {
+        let is_long = self.random.per_mille(LONG_TROUBLE_PER_MILLE);
+        self.random.below(if is_long { LONG_TROUBLE_MS_MAX } else { DISK_TROUBLE_MS_MAX })
     }
 
     /// Limits the free space of a disk for a while.
-    fn fill(&mut self, id: NodeId) {
-        let bytes = self.random.below(200 << 10);
-        let later = self.now_ms + 100 + self.trouble_ms();
-        let Some(machine) = self.machines.get_mut(&id) else { return };
+    fn fill_disk(&mut self, id: NodeId) {
+        let free_bytes = self.random.below(FREE_BYTES_MAX);
+        let machine = self.machine_mut(id);
         machine.is_full = true;
-        machine.disk.set_free_bytes(Some(bytes));
-        self.at(later, Event::MakeRoom { node: id });
+        machine.disk.set_free_bytes(Some(free_bytes));
+        let end_ms = self.now_ms + 100 + self.pick_disk_trouble_ms();
+        self.schedule(end_ms, Event::FreeSpace { node: id });
     }
 
-    pub(super) fn make_room(&mut self, id: NodeId) {
-        let Some(machine) = self.machines.get_mut(&id) else { return };
+    pub(super) fn free_space(&mut self, id: NodeId) {
+        let machine = self.machine_mut(id);
         machine.is_full = false;
         machine.disk.set_free_bytes(None);
     }
 
-    /// Replaces the directory of a node by an empty one or, if enabled, by an older copy. If there
-    /// is no older copy yet, it only makes one. Does nothing if too many nodes have lost data.
-    fn lose(&mut self, id: NodeId) {
-        let lost_max = (self.machines.len() - usize::from(self.removable.is_some()) - 1) / 2;
-        let is_too_many = !self.lost.contains(&id) && self.lost.len() >= lost_max;
-        if is_too_many || self.count_incomplete(id) > self.machines.len() / 2 {
+    /// Replaces the directory of a node by an empty one or, if enabled, by an older copy. Does
+    /// nothing if too many nodes would lack data.
+    fn lose_directory(&mut self, id: NodeId) {
+        let permanent_members = self.machines.len() - usize::from(self.removable.is_some());
+        let lost_max = (permanent_members - 1) / 2;
+        let is_one_too_many = !self.lost.contains(&id) && self.lost.len() >= lost_max;
+        if is_one_too_many || !self.may_lose_data(id) {
             return;
         }
+
+        let incarnation = self.machines[&id].incarnation;
         let seed = self.random.number();
-        // Restore only intact directories. The others may have trimmed what a damaged one needs.
-        let is_whole = !self.rotten.contains_key(&id);
-        let puts_back = self.has_older_copies && self.random.per_mille(700) && is_whole;
-        let known = self.lives().map(|(_, live)| &live.node().settings.members);
-        let newest = known.max_by_key(|set| set.since);
-        let named = newest.and_then(|set| set.directories.get(&id)).copied();
-        let Some(machine) = self.machines.get_mut(&id) else { return };
-        let incarnation = machine.incarnation;
-        if puts_back {
-            let copy = machine.disk.after(PowerCut::KeepingAll);
-            let Some(older) = machine.older.replace(copy) else { return };
-            // Its random numbers must differ from those of the first time.
-            older.set_seed(seed);
-            machine.disk = older;
-            machine.live = None;
-            self.restored.insert(id, named.unwrap_or(incarnation));
+        // Only intact directories are copied. The others may have trimmed what a damaged one needs.
+        let uses_older_copy = self.has_older_copies
+            && self.random.per_mille(OLDER_COPY_PER_MILLE)
+            && !self.damaged_segments.contains_key(&id);
+        if uses_older_copy {
+            if !self.swap_with_older_copy(id, seed) {
+                return;
+            }
         } else {
-            *machine = Machine::new(seed, self.kept);
+            *self.machine_mut(id) = Machine::new(seed, self.log_settings);
             self.restored.remove(&id);
         }
-        self.checker.handle_lost(incarnation);
+
+        self.checker.handle_lost_directory(incarnation);
         self.lost.insert(id);
-        self.rotten.remove(&id);
-        self.lacking.remove(&id);
-        self.after_crash(id);
+        self.ever_lost_data.insert(id);
+        self.damaged_segments.remove(&id);
+        self.tail_losses.remove(&id);
+        self.handle_crash(id);
+    }
+
+    /// Makes a copy of a disk, and restores the disk from the copy before. Returns false if there
+    /// was no such copy, and the node still runs.
+    fn swap_with_older_copy(&mut self, id: NodeId, seed: u64) -> bool {
+        let memberships = self.processes().map(|(_, process)| &process.node().settings.members);
+        let newest_membership = memberships.max_by_key(|members| members.since);
+        let known_incarnation =
+            newest_membership.and_then(|members| members.directories.get(&id)).copied();
+
+        let machine = self.machine_mut(id);
+        let copy = machine.disk.after(PowerCut::KeepingAll);
+        let Some(older_copy) = machine.older_copy.replace(copy) else { return false };
+        // The node must draw other random numbers than it did after the copy was made.
+        older_copy.set_seed(seed);
+        machine.disk = older_copy;
+        machine.process = None;
+        let incarnation = known_incarnation.unwrap_or(machine.incarnation);
+        self.restored.insert(id, incarnation);
+        true
     }
 
     /// Removes or adds a member. It is the same node during the whole run.
     fn change_members(&mut self, id: NodeId) -> Result<(), Broken> {
-        let is_whole = self.count_incomplete(id) == 1 && self.lost.is_empty();
-        if self.removable.is_none() && is_whole {
+        let are_others_complete = self.incomplete_nodes_with(id) == 1 && self.lost.is_empty();
+        if self.removable.is_none() && are_others_complete {
             self.removable = Some(id);
         }
         let (Some(node), Some(leader)) = (self.removable, self.leader()) else { return Ok(()) };
-        let counts = self.random.per_mille(500);
-        self.log_line(leader, || format!("is to have node {node} count: {counts}"));
-        self.tell(leader, NodeEvent::Wish(MembershipChange { node, counts }))
+        let change = MembershipChange { node, counts: self.random.per_mille(500) };
+        self.trace(leader, || format!("gets the request {change:?}"));
+        self.send_to_loop(leader, NodeEvent::Wish(change))
     }
 
     /// A node that leads, or still believes so.
     fn leader(&self) -> Option<NodeId> {
-        self.lives().find(|(_, live)| live.node().leads()).map(|(id, _)| id)
+        self.processes().find(|(_, process)| process.node().leads()).map(|(id, _)| id)
     }
 
-    /// Promotes a node. The operator does not wait for the result.
-    pub(super) fn campaign(&mut self, id: NodeId) -> Result<(), Broken> {
-        self.tell(id, NodeEvent::Stand(oneshot::channel().0))
+    /// An operator promotes a node, and does not wait for the result.
+    pub(super) fn promote(&mut self, id: NodeId) -> Result<(), Broken> {
+        let (result_sender, _) = oneshot::channel();
+        self.send_to_loop(id, NodeEvent::Stand(result_sender))
     }
 
     /// Kills the process of a node. Its writes survive.
     fn kill(&mut self, id: NodeId) {
-        self.note_first_segment(id);
-        let Some(machine) = self.machines.get_mut(&id) else { return };
-        if let Some(live) = machine.live.take() {
+        let machine = self.machine_mut(id);
+        machine.update_first_segment();
+        if machine.process.is_some() {
             machine.disk.kill_process();
-            drop(live);
+            machine.process = None;
         }
-        self.after_crash(id);
+        self.handle_crash(id);
     }
 
     /// Cuts the power of a node during one of its next operations.
     pub(super) fn cut_power(&mut self, id: NodeId) {
-        let within = 1 + self.random.below(12);
+        let operations = 1 + self.random.below(POWER_CUT_OPERATIONS_MAX);
         let seed = self.random.number();
-        let Some(machine) = self.machines.get_mut(&id) else { return };
-        if let Some(mut live) = machine.live.take() {
-            machine.disk.cut_at(machine.disk.operations() + within);
-            while let Some(operation) = live.queue.pop_front() {
-                if live.run(operation).is_err() {
+        let machine = self.machine_mut(id);
+        if let Some(process) = &mut machine.process {
+            machine.disk.cut_at(machine.disk.operations() + operations);
+            // The queued jobs run until the power fails.
+            while let Some(job) = process.disk_queue.pop_front() {
+                if process.run_disk_job(job).is_err() {
                     break;
                 }
             }
-            while let Some(job) = live.jobs.pop_front() {
-                live.mender.run(&live.storage, job);
+            while let Some(job) = process.repair_jobs.pop_front() {
+                process.repairer.run(&process.storage, job);
             }
-            machine.first_segment =
-                machine.first_segment.max(live.storage.replica().first_segment());
-            drop(live);
+            machine.update_first_segment();
+            machine.process = None;
             machine.disk.restart(seed);
         }
-        self.after_crash(id);
+        self.handle_crash(id);
     }
 
-    fn after_crash(&mut self, id: NodeId) {
-        for other in self.ids() {
-            self.network.disconnect(id, other);
-            let later = self.now_ms + self.random.below(GIVE_UP_MS);
-            self.at(later, Event::GiveUp { node: other, peer: id });
+    /// Ends the connections of a node that is down, and schedules its start.
+    fn handle_crash(&mut self, id: NodeId) {
+        for peer in self.ids() {
+            self.network.disconnect(Direction { from: id, to: peer });
+            let notice_ms = self.now_ms + self.random.below(IDLE_TIMEOUT_MS);
+            self.schedule(notice_ms, Event::CloseIfStale { node: peer, peer: id });
         }
-        let mut later = self.now_ms + 50 + self.random.below(1500);
-        if self.kept.retain_bytes.is_some() && self.random.per_mille(300) {
-            // Long enough that the others trim what it needs.
-            later += 2000 + self.random.below(6000);
+        let mut start_ms = self.now_ms + 50 + self.random.below(DOWNTIME_MS_MAX);
+        if self.log_settings.retain_bytes.is_some()
+            && self.random.per_mille(LONG_DOWNTIME_PER_MILLE)
+        {
+            start_ms += LONG_DOWNTIME_MS_MIN
+                + self.random.below(LONG_DOWNTIME_MS_MAX - LONG_DOWNTIME_MS_MIN);
         }
-        self.at(later, Event::Start { node: id });
+        self.schedule(start_ms, Event::Start { node: id });
     }
 
-    /// Ends all faults: starts all nodes, and makes sure that one leads.
+    /// Ends all faults, starts all nodes, and makes sure that one leads. Repeats itself.
     pub(super) fn heal(&mut self) -> Result<(), Broken> {
         self.network.heal();
         if let Some(register) = &mut self.register {
-            register.cut_off.clear();
+            register.reconnect_all();
         }
-        let ids = self.ids();
-        for id in ids.clone() {
-            self.make_room(id);
-            self.start(id)?;
-            for other in ids.clone() {
-                self.at(self.now_ms + 2 * GIVE_UP_MS, Event::GiveUp { node: id, peer: other });
+        for node in self.ids() {
+            self.free_space(node);
+            self.start(node)?;
+            for peer in self.ids() {
+                let timeout_ms = self.now_ms + 2 * IDLE_TIMEOUT_MS;
+                self.schedule(timeout_ms, Event::CloseIfStale { node, peer });
             }
         }
-        // A candidate may need several attempts, because it must first fetch many records.
-        let is_led = self
-            .lives()
-            .any(|(_, live)| matches!(live.node().role(), RoleKind::Leader | RoleKind::Candidate));
-        if self.register.is_none() && (!is_led || self.now_ms == FAULTS_MS + 3000) {
-            let counts = ids.into_iter().filter(|id| !self.lost.contains(id));
-            let counts: Vec<NodeId> = counts.collect();
-            let id = self.random.pick(&counts);
-            self.campaign(id)?;
+
+        // A candidate is left alone: it may need long, because it must first fetch many records.
+        let has_leader_or_candidate = self.processes().any(|(_, process)| {
+            matches!(process.node().role(), RoleKind::Leader | RoleKind::Candidate)
+        });
+        let needs_promotion = !has_leader_or_candidate || self.now_ms == LAST_PROMOTION_MS;
+        if self.register.is_none() && needs_promotion {
+            let mut voters = self.ids();
+            voters.retain(|id| !self.lost.contains(id));
+            let id = self.random.pick(&voters);
+            self.promote(id)?;
         }
-        self.at(self.now_ms + 1000, Event::Heal);
+        self.schedule(self.now_ms + HEAL_INTERVAL_MS, Event::Heal);
         Ok(())
     }
 }

@@ -1,170 +1,216 @@
-//! A run in which most nodes are lost, an operator continues the log with another one, and the lost
-//! nodes return.
+//! A run in which most nodes are lost, an operator continues the log with the survivor, and the
+//! lost nodes return as an old cluster.
 //!
-//! The checks:
+//! It checks:
 //!
-//! - A node that knows that its lineage was given up acknowledges nothing.
+//! - A node that knows that its lineage was abandoned acknowledges nothing.
 //! - One returned node that reaches the new cluster is enough to stop all of them, for good.
 //! - What they acknowledged before is still in their directories.
 
-use cairnlog_engine::{Lsn, NewLineage};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::NewLineage;
 
 use super::{Event, World};
 use crate::driver::cluster_state;
-use crate::protocol::{ClusterState, Lineages, NodeId};
+use crate::protocol::lineages::Lineages;
+use crate::protocol::node_id::NodeId;
+use crate::protocol::rollback_detection::ClusterState;
+use crate::sim::network::Direction;
 use crate::sim::{Broken, Report};
 
-/// Length of each part of the run.
-const PART_MS: u64 = 3000;
-/// Until then, all nodes of the old cluster have learned of the new one.
-const TOLD_MS: u64 = 2000;
+/// The length of each phase of the run.
+const PHASE_MS: u64 = 3000;
+/// Within this time, all nodes of the old cluster learn of the new one from each other.
+const SPREAD_MS: u64 = 2000;
+/// The interval at which the clients append, and the operator may promote a node.
+const STEP_MS: u64 = 20;
+/// The share of steps in which the operator promotes a node that knows no leader.
+const PROMOTIONS_PER_MILLE: u64 = 100;
 
-/// What clients were told after the log was continued.
+/// What both clusters have acknowledged at `quorum` since the log was continued.
 #[derive(Debug)]
-pub(super) struct Parting {
-    /// The node that continued alone.
+pub(super) struct Split {
+    /// The node that has continued alone.
     survivor: NodeId,
-    /// Acknowledgements at `quorum` by the new cluster, and by the old one with LSN and record.
-    new: u64,
-    old: Vec<(Lsn, Vec<u8>)>,
+    new_cluster_acks: u64,
+    old_cluster_acks: Vec<AcknowledgedRecord>,
+}
+
+#[derive(Debug)]
+struct AcknowledgedRecord {
+    lsn: Lsn,
+    bytes: Vec<u8>,
+}
+
+impl Split {
+    pub(super) fn handle_quorum_ack(&mut self, node: NodeId, lsn: Lsn, record: &[u8]) {
+        if node == self.survivor {
+            self.new_cluster_acks += 1;
+        } else {
+            self.old_cluster_acks.push(AcknowledgedRecord { lsn, bytes: record.to_vec() });
+        }
+    }
 }
 
 impl World {
-    /// Runs a cluster whose log is continued in a new lineage.
+    /// Runs a cluster whose log is continued in a new lineage. The report has the acknowledgements
+    /// of the new cluster in `acknowledged`, and those of the old one in `local`.
     ///
     /// # Errors
     /// The first promise that was violated.
     pub fn run_with_new_lineage(mut self) -> Result<Report, Broken> {
         // An operator chooses the leaders.
         self.register = None;
-        let ids = self.ids();
-        let survivor = self.random.pick(&ids);
-        self.run_part(&ids, PART_MS)?;
-        ids.iter().for_each(|id| self.cut_power(*id));
+        let mut old_cluster = self.ids();
+        let survivor = old_cluster.remove(self.random.index(old_cluster.len()));
+        self.run_phase(PHASE_MS)?;
+
+        for id in self.ids() {
+            self.cut_power(id);
+        }
         self.events.clear();
         self.continue_alone(survivor)?;
-        let lost: Vec<NodeId> = ids.iter().copied().filter(|id| *id != survivor).collect();
-        // They return, and cannot reach the new cluster.
-        lost.iter().for_each(|id| self.cut_both(survivor, *id));
-        ids.iter().for_each(|id| self.at(self.now_ms, Event::Start { node: *id }));
-        self.run_part(&ids, PART_MS)?;
-        // One of them can.
-        let witness = self.random.pick(&lost);
+
+        // The lost nodes return, and cannot reach the new cluster.
+        self.separate(survivor, &old_cluster);
+        for node in self.ids() {
+            self.schedule(self.now_ms, Event::Start { node });
+        }
+        self.run_phase(PHASE_MS)?;
+
+        // One of them can reach it.
+        let mut still_separated = old_cluster.clone();
+        still_separated.remove(self.random.index(old_cluster.len()));
         self.network.heal();
-        lost.iter().filter(|id| **id != witness).for_each(|id| self.cut_both(survivor, *id));
-        self.run_part(&ids, TOLD_MS)?;
-        let old = self.count_old();
-        self.run_part(&ids, PART_MS)?;
-        // They restart while the new cluster is away.
-        lost.iter().for_each(|id| self.cut_both(survivor, *id));
-        lost.iter().for_each(|id| self.cut_power(*id));
-        let new = self.parting.as_ref().map_or(0, |parting| parting.new);
-        self.run_part(&ids, PART_MS)?;
-        lost.iter().try_for_each(|id| self.start(*id))?;
-        self.check_parted(&lost, old, new)?;
-        self.report.acknowledged = new;
-        self.report.local = old as u64;
+        self.separate(survivor, &still_separated);
+        self.run_phase(SPREAD_MS)?;
+        let old_acks_when_informed = self.split().old_cluster_acks.len();
+        self.run_phase(PHASE_MS)?;
+
+        // They restart while the new cluster is unreachable.
+        self.separate(survivor, &old_cluster);
+        for id in &old_cluster {
+            self.cut_power(*id);
+        }
+        let new_acks_before_restart = self.split().new_cluster_acks;
+        self.run_phase(PHASE_MS)?;
+        for id in &old_cluster {
+            self.start(*id)?;
+        }
+
+        if self.split().old_cluster_acks.len() > old_acks_when_informed {
+            let text = "the old cluster acknowledged records after it had learned of the new one";
+            return Err(Broken(text.to_owned()));
+        }
+        if new_acks_before_restart == 0 || self.split().new_cluster_acks == new_acks_before_restart
+        {
+            return Err(Broken("the new cluster does not acknowledge records".to_owned()));
+        }
+        self.check_old_records(&old_cluster)?;
+        self.report.acknowledged = new_acks_before_restart;
+        self.report.local = old_acks_when_informed as u64;
         Ok(self.report)
     }
 
-    fn cut_both(&mut self, one: NodeId, other: NodeId) {
-        self.network.cut(one, other);
-        self.network.cut(other, one);
+    fn split(&self) -> &Split {
+        self.split.as_ref().expect("the log was continued")
     }
 
-    fn count_old(&self) -> usize {
-        self.parting.as_ref().map_or(0, |parting| parting.old.len())
+    /// Cuts the links between a node and others, in both directions.
+    fn separate(&mut self, node: NodeId, others: &[NodeId]) {
+        for other in others {
+            let direction = Direction { from: node, to: *other };
+            self.network.cut(direction);
+            self.network.cut(direction.reversed());
+        }
     }
 
-    /// Handles events for this time. Promotes nodes that have no leader, and appends on all that
-    /// lead.
-    fn run_part(&mut self, ids: &[NodeId], length_ms: u64) -> Result<(), Broken> {
+    /// Runs the cluster without faults. At each step the clients append, and a node without a leader
+    /// may be promoted.
+    fn run_phase(&mut self, length_ms: u64) -> Result<(), Broken> {
+        let ids = self.ids();
         let end_ms = self.now_ms + length_ms;
         while self.now_ms < end_ms {
-            let step_ms = self.now_ms + 20;
-            while self.events.first_key_value().is_some_and(|((ms, _), _)| *ms <= step_ms) {
-                let ((time_ms, _), event) = self.events.pop_first().expect("looked at above");
-                self.now_ms = self.now_ms.max(time_ms);
-                if !matches!(event, Event::Fault | Event::Heal | Event::Rest | Event::Read) {
-                    self.handle(event)?;
-                }
+            self.run_nodes_until(self.now_ms + STEP_MS)?;
+            let id = self.random.pick(&ids);
+            let is_leaderless =
+                self.process(id).is_some_and(|process| process.node().leader().is_none());
+            if is_leaderless && self.random.per_mille(PROMOTIONS_PER_MILLE) {
+                self.promote(id)?;
             }
-            self.now_ms = step_ms;
-            let id = self.random.pick(ids);
-            let is_leaderless = self.live(id).is_some_and(|live| live.node().leader().is_none());
-            if is_leaderless && self.random.per_mille(100) {
-                self.campaign(id)?;
-            }
-            self.append()?;
-            self.events.retain(|_, event| !matches!(event, Event::Append));
+            self.send_appends()?;
         }
         Ok(())
     }
 
-    /// An operator continues the log with this node.
+    /// Handles the events of the nodes and the network, and drops those of the usual run.
+    fn run_nodes_until(&mut self, end_ms: u64) -> Result<(), Broken> {
+        while let Some(next) = self.events.first_entry()
+            && next.key().time_ms <= end_ms
+        {
+            self.now_ms = self.now_ms.max(next.key().time_ms);
+            match next.remove() {
+                Event::Append | Event::Read | Event::Fault | Event::Heal | Event::CheckRecovery => {
+                }
+                event => self.handle(event)?,
+            }
+        }
+        self.now_ms = end_ms;
+        Ok(())
+    }
+
+    /// An operator continues the log with this node as its only member.
     fn continue_alone(&mut self, id: NodeId) -> Result<(), Broken> {
-        let failed = |error: String| Broken(format!("node {id} does not continue alone: {error}"));
+        let failure = |text: String| Broken(format!("node {id} cannot continue alone: {text}"));
         let lineage_id = self.random.number().into();
         let incarnation = self.random.number().into();
-        let new = NewLineage { lineage_id, incarnation };
-        let replica = self.open(id)?.ok_or_else(|| failed("its disk is full".to_owned()))?;
-        let machine = self.machines.get_mut(&id).expect("it is one of them");
+        let replica = self.open(id)?.ok_or_else(|| failure("its disk is full".to_owned()))?;
+
+        let machine = self.machine_mut(id);
         let identity = replica.identity();
         let mut lineages =
             Lineages::of_log(identity.log_id, identity.lineage_id, &replica.epochs(usize::MAX));
         lineages.continue_in(lineage_id, &machine.lineages);
         machine.lineages = lineages;
-        let members = [(id, incarnation)].into();
-        let state = ClusterState { members, ..ClusterState::default() };
-        let begun = replica.begin_lineage(new, &cluster_state::encode(&state));
-        begun.map_err(|error| failed(error.to_string()))?;
-        replica.close().map_err(|error| failed(error.to_string()))?;
         machine.incarnation = incarnation;
-        self.parting = Some(Parting { survivor: id, new: 0, old: Vec::new() });
+
+        let state = ClusterState { members: [(id, incarnation)].into(), ..ClusterState::default() };
+        replica
+            .begin_lineage(NewLineage { lineage_id, incarnation }, &cluster_state::encode(&state))
+            .map_err(|error| failure(error.to_string()))?;
+        replica.close().map_err(|error| failure(error.to_string()))?;
+
+        self.split =
+            Some(Split { survivor: id, new_cluster_acks: 0, old_cluster_acks: Vec::new() });
+        self.clients.keep_only_plain_appends();
         Ok(())
     }
 
-    /// A record was acknowledged at `quorum`. Returns whether there are two logs.
-    pub(super) fn note_parted(
-        &mut self,
-        id: NodeId,
-        lsn: Lsn,
-        record: &[u8],
-    ) -> Result<bool, Broken> {
-        let is_stopped = self.live(id).is_some_and(|live| live.node().lineage_conflict().is_some());
-        if is_stopped {
-            return Err(Broken(format!("node {id} acknowledges in a lineage that was given up")));
+    /// Checks a node that acknowledges a record at `quorum`.
+    pub(super) fn check_lineage_is_alive(&self, id: NodeId) -> Result<(), Broken> {
+        match self.running(id).node().lineage_conflict() {
+            Some(_) => Err(Broken("its lineage was abandoned".to_owned())),
+            None => Ok(()),
         }
-        let Some(parting) = &mut self.parting else { return Ok(false) };
-        match id == parting.survivor {
-            true => parting.new += 1,
-            false => parting.old.push((lsn, record.to_vec())),
-        }
-        Ok(true)
     }
 
-    /// `old` and `new` are the numbers of acknowledgements when all nodes had learned of the new
-    /// cluster, and before the last part.
-    fn check_parted(&mut self, lost: &[NodeId], old: usize, new: u64) -> Result<(), Broken> {
-        let parting = self.parting.take().expect("the log was continued");
-        if parting.old.len() > old {
-            let text = "the old cluster acknowledged records after it had learned of the new one";
-            return Err(Broken(text.to_owned()));
-        }
-        if parting.new <= new || new == 0 {
-            return Err(Broken("the new cluster does not acknowledge records".to_owned()));
-        }
-        for (lsn, record) in parting.old {
-            let is_there = |id: &&NodeId| {
-                let Some(live) = self.machines[*id].live.as_ref() else { return false };
-                let log = live.storage.replica().log();
-                // Trimmed records were on all nodes.
-                lsn < log.first_lsn() || log.read(lsn).is_ok_and(|read| read.bytes() == record)
-            };
-            if lost.iter().filter(is_there).count() <= lost.len() / 2 {
-                return Err(Broken(format!("LSN {lsn} of the old cluster cannot be found")));
+    /// Checks that a majority of the old cluster has each record that the cluster acknowledged.
+    fn check_old_records(&self, old_cluster: &[NodeId]) -> Result<(), Broken> {
+        for record in &self.split().old_cluster_acks {
+            let copies = old_cluster.iter().filter(|id| self.has_record(**id, record)).count();
+            if copies <= old_cluster.len() / 2 {
+                let text = format!("LSN {} of the old cluster cannot be found", record.lsn);
+                return Err(Broken(text));
             }
         }
         Ok(())
+    }
+
+    fn has_record(&self, id: NodeId, record: &AcknowledgedRecord) -> bool {
+        let Some(process) = self.process(id) else { return false };
+        let log = process.storage.replica().log();
+        // Trimmed records were on all nodes.
+        record.lsn < log.first_lsn()
+            || log.read(record.lsn).is_ok_and(|stored| stored.bytes() == record.bytes)
     }
 }

@@ -1,68 +1,86 @@
-//! The simulated register. Its content is always correct. It may be slow or unreachable for some
-//! nodes, and its responses may be lost.
+//! The simulated register of epochs. Its content is always correct. It may be slow or unreachable
+//! for some nodes, and its responses may be lost.
 //!
-//! Times are milliseconds.
+//! Also tracks which directories are members, which the faults need to know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 
-use cairnlog_engine::{Epoch, LeaderId, Promise};
+use cairnlog_engine::Epoch;
+use cairnlog_engine::replica::{LeaderId, Promise};
 
 use super::{Event, NodeEvent, Work, World};
-use crate::driver::{RegisterClient, RegisterState};
-use crate::protocol::register::Register as Held;
-use crate::protocol::{ActivationResult, EpochGrant, EpochRequest, Members, Node, NodeId};
+use crate::driver::node_status::RegisterState;
+use crate::driver::register_client::RegisterClient;
+use crate::protocol::failover::{ActivationResult, EpochGrant, EpochRequest};
+use crate::protocol::members::Members;
+use crate::protocol::node::Node;
+use crate::protocol::node_id::NodeId;
+use crate::protocol::register::Register as Content;
 use crate::sim::Broken;
 
-/// Maximum duration of a request. `SLOW_PER_MILLE` of 1000 take up to `SLOW_MS`.
-const USUAL_MS: u64 = 40;
-const SLOW_MS: u64 = 3000;
+/// The longest usual delay of a request or a response.
+const DELAY_MS_MAX: u64 = 40;
+/// This share of them may take much longer.
 const SLOW_PER_MILLE: u64 = 50;
-/// Number of requests in 1000 that are lost, and the same for responses.
+const SLOW_DELAY_MS_MAX: u64 = 3000;
+/// The share of requests whose response is lost.
 const LOST_PER_MILLE: u64 = 60;
+/// The share of disturbances that reconnect all nodes, instead of disconnecting one.
+const RECONNECT_PER_MILLE: u64 = 400;
+/// The id of the log in the register.
+const LOG_ID: u128 = 1;
 
 /// The register, and which nodes can reach it.
 #[derive(Debug, Default)]
 pub(super) struct Register {
-    /// Number of changes.
+    /// The number of changes.
     version: u64,
-    held: Held,
+    content: Content,
     /// The node that each epoch was granted to.
-    given: BTreeMap<Epoch, NodeId>,
-    /// Nodes that cannot reach the register.
-    pub(super) cut_off: BTreeSet<NodeId>,
+    grants: BTreeMap<Epoch, NodeId>,
+    /// The nodes that get no responses.
+    disconnected: BTreeSet<NodeId>,
 }
 
-/// A request to the register.
+/// A request to the register. To acquire an epoch, a node reads the register and then replaces it.
+/// `number` identifies that attempt in the event loop.
 #[derive(Debug)]
-pub(super) enum Asked {
-    /// Reads the register, to request an epoch.
-    Read { number: u64, claim: EpochRequest, leader: LeaderId },
-    /// Changes the register if it still has this version.
-    Take { number: u64, held: Box<Held>, version: u64 },
+pub(super) enum RegisterRequest {
+    Read {
+        number: u64,
+        request: EpochRequest,
+        leader: LeaderId,
+    },
+    /// Replaces the content if the register still has this version.
+    CompareAndSet {
+        number: u64,
+        content: Box<Content>,
+        version: u64,
+    },
     /// Marks an epoch as active.
     Activate(Epoch),
 }
 
-/// How a node asks the register.
-pub(super) struct SimRegister {
+/// Queues the requests of an event loop.
+pub(super) struct SimRegisterClient {
     pub(super) leader: LeaderId,
-    pub(super) asked: Sender<Asked>,
+    pub(super) requests: Sender<RegisterRequest>,
 }
 
-impl RegisterClient for SimRegister {
+impl RegisterClient for SimRegisterClient {
     fn note_node(&mut self, _: &Node, _: u64) -> bool {
         false
     }
 
-    fn acquire_epoch(&self, number: u64, claim: EpochRequest, _: Promise, _: Duration) {
-        // The send fails only if the process has ended.
-        let _ = self.asked.send(Asked::Read { number, claim, leader: self.leader });
+    fn acquire_epoch(&self, number: u64, request: EpochRequest, _: Promise, _: Duration) {
+        // Sending fails only if the process has ended.
+        let _ = self.requests.send(RegisterRequest::Read { number, request, leader: self.leader });
     }
 
     fn activate(&self, epoch: Epoch, _: Duration) {
-        let _ = self.asked.send(Asked::Activate(epoch));
+        let _ = self.requests.send(RegisterRequest::Activate(epoch));
     }
 
     fn state(&self) -> (RegisterState, Option<u64>) {
@@ -72,126 +90,158 @@ impl RegisterClient for SimRegister {
 
 impl Register {
     /// Whether a single node may have committed records.
-    pub(super) fn is_alone(&self) -> bool {
-        self.held.sets.iter().any(|set| set.len() == 1)
+    pub(super) fn has_sole_member(&self) -> bool {
+        self.content.sets.iter().any(|members| members.len() == 1)
+    }
+
+    pub(super) fn reconnect_all(&mut self) {
+        self.disconnected.clear();
     }
 }
 
 impl World {
-    /// Without a register, the members change when a leader begins an epoch.
-    pub(super) fn note_members(&mut self, id: NodeId) {
-        let is_manual = self.register.is_none();
-        let live = self.live(id).filter(|live| is_manual && live.node().leads());
-        let Some(node) = live.map(|live| live.node()) else { return };
-        let members = node.settings.members.clone();
-        let has_committed = node.has_committed();
-        self.past_members.extend(members.directories.values());
-        if has_committed {
-            self.recount_lost(&members);
-        }
+    fn register_mut(&mut self) -> &mut Register {
+        self.register.as_mut().expect("only a run with a register has requests to it")
     }
 
-    /// How long a request takes to arrive, and the same for a response.
-    fn register_ms(&mut self) -> u64 {
+    /// When a request or a response that is sent now arrives.
+    fn pick_register_arrival_ms(&mut self) -> u64 {
         let is_slow = self.random.per_mille(SLOW_PER_MILLE);
-        self.now_ms + self.random.below(if is_slow { SLOW_MS } else { USUAL_MS })
+        self.now_ms + self.random.below(if is_slow { SLOW_DELAY_MS_MAX } else { DELAY_MS_MAX })
     }
 
-    pub(super) fn ask(&mut self, node: NodeId, life: u64, asked: Asked) {
-        let later = self.register_ms();
-        self.at(later, Event::Register { node, life, asked });
+    pub(super) fn send_to_register(
+        &mut self,
+        node: NodeId,
+        process: u64,
+        request: RegisterRequest,
+    ) {
+        let arrival_ms = self.pick_register_arrival_ms();
+        self.schedule(arrival_ms, Event::Register { node, process, request });
     }
 
-    /// Handles a request of a process.
-    pub(super) fn register(&mut self, id: NodeId, life: u64, asked: Asked) {
-        self.log_line(id, || format!("asks the register: {asked:?}"));
-        let is_lost = !self.is_healed() && self.random.per_mille(LOST_PER_MILLE);
-        let register = self.register.as_mut().expect("only then it is asked");
-        let is_lost = is_lost || register.cut_off.contains(&id);
+    /// Handles the request of a process, which may have ended meanwhile.
+    pub(super) fn handle_register_request(
+        &mut self,
+        node: NodeId,
+        process: u64,
+        request: RegisterRequest,
+    ) {
+        self.trace(node, || format!("asks the register: {request:?}"));
+        let is_lost = (!self.is_healed() && self.random.per_mille(LOST_PER_MILLE))
+            || self.register_mut().disconnected.contains(&node);
         self.report.faults += u64::from(is_lost);
-        let answer = match asked {
-            Asked::Read { number, .. } if is_lost => NodeEvent::Taken(number, EpochGrant::Nothing),
-            Asked::Read { number, claim, leader } => match register.held.claimed(1, leader, &claim)
-            {
-                Ok(held) => {
-                    let version = register.version;
-                    return self.ask(id, life, Asked::Take { number, held: held.into(), version });
-                }
-                Err(given) => NodeEvent::Taken(number, given),
-            },
-            Asked::Take { number, held, version } => {
-                let mut given = EpochGrant::Nothing;
-                if register.version == version {
-                    let epoch = held.epoch;
-                    let sets = held.sets.clone();
-                    self.report.changed += u64::from(sets.members.since == epoch);
-                    self.past_members.extend(sets.iter().flat_map(|set| set.directories.values()));
-                    register.version = version + 1;
-                    register.held = *held;
-                    register.given.insert(epoch, id);
-                    self.report.given += 1;
-                    given = EpochGrant::Yours(epoch, sets);
-                }
-                // The node may have got the epoch without knowing it.
-                NodeEvent::Taken(number, if is_lost { EpochGrant::Nothing } else { given })
+
+        let response = match request {
+            RegisterRequest::Read { number, .. } if is_lost => {
+                NodeEvent::Taken(number, EpochGrant::Nothing)
             }
-            Asked::Activate(epoch) => {
-                let active = match register.held.epoch == epoch {
-                    _ if is_lost => ActivationResult::Unknown,
-                    true => ActivationResult::Noted,
-                    false => ActivationResult::Passed,
-                };
-                if active == ActivationResult::Noted {
-                    register.version += 1;
-                    register.held = register.held.activated();
-                    let members = register.held.sets.members.clone();
-                    self.recount_lost(&members);
+            RegisterRequest::Read { number, request, leader } => {
+                let register = self.register_mut();
+                let version = register.version;
+                match register.content.claimed(LOG_ID, leader, &request) {
+                    Ok(content) => {
+                        let content = Box::new(content);
+                        let request = RegisterRequest::CompareAndSet { number, content, version };
+                        return self.send_to_register(node, process, request);
+                    }
+                    Err(refusal) => NodeEvent::Taken(number, refusal),
                 }
-                NodeEvent::Activated(epoch, active)
+            }
+            RegisterRequest::CompareAndSet { number, content, version } => {
+                // If the response is lost, the node has the epoch without knowing it.
+                let grant = self.compare_and_set(node, *content, version);
+                NodeEvent::Taken(number, if is_lost { EpochGrant::Nothing } else { grant })
+            }
+            RegisterRequest::Activate(epoch) => {
+                let result = if is_lost { ActivationResult::Unknown } else { self.activate(epoch) };
+                NodeEvent::Activated(epoch, result)
             }
         };
-        let later = self.register_ms();
-        let work = Work::Tell(Box::new(answer));
-        self.at(later, Event::Due { node: id, life, work });
+        let arrival_ms = self.pick_register_arrival_ms();
+        let work = Work::Receive(Box::new(response));
+        self.schedule(arrival_ms, Event::Work { node, process, work });
     }
 
-    /// New and readmitted directories count from an active epoch on. Then their nodes may lose them
-    /// again.
-    fn recount_lost(&mut self, members: &Members) {
-        let machines = &self.machines;
-        let restored = &self.restored;
-        // The others may not have noticed yet that a directory is an older copy.
-        let is_unnoticed = |id: &NodeId| {
-            restored.contains_key(id) && restored.get(id) == members.directories.get(id)
-        };
-        self.lost.retain(|id| !members.counts(*id, machines[id].incarnation) || is_unnoticed(id));
+    fn compare_and_set(&mut self, node: NodeId, content: Content, version: u64) -> EpochGrant {
+        let register = self.register_mut();
+        if register.version != version {
+            return EpochGrant::Nothing;
+        }
+        let epoch = content.epoch;
+        let sets = content.sets.clone();
+        register.version += 1;
+        register.content = content;
+        register.grants.insert(epoch, node);
+
+        self.report.given += 1;
+        self.report.changed += u64::from(sets.members.since == epoch);
+        self.later_members.extend(sets.iter().flat_map(|members| members.directories.values()));
+        EpochGrant::Yours(epoch, sets)
     }
 
-    /// Whether a directory may promise: it is or was a member.
-    pub(super) fn was_member(&self, id: NodeId) -> bool {
+    fn activate(&mut self, epoch: Epoch) -> ActivationResult {
+        let register = self.register_mut();
+        if register.content.epoch != epoch {
+            return ActivationResult::Passed;
+        }
+        register.version += 1;
+        register.content = register.content.activated();
+        let members = register.content.sets.members.clone();
+        self.handle_active_members(&members);
+        ActivationResult::Noted
+    }
+
+    /// Without a register, the members change when a leader starts an epoch.
+    pub(super) fn record_members(&mut self, id: NodeId) {
+        let node = self.running(id).node();
+        if self.register.is_some() || !node.leads() {
+            return;
+        }
+        let members = node.settings.members.clone();
+        if node.has_committed() {
+            self.handle_active_members(&members);
+        }
+        self.later_members.extend(members.directories.values());
+    }
+
+    /// A new or readmitted directory votes from an active epoch on. Its node is then no longer
+    /// lost, so that another one may lose its directory.
+    fn handle_active_members(&mut self, members: &Members) {
+        self.lost.retain(|id| {
+            let is_voter = members.counts(*id, self.machines[id].incarnation);
+            // The others may not have noticed yet that the directory is an older copy.
+            let is_unnoticed_copy = self
+                .restored
+                .get(id)
+                .is_some_and(|incarnation| members.directories.get(id) == Some(incarnation));
+            !is_voter || is_unnoticed_copy
+        });
+    }
+
+    /// Whether the directory of a node may vote: it is or was a member.
+    pub(super) fn was_ever_member(&self, id: NodeId) -> bool {
         let incarnation = self.machines[&id].incarnation;
-        self.past_members.contains(&incarnation) || self.members.counts(id, incarnation)
+        self.later_members.contains(&incarnation) || self.first_members.counts(id, incarnation)
     }
 
-    /// L2: with a register, a leader got its epoch from it.
-    pub(super) fn check_given(&self, id: NodeId, epoch: Epoch) -> Result<(), Broken> {
+    /// With a register, a leader must have got its epoch from it.
+    pub(super) fn check_granted(&self, id: NodeId, epoch: Epoch) -> Result<(), Broken> {
         match &self.register {
-            Some(register) if register.given.get(&epoch) != Some(&id) => {
-                Err(Broken(format!("node {id} leads epoch {epoch}, which it was not given")))
+            Some(register) if register.grants.get(&epoch) != Some(&id) => {
+                Err(Broken(format!("node {id} leads epoch {epoch}, which it was not granted")))
             }
             _ => Ok(()),
         }
     }
 
     /// Disconnects a node from the register, or reconnects all.
-    pub(super) fn cut_off_register(&mut self, id: NodeId) {
-        let is_over = self.random.per_mille(400);
-        if let Some(register) = &mut self.register {
-            if is_over {
-                register.cut_off.clear();
-            } else {
-                register.cut_off.insert(id);
-            }
+    pub(super) fn disturb_register(&mut self, id: NodeId) {
+        let Some(register) = &mut self.register else { return };
+        if self.random.per_mille(RECONNECT_PER_MILLE) {
+            register.reconnect_all();
+        } else {
+            register.disconnected.insert(id);
         }
     }
 }

@@ -1,0 +1,73 @@
+//! The records of simulated clients. Each describes its own append, so that the checker can verify
+//! a log by reading it.
+
+use cairnlog_engine::Lsn;
+
+/// The header has this many numbers of 8 bytes each.
+const HEADER_FIELDS: usize = 5;
+
+/// What a record says about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct RecordHeader {
+    /// Unique in a run. A retry sends the same record again.
+    pub(super) number: u64,
+    /// `None` if the append is not idempotent.
+    pub(super) origin: Option<Origin>,
+    pub(super) condition: Condition,
+}
+
+/// The producer of a record, and the record's sequence number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Origin {
+    /// Never 0.
+    pub(super) producer_id: u64,
+    pub(super) sequence: u64,
+}
+
+/// The condition under which a record may be stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Condition {
+    None,
+    /// The record must get this LSN.
+    Lsn(Lsn),
+    /// The record must get this sequence number in the stream of jobs.
+    Job(u64),
+    /// The record is the result of this job. Its append moves the position of the workers past the
+    /// job, and requires that position to be at the job.
+    Result(u64),
+}
+
+impl RecordHeader {
+    /// A record with this header, and `padding_bytes` after it.
+    pub(super) fn encode(&self, padding_bytes: usize) -> Vec<u8> {
+        let origin = self.origin.unwrap_or(Origin { producer_id: 0, sequence: 0 });
+        let (kind, value) = match self.condition {
+            Condition::None => (0, 0),
+            Condition::Lsn(lsn) => (1, lsn.get()),
+            Condition::Job(job) => (2, job),
+            Condition::Result(job) => (3, job),
+        };
+        let fields: [u64; HEADER_FIELDS] =
+            [self.number, origin.producer_id, origin.sequence, kind, value];
+        let mut record = fields.map(u64::to_le_bytes).concat();
+        record.resize(record.len() + padding_bytes, record[0]);
+        record
+    }
+
+    /// `None` for a record that no simulated client has made, such as an operation on a stream.
+    pub(super) fn decode(record: &[u8]) -> Option<RecordHeader> {
+        let (fields, _) = record.as_chunks::<8>();
+        let fields = fields.first_chunk::<HEADER_FIELDS>()?.map(u64::from_le_bytes);
+        let [number, producer_id, sequence, kind, value] = fields;
+        let condition = match kind {
+            0 => Condition::None,
+            1 => Condition::Lsn(Lsn::new(value)),
+            2 => Condition::Job(value),
+            3 => Condition::Result(value),
+            // Operations are JSON, so they have no zero bytes.
+            _ => return None,
+        };
+        let origin = (producer_id != 0).then_some(Origin { producer_id, sequence });
+        Some(RecordHeader { number, origin, condition })
+    }
+}

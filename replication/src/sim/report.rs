@@ -1,0 +1,107 @@
+//! Statistics of simulated runs. Tests use them to check that a run has reached its cases.
+
+/// Statistics of one or more runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Simulated time.
+    pub milliseconds: u64,
+    /// Number of events.
+    pub events: u64,
+    /// All faults, for example power cuts, kills, cut links, pauses, slow, full and damaged disks,
+    /// failed lookups, and lost requests to the register.
+    pub faults: u64,
+    /// Replicas that installed a checkpoint, because the leader had trimmed what they needed.
+    pub begun_anew: u64,
+    /// Those of them that were candidates.
+    pub begun_anew_to_lead: u64,
+    /// Epochs that had a leader.
+    pub epochs: u64,
+    /// Epochs that a register granted.
+    pub given: u64,
+    /// Epochs that nodes requested to change the members, or to accept the new directory of a
+    /// member.
+    pub changed: u64,
+    /// Handovers by leaders with a full or slow disk.
+    pub handed_over: u64,
+    /// Records acknowledged at `quorum`.
+    pub acknowledged: u64,
+    /// Records acknowledged at `local`.
+    pub local: u64,
+    /// Committed records that clients read.
+    pub reads: u64,
+    /// Sealed segments that were damaged.
+    pub rotted: u64,
+    /// Sealed segments that were repaired with data of peers.
+    pub spliced: u64,
+    /// Damaged segments in logs that had been trimmed.
+    pub rotted_behind_trims: u64,
+    /// Logs whose last segment was damaged.
+    pub rotted_at_end: u64,
+    /// Nodes that lost records and got all of them back.
+    pub refilled: u64,
+    /// A hash of the run, to compare runs.
+    pub trace: u64,
+}
+
+impl Report {
+    /// Adds the statistics of another run. The order does not matter.
+    pub fn add(&mut self, other: &Report) {
+        self.milliseconds += other.milliseconds;
+        self.events += other.events;
+        self.faults += other.faults;
+        self.begun_anew += other.begun_anew;
+        self.begun_anew_to_lead += other.begun_anew_to_lead;
+        self.epochs += other.epochs;
+        self.given += other.given;
+        self.changed += other.changed;
+        self.handed_over += other.handed_over;
+        self.acknowledged += other.acknowledged;
+        self.local += other.local;
+        self.reads += other.reads;
+        self.rotted += other.rotted;
+        self.spliced += other.spliced;
+        self.rotted_behind_trims += other.rotted_behind_trims;
+        self.rotted_at_end += other.rotted_at_end;
+        self.refilled += other.refilled;
+        self.trace = self.trace.wrapping_add(other.trace);
+    }
+}
+
+/// Statistics of the responses to appends in one or more runs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AppendReport {
+    /// Appends that were acknowledged at `buffered`.
+    pub at_buffered: u64,
+    /// Appends that were acknowledged at `all`.
+    pub at_all: u64,
+    /// Appends that were acknowledged below their level, in degraded mode.
+    pub degraded: u64,
+    /// Retries of appends to the log that were acknowledged as duplicates.
+    pub duplicates: u64,
+    /// Retries of appends to streams that were acknowledged as duplicates.
+    pub duplicates_in_streams: u64,
+    /// Duplicates of both kinds whose first attempt was in an earlier epoch.
+    pub duplicates_after_failover: u64,
+    /// Appends that were refused because a stream or its consumer was at another position.
+    pub failed_conditions: u64,
+    /// Appends that have committed the position of a consumer.
+    pub committed_positions: u64,
+    /// Appends that the log has refused, for example because the disk was full.
+    pub refused_by_log: u64,
+}
+
+impl AppendReport {
+    /// Adds the statistics of another run. The order does not matter.
+    pub fn add(&mut self, other: &AppendReport) {
+        self.at_buffered += other.at_buffered;
+        self.at_all += other.at_all;
+        self.degraded += other.degraded;
+        self.duplicates += other.duplicates;
+        self.duplicates_in_streams += other.duplicates_in_streams;
+        self.duplicates_after_failover += other.duplicates_after_failover;
+        self.failed_conditions += other.failed_conditions;
+        self.committed_positions += other.committed_positions;
+        self.refused_by_log += other.refused_by_log;
+    }
+}

@@ -1,0 +1,278 @@
+//! Drives the admission of appends on a simulated node, as `node::append` does in a server.
+//!
+//! The state machines are those of the server. Where a task of the server awaits something, a lane
+//! here stays in the queue, and is tried again after the next event of the node.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::streams::{ReplicaStreams, StreamAppend};
+use cairnlog_engine::{Epoch, Log, Lsn, OrderedAppender};
+
+use super::LEASE_MS;
+use super::request::Request;
+use crate::admission::{
+    AckTarget, Acknowledger, Admission, Admitter, Append, Caller, LeaderLog, PendingAppend,
+    Rejection, Reply, must_confirm_leadership,
+};
+use crate::driver::ack_progress::AckProgress;
+use crate::protocol::node_id::NodeId;
+
+/// A lane that has waited this long is closed without a response.
+const LANE_TIMEOUT_MS: u64 = 5000;
+
+/// The appends of one process.
+pub(super) struct Appends {
+    pub(super) admitter: Admitter,
+    acknowledger: Acknowledger<Admitted>,
+    lanes: Vec<Lane>,
+    /// The responses to appends that were rejected at their admission.
+    rejected: VecDeque<Reply<Admitted>>,
+}
+
+/// The node, as its appends see it at one moment.
+pub(super) struct NodeView<'a> {
+    pub(super) now_ms: u64,
+    pub(super) replica: &'a Replica,
+    pub(super) streams: Option<&'a ReplicaStreams>,
+    pub(super) progress: &'a AckProgress,
+}
+
+/// What the node has to do after [`Appends::admit`].
+#[derive(Default)]
+pub(super) struct Needs {
+    /// The log may have new records, so the event loop must wake.
+    pub(super) write: bool,
+    /// A lane waits for the tables.
+    pub(super) tables: bool,
+}
+
+/// A request that has passed the admitter, with what the checker wants to know about that.
+pub(super) struct Admitted {
+    pub(super) request: Request,
+    pub(super) is_duplicate: bool,
+    /// Whether the leader has run in degraded mode while it decided.
+    pub(super) was_degraded: bool,
+}
+
+impl Caller for Admitted {
+    /// The checker verifies also the responses that no client awaits any more.
+    fn is_gone(&self) -> bool {
+        false
+    }
+}
+
+/// Requests of one client that are admitted in order. A rejection ends the lane.
+struct Lane {
+    appender: OrderedAppender,
+    requests: VecDeque<Request>,
+    /// The epoch in which the first request has reached the admitter.
+    epoch: Option<Epoch>,
+    /// The decision about the first request, while it waits for a confirmation of the leadership.
+    unconfirmed: Option<Unconfirmed>,
+    deadline_ms: u64,
+}
+
+struct Unconfirmed {
+    decision: Decision,
+    since_ms: u64,
+}
+
+/// What the admitter has decided about a request.
+enum Decision {
+    New(PendingAppend),
+    Duplicate(PendingAppend),
+    Unchanged(PendingAppend),
+    Rejected(Rejection),
+}
+
+impl Appends {
+    pub(super) fn new(node: NodeId) -> Appends {
+        Appends {
+            admitter: Admitter::default(),
+            acknowledger: Acknowledger::new(node),
+            lanes: Vec::new(),
+            rejected: VecDeque::new(),
+        }
+    }
+
+    /// The number of lanes that wait for their admission.
+    pub(super) fn waiting_lanes(&self) -> usize {
+        self.lanes.len()
+    }
+
+    /// Accepts the requests of a new lane.
+    pub(super) fn open_lane(&mut self, requests: Vec<Request>, log: &Log, now_ms: u64) {
+        self.lanes.push(Lane {
+            appender: log.in_order(),
+            requests: requests.into(),
+            epoch: None,
+            unconfirmed: None,
+            deadline_ms: now_ms + LANE_TIMEOUT_MS,
+        });
+    }
+
+    /// Reports the results of the writes, if all of them have ended.
+    ///
+    /// A simulated log has no threads, so polling the ticket of a write in flight would run that
+    /// write at once. The simulated disk decides when it runs.
+    pub(super) fn collect_ended_writes(&mut self, log: &Log) {
+        if log.durable_lsn() != log.end_lsn() {
+            return;
+        }
+        let mut context = Context::from_waker(Waker::noop());
+        while let Some(ticket) = self.acknowledger.oldest_write()
+            && let Poll::Ready(result) = Pin::new(ticket).poll(&mut context)
+        {
+            let write = self.acknowledger.handle_write_result(result);
+            self.admitter.handle_ended_write(&write);
+        }
+    }
+
+    /// Admits the requests of each lane, until one has to wait.
+    pub(super) fn admit(&mut self, node: &NodeView<'_>) -> Needs {
+        let mut needs = Needs::default();
+        for mut lane in std::mem::take(&mut self.lanes) {
+            while let Some(decision) = self.next_decision(&mut lane, node, &mut needs) {
+                self.carry_out(decision, &mut lane, node.progress);
+            }
+            if !lane.requests.is_empty() && node.now_ms < lane.deadline_ms {
+                self.lanes.push(lane);
+            }
+        }
+        needs
+    }
+
+    /// The next response that may be sent.
+    pub(super) fn poll_response(&mut self, progress: &AckProgress) -> Option<Reply<Admitted>> {
+        self.rejected.pop_front().or_else(|| self.acknowledger.poll_response(progress))
+    }
+
+    /// The decision about the first request of a lane; `None` if it has to wait, or there is none.
+    fn next_decision(
+        &mut self,
+        lane: &mut Lane,
+        node: &NodeView<'_>,
+        needs: &mut Needs,
+    ) -> Option<Decision> {
+        let request = lane.requests.front()?;
+        let progress = node.progress;
+        let Some(epoch) = progress.led else {
+            return Some(Decision::Rejected(Rejection::NotLeading));
+        };
+        if *lane.epoch.get_or_insert(epoch) != epoch {
+            return Some(Decision::Rejected(Rejection::NotLeading));
+        }
+
+        if lane.unconfirmed.is_none() {
+            let decision = self.decide(request, &lane.appender, epoch, node, needs)?;
+            let depends_on_log = match &decision {
+                Decision::New(_) | Decision::Duplicate(_) => false,
+                Decision::Unchanged(_) => true,
+                Decision::Rejected(rejection) => rejection.depends_on_log(),
+            };
+            if !depends_on_log || !must_confirm_leadership(request.ack, progress) {
+                return Some(match decision {
+                    Decision::Rejected(rejection) => {
+                        Decision::Rejected(rejection.unconfirmed(request.ack, progress))
+                    }
+                    decision => decision,
+                });
+            }
+            lane.unconfirmed = Some(Unconfirmed { decision, since_ms: node.now_ms });
+        }
+
+        let confirmed = lane.unconfirmed.take_if(|unconfirmed| {
+            progress.is_confirmed(unconfirmed.since_ms, node.now_ms, LEASE_MS)
+        });
+        Some(confirmed?.decision)
+    }
+
+    /// Runs the admitter. `None` if the request has to wait.
+    fn decide(
+        &mut self,
+        request: &Request,
+        lane: &OrderedAppender,
+        epoch: Epoch,
+        node: &NodeView<'_>,
+        needs: &mut Needs,
+    ) -> Option<Decision> {
+        let parts = request.parts();
+        if parts.iter().any(StreamAppend::may_begin_streams)
+            && let Err(error) = ReplicaStreams::switch_on(node.replica)
+        {
+            return Some(Decision::Rejected(Rejection::StreamTable(error.into())));
+        }
+
+        let append = request.as_append(&parts);
+        let log = LeaderLog { epoch, replica: node.replica, streams: node.streams, lane };
+        match self.admitter.admit(&log, &append) {
+            Err(rejection) => Some(Decision::Rejected(rejection)),
+            Ok(Admission::Appended(pending)) => {
+                needs.write = true;
+                Some(Decision::New(pending))
+            }
+            Ok(Admission::Duplicate(pending)) => Some(Decision::Duplicate(pending)),
+            Ok(Admission::DuplicateInStreams { first_lsn }) => {
+                let Some(streams) = node.streams else {
+                    needs.tables = true;
+                    return None;
+                };
+                Some(first_attempt(streams, &append, epoch, first_lsn))
+            }
+            Ok(Admission::Unchanged(pending)) => Some(Decision::Unchanged(pending)),
+            Ok(Admission::WaitForTables) => {
+                needs.tables = true;
+                None
+            }
+            Ok(Admission::WaitForWrites) => None,
+            Ok(Admission::WaitForCapacity) => {
+                // A server would wait for the log, which then writes what it has.
+                needs.write = node.replica.log().durable_lsn() != node.replica.log().end_lsn();
+                None
+            }
+        }
+    }
+
+    /// Takes the first request from its lane, and queues its response.
+    fn carry_out(&mut self, decision: Decision, lane: &mut Lane, progress: &AckProgress) {
+        let caller = Admitted {
+            request: lane.requests.pop_front().expect("the decision is about the first request"),
+            is_duplicate: matches!(decision, Decision::Duplicate(_)),
+            was_degraded: progress.degraded,
+        };
+        lane.epoch = None;
+        match decision {
+            Decision::New(pending)
+            | Decision::Duplicate(pending)
+            | Decision::Unchanged(pending) => {
+                if pending.refusal().is_some() {
+                    lane.requests.clear();
+                }
+                self.acknowledger.add(pending, caller);
+            }
+            Decision::Rejected(rejection) => {
+                lane.requests.clear();
+                self.rejected.push_back(Reply { caller, result: Err(rejection) });
+            }
+        }
+    }
+}
+
+/// Reads from the log what the first attempt of an append to streams did.
+fn first_attempt(
+    streams: &ReplicaStreams,
+    append: &Append<'_>,
+    epoch: Epoch,
+    first_lsn: Lsn,
+) -> Decision {
+    match streams.places_at(first_lsn, &append.content.records_per_part()) {
+        Ok((lsns, positions)) => {
+            let target = AckTarget { ack: append.ack, epoch, lsns };
+            Decision::Duplicate(PendingAppend::duplicate_in_streams(target, positions))
+        }
+        Err(error) => Decision::Rejected(Rejection::of_stream_table(error)),
+    }
+}

@@ -1,0 +1,100 @@
+//! The machine of a simulated node: what survives a crash, and the configuration of its log.
+
+use std::sync::Arc;
+
+use cairnlog_engine::Config;
+use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::replica::Replica;
+
+use super::process::Process;
+use crate::protocol::lineages::Lineages;
+use crate::sim::random::Random;
+
+/// Segments are small, so that a short run has many.
+pub(super) const SEGMENT_BYTES: u64 = 64 << 10;
+pub(super) const BLOCK_BYTES: u32 = 512;
+/// The id of the cluster's log.
+const LOG_ID: u128 = 0xca1;
+
+pub(super) struct Machine {
+    pub(super) disk: SimDisk,
+    /// The incarnation of the directory on the disk.
+    pub(super) incarnation: u128,
+    /// Whether the free space of the disk is limited.
+    pub(super) is_full: bool,
+    /// What the node has stored about the lineages of the log.
+    pub(super) lineages: Lineages,
+    /// Segments before this one may have been trimmed.
+    pub(super) first_segment: u64,
+    /// An earlier copy of the disk, from which an operator may restore it.
+    pub(super) older_copy: Option<SimDisk>,
+    /// `None` while the node is down.
+    pub(super) process: Option<Process>,
+}
+
+impl Machine {
+    /// A machine with a new directory, whose node has not started.
+    pub(super) fn new(seed: u64, settings: LogSettings) -> Machine {
+        let disk = SimDisk::new(seed);
+        let opened = Replica::open_on(Arc::new(disk.clone()), settings.config());
+        let (replica, _) = opened.expect("an empty disk opens");
+        Machine {
+            disk,
+            incarnation: replica.identity().incarnation,
+            is_full: false,
+            lineages: Lineages::default(),
+            first_segment: 0,
+            older_copy: None,
+            process: None,
+        }
+    }
+
+    /// Remembers what the node has trimmed, for the time when it is down.
+    pub(super) fn update_first_segment(&mut self) {
+        if let Some(process) = &self.process {
+            self.first_segment = self.first_segment.max(process.storage.replica().first_segment());
+        }
+    }
+}
+
+/// The settings of the logs that differ between runs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LogSettings {
+    pub(super) retain_bytes: Option<u64>,
+    pub(super) retain_for_followers_bytes: u64,
+    /// Whether sealed segments have parity.
+    pub(super) has_parity: bool,
+    /// Whether a scrub packs old segments.
+    pub(super) packs: bool,
+}
+
+impl LogSettings {
+    /// Half of the runs keep the whole log.
+    pub(super) fn pick(random: &mut Random) -> LogSettings {
+        let retained_segments = random.pick(&[None, None, Some(2), Some(4)]);
+        LogSettings {
+            retain_bytes: retained_segments.map(|segments| segments * SEGMENT_BYTES),
+            retain_for_followers_bytes: random.pick(&[0, 2, 8]) * SEGMENT_BYTES,
+            has_parity: random.per_mille(500),
+            packs: false,
+        }
+    }
+
+    pub(super) fn config(self) -> Config {
+        let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
+        config.retain_bytes = self.retain_bytes;
+        config.trim_needs_checkpoint = true;
+        config.block_bytes = BLOCK_BYTES;
+        config.record_bytes_max = 20 << 10;
+        config.batch_bytes_max = 4 << 10;
+        config.inflight_bytes_max = 512 << 10;
+        config.feed_bytes_max = 32 << 10;
+        config.scrub_bytes_per_second = 0;
+        config.fork_reserve_bytes = 0;
+        config.parity = self.has_parity;
+        config.pack = self.packs;
+        config.log_id = Some(LOG_ID);
+        config.lineage_id = Some(LOG_ID);
+        config
+    }
+}

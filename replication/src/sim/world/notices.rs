@@ -1,0 +1,116 @@
+//! Checks what the event loop of a node reports: its notices, its commit LSN, and its lease.
+
+use cairnlog_engine::Epoch;
+
+use super::disk_thread::SLOW_JOB_MS_MAX;
+use super::{LEASE_MS, World};
+use crate::protocol::action::{Notice, Reason};
+use crate::protocol::node_id::NodeId;
+use crate::sim::Broken;
+
+impl World {
+    /// Checks the records that a node has reported as committed since the last call.
+    pub(super) fn check_committed(&mut self, id: NodeId) -> Result<(), Broken> {
+        if self.split.is_some() {
+            // Two clusters commit different records.
+            return Ok(());
+        }
+        let process = self.running_mut(id);
+        let commit_lsn = process.node().commit_lsn();
+        if process.checked_lsn == commit_lsn {
+            return Ok(());
+        }
+        process.checked_lsn = commit_lsn;
+        let storage = process.storage.clone();
+        let replica = storage.replica();
+        process.tables.update_streams(replica);
+        let is_checkpoint_due = process.tables.is_checkpoint_due(replica);
+
+        self.checker.handle_commit(id, replica, self.disk_state(id), commit_lsn)?;
+        if is_checkpoint_due {
+            self.checkpoint_tables(id)?;
+        }
+        self.report.trace = self.report.trace.rotate_left(5) ^ commit_lsn.get() ^ (id.get() << 40);
+        Ok(())
+    }
+
+    pub(super) fn check_notice(&mut self, id: NodeId, notice: Notice) -> Result<(), Broken> {
+        self.trace(id, || format!("{notice:?}"));
+        if let Notice::Leads(_) = notice {
+            let now_ms = self.now_ms;
+            let process = self.running_mut(id);
+            process.leads_since_ms = now_ms;
+            process.epoch_start_lsn = process.storage.replica().log().end_lsn();
+        }
+        if self.split.is_some() {
+            return Ok(());
+        }
+
+        match notice {
+            Notice::Leads(epoch) => self.check_new_leader(id, epoch),
+            Notice::Misbehaves(peer) | Notice::IsStrange(peer) => {
+                Err(Broken(format!("node {peer} misbehaves, says node {id}")))
+            }
+            Notice::CameWithLess(peer) if !self.lost.contains(&peer) => {
+                Err(Broken(format!("node {peer} has lost records, says node {id}")))
+            }
+            Notice::TooFarBehind(peer) | Notice::DidNotLead(_, Reason::TooFarBehind(peer))
+                if !self.may_be_too_far_behind(id, peer) =>
+            {
+                Err(Broken(format!("node {peer} is too far behind node {id}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_new_leader(&mut self, id: NodeId, epoch: Epoch) -> Result<(), Broken> {
+        self.report.epochs += 1;
+        self.check_granted(id, epoch)?;
+
+        let process = self.running(id);
+        let storage = process.storage.clone();
+        // With a register, the changes of the members are counted there.
+        if self.register.is_none() && process.node().settings.members.since == epoch {
+            self.report.changed += 1;
+        }
+        self.checker.handle_new_leader(id, storage.replica(), self.disk_state(id))?;
+        self.check_table_of_leader(id)
+    }
+
+    /// Whether a node may be unable to bring a peer up to date. If logs are trimmed, that happens
+    /// to a candidate, and to a leader without a checkpoint. After damage or a wipe, the start of an
+    /// epoch may be unknown for a while.
+    fn may_be_too_far_behind(&self, node: NodeId, peer: NodeId) -> bool {
+        let was_just_repaired =
+            self.last_repair_ms.is_some_and(|repair_ms| self.now_ms <= repair_ms + SLOW_JOB_MS_MAX);
+        self.log_settings.retain_bytes.is_some()
+            || was_just_repaired
+            || self.damaged_segments.contains_key(&node)
+            || self.damaged_segments.contains_key(&peer)
+            || self.lost.contains(&peer)
+    }
+
+    /// While a leader holds a lease, no other node leads a later epoch of the same lineage. All
+    /// simulated nodes share one clock.
+    pub(super) fn check_leases(&self) -> Result<(), Broken> {
+        if self.split.is_some() {
+            // Two clusters have leaders of their own.
+            return Ok(());
+        }
+        let nodes = self.processes().map(|(_, process)| process.node());
+        let Some(newest_epoch) = nodes.clone().filter_map(|node| node.led_epoch()).max() else {
+            return Ok(());
+        };
+        for node in nodes {
+            if let Some(epoch) = node.led_epoch()
+                && epoch < newest_epoch
+                && let Some(confirmed_ms) = node.confirmed_ms(self.now_ms)
+                && self.now_ms < confirmed_ms + LEASE_MS
+            {
+                let text = format!("epoch {newest_epoch} began during the lease of epoch {epoch}");
+                return Err(Broken(text));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,65 @@
+//! Checks the end of a run: whether the cluster has recovered, and what every node must have then.
+
+use cairnlog_engine::Lsn;
+
+use super::World;
+use crate::protocol::node_id::NodeId;
+use crate::sim::Broken;
+use crate::sim::check::DiskState;
+
+impl World {
+    /// Checks that the cluster has recovered. There must be one leader, and all nodes must have
+    /// exactly its committed records. No node may lack records or have a damaged segment.
+    pub(super) fn check_recovered(&self) -> Result<(), Broken> {
+        let leading = self.processes().filter(|(_, process)| process.node().leads());
+        let leaders: Vec<NodeId> = leading.map(|(id, _)| id).collect();
+        let [leader] = leaders[..] else {
+            return Err(Broken(format!("in the end the leaders are {leaders:?}")));
+        };
+
+        let leader_lsn = self.running(leader).node().commit_lsn();
+        for id in self.ids() {
+            let Some(process) = self.process(id) else {
+                return Err(Broken(format!("node {id} has not started again")));
+            };
+            let durable_lsn = process.storage.replica().log().durable_lsn();
+            let commit_lsn = process.node().commit_lsn();
+            if durable_lsn != leader_lsn || commit_lsn != leader_lsn {
+                return Err(Broken(format!(
+                    "in the end node {id} is durable up to {durable_lsn} and committed up to \
+                     {commit_lsn}, and the leader has committed up to {leader_lsn}"
+                )));
+            }
+        }
+        self.check_no_tail_is_missing()?;
+        self.check_no_segment_is_damaged()
+    }
+
+    /// Checks the logs and tables of all nodes.
+    pub(super) fn check_end(&mut self) -> Result<(), Broken> {
+        self.check_recovered()?;
+        self.check_segments_are_identical()?;
+        for id in self.ids() {
+            let storage = self.running(id).storage.clone();
+            let commit_lsn = self.running(id).node().commit_lsn();
+            self.checker.handle_commit(id, storage.replica(), DiskState::Intact, commit_lsn)?;
+        }
+        for id in self.ids() {
+            self.checkpoint_tables(id)?;
+        }
+        self.check_streams()?;
+
+        for id in self.ids() {
+            let storage = self.running(id).storage.clone();
+            let replica = storage.replica();
+            if self.running(id).node().leads() {
+                self.checker.handle_new_leader(id, replica, DiskState::Intact)?;
+            }
+            if self.log_settings.retain_bytes.is_none() && replica.log().first_lsn() > Lsn::FIRST {
+                return Err(Broken(format!("node {id} has trimmed its log without retention")));
+            }
+            self.checker.check_final_log(id, replica)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! The request of a simulated client for one append.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{StreamAppend, StreamSettings};
+
+use crate::admission::{Append, Content};
+use crate::sim::record::{Condition, RecordHeader};
+use crate::wire::request::{Ack, Sequence};
+
+/// The stream to which writers append under the condition of a sequence number.
+pub(super) const JOBS: &str = "jobs";
+/// The stream to which workers append one result for each job.
+pub(super) const RESULTS: &str = "results";
+/// The consumer of [`JOBS`] that the workers share.
+const WORKERS: &str = "workers";
+/// The streams that get records without conditions, and are deleted at times.
+pub(super) const SCRATCH_STREAMS: [&str; 5] = ["s0", "s1", "s2", "s3", "s4"];
+
+/// One attempt of an append.
+#[derive(Clone, Debug)]
+pub(super) struct Request {
+    pub(super) ack: Ack,
+    pub(super) change: Change,
+    /// `None` if the append is not idempotent.
+    pub(super) sequence: Option<Sequence>,
+    /// Exactly one, except for [`Change::Log`] and [`Change::DeleteStream`].
+    pub(super) records: Vec<Vec<u8>>,
+    /// Where the response goes. `None` for a client that does not wait for it.
+    pub(super) reply_to: Option<Attempt>,
+    /// What had been acknowledged when the request was sent. No response may contradict that.
+    pub(super) known: Acknowledged,
+    /// Whether all earlier records of the producer were acknowledged at `quorum` or `all`.
+    pub(super) follows_committed: bool,
+}
+
+/// What an append changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// Adds records that belong to no stream.
+    Log {
+        expected_lsn: Option<Lsn>,
+    },
+    /// Adds a record to a stream, and creates the stream if necessary.
+    Stream(&'static str),
+    DeleteStream(&'static str),
+    /// Adds a job if it gets this sequence number.
+    Job(u64),
+    /// Adds the result of a job, and commits the position after that job.
+    Result(u64),
+}
+
+/// Identifies the lane in which a producer has sent a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Attempt {
+    /// The index of the producer among the clients.
+    pub(super) client: usize,
+    /// Counts the lanes of that producer.
+    pub(super) lane: u64,
+    /// Counts the appends of that producer.
+    pub(super) append: u64,
+}
+
+/// How many jobs and results were acknowledged at `quorum` or `all`, to any client.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Acknowledged {
+    pub(super) jobs: u64,
+    pub(super) results: u64,
+}
+
+impl Change {
+    /// The condition that the records of this change carry.
+    pub(super) fn condition(self) -> Condition {
+        match self {
+            Change::Log { expected_lsn: Some(lsn) } => Condition::Lsn(lsn),
+            Change::Job(job) => Condition::Job(job),
+            Change::Result(job) => Condition::Result(job),
+            Change::Log { .. } | Change::Stream(_) | Change::DeleteStream(_) => Condition::None,
+        }
+    }
+}
+
+impl Request {
+    /// The parts of an append to streams; none for an append to the log. The part with the record
+    /// comes first.
+    pub(super) fn parts(&self) -> Vec<StreamAppend<'_>> {
+        let with_records = |stream| {
+            StreamAppend::to(stream).creating(StreamSettings::default()).records(&self.records)
+        };
+        match self.change {
+            Change::Log { .. } => Vec::new(),
+            Change::Stream(stream) => vec![with_records(stream)],
+            Change::DeleteStream(stream) => vec![StreamAppend::to(stream).deleting()],
+            Change::Job(job) => vec![with_records(JOBS).expecting(job)],
+            Change::Result(job) => {
+                let commit = StreamAppend::to(JOBS).committing_from(WORKERS, job..job + 1);
+                vec![with_records(RESULTS), commit]
+            }
+        }
+    }
+
+    /// The request as the admitter takes it. `parts` are its [`Request::parts`].
+    pub(super) fn as_append<'a>(&'a self, parts: &'a [StreamAppend<'a>]) -> Append<'a> {
+        let content = match self.change {
+            Change::Log { expected_lsn } => {
+                Content::Records { records: &self.records, expected_lsn }
+            }
+            _ => Content::Streams(parts),
+        };
+        let bytes = self.records.iter().map(Vec::len).sum();
+        Append { ack: self.ack, sequence: self.sequence, content, bytes }
+    }
+
+    /// The unique numbers of the records.
+    pub(super) fn record_numbers(&self) -> impl Iterator<Item = u64> {
+        self.records.iter().filter_map(|record| Some(RecordHeader::decode(record)?.number))
+    }
+}

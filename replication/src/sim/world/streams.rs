@@ -1,0 +1,101 @@
+//! Checks the streams of all nodes at the end of a run.
+//!
+//! Invariants
+//!  SIM-STREAMS-1. A table that has followed the log through every change of leader equals one that
+//!      is read again, and all nodes have the same streams.
+//!  SIM-STREAMS-2. Every stream has all of its records, without a gap.
+//!  SIM-STREAMS-3. The streams of jobs and of results have as many records as the history.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::streams::{ReplicaStreams, StreamError};
+
+use super::World;
+use super::request::{JOBS, RESULTS};
+use crate::protocol::node_id::NodeId;
+use crate::sim::Broken;
+
+/// What all nodes must agree on about a stream.
+#[derive(Debug, PartialEq, Eq)]
+struct StreamState {
+    name: String,
+    id: Lsn,
+    next_sequence: u64,
+    is_closed: bool,
+}
+
+impl World {
+    pub(super) fn check_streams(&mut self) -> Result<(), Broken> {
+        let mut previous: Option<Vec<StreamState>> = None;
+        for id in self.ids() {
+            let states = self.check_streams_of(id)?;
+            if previous.as_ref().is_some_and(|previous| *previous != states) {
+                let text = format!("node {id} has other streams: {states:?}, not {previous:?}");
+                return Err(Broken(text));
+            }
+            previous = Some(states);
+        }
+
+        let states = previous.unwrap_or_default();
+        let history = self.checker.history();
+        for (name, expected) in [(JOBS, history.jobs()), (RESULTS, history.results())] {
+            let state = states.iter().find(|state| state.name == name);
+            if state.map_or(0, |state| state.next_sequence) != expected {
+                return Err(Broken(format!("{name} should have {expected} records: {state:?}")));
+            }
+        }
+        Ok(())
+    }
+
+    fn check_streams_of(&mut self, id: NodeId) -> Result<Vec<StreamState>, Broken> {
+        let keeps_whole_log = self.log_settings.retain_bytes.is_none();
+        let process = self.process_mut(id).expect("all nodes have recovered");
+        let replica = process.storage.replica();
+        // A leader steps down, so that its table drops the records that are not committed.
+        replica.follow();
+        process.tables.update_streams(replica);
+
+        let failure = |error: StreamError| Broken(format!("in the end node {id}: {error}"));
+        let reread = ReplicaStreams::open(replica).map_err(failure)?;
+        let states = states_of(&reread).map_err(failure)?;
+        if let Some(followed) = process.tables.streams() {
+            let followed_states = states_of(followed).map_err(failure)?;
+            if followed_states != states {
+                let text = format!("node {id} has the streams {followed_states:?}, not {states:?}");
+                return Err(Broken(text));
+            }
+        }
+        if keeps_whole_log {
+            for state in &states {
+                check_records(&reread, state)
+                    .map_err(|text| Broken(format!("node {id}, stream {}: {text}", state.name)))?;
+            }
+        }
+        Ok(states)
+    }
+}
+
+fn states_of(streams: &ReplicaStreams) -> Result<Vec<StreamState>, StreamError> {
+    let (infos, _) = streams.list("", None, usize::MAX)?;
+    let states = infos.into_iter().map(|info| StreamState {
+        name: info.name,
+        id: info.id,
+        next_sequence: info.sequences.end,
+        is_closed: info.is_closed,
+    });
+    Ok(states.collect())
+}
+
+fn check_records(streams: &ReplicaStreams, state: &StreamState) -> Result<(), String> {
+    let mut count = 0;
+    for record in streams.read(&state.name, 0).map_err(|error| error.to_string())? {
+        let sequence = record.map_err(|error| error.to_string())?.sequence;
+        if sequence != count {
+            return Err(format!("record {sequence} follows {count} records"));
+        }
+        count += 1;
+    }
+    if count != state.next_sequence {
+        return Err(format!("it has {count} of {} records", state.next_sequence));
+    }
+    Ok(())
+}
