@@ -162,17 +162,23 @@ async fn an_append_keeps_its_time_when_its_stream_is_gone() {
     let servers = with_witness(folder.path()).await;
     for server in &servers {
         let streams = server.streams();
-        let appended = fill(&streams, "brief", &["one", "two"]).await;
+        let create = StreamAppend::to("brief").creating_new(StreamSettings::default());
+        let creation = streams.append_with_receipt(&[create], Ack::Quorum).await.unwrap();
+        let records = StreamAppend::to("brief").records(&["one", "two"]);
+        let receipt = streams.append_with_receipt(&[records], Ack::Quorum).await.unwrap();
         let info = streams.look("brief", StreamUse::Look).await.unwrap();
         let read = streams.read(&info, 0, Vec::new(), |times, (_, _, time_ms, _)| {
             times.push(Some(time_ms));
             ControlFlow::Continue(())
         });
         let (times, _) = read.await.unwrap();
-        delete(&streams, "brief").await;
-        assert_eq!(times, [streams.time_of_append(&appended).await; 2]);
+        // The tail of this receipt is looked up when the stream is gone.
+        let deletion = [StreamAppend::to("brief").deleting()];
+        let deleted = streams.append_with_receipt(&deletion, Ack::Quorum).await.unwrap();
+        assert_eq!(deleted.parts[0].tail, receipt.parts[0].tail);
+        assert_eq!(times, [receipt.time_ms; 2]);
         assert_eq!(streams.time_at(info.log, info.last_lsn).await, Ok(times[1]));
-        assert_eq!(streams.time_of_creation(&appended).await, Some(info.created_ms));
+        assert_eq!(creation.created_ms, Some(info.created_ms));
     }
 }
 
@@ -183,8 +189,8 @@ async fn a_node_without_a_majority_lists_nothing() {
     let leader = servers.remove(some_leader(&servers).await);
     let streams = leader.streams();
     fill(&streams, "shop/a", &["one"]).await;
-    let mut reader = streams.open_folder("shop/", FolderPlace::default()).await.unwrap().unwrap();
-    assert_eq!(reader.next(10, 1000, Instant::now()).await.unwrap().0.len(), 1);
+    let mut reader = streams.open_prefix("shop/", FolderPlace::default()).await.unwrap().unwrap();
+    assert_eq!(reader.next_batch(10, 1000, Instant::now()).await.unwrap().records.len(), 1);
     for follower in servers {
         follower.shutdown().await.unwrap();
     }
@@ -192,7 +198,7 @@ async fn a_node_without_a_majority_lists_nothing() {
     // It may be stored on this node, but it is not committed.
     let _ = streams.append(&create, Ack::Local).await;
     let (listed, read) =
-        tokio::join!(streams.list("shop/", None, 10), reader.next(10, 1000, Instant::now()));
+        tokio::join!(streams.list("shop/", None, 10), reader.next_batch(10, 1000, Instant::now()));
     assert_eq!(listed.unwrap_err().outcome(), Outcome::Retryable);
     assert_eq!(read.unwrap_err().outcome(), Outcome::Retryable);
 }
@@ -243,11 +249,11 @@ async fn a_witness_reads_a_prefix() {
         let read = read_prefix(&server.streams(), "shop/", &mut place).await;
         assert_eq!(read, [format!("shop/b {number} next")]);
     }
-    let mut reader = streams.open_folder("shop/", place).await.unwrap().unwrap();
+    let mut reader = streams.open_prefix("shop/", place).await.unwrap().unwrap();
     let until = Instant::now() + Duration::from_secs(60);
     let (waited, _) =
-        tokio::join!(reader.next(10, 1000, until), fill(&streams, "shop/c", &["new"]));
-    assert_eq!(&*waited.unwrap().0[0].0, "shop/c");
+        tokio::join!(reader.next_batch(10, 1000, until), fill(&streams, "shop/c", &["new"]));
+    assert_eq!(&*waited.unwrap().records[0].stream, "shop/c");
 }
 
 /// The server returns when the question for the list of logs has failed.
