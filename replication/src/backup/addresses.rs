@@ -1,9 +1,9 @@
 //! The addresses at which a log has had a backup: `backups.json` beside the log, a list of lineages
-//! with URLs.
+//! with URLs. Without this file, a disk that is not mounted would look like a new address.
 //!
-//! Invariant A1. A backup begins only at a new address, or in a new lineage. Without this file, a
-//! disk that is not mounted looks like a new address. test
-//! `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs
+//! Invariants
+//!  BACKUPADDRESS-1. A backup begins only at a new address, or in a new lineage.
+//!                   Test: `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,27 +11,27 @@ use std::path::Path;
 use super::manifest::{digest, hex};
 use super::store::{BackupUrl, LocalStore, Store, StoreError};
 
-const NAME: &str = "backups.json";
+const FILE_NAME: &str = "backups.json";
 
 /// A lineage of a log, and the address of its backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupPlace(String);
 
 impl BackupPlace {
-    /// The place of the backup of this lineage at this address.
+    /// Identifies the backup of this lineage at this address.
     #[must_use]
     pub fn new(lineage_id: u128, url: &BackupUrl) -> BackupPlace {
         BackupPlace(format!("{} {}", hex(lineage_id), url.to_string().trim_end_matches('/')))
     }
 
-    /// The place of the backup from which a log was restored.
+    /// Identifies the backup from which a log was restored.
     #[must_use]
     pub fn restored_from(url: &BackupUrl) -> BackupPlace {
-        // The restored log has a lineage of its own.
+        // The restored log gets a new lineage, so 0 stands for any lineage.
         BackupPlace::new(0, url)
     }
 
-    /// A short text for it.
+    /// A hash of the lineage and the address, with a fixed length.
     pub(crate) fn mark(&self) -> String {
         digest(self.0.as_bytes())
     }
@@ -53,14 +53,15 @@ impl BackupPlace {
         if !known.insert(self.0.clone()) {
             return Ok(());
         }
-        let text =
-            serde_json::to_vec(&known).map_err(|error| StoreError::new("write", NAME, error));
-        LocalStore::new(directory).put(NAME, text?)
+        let text = serde_json::to_vec(&known)
+            .map_err(|error| StoreError::new("write", FILE_NAME, error))?;
+        LocalStore::new(directory).put(FILE_NAME, text)
     }
 }
 
 fn load(directory: &Path) -> Result<BTreeSet<String>, StoreError> {
-    let found = LocalStore::new(directory).get(NAME)?;
-    let damaged = |error| StoreError::new("read", NAME, error);
-    found.map_or(Ok(BTreeSet::new()), |(text, _)| serde_json::from_slice(&text).map_err(damaged))
+    let Some((text, _)) = LocalStore::new(directory).get(FILE_NAME)? else {
+        return Ok(BTreeSet::new());
+    };
+    serde_json::from_slice(&text).map_err(|error| StoreError::new("read", FILE_NAME, error))
 }

@@ -1,5 +1,5 @@
-//! The backups of the logs of a server. That of log 2 is in the folder `logs/2` of that of log 1,
-//! and is complete by itself.
+//! The backups of the logs of a server. The backup of log 2 is in the folder `logs/2` of the backup
+//! of log 1, and is complete by itself.
 
 use std::fmt;
 use std::ops::Deref;
@@ -11,7 +11,7 @@ use super::manifest::{MANIFEST, MANIFEST_COPY};
 use super::store::{Replaced, Store, StoreError, Version};
 use crate::transport::LOG_MAX;
 
-/// The name of no object.
+/// A name that no object has.
 const NO_OBJECT: &str = "none";
 
 /// The part of a store that one log has.
@@ -22,7 +22,7 @@ pub struct LogStore<S> {
 }
 
 impl<S> LogStore<S> {
-    /// The part of a log. `store`: that of the whole backup.
+    /// The part of `store`, which holds the whole backup, that belongs to this log.
     #[must_use]
     pub fn new(store: S, log: u32) -> LogStore<S> {
         let folder = if log > 1 { format!("{LOGS_DIRECTORY}/{log}/") } else { String::new() };
@@ -69,22 +69,22 @@ type LogStores<'a> = Vec<(u32, LogStore<&'a dyn Store>)>;
 /// # Errors
 /// [`StoreError`]
 pub fn logs_in(store: &dyn Store) -> Result<LogStores<'_>, StoreError> {
-    let mut all = vec![(1, LogStore::new(store, 1))];
+    let mut logs = vec![(1, LogStore::new(store, 1))];
     for log in 2..=LOG_MAX {
-        let of_log = LogStore::new(store, log);
-        let has = |name| match of_log.head(name) {
-            // Without the right to list, S3 denies access to every object that does not exist.
+        let log_store = LogStore::new(store, log);
+        let has_object = |name| match log_store.head(name) {
+            // Without the permission to list, S3 denies access to every object that does not exist.
             Err(_) if store.head(MANIFEST).is_ok() && store.head(NO_OBJECT).is_err() => Ok(false),
             found => found.map(|found| found.is_some()),
         };
-        if has(MANIFEST)? || has(MANIFEST_COPY)? {
-            all.push((log, of_log));
+        if has_object(MANIFEST)? || has_object(MANIFEST_COPY)? {
+            logs.push((log, log_store));
         }
     }
-    Ok(all)
+    Ok(logs)
 }
 
-/// The directory of a log. `directory`: that of log 1.
+/// The directory of a log. `directory` is the directory of log 1.
 #[must_use]
 pub fn directory_of(directory: &Path, log: u32) -> PathBuf {
     if log > 1 {
@@ -94,12 +94,12 @@ pub fn directory_of(directory: &Path, log: u32) -> PathBuf {
     }
 }
 
-/// The numbers and directories of the logs of a server. Log 1 is the first. A new disk may have
-/// other files.
+/// The numbers and directories of the logs of a server. Log 1 is the first. A directory without a
+/// superblock does not count, because a new disk may have other files.
 #[must_use]
 pub fn directories(directory: &Path) -> Vec<(u32, PathBuf)> {
-    let all = (1..=LOG_MAX).map(|log| (log, directory_of(directory, log)));
-    all.filter(|(log, path)| *log == 1 || has_log(path)).collect()
+    let logs = (1..=LOG_MAX).map(|log| (log, directory_of(directory, log)));
+    logs.filter(|(log, path)| *log == 1 || has_log(path)).collect()
 }
 
 /// Whether a directory has a log, which may be damaged.

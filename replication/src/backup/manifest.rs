@@ -1,24 +1,26 @@
-//! The manifest of a backup: the one object that says which others there are.
+//! The manifest of a backup: the one object that lists all others. `encoding` has its bytes.
 //!
-//! Format: one line of JSON, and a line with the first half of its BLAKE3 hash. The copied log is a
-//! chain of *objects*, each a run of whole batches from one segment, as on disk. A *span* is a part
-//! of the log without gaps. There is more than one if the log deleted records before they were
-//! copied.
+//! The copied log is a chain of *objects*, each a run of whole batches from one segment, as on
+//! disk. A *span* is a part of the log without gaps. There is more than one span if the log deleted
+//! records before they were copied.
 //!
 //! An object may be compressed: it then begins with `CLpk`. Its name, its length and its digest
-//! here are those of its content.
+//! in the manifest are those of the uncompressed content.
 //!
 //! Invariants
-//!  M1. Whatever the bytes are, decoding gives an error or a manifest whose objects continue each
-//!      other.
-//!                                                                test
-//!                                                                `a_damaged_manifest_is_refused`
-//!  M2. The name of an object follows from its place in the log and its last checksum, so that a
-//!      node that continues the work of another one writes the same bytes under the same name.
+//!  MANIFEST-1. Whatever the bytes are, decoding gives an error or a manifest whose objects
+//!              continue each other. Test: `a_damaged_manifest_is_refused`.
+//!  MANIFEST-2. The name of an object follows from its position in the log and its last checksum,
+//!              so that a node that continues the work of another one writes the same bytes under
+//!              the same name.
 
-use cairnlog_engine::format::batch::EpochStart;
-use cairnlog_engine::{Epoch, EpochEntry, LogPosition, LogStart, Lsn};
+mod encoding;
+
+use cairnlog_engine::answers::EpochEntry;
+use cairnlog_engine::{LogPosition, LogStart};
 use serde::{Deserialize, Serialize};
+
+pub(super) use encoding::StoredStart;
 
 /// The name of the manifest.
 pub(super) const MANIFEST: &str = "manifest.json";
@@ -26,6 +28,8 @@ pub(super) const MANIFEST: &str = "manifest.json";
 pub(super) const MANIFEST_COPY: &str = "manifest-copy.json";
 /// The newest version of the format that this build reads: objects may be compressed.
 pub(super) const FORMAT: u32 = 2;
+/// The format of a backup without compressed objects.
+pub(super) const FORMAT_UNCOMPRESSED: u32 = 1;
 /// Length of a digest in the manifest, in hexadecimal digits.
 const DIGEST_DIGITS: usize = 32;
 
@@ -89,6 +93,13 @@ pub struct Checkpoint {
     pub parts: Vec<(u64, String)>,
 }
 
+/// What the manifest records about any object in the store: batches, or a part of a checkpoint.
+pub(super) struct ObjectRef<'a> {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    pub(super) digest: &'a str,
+}
+
 /// Why a manifest was not accepted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
@@ -106,6 +117,10 @@ impl Object {
         if self.start.segment == self.end.segment { self.start.offset } else { 0 }
     }
 
+    pub(super) fn to_ref(&self) -> ObjectRef<'_> {
+        ObjectRef { name: self.name(), bytes: self.bytes, digest: &self.digest }
+    }
+
     /// Its name in the store.
     #[must_use]
     pub fn name(&self) -> String {
@@ -117,10 +132,18 @@ impl Object {
 impl Checkpoint {
     /// The names of its parts.
     pub fn names(&self) -> impl Iterator<Item = String> {
-        let name = |(n, (_, digest)): (usize, &(u64, String))| {
-            format!("checkpoints/{:020}-{n}-{}", self.lsn, digest.get(..8).unwrap_or_default())
-        };
-        self.parts.iter().enumerate().map(name)
+        self.parts.iter().enumerate().map(|(index, (_, digest))| {
+            let short_digest = digest.get(..8).unwrap_or_default();
+            format!("checkpoints/{:020}-{index}-{short_digest}", self.lsn)
+        })
+    }
+
+    pub(super) fn part_refs(&self) -> impl Iterator<Item = ObjectRef<'_>> {
+        self.names().zip(&self.parts).map(|(name, (bytes, digest))| ObjectRef {
+            name,
+            bytes: *bytes,
+            digest,
+        })
     }
 
     /// Its length.
@@ -151,11 +174,16 @@ impl Span {
 }
 
 impl Manifest {
-    /// That of a log of which nothing is copied yet.
+    /// The manifest of a log of which nothing is copied yet.
     pub(super) fn new(log_id: u128, lineage_id: u128) -> Manifest {
-        let spans = Vec::new();
-        let removed = Vec::new();
-        Manifest { log_id, lineage_id, cell: None, complete_ms: 0, spans, removed }
+        Manifest {
+            log_id,
+            lineage_id,
+            cell: None,
+            complete_ms: 0,
+            spans: Vec::new(),
+            removed: Vec::new(),
+        }
     }
 
     /// The position after the last copied batch; `None` before the first.
@@ -166,79 +194,20 @@ impl Manifest {
 
     /// Every object and every part of a checkpoint: name, length, digest.
     pub fn all(&self) -> impl Iterator<Item = (String, u64, &str)> {
+        self.object_refs().map(|object| (object.name, object.bytes, object.digest))
+    }
+
+    /// Every object and every part of a checkpoint.
+    pub(super) fn object_refs(&self) -> impl Iterator<Item = ObjectRef<'_>> {
         self.spans.iter().flat_map(|span| {
-            let objects = span.objects.iter().map(|o| (o.name(), o.bytes, &*o.digest));
-            let parts = span.checkpoints.iter().flat_map(|checkpoint| {
-                let parts = checkpoint.parts.iter();
-                checkpoint.names().zip(parts).map(|(name, part)| (name, part.0, &*part.1))
-            });
-            objects.chain(parts)
+            let objects = span.objects.iter().map(Object::to_ref);
+            objects.chain(span.checkpoints.iter().flat_map(Checkpoint::part_refs))
         })
     }
 
-    /// Encodes the manifest of a backup without compressed objects.
-    #[must_use]
-    pub fn encode(&self) -> Vec<u8> {
-        self.encode_as(1)
-    }
-
-    pub(super) fn encode_as(&self, format: u32) -> Vec<u8> {
-        let stored = Stored {
-            format,
-            log_id: hex(self.log_id),
-            lineage_id: hex(self.lineage_id),
-            cell: self.cell.clone(),
-            complete_ms: self.complete_ms,
-            spans: self.spans.iter().map(StoredSpan::of).collect(),
-            removed: self.removed.clone(),
-        };
-        let mut bytes = serde_json::to_vec(&stored).expect("numbers and texts become JSON");
-        let digest = digest(&bytes);
-        bytes.push(b'\n');
-        bytes.extend_from_slice(digest.as_bytes());
-        bytes.push(b'\n');
-        bytes
-    }
-
-    /// Decodes a manifest.
-    ///
-    /// # Errors
-    /// [`ManifestError`].
-    pub fn decode(bytes: &[u8]) -> Result<Manifest, ManifestError> {
-        Manifest::decode_with_format(bytes).map(|(manifest, _)| manifest)
-    }
-
-    /// The next manifest has the same format, or a newer one.
-    pub(super) fn decode_with_format(bytes: &[u8]) -> Result<(Manifest, u32), ManifestError> {
-        let text = bytes.strip_suffix(b"\n").unwrap_or(bytes);
-        let end = text.iter().rposition(|byte| *byte == b'\n');
-        let (json, rest) = text.split_at(end.ok_or(ManifestError::Damaged("it is too short"))?);
-        if rest[1..] != *digest(json).as_bytes() {
-            return Err(ManifestError::Damaged("its checksum does not match"));
-        }
-        let damaged = |_| ManifestError::Damaged("it is no manifest");
-        let Format { format } = serde_json::from_slice(json).map_err(damaged)?;
-        if !(1..=FORMAT).contains(&format) {
-            return Err(ManifestError::Newer(format));
-        }
-        let stored: Stored = serde_json::from_slice(json).map_err(damaged)?;
-        if !stored.removed.iter().all(|(name, _)| is_name(name)) {
-            return Err(ManifestError::Damaged("it names objects outside of the backup"));
-        }
-        let spans = stored.spans.into_iter().map(StoredSpan::decode).collect::<Option<_>>();
-        let id = |text: &str| u128::from_str_radix(text, 16).ok();
-        let manifest = (|| {
-            Some(Manifest {
-                log_id: id(&stored.log_id)?,
-                lineage_id: id(&stored.lineage_id)?,
-                cell: stored.cell,
-                complete_ms: stored.complete_ms,
-                spans: spans?,
-                removed: stored.removed,
-            })
-        })();
-        let manifest = manifest.ok_or(ManifestError::Damaged("its parts contradict each other"))?;
-        Ok((manifest, format))
+    /// Whether the backup has an object with this name.
+    pub(super) fn lists(&self, name: &str) -> bool {
+        self.object_refs().any(|object| object.name == name)
     }
 }
 
@@ -247,144 +216,23 @@ pub(super) fn digest(bytes: &[u8]) -> String {
     blake3::hash(bytes).to_hex()[..DIGEST_DIGITS].to_owned()
 }
 
-fn is_digest(text: &str) -> bool {
-    text.len() == DIGEST_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit())
-}
-
-/// Whether this is the name of an object, and not of another file.
-fn is_name(name: &str) -> bool {
-    let rest = name.strip_prefix("segments/").or_else(|| name.strip_prefix("checkpoints/"));
-    rest.is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-'))
-}
-
 pub(super) fn hex(id: u128) -> String {
     format!("{id:032x}")
 }
 
-#[derive(Deserialize)]
-struct Format {
-    format: u32,
-}
-
-#[derive(Serialize, Deserialize)]
-struct Stored {
-    format: u32,
-    log_id: String,
-    lineage_id: String,
-    cell: Option<Vec<u8>>,
-    complete_ms: u64,
-    spans: Vec<StoredSpan>,
-    removed: Vec<(String, u64)>,
-}
-
-/// The position before the first batch, the time of the batch before it, and its epoch.
-#[derive(Serialize, Deserialize)]
-pub(super) struct StoredStart(StoredPosition, u64, StoredEpoch);
-
-impl StoredStart {
-    pub(super) fn of(start: &LogStart) -> StoredStart {
-        StoredStart(StoredPosition::of(&start.at), start.time_ms, StoredEpoch::of(&start.started))
-    }
-
-    /// `None` if an id is invalid.
-    pub(super) fn decode(&self) -> Option<LogStart> {
-        let StoredStart(at, time_ms, started) = self;
-        Some(LogStart { at: at.decode(), time_ms: *time_ms, started: started.decode()? })
-    }
-}
-
-#[derive(Serialize, Deserialize)]
-struct StoredSpan {
-    start: Option<StoredStart>,
-    objects: Vec<(StoredPosition, u64, u64, String)>,
-    checkpoints: Vec<Checkpoint>,
-    epochs: Vec<StoredEpoch>,
-}
-
-/// Segment, offset, LSN, epoch, checksum.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-struct StoredPosition(u64, u64, u64, u64, u32);
-
-/// Epoch, LSN, segment, offset; lineage, incarnation and nonce of the leader.
-#[derive(Serialize, Deserialize)]
-struct StoredEpoch(u64, u64, u64, u64, String, String, String);
-
-impl StoredPosition {
-    fn of(at: &LogPosition) -> StoredPosition {
-        StoredPosition(at.segment, at.offset, at.lsn.get(), at.epoch.get(), at.link)
-    }
-
-    fn decode(self) -> LogPosition {
-        let StoredPosition(segment, offset, lsn, epoch, link) = self;
-        LogPosition { segment, offset, lsn: Lsn::new(lsn), epoch: Epoch::new(epoch), link }
-    }
-}
-
-impl StoredEpoch {
-    fn of(entry: &EpochEntry) -> StoredEpoch {
-        let EpochEntry { epoch, lsn, segment, offset, start, .. } = *entry;
-        let EpochStart { lineage_id, incarnation, nonce } = start;
-        let epoch = epoch.get();
-        let lsn = lsn.get();
-        StoredEpoch(epoch, lsn, segment, offset, hex(lineage_id), hex(incarnation), hex(nonce))
-    }
-
-    fn decode(&self) -> Option<EpochEntry> {
-        let StoredEpoch(epoch, lsn, segment, offset, lineage_id, incarnation, nonce) = self;
-        let id = |text: &str| u128::from_str_radix(text, 16).ok();
-        let lineage_id = id(lineage_id)?;
-        let incarnation = id(incarnation)?;
-        let nonce = id(nonce)?;
-        let start = EpochStart { lineage_id, incarnation, nonce };
-        Some(EpochEntry::new(Epoch::new(*epoch), Lsn::new(*lsn), (*segment, *offset), start))
-    }
-}
-
-impl StoredSpan {
-    fn of(span: &Span) -> StoredSpan {
-        let start = span.start.as_ref().map(StoredStart::of);
-        let object =
-            |o: &Object| (StoredPosition::of(&o.end), o.last_ms, o.bytes, o.digest.clone());
-        StoredSpan {
-            start,
-            objects: span.objects.iter().map(object).collect(),
-            checkpoints: span.checkpoints.clone(),
-            epochs: span.epochs.iter().map(StoredEpoch::of).collect(),
-        }
-    }
-
-    /// `None` if the parts do not fit together.
-    fn decode(self) -> Option<Span> {
-        let start = match self.start {
-            Some(start) => Some(start.decode()?),
-            None => None,
-        };
-        let mut span = Span::new(start);
-        span.epochs = self.epochs.iter().map(StoredEpoch::decode).collect::<Option<_>>()?;
-        span.checkpoints = self.checkpoints;
-        let mut parts = span.checkpoints.iter().flat_map(|checkpoint| &checkpoint.parts);
-        if !parts.all(|(_, digest)| is_digest(digest)) {
-            return None;
-        }
-        for (end, last_ms, bytes, digest) in self.objects {
-            let start = span.end_place();
-            let end = end.decode();
-            let continues = end.segment == start.segment && end.offset > start.offset
-                || start.segment.checked_add(1) == Some(end.segment);
-            if !continues || end.lsn < start.lsn || !is_digest(&digest) {
-                return None;
-            }
-            span.objects.push(Object { start, end, last_ms, bytes, digest });
-        }
-        Some(span)
-    }
+/// The inverse of [`hex`].
+pub(super) fn parse_hex(text: &str) -> Option<u128> {
+    u128::from_str_radix(text, 16).ok()
 }
 
 #[cfg(test)]
 pub(super) mod tests {
+    use cairnlog_engine::format::batch::EpochStart;
+    use cairnlog_engine::{Epoch, Lsn};
+
     use super::*;
 
-    pub(in crate::backup) fn place(segment: u64, offset: u64, lsn: u64) -> LogPosition {
+    pub(in crate::backup) fn position(segment: u64, offset: u64, lsn: u64) -> LogPosition {
         let lsn = Lsn::new(lsn);
         let epoch = Epoch::new(1);
         LogPosition { segment, offset, lsn, epoch, link: u32::try_from(offset).unwrap() }
@@ -395,7 +243,7 @@ pub(super) mod tests {
         let mut span = Span::new(None);
         for (segment, offset, lsn) in ends {
             let start = span.end_place();
-            let end = place(*segment, *offset, *lsn);
+            let end = position(*segment, *offset, *lsn);
             let last_ms = 1000 * lsn;
             let digest = digest(&offset.to_le_bytes());
             span.objects.push(Object { start, end, last_ms, bytes: *offset, digest });
@@ -419,7 +267,7 @@ pub(super) mod tests {
         let parts = vec![(7, digest(b"x"))];
         let checkpoint = Checkpoint { lsn: 9, time_ms: 1, first_lsn: 1, parts };
         manifest.spans[0].checkpoints.push(checkpoint);
-        let at = place(5, 4096, 40);
+        let at = position(5, 4096, 40);
         manifest.spans.push(Span::new(Some(LogStart { at, time_ms: 3, started })));
         let formats = [manifest.encode(), manifest.encode_as(FORMAT)];
         for (bytes, format) in formats.iter().zip(1..) {

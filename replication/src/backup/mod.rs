@@ -3,9 +3,9 @@
 //!
 //! - [`Copier`] adds to a backup what it lacks. A server with `ServerConfig::backup` does so all
 //!   the time.
-//! - [`restore`] makes a log of a backup, up to its end, an LSN or a time.
+//! - [`restore`] builds a log from a backup, up to its end, an LSN or a time.
 //! - [`verify`] reads a backup and finds damaged objects, [`prune`] deletes old ones, [`Manifest`]
-//!   says what there is.
+//!   lists its content.
 //!
 //! A server with several logs has a backup for each, all at one address: see [`LogStore`].
 //!
@@ -13,6 +13,7 @@
 
 mod addresses;
 mod copy;
+mod fetch;
 mod logs;
 mod manifest;
 mod pieces;
@@ -29,15 +30,14 @@ use cairnlog_engine::format::version::Fault;
 
 pub use addresses::BackupPlace;
 pub use copy::{Copied, Copier, Progress};
+pub use fetch::read_manifest;
 pub(crate) use logs::has_log;
 pub use logs::{LogStore, directories, directory_of, logs_in};
 pub use manifest::{Checkpoint, Manifest, ManifestError, Object, Span};
 pub use plan::Restorable;
 pub use prune::{Kept, Pruned, prune};
 pub(crate) use remote::{RemoteSource, part_of};
-pub use restore::{
-    RestoreError, RestoreOptions, Restored, Target, first_record_ms, read_manifest, restore,
-};
+pub use restore::{RestoreError, RestoreOptions, Restored, Target, first_record_ms, restore};
 pub use source::{
     DirectorySource, Source, SourceCheckpoint, SourceError, SourceStart, SourceState,
 };
@@ -63,9 +63,9 @@ pub enum BackupError {
     Missing,
     /// There was a backup at this address, and its manifest is not there any more.
     #[error(
-        "the backup that was at this address is gone, or its `manifest.json` is. Mount its disk, or put the file back \
-         (`manifest-copy.json` beside it is an older copy): the backup then continues. All nodes need the same place. To begin a new one, use \
-         another address"
+        "the backup that was at this address is gone, or its `manifest.json` is. Mount its disk, \
+         or put the file back (`manifest-copy.json` beside it is an older copy): the backup then \
+         continues. All nodes need the same place. To begin a new one, use another address"
     )]
     Gone,
     /// The backup is one of another log, with this id.
@@ -75,22 +75,23 @@ pub enum BackupError {
     AnotherLog(u128),
     /// The log was restored, rolled back or continued by `promote --force` since the backup.
     #[error(
-        "the backup there is from before this log was restored, rolled back or continued by `promote --force`: keep it, \
-         and use another address from now on"
+        "the backup there is from before this log was restored, rolled back or continued by \
+         `promote --force`: keep it, and use another address from now on"
     )]
     AnotherLineage,
     /// The log has other records than the backup before this LSN.
     #[error(
-        "the log does not contain the last record of the backup, before LSN {0}: use another address"
+        "the log does not contain the last record of the backup, before LSN {0}: use another \
+         address"
     )]
     Diverged(Lsn),
     /// Version 0.1.0 deleted the first records of the log, and did not store where it starts now.
     #[error(
-        "an older version deleted the first records of this log and did not store where it starts: try again after \
-         retention or `trim` has deleted more"
+        "an older version deleted the first records of this log and did not store where it starts: \
+         try again after retention or `trim` has deleted more"
     )]
     UnknownStart,
-    /// Others change the backup all the time.
+    /// Other processes have replaced the manifest during every attempt.
     #[error("other processes change this backup all the time: let only one write to it")]
     Busy,
     /// Bytes that the log returned are not a part of it.

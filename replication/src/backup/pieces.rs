@@ -1,11 +1,16 @@
-//! Follows pieces of a log from batch to batch. Pure: no I/O.
+//! Walks through raw bytes of a log: a sequence of *pieces*, each a batch or the header of a
+//! segment. Pure: no I/O.
 //!
-//! Invariant W1: a step is returned only if it continues the position before it.
+//! Invariants
+//!  PIECES-1. A step is returned only if it continues the position before it.
 
+use std::ops::Range;
+
+use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::format::batch::{BatchHeader, EpochStart};
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{EpochEntry, LogPosition, Lsn};
+use cairnlog_engine::{LogPosition, Lsn};
 
 /// A walk through pieces.
 #[derive(Debug)]
@@ -13,6 +18,7 @@ pub(super) struct Walk<'a> {
     bytes: &'a [u8],
     /// Offset in the bytes.
     offset: usize,
+    /// The position in the log that `offset` corresponds to.
     at: LogPosition,
 }
 
@@ -20,7 +26,7 @@ pub(super) struct Walk<'a> {
 #[derive(Debug)]
 pub(super) struct Step {
     /// Where it begins and ends in the bytes.
-    pub(super) range: std::ops::Range<usize>,
+    pub(super) range: Range<usize>,
     /// The position after it.
     pub(super) end: LogPosition,
     /// The header of the batch; `None` for the header of a segment.
@@ -30,8 +36,8 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// Whether it holds records, or the mark of lost ones. If its last record is committed, all
-    /// before it is too.
+    /// Whether it holds records, or the mark of lost ones. If its last record is committed, every
+    /// piece before it is committed too.
     pub(super) fn has_records(&self) -> bool {
         self.batch.as_ref().is_some_and(|batch| batch.end_lsn() > batch.base_lsn)
     }
@@ -49,51 +55,67 @@ impl<'a> Walk<'a> {
         if rest.is_empty() {
             return Ok(None);
         }
-        let segment = match SegmentHeader::decode(rest) {
-            Err(Fault::Magic) => None,
-            header => Some(header?),
+        let step = match SegmentHeader::decode(rest) {
+            Ok(header) => self.segment_step(&header)?,
+            Err(Fault::Magic) => self.batch_step(rest)?,
+            Err(fault) => return Err(fault),
         };
-        let (length, batch, started) = if let Some(header) = segment {
-            let continues = header.segment == self.at.segment + 1
-                && header.base_lsn == self.at.lsn
-                && header.prev_checksum == self.at.link
-                && header.prev_end_offset == self.at.offset;
-            if !continues {
-                return Err(Fault::Misplaced);
-            }
-            let length = u64::from(header.block_bytes);
-            self.at.segment = header.segment;
-            self.at.offset = length;
-            (length, None, None)
-        } else {
-            let header = BatchHeader::decode(rest)?;
-            let place = (header.segment, header.offset, header.base_lsn, header.prev_checksum);
-            if place != (self.at.segment, self.at.offset, self.at.lsn, self.at.link) {
-                return Err(Fault::Misplaced);
-            }
-            let start = EpochStart::decode(&header, rest);
-            let at = (header.segment, header.offset);
-            let started =
-                start.map(|start| EpochEntry::new(header.epoch, header.base_lsn, at, start));
-            self.at.offset = header.end_offset();
-            self.at.lsn = header.end_lsn();
-            self.at.link = header.link();
-            if header.lost.is_none() {
-                self.at.epoch = header.epoch;
-            }
-            (u64::from(header.length), Some(header), started)
-        };
-        let length = usize::try_from(length).map_err(|_| Fault::Short)?;
-        if length > rest.len() {
-            return Err(Fault::Short);
+        self.offset = step.range.end;
+        self.at = step.end;
+        Ok(Some(step))
+    }
+
+    fn segment_step(&self, header: &SegmentHeader) -> Result<Step, Fault> {
+        let continues = header.segment == self.at.segment + 1
+            && header.base_lsn == self.at.lsn
+            && header.prev_checksum == self.at.link
+            && header.prev_end_offset == self.at.offset;
+        if !continues {
+            return Err(Fault::Misplaced);
         }
-        let range = self.offset..self.offset + length;
-        self.offset = range.end;
-        Ok(Some(Step { range, end: self.at, batch, started }))
+        // The header of a segment fills one block.
+        let length = u64::from(header.block_bytes);
+        let end = LogPosition { segment: header.segment, offset: length, ..self.at };
+        Ok(Step { range: self.next_bytes(length)?, end, batch: None, started: None })
+    }
+
+    fn batch_step(&self, bytes: &[u8]) -> Result<Step, Fault> {
+        let header = BatchHeader::decode(bytes)?;
+        let continues = header.segment == self.at.segment
+            && header.offset == self.at.offset
+            && header.base_lsn == self.at.lsn
+            && header.prev_checksum == self.at.link;
+        if !continues {
+            return Err(Fault::Misplaced);
+        }
+
+        let started = EpochStart::decode(&header, bytes).map(|start| {
+            EpochEntry::new(header.epoch, header.base_lsn, (header.segment, header.offset), start)
+        });
+        let end = LogPosition {
+            segment: self.at.segment,
+            offset: header.end_offset(),
+            lsn: header.end_lsn(),
+            // The mark of lost records does not change the epoch.
+            epoch: if header.lost.is_some() { self.at.epoch } else { header.epoch },
+            link: header.link(),
+        };
+        let range = self.next_bytes(u64::from(header.length))?;
+        Ok(Step { range, end, batch: Some(header), started })
+    }
+
+    /// The range of the next `length` bytes, if there are so many.
+    fn next_bytes(&self, length: u64) -> Result<Range<usize>, Fault> {
+        match usize::try_from(length) {
+            Ok(length) if length <= self.bytes.len() - self.offset => {
+                Ok(self.offset..self.offset + length)
+            }
+            _ => Err(Fault::Short),
+        }
     }
 }
 
-/// The committed start of some pieces.
+/// The committed prefix of some pieces.
 #[derive(Debug)]
 pub(super) struct Committed {
     /// Its length.
@@ -108,51 +130,60 @@ pub(super) struct Committed {
     pub(super) has_lost: bool,
 }
 
-/// Finds the start of some pieces that no change of leader can remove, if records below `end_lsn`
+/// Finds the prefix of some pieces that no change of leader can remove, if records below `end_lsn`
 /// are committed; `None` if there is none. A batch without records is certain only when a record
-/// behind it is committed.
+/// after it is committed.
 pub(super) fn committed(
     bytes: &[u8],
     at: LogPosition,
     end_lsn: Lsn,
 ) -> Result<Option<Committed>, Fault> {
     let mut walk = Walk::new(bytes, at);
-    let mut found: Option<Committed> = None;
+    let mut prefix: Option<Committed> = None;
     while let Some(step) = walk.next()? {
         let is_committed =
             step.end.lsn < end_lsn || (step.end.lsn == end_lsn && step.has_records());
         if !is_committed {
             break;
         }
-        let found = found.get_or_insert(Committed {
+        let prefix = prefix.get_or_insert(Committed {
             bytes: 0,
             end: at,
             last_ms: 0,
             epochs: Vec::new(),
             has_lost: false,
         });
-        found.bytes = step.range.end;
-        found.end = step.end;
-        found.has_lost |= step.batch.as_ref().is_some_and(|batch| batch.lost.is_some());
-        found.last_ms = step.batch.map_or(found.last_ms, |batch| batch.time_ms);
-        found.epochs.extend(step.started);
+        prefix.bytes = step.range.end;
+        prefix.end = step.end;
+        if let Some(batch) = &step.batch {
+            prefix.has_lost |= batch.lost.is_some();
+            prefix.last_ms = batch.time_ms;
+        }
+        prefix.epochs.extend(step.started);
     }
-    Ok(found)
+    Ok(prefix)
 }
 
-/// The length of the whole batches at the start of some bytes, and the position after them.
-pub(super) fn whole(bytes: &[u8], at: LogPosition) -> (usize, LogPosition) {
+/// The length of the intact batches at the start of some bytes, and the position after them.
+pub(super) fn intact_batches(bytes: &[u8], at: LogPosition) -> (usize, LogPosition) {
     let mut walk = Walk::new(bytes, at);
-    let mut end = (0, at);
+    let mut length = 0;
+    let mut end = at;
     while let Ok(Some(step)) = walk.next() {
-        let is_whole = |batch: &BatchHeader| batch.body_is_whole(&bytes[step.range.clone()]);
-        // A gap follows a lost range.
-        if !step.batch.as_ref().is_some_and(|batch| batch.lost.is_none() && is_whole(batch)) {
+        let Some(batch) = &step.batch else { break };
+        // In a file, a gap follows the mark of lost records.
+        if batch.lost.is_some() || !batch.body_is_whole(&bytes[step.range.clone()]) {
             break;
         }
-        end = (step.range.end, step.end);
+        length = step.range.end;
+        end = step.end;
     }
-    end
+    (length, end)
+}
+
+/// A key that orders positions as they are on the disk: by segment, and then by offset.
+pub(super) fn disk_order(position: LogPosition) -> (u64, u64) {
+    (position.segment, position.offset)
 }
 
 /// The position after some pieces.

@@ -1,12 +1,15 @@
 //! Decides which objects a restore reads, and which ones a backup may lose. Pure: no I/O.
 //!
-//! Invariant P1: a plan has all records from its start to its end, and a checkpoint of the log's
-//! state if records before its start are missing. test `a_plan_needs_a_checkpoint_of_a_trimmed_log`
+//! Invariants
+//!  RESTOREPLAN-1. A plan has all records from its start to its end, and a checkpoint of the log's
+//!                 state if records before its start are missing.
+//!                 Test: `a_plan_needs_a_checkpoint_of_a_trimmed_log`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use cairnlog_engine::{Epoch, EpochEntry, LogStart, Lsn};
+use cairnlog_engine::answers::{Epoch, EpochEntry};
+use cairnlog_engine::{LogStart, Lsn};
 
 use super::manifest::{Checkpoint, Manifest, Object, Span};
 
@@ -26,44 +29,56 @@ pub(super) struct Plan<'a> {
     pub(super) epoch: Epoch,
 }
 
-impl Span {
-    /// The ends that a restored log can have.
-    fn restorable(&self, is_server: bool) -> Option<Restorable> {
-        let end_lsn = self.end_place().lsn;
-        let start_lsn = match (self.start, self.checkpoints.first()) {
-            (None, _) => Lsn::FIRST,
-            (Some(_), Some(checkpoint)) => Lsn::new(checkpoint.lsn),
-            // Its producers would be unknown.
-            (Some(_), None) if is_server => return None,
-            // An embedder without checkpoints needs none.
-            (Some(start), None) => start.at.lsn,
-        };
-        Some(start_lsn..end_lsn)
-    }
+/// A checkpoint, and where a manifest has it.
+struct CheckpointEntry<'a> {
+    span_index: usize,
+    index: usize,
+    checkpoint: &'a Checkpoint,
+}
 
-    /// The epoch of a batch of this span, or of the batch before it.
+impl Span {
+    /// The entry of an epoch that has a batch in this span, or the batch before it.
     fn epoch_entry(&self, epoch: Epoch) -> Option<EpochEntry> {
         let before = self.start.iter().map(|start| &start.started);
-        before.chain(&self.epochs).find(|started| started.epoch == epoch).copied()
+        before.chain(&self.epochs).find(|entry| entry.epoch == epoch).copied()
     }
 
-    /// How a log starts that begins with the object `nth`. `None` if no log can start there.
-    fn start_at(&self, nth: usize) -> Option<Option<LogStart>> {
-        let object = &self.objects[nth];
-        if nth == 0 {
-            return Some(self.start);
-        }
-        let at = object.start;
-        let time_ms = self.objects[nth - 1].last_ms;
+    /// The start of a log that begins with the object at `index`, which is not the first one of the
+    /// span. `None` if no log can start there.
+    fn start_at(&self, index: usize) -> Option<LogStart> {
+        let object = &self.objects[index];
         // A log starts with the header of a segment.
-        let started = self.epoch_entry(at.epoch).filter(|_| object.end.segment > at.segment)?;
-        Some(Some(LogStart { at, time_ms, started }))
+        let begins_segment = object.end.segment > object.start.segment;
+        if !begins_segment {
+            return None;
+        }
+        let started = self.epoch_entry(object.start.epoch)?;
+        Some(LogStart { at: object.start, time_ms: self.objects[index - 1].last_ms, started })
     }
 
-    /// The last object with which a log can start that has the record `lsn`.
+    /// The index of the last object with which a log that has the record `lsn` can start. A log can
+    /// always start with the first object.
     fn start_before(&self, lsn: Lsn) -> usize {
-        let behind = self.objects.partition_point(|object| object.start.lsn <= lsn);
-        (0..behind).rev().find(|nth| self.start_at(*nth).is_some()).unwrap_or(0)
+        let end = self.objects.partition_point(|object| object.start.lsn <= lsn);
+        (1..end).rev().find(|index| self.start_at(*index).is_some()).unwrap_or(0)
+    }
+
+    /// Removes the checkpoints before `checkpoint_index`, and the objects that a log which begins
+    /// with the record `first_lsn` does not need.
+    fn cut_before(&mut self, checkpoint_index: usize, first_lsn: Lsn) {
+        let first = self.start_before(first_lsn);
+        self.checkpoints.drain(..checkpoint_index);
+        if first == 0 {
+            return;
+        }
+
+        let start = self.start_at(first).expect("`start_before` has checked it");
+        self.start = Some(start);
+        self.objects.drain(..first);
+        self.epochs.retain(|entry| entry.epoch > start.at.epoch);
+        for checkpoint in &mut self.checkpoints {
+            checkpoint.first_lsn = checkpoint.first_lsn.max(start.at.lsn.get());
+        }
     }
 }
 
@@ -72,27 +87,47 @@ impl Manifest {
     /// checkpoint, and the span has none.
     #[must_use]
     pub fn restorable(&self, span: &Span) -> Option<Restorable> {
-        span.restorable(self.cell.is_none())
+        let is_server = self.cell.is_none();
+        let start_lsn = match (span.start, span.checkpoints.first()) {
+            (None, _) => Lsn::FIRST,
+            (Some(_), Some(checkpoint)) => Lsn::new(checkpoint.lsn),
+            // Without a checkpoint, the producers of the deleted records would be unknown.
+            (Some(_), None) if is_server => return None,
+            // An embedder without checkpoints needs none.
+            (Some(start), None) => start.at.lsn,
+        };
+        Some(start_lsn..span.end_place().lsn)
     }
 
     /// The plan for a log that ends before `end_lsn`. `None` if the backup does not have it.
     pub(super) fn plan(&self, end_lsn: Lsn) -> Option<Plan<'_>> {
-        let has = |span: &&Span| {
-            self.restorable(span).is_some_and(|r| (r.start..=r.end).contains(&end_lsn))
-        };
-        let span = self.spans.iter().rev().find(has)?;
-        let usable = span.checkpoints.partition_point(|c| Lsn::new(c.lsn) <= end_lsn);
+        let span = self.spans.iter().rfind(|span| {
+            self.restorable(span).is_some_and(|ends| (ends.start..=ends.end).contains(&end_lsn))
+        })?;
+        let usable = span.checkpoints.partition_point(|checkpoint| checkpoint.lsn <= end_lsn.get());
         let checkpoints = &span.checkpoints[..usable];
-        // As much as the log had when the newest checkpoint was copied.
-        let first = checkpoints.last().map_or(0, |c| span.start_before(Lsn::new(c.first_lsn)));
+
+        // The restored log has as many records as the log had when the newest checkpoint was
+        // copied.
+        let first = match checkpoints.last() {
+            Some(newest) => span.start_before(Lsn::new(newest.first_lsn)),
+            None => 0,
+        };
         let end = span.objects.partition_point(|object| object.start.lsn < end_lsn);
         let objects = span.objects.get(first..end.max(first))?;
-        let epoch = objects.last().map_or(Epoch::NONE, |last| last.end.epoch);
-        let start = if objects.is_empty() { span.start } else { span.start_at(first)? };
-        let epoch = epoch.max(start.map_or(Epoch::NONE, |start| start.at.epoch));
+        let start =
+            if first == 0 || objects.is_empty() { span.start } else { Some(span.start_at(first)?) };
+
+        let start_epoch = start.map_or(Epoch::NONE, |start| start.at.epoch);
+        let end_epoch = objects.last().map_or(Epoch::NONE, |last| last.end.epoch);
         let start_lsn = start.map_or(Lsn::FIRST, |start| start.at.lsn);
-        let first = checkpoints.partition_point(|c| Lsn::new(c.lsn) < start_lsn);
-        Some(Plan { start, objects, checkpoints: &checkpoints[first..], epoch })
+        let too_old = checkpoints.partition_point(|checkpoint| checkpoint.lsn < start_lsn.get());
+        Some(Plan {
+            start,
+            objects,
+            checkpoints: &checkpoints[too_old..],
+            epoch: start_epoch.max(end_epoch),
+        })
     }
 
     /// The object with the first batch at or after a time; `None` if there is none.
@@ -105,49 +140,34 @@ impl Manifest {
     /// them, nor to restore the log as it was at `kept_ms` or later. Returns the names and lengths
     /// of the removed objects.
     pub(super) fn prune(&mut self, kept_ms: Option<u64>, count: usize) -> Vec<(String, u64)> {
-        let before: Vec<_> = self.all().map(|(name, bytes, _)| (name, bytes)).collect();
-        let spans = self.spans.iter().enumerate();
-        let checkpoints = spans.flat_map(|(span, content)| {
-            content.checkpoints.iter().enumerate().map(move |(nth, c)| (span, nth, c))
-        });
-        let checkpoints: Vec<_> = checkpoints.collect();
-        let by_count = checkpoints.len().saturating_sub(count);
-        let by_time = match kept_ms {
-            Some(ms) => checkpoints.iter().rposition(|(.., c)| c.time_ms <= ms).unwrap_or(0),
-            None => by_count,
-        };
-        let oldest = by_time.min(by_count);
-        // Before the first checkpoint, the log may have been copied from its start.
-        if oldest > 0 {
-            let (span, nth, checkpoint) = checkpoints[oldest];
-            // With all records that the log had then.
-            let first_lsn = if kept_ms.is_some() { checkpoint.first_lsn } else { checkpoint.lsn };
-            self.spans.drain(..span);
-            self.spans[0].cut_before(nth, Lsn::new(first_lsn));
-        }
-        let kept: BTreeSet<_> = self.all().map(|(name, ..)| name).collect();
-        before.into_iter().filter(|(name, _)| !kept.contains(name)).collect()
-    }
-}
+        let mut removed: Vec<_> =
+            self.object_refs().map(|object| (object.name, object.bytes)).collect();
 
-impl Span {
-    /// Removes the checkpoints before this one, and the objects before the record `first_lsn`.
-    fn cut_before(&mut self, checkpoint: usize, first_lsn: Lsn) {
-        let first = self.start_before(first_lsn);
-        if first == 0 {
-            self.checkpoints.drain(..checkpoint);
-            return;
+        let mut entries = Vec::new();
+        for (span_index, span) in self.spans.iter().enumerate() {
+            for (index, checkpoint) in span.checkpoints.iter().enumerate() {
+                entries.push(CheckpointEntry { span_index, index, checkpoint });
+            }
         }
-        let Some(start) = self.start_at(first) else { return };
-        self.start = start;
-        self.objects.drain(..first);
-        self.checkpoints.drain(..checkpoint);
-        let started = start.map_or(Epoch::NONE, |start| start.at.epoch);
-        self.epochs.retain(|entry| entry.epoch > started);
-        for checkpoint in &mut self.checkpoints {
-            let first_lsn = start.map_or(Lsn::FIRST, |start| start.at.lsn).get();
-            checkpoint.first_lsn = checkpoint.first_lsn.max(first_lsn);
+        let mut oldest_kept = entries.len().saturating_sub(count);
+        if let Some(kept_ms) = kept_ms {
+            let by_time = entries.iter().rposition(|entry| entry.checkpoint.time_ms <= kept_ms);
+            oldest_kept = oldest_kept.min(by_time.unwrap_or(0));
         }
+
+        // If the first checkpoint stays, so does everything before it: the log may have been copied
+        // from its start.
+        if oldest_kept > 0 {
+            let CheckpointEntry { span_index, index, checkpoint } = entries[oldest_kept];
+            // A restore to a time needs all records that the log had then.
+            let first_lsn = if kept_ms.is_some() { checkpoint.first_lsn } else { checkpoint.lsn };
+            self.spans.drain(..span_index);
+            self.spans[0].cut_before(index, Lsn::new(first_lsn));
+        }
+
+        let kept: BTreeSet<_> = self.object_refs().map(|object| object.name).collect();
+        removed.retain(|(name, _)| !kept.contains(name));
+        removed
     }
 }
 
@@ -155,7 +175,7 @@ impl Span {
 mod tests {
     use cairnlog_engine::format::batch::EpochStart;
 
-    use super::super::manifest::tests::{manifest, place};
+    use super::super::manifest::tests::{manifest, position};
     use super::*;
 
     fn checkpoint(lsn: u64, first_lsn: u64) -> Checkpoint {
@@ -184,7 +204,7 @@ mod tests {
         assert_eq!(plan(10).objects, &objects[..2]);
         let late = plan(21);
         assert_eq!((late.objects, late.checkpoints.last().unwrap().lsn), (&objects[2..5], 17));
-        assert_eq!(late.start.unwrap().at, place(1, 16384, 10));
+        assert_eq!(late.start.unwrap().at, position(1, 16384, 10));
         assert_eq!(plan(25).objects, &objects[3..5]);
         assert_eq!(sample.plan(Lsn::new(26)), None);
     }
@@ -196,7 +216,7 @@ mod tests {
         assert_eq!(sample.prune(None, 2).len(), 4);
         let span = &sample.spans[0];
         assert_eq!(sample.restorable(span), Some(Lsn::new(17)..Lsn::new(25)));
-        assert_eq!(span.start.unwrap().at, place(2, 8192, 15));
+        assert_eq!(span.start.unwrap().at, position(2, 8192, 15));
         assert_eq!(sample.plan(Lsn::new(16)), None);
         assert_eq!(sample.plan(Lsn::new(17)).unwrap().objects.len(), 1);
         assert_eq!(Manifest::decode(&sample.encode()), Ok(sample.clone()));
@@ -220,7 +240,7 @@ mod tests {
             sample.prune(kept_ms, count);
             assert_eq!(sample.spans[0].objects.len(), kept, "{kept_ms:?} {count}");
         }
-        // An old part behind a gap goes as a whole.
+        // An old part before a gap goes as a whole.
         let mut sample = sample();
         sample.spans.insert(0, manifest(&[(1, 12288, 3)]).spans.remove(0));
         assert_eq!(sample.prune(None, 2).len(), 5);

@@ -9,7 +9,7 @@ use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
 
-/// Another process may replace the manifest this often during one call.
+/// Attempts of one prune, if other processes replace the manifest meanwhile.
 const ATTEMPTS_MAX: usize = 20;
 
 /// What stays in a backup.
@@ -43,25 +43,34 @@ pub fn prune(
     is_confirmed: bool,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Pruned, BackupError> {
-    let mut all = Pruned::default();
+    let mode = if is_confirmed { Mode::Delete } else { Mode::DryRun };
+    let mut total = Pruned::default();
     for (_, store) in logs_in(store)? {
-        let Pruned { objects, manifest } = prune_log(&store, kept, is_confirmed, progress)?;
-        all.objects.extend(objects.into_iter().map(|(name, bytes)| (store.path(&name), bytes)));
-        all.manifest = all.manifest.or(manifest);
-        // The other logs can be restored to the same times as log 1.
-        let spans = all.manifest.iter().flat_map(|manifest| &manifest.spans);
+        let Pruned { objects, manifest } = prune_log(&store, kept, mode, progress)?;
+        total.objects.extend(objects.into_iter().map(|(name, bytes)| (store.path(&name), bytes)));
+        total.manifest = total.manifest.or(manifest);
+
+        // The other logs keep the time since the oldest checkpoint of log 1, so that all can be
+        // restored to the same moments.
+        let spans = total.manifest.iter().flat_map(|manifest| &manifest.spans);
         if let Some(oldest) = spans.flat_map(|span| &span.checkpoints).next() {
             let age_ms = now_ms().saturating_sub(oldest.time_ms);
             kept = Kept { checkpoints: 1, time: Some(Duration::from_millis(age_ms)) };
         }
     }
-    Ok(all)
+    Ok(total)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    DryRun,
+    Delete,
 }
 
 fn prune_log(
     store: &dyn Store,
     kept: Kept,
-    is_confirmed: bool,
+    mode: Mode,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Pruned, BackupError> {
     for _ in 0..ATTEMPTS_MAX {
@@ -72,19 +81,22 @@ fn prune_log(
             .time
             .map(|time| now_ms.saturating_sub(u64::try_from(time.as_millis()).unwrap_or(u64::MAX)));
         let objects = manifest.prune(kept_ms, kept.checkpoints.max(1));
-        if !is_confirmed || objects.is_empty() {
+        if mode == Mode::DryRun || objects.is_empty() {
             return Ok(Pruned { objects, manifest: Some(manifest) });
         }
-        // If the deletion is interrupted, the next copy finishes it.
+
+        // The objects are listed as due for deletion, so that the next copy finishes an interrupted
+        // prune.
         let due_ms = now_ms.saturating_sub(REMOVED_MS);
         manifest.removed.extend(objects.iter().map(|(name, _)| (name.clone(), due_ms)));
         let encoded = manifest.encode_as(format);
         if store.replace(MANIFEST, encoded.clone(), Some(&version))?.is_none() {
             continue;
         }
-        // The copy must not name deleted objects. It matters only if the manifest is damaged one
-        // day.
+        // The copy of the manifest must not list deleted objects. An error is ignored, because the
+        // copy matters only if the manifest is damaged one day.
         let _ = store.put(MANIFEST_COPY, encoded);
+
         let total_bytes = objects.iter().map(|(_, bytes)| bytes).sum();
         let mut done_bytes = 0;
         for (name, bytes) in &objects {

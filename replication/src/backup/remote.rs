@@ -1,25 +1,26 @@
-//! Reads the log of a server over the network, piece by piece. Any replica can answer any request,
+//! Reads the log of a server over the network, piece by piece. Any replica can serve any request,
 //! because all hold the same bytes.
 
 use std::io::{self, Cursor, Read};
 
 use bytes::Bytes;
-use cairnlog_engine::{CheckpointReader, LogPosition, Lsn};
+use cairnlog_engine::answers::CheckpointReader;
+use cairnlog_engine::{LogPosition, Lsn};
 use serde::{Deserialize, Serialize};
 
-use super::manifest::{StoredStart, hex};
+use super::manifest::{StoredStart, hex, parse_hex};
 use super::source::{
     Reading, Source, SourceCheckpoint, SourceError, SourceStart, SourceState, state_of,
 };
 use crate::driver::storage::Storage;
 use crate::wire::request::CopyPart;
 
-/// Bytes of one answer, and at most one batch more.
+/// Bytes of one response, and at most one batch more.
 const PIECE_BYTES: usize = 1 << 20;
 /// Checkpoints that are sent at the same time.
 const SENT_MAX: usize = 4;
-/// LSN and time before the content of a checkpoint.
-const FRONT_BYTES: usize = 16;
+/// A checkpoint is sent with a header: its LSN and its time, each as a little-endian `u64`.
+const HEADER_BYTES: usize = 16;
 
 /// The state of a log as JSON.
 #[derive(Serialize, Deserialize)]
@@ -28,7 +29,7 @@ struct StoredState {
     lineage_id: String,
     /// Missing for a log with its first record.
     start: Option<StoredStart>,
-    /// Whether the log starts at an unknown place.
+    /// Whether the log starts at an unknown position.
     is_unknown: bool,
     first_lsn: u64,
     commit_lsn: u64,
@@ -60,8 +61,8 @@ impl StoredState {
 
     fn decode(self) -> Option<SourceState> {
         Some(SourceState {
-            log_id: u128::from_str_radix(&self.log_id, 16).ok()?,
-            lineage_id: u128::from_str_radix(&self.lineage_id, 16).ok()?,
+            log_id: parse_hex(&self.log_id)?,
+            lineage_id: parse_hex(&self.lineage_id)?,
             cell: None,
             start: match self.start {
                 Some(start) => SourceStart::Trimmed(start.decode()?),
@@ -92,27 +93,28 @@ pub(crate) fn part_of(
         CopyPart::Pieces(from) => {
             Reading::default().read(from, PIECE_BYTES, || storage.replica().read_raw(from))
         }
-        CopyPart::Checkpoint => checkpoint_bytes(storage, (Lsn::NONE, 0), u64::MAX),
+        CopyPart::Checkpoint => checkpoint_bytes(storage, Lsn::NONE, 0, u64::MAX),
         CopyPart::CheckpointPart { lsn, from } => {
-            checkpoint_bytes(storage, (lsn, from), PIECE_BYTES as u64)
+            checkpoint_bytes(storage, lsn, from, PIECE_BYTES as u64)
         }
     }
 }
 
-/// The newest checkpoint behind its LSN and time, from this byte on. `None` if there is none, or
-/// another one than that of `lsn`.
+/// Up to `bytes_max` bytes of the newest checkpoint with its header, from the byte `from` on.
+/// `None` if there is no checkpoint, or if its LSN is not `lsn`. [`Lsn::NONE`] accepts any.
 fn checkpoint_bytes(
     storage: &Storage,
-    (lsn, from): (Lsn, u64),
-    most: u64,
+    lsn: Lsn,
+    from: u64,
+    bytes_max: u64,
 ) -> Result<Option<Vec<u8>>, SourceError> {
     let failed = |error: io::Error| SourceError::Server(error.to_string());
-    let kept = {
+    let transfer = {
         let mut sent = storage.sent_checkpoints.lock();
         let found = sent.iter().position(|(of, at, _)| from > 0 && (*of, *at) == (lsn, from));
         found.and_then(|found| sent.remove(found))
     };
-    let (lsn, mut rest) = match kept {
+    let (lsn, mut rest) = match transfer {
         Some((lsn, _, rest)) => (lsn, rest),
         // Another checkpoint may have replaced the one at this LSN. The client starts again.
         None if from > 0 => return Ok(None),
@@ -121,45 +123,46 @@ fn checkpoint_bytes(
             let is_wanted = |found: &CheckpointReader| [Lsn::NONE, found.lsn()].contains(&lsn);
             let Some(checkpoint) = newest.filter(is_wanted) else { return Ok(None) };
             let lsn = checkpoint.lsn();
-            let front = [lsn.get(), checkpoint.time_ms()].map(u64::to_le_bytes).concat();
-            (lsn, Cursor::new(front).chain(checkpoint))
+            let header = [lsn.get(), checkpoint.time_ms()].map(u64::to_le_bytes).concat();
+            (lsn, Cursor::new(header).chain(checkpoint))
         }
     };
     let mut bytes = Vec::new();
-    rest.by_ref().take(most).read_to_end(&mut bytes).map_err(failed)?;
-    if bytes.len() as u64 == most {
-        // It stays readable when a newer one replaces it.
+    rest.by_ref().take(bytes_max).read_to_end(&mut bytes).map_err(failed)?;
+    if bytes.len() as u64 == bytes_max {
+        // The open reader is kept for the next request: it stays readable when a newer checkpoint
+        // replaces its file.
         let mut sent = storage.sent_checkpoints.lock();
-        // Those of backups that were broken off go first.
+        // The oldest readers are dropped first. They belong to backups that were interrupted.
         sent.truncate(SENT_MAX - 1);
-        sent.push_front((lsn, from + most, rest));
+        sent.push_front((lsn, from + bytes_max, rest));
     }
     Ok(Some(bytes))
 }
 
 /// The log of a server, over any connection.
 pub(crate) struct RemoteSource<A> {
-    ask: A,
+    request: A,
     has_parts: bool,
 }
 
 impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> RemoteSource<A> {
-    /// `ask` asks a server for a part of its log.
-    pub(crate) fn new(ask: A) -> RemoteSource<A> {
-        RemoteSource { ask, has_parts: false }
+    /// `request` gets from a server a part of its log.
+    pub(crate) fn new(request: A) -> RemoteSource<A> {
+        RemoteSource { request, has_parts: false }
     }
 }
 
-fn invalid() -> SourceError {
+fn invalid_response() -> SourceError {
     SourceError::Server("the server gave an invalid answer".to_owned())
 }
 
 impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for RemoteSource<A> {
     fn state(&mut self) -> Result<SourceState, SourceError> {
-        let text = (self.ask)(CopyPart::State)?.ok_or_else(invalid)?;
-        let state: StoredState = serde_json::from_slice(&text).map_err(|_| invalid())?;
+        let text = (self.request)(CopyPart::State)?.ok_or_else(invalid_response)?;
+        let state: StoredState = serde_json::from_slice(&text).map_err(|_| invalid_response())?;
         self.has_parts = state.has_parts;
-        state.decode().ok_or_else(invalid)
+        state.decode().ok_or_else(invalid_response)
     }
 
     fn read(
@@ -170,13 +173,13 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for Remote
         let mut bytes = Vec::new();
         let mut at = from;
         loop {
-            let Some(piece) = (self.ask)(CopyPart::Pieces(at))? else {
+            let Some(piece) = (self.request)(CopyPart::Pieces(at))? else {
                 return Ok((at != from).then_some(bytes));
             };
-            let end = super::pieces::end_of(&piece, at).map_err(|_| invalid())?;
+            let end = super::pieces::end_of(&piece, at).map_err(|_| invalid_response())?;
             // An object holds batches of one segment.
-            let is_next = at != from && end.segment != at.segment;
-            if piece.is_empty() || is_next {
+            let is_next_segment = at != from && end.segment != at.segment;
+            if piece.is_empty() || is_next_segment {
                 return Ok(Some(bytes));
             }
             bytes.extend_from_slice(&piece);
@@ -191,25 +194,30 @@ impl<A: FnMut(CopyPart) -> Result<Option<Bytes>, SourceError>> Source for Remote
         let mut bytes = Vec::new();
         let mut lsn = Lsn::NONE;
         loop {
-            let part = match self.has_parts {
-                true => CopyPart::CheckpointPart { lsn, from: bytes.len() as u64 },
-                false => CopyPart::Checkpoint,
+            let part = if self.has_parts {
+                CopyPart::CheckpointPart { lsn, from: bytes.len() as u64 }
+            } else {
+                CopyPart::Checkpoint
             };
-            match (self.ask)(part)? {
-                Some(more) => {
-                    bytes.extend_from_slice(&more);
-                    let (front, rest) = bytes.split_first_chunk::<8>().ok_or_else(invalid)?;
-                    lsn = Lsn::new(u64::from_le_bytes(*front));
-                    if !self.has_parts || more.len() < PIECE_BYTES {
-                        let (time_ms, _) = rest.split_first_chunk::<8>().ok_or_else(invalid)?;
-                        let time_ms = u64::from_le_bytes(*time_ms);
-                        let content = Box::new(Cursor::new(bytes.split_off(FRONT_BYTES)));
-                        return Ok(Some(SourceCheckpoint { lsn, time_ms, content }));
-                    }
+            let Some(response) = (self.request)(part)? else {
+                if bytes.is_empty() {
+                    return Ok(None);
                 }
-                None if bytes.is_empty() => return Ok(None),
-                // The server has a newer one by now.
-                None => (bytes, lsn) = (Vec::new(), Lsn::NONE),
+                // The server has a newer checkpoint by now, so the transfer starts again.
+                bytes = Vec::new();
+                lsn = Lsn::NONE;
+                continue;
+            };
+
+            bytes.extend_from_slice(&response);
+            let (lsn_bytes, rest) = bytes.split_first_chunk::<8>().ok_or_else(invalid_response)?;
+            lsn = Lsn::new(u64::from_le_bytes(*lsn_bytes));
+            let is_last_part = !self.has_parts || response.len() < PIECE_BYTES;
+            if is_last_part {
+                let time_bytes = rest.first_chunk::<8>().ok_or_else(invalid_response)?;
+                let time_ms = u64::from_le_bytes(*time_bytes);
+                let content = Box::new(Cursor::new(bytes.split_off(HEADER_BYTES)));
+                return Ok(Some(SourceCheckpoint { lsn, time_ms, content }));
             }
         }
     }

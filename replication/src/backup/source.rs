@@ -6,19 +6,18 @@ use std::io::{Read, Seek, SeekFrom};
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
+use cairnlog_engine::answers::CheckpointReader;
+use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::{
-    CheckpointReader, DirectoryReader, Identity, LogPosition, LogStart, Lsn, OpenError, RawReader,
-    ReadError, Verdict,
-};
+use cairnlog_engine::{DirectoryReader, Identity, LogPosition, LogStart, Lsn, RawReader, Verdict};
 use rustix::fs::{Advice, fadvise};
 
-use super::pieces::whole;
+use super::pieces::intact_batches;
 use crate::driver::cluster_state;
 use crate::driver::storage::Storage;
 use crate::events::now_ms;
 
-/// What a log is and has.
+/// The identity and the extent of a log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceState {
     /// The id of the log.
@@ -45,9 +44,9 @@ pub struct SourceState {
 pub enum SourceStart {
     /// With its first record.
     First,
-    /// Behind records that were deleted.
+    /// After records that were deleted.
     Trimmed(LogStart),
-    /// Behind records that version 0.1.0 deleted, which did not store where.
+    /// After records that version 0.1.0 deleted, which did not store where.
     Unknown,
 }
 
@@ -115,10 +114,13 @@ pub trait Source {
 
 /// The reader of the last call, which the next one usually continues.
 #[derive(Debug, Default)]
-pub(crate) struct Reading(Option<RawReader>);
+pub(crate) struct Reading {
+    reader: Option<RawReader>,
+}
 
 impl Reading {
-    /// See [`Source::read`]. `open` makes a reader at this position.
+    /// Implements [`Source::read`]. If the last reader cannot continue, `open` makes a reader at
+    /// this position.
     pub(crate) fn read(
         &mut self,
         from: LogPosition,
@@ -126,13 +128,13 @@ impl Reading {
         open: impl FnOnce() -> Result<Option<RawReader>, ReadError>,
     ) -> Result<Option<Vec<u8>>, SourceError> {
         let continues = |reader: &RawReader| reader.place() == from && reader.is_current();
-        let reader = match self.0.take().filter(continues) {
+        let reader = match self.reader.take().filter(continues) {
             Some(reader) => Some(reader),
             None => open()?,
         };
         let Some(mut reader) = reader else { return Ok(None) };
         let raw = reader.next(bytes_max)?;
-        self.0 = Some(reader);
+        self.reader = Some(reader);
         Ok(Some(raw.map_or_else(Vec::new, |raw| raw.bytes)))
     }
 }
@@ -145,8 +147,8 @@ fn start_of(first_lsn: Lsn, beginning: Option<LogStart>) -> SourceStart {
     }
 }
 
-/// The cell of an embedder's log. That of a server names its directory, so it is of no use
-/// elsewhere.
+/// The cell of an embedder's log. `None` for the cell of a server, which identifies its directory
+/// and is of no use elsewhere.
 fn cell_of(cell: &[u8]) -> Option<Vec<u8>> {
     let state = cluster_state::decode(cell);
     let is_server = state.is_some_and(|state| !state.members.directories.is_empty());
@@ -159,7 +161,7 @@ pub(crate) fn state_of(storage: &Storage, now_ms: u64) -> SourceState {
     let replica = storage.replica();
     let log = replica.log();
     let Identity { log_id, lineage_id, .. } = storage.identity();
-    // Later records are dated later. A follower does not know which records are on their way.
+
     let end_lsn = log.end_lsn();
     let commit_lsn = replica.commit_lsn().min(log.durable_lsn());
     let start = start_of(log.first_lsn(), replica.beginning());
@@ -171,6 +173,8 @@ pub(crate) fn state_of(storage: &Storage, now_ms: u64) -> SourceState {
         first_lsn: log.first_lsn(),
         commit_lsn,
         end_lsn,
+        // Records that the leader appends from now on get later times. A follower does not know
+        // which records are in flight.
         complete_ms: (replica.leads() && commit_lsn >= end_lsn).then_some(now_ms),
     }
 }
@@ -200,8 +204,8 @@ impl DirectorySource {
         Ok(DirectorySource { directory, reader, has_members, reading, end: LogPosition::START })
     }
 
-    /// Has the kernel read what comes after the next `bytes` bytes, while those are read and
-    /// written. Errors do not matter.
+    /// Advises the kernel to read twice `bytes` ahead, so that the next read is ready when this one
+    /// has been written. Errors do not matter.
     fn read_ahead(&self, from: LogPosition, bytes: usize) {
         let length = NonZeroU64::new(2 * bytes as u64);
         for (segment, offset) in [(from.segment, from.offset), (from.segment + 1, 0)] {
@@ -211,19 +215,20 @@ impl DirectorySource {
         }
     }
 
-    /// Reads on in a sealed segment. Its file is read straight into the result, which saves two
-    /// copies of each batch. `None` if that is not possible, or if a batch is damaged.
-    fn read_on(&mut self, from: LogPosition, bytes_max: usize) -> Option<Vec<u8>> {
-        let (segment, end_offset) = self.reading.0.as_ref()?.sealed_end()?;
+    /// Continues the last read in a sealed segment. Its file is read straight into the result,
+    /// which saves two copies of each batch. `None` if that is not possible, or if a batch is
+    /// damaged.
+    fn read_sealed(&mut self, from: LogPosition, bytes_max: usize) -> Option<Vec<u8>> {
+        let (segment, end_offset) = self.reading.reader.as_ref()?.sealed_end()?;
         if from != self.end || from.segment != segment {
             return None;
         }
         let mut file = File::open(self.directory.join(file_name(segment))).ok()?;
         file.seek(SeekFrom::Start(from.offset)).ok()?;
         let mut bytes = Vec::with_capacity(bytes_max);
-        let left = end_offset.saturating_sub(from.offset);
-        file.take(left.min(bytes_max as u64)).read_to_end(&mut bytes).ok()?;
-        let (length, end) = whole(&bytes, from);
+        let remaining_bytes = end_offset.saturating_sub(from.offset);
+        file.take(remaining_bytes.min(bytes_max as u64)).read_to_end(&mut bytes).ok()?;
+        let (length, end) = intact_batches(&bytes, from);
         bytes.truncate(length);
         self.end = end;
         (length > 0).then_some(bytes)
@@ -261,11 +266,11 @@ impl Source for DirectorySource {
         bytes_max: usize,
     ) -> Result<Option<Vec<u8>>, SourceError> {
         self.read_ahead(from, bytes_max);
-        if let Some(bytes) = self.read_on(from, bytes_max) {
+        if let Some(bytes) = self.read_sealed(from, bytes_max) {
             return Ok(Some(bytes));
         }
         let read = self.reading.read(from, bytes_max, || self.reader.read_raw(from));
-        self.end = self.reading.0.as_ref().map_or(LogPosition::START, RawReader::place);
+        self.end = self.reading.reader.as_ref().map_or(LogPosition::START, RawReader::place);
         read
     }
 

@@ -4,11 +4,9 @@
 //! conditional. All calls block.
 //!
 //! Invariants
-//!  O1. An object that was written survives a power cut.
-//!  O2. Of two writers that replace the same version of an object, one succeeds.
-//!                                                             test
-//!                                                             `one_of_two_writers_replaces_an_object`
-//!                                                             in store/local.rs
+//!  STORE-1. An object that was written survives a power cut.
+//!  STORE-2. Of two writers that replace the same version of an object, one succeeds.
+//!           Test: `one_of_two_writers_replaces_an_object` in store/local.rs.
 
 mod local;
 #[cfg(feature = "s3")]
@@ -36,38 +34,43 @@ pub enum BackupUrl {
     Bucket(String, String),
 }
 
+const URL_FORMS: &str = "expected a path, file:///path or s3://bucket/prefix";
+
+/// Refuses a path that looks like a mistyped URL or a remote path, such as `s3:/bucket` or
+/// `nas:/backups`. It would create a folder with that name where the program was started.
+fn parse_path(text: &str) -> Result<BackupUrl, String> {
+    let (scheme, rest) = text.split_once(':').unwrap_or_default();
+    let path = rest.trim_start_matches('/');
+    match scheme {
+        // A text with `@` may contain keys, so it is not repeated.
+        "s3" if !rest.contains('@') => Err(format!("write s3://{path}")),
+        "file" => Err(format!("write file:///{path}")),
+        _ if text.is_empty() || scheme == "s3" => Err(URL_FORMS.to_owned()),
+        _ if rest.starts_with('/') && !scheme.contains('/') => {
+            Err(format!("{URL_FORMS}. Begin with ./ if it is a directory here"))
+        }
+        _ => Ok(BackupUrl::Directory(text.into())),
+    }
+}
+
 impl FromStr for BackupUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<BackupUrl, String> {
-        let examples = "expected a path, file:///path or s3://bucket/prefix";
-        let Some((scheme, rest)) = text.split_once("://") else {
-            // Such a folder is hardly ever meant, and would be made where the program was started.
-            let (scheme, rest) = text.split_once(':').unwrap_or_default();
-            let place = rest.trim_start_matches('/');
-            return match scheme {
-                "s3" if !rest.contains('@') => Err(format!("write s3://{place}")),
-                "file" => Err(format!("write file:///{place}")),
-                _ if text.is_empty() || scheme == "s3" => Err(examples.to_owned()),
-                _ if rest.starts_with('/') && !scheme.contains('/') => {
-                    Err(format!("{examples}. Begin with ./ if it is a directory here"))
-                }
-                _ => Ok(BackupUrl::Directory(text.into())),
-            };
-        };
+        let Some((scheme, rest)) = text.split_once("://") else { return parse_path(text) };
         match scheme {
             "file" if rest.starts_with('/') => Ok(BackupUrl::Directory(rest.into())),
             "s3" => {
                 let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
                 if bucket.is_empty() || bucket.contains(['@', ':', '?', '#', ' ']) {
                     return Err(format!(
-                        "{examples}. Keys and the address of the store come from AWS_ACCESS_KEY_ID, \
-                         AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
+                        "{URL_FORMS}. Keys and the address of the store come from \
+                         AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL"
                     ));
                 }
                 Ok(BackupUrl::Bucket(bucket.to_owned(), prefix.trim_matches('/').to_owned()))
             }
-            _ => Err(examples.to_owned()),
+            _ => Err(URL_FORMS.to_owned()),
         }
     }
 }
@@ -89,7 +92,7 @@ pub struct StoreError {
     pub operation: &'static str,
     /// The object.
     pub name: String,
-    /// What the store says.
+    /// The reason that the store has reported.
     pub reason: String,
 }
 
@@ -167,17 +170,17 @@ pub trait Store: Send + Sync + fmt::Debug {
 }
 
 /// Opens the store at an address. Creates a missing directory only with the first object. Requests
-/// over the network that fail are repeated for the time `patience`.
+/// over the network that fail are retried for `retry_time`.
 ///
 /// # Errors
 /// The address or the keys cannot be used, or this program has no support for buckets.
 #[cfg_attr(not(feature = "s3"), expect(unused_variables, reason = "a directory needs none"))]
-pub fn open_store(url: &BackupUrl, patience: Duration) -> Result<Arc<dyn Store>, StoreError> {
+pub fn open_store(url: &BackupUrl, retry_time: Duration) -> Result<Arc<dyn Store>, StoreError> {
     match url {
         BackupUrl::Directory(path) => Ok(Arc::new(LocalStore::new(Path::new(path)))),
         #[cfg(feature = "s3")]
         BackupUrl::Bucket(bucket, prefix) => {
-            Ok(Arc::new(s3::S3Store::new(bucket, prefix, patience)?))
+            Ok(Arc::new(s3::S3Store::new(bucket, prefix, retry_time)?))
         }
         #[cfg(not(feature = "s3"))]
         BackupUrl::Bucket(..) => {

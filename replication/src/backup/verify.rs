@@ -6,9 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::{Deserialize, Serialize};
+
+use super::fetch::{Fetched, fetch_object, read_manifest};
 use super::logs::logs_in;
-use super::manifest::{MANIFEST, ManifestError};
-use super::restore::{content_of, read_manifest};
+use super::manifest::{MANIFEST, ManifestError, ObjectRef};
 use super::store::Store;
 use super::{BackupError, Progress};
 use crate::events::now_ms;
@@ -46,8 +48,20 @@ pub struct Verified {
     pub logs: Vec<u32>,
 }
 
-/// Name of an object, with its version and the time of its verification.
-type Known = BTreeMap<String, (String, u64)>;
+/// The version of an object that was found intact, and the time of that check in milliseconds since
+/// 1970. Stored as an array.
+#[derive(Clone, Serialize, Deserialize)]
+struct Verification(String, u64);
+
+/// The content of [`VERIFIED`], by the names of the objects.
+type Verifications = BTreeMap<String, Verification>;
+
+/// Which objects are read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    All,
+    NotRecentlyVerified,
+}
 
 /// Verifies a backup, with all logs of a server. With `reads_all`, also objects that were verified
 /// before.
@@ -59,25 +73,28 @@ pub fn verify(
     reads_all: bool,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Verified, BackupError> {
-    let mut all = Verified::default();
+    let scope = if reads_all { Scope::All } else { Scope::NotRecentlyVerified };
+    let mut total = Verified::default();
     for (log, store) in logs_in(store)? {
-        all.logs.push(log);
-        let Verified { objects, bytes, read_bytes, damaged, .. } =
-            match verify_log(&store, reads_all, progress) {
-                // The name tells which log it is, and the later logs are verified nevertheless.
-                Err(BackupError::Manifest(error @ ManifestError::Damaged(_))) if log > 1 => {
-                    without_manifest(error.to_string())
-                }
-                Err(BackupError::Gone) if log > 1 => without_manifest("missing".to_owned()),
-                verified => verified?,
-            };
-        all.objects += objects;
-        all.bytes += bytes;
-        all.read_bytes += read_bytes;
-        let damaged = damaged.into_iter();
-        all.damaged.extend(damaged.map(|d| DamagedObject { name: store.path(&d.name), ..d }));
+        let verified = match verify_log(&store, scope, progress) {
+            // The manifest of a further log counts as one damaged object, so that the later logs
+            // are verified nevertheless.
+            Err(BackupError::Manifest(error @ ManifestError::Damaged(_))) if log > 1 => {
+                without_manifest(error.to_string())
+            }
+            Err(BackupError::Gone) if log > 1 => without_manifest("missing".to_owned()),
+            result => result?,
+        };
+
+        total.logs.push(log);
+        total.objects += verified.objects;
+        total.bytes += verified.bytes;
+        total.read_bytes += verified.read_bytes;
+        for DamagedObject { name, fault } in verified.damaged {
+            total.damaged.push(DamagedObject { name: store.path(&name), fault });
+        }
     }
-    Ok(all)
+    Ok(total)
 }
 
 /// The result for a log whose manifest is damaged or missing.
@@ -88,67 +105,108 @@ fn without_manifest(fault: String) -> Verified {
 
 fn verify_log(
     store: &dyn Store,
-    reads_all: bool,
+    scope: Scope,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<Verified, BackupError> {
     let manifest = read_manifest(store)?;
-    let before = store.get(VERIFIED)?.and_then(|(bytes, _)| serde_json::from_slice(&bytes).ok());
-    let before: Known = before.filter(|_| !reads_all).unwrap_or_default();
-    let mut known = Known::new();
-    let mut verified = Verified::default();
-    let total_bytes = manifest.all().map(|(_, bytes, _)| bytes).sum();
-    let mut saved_bytes = 0;
+    let previous = match store.get(VERIFIED)? {
+        Some((bytes, _)) if scope != Scope::All => {
+            serde_json::from_slice(&bytes).unwrap_or_default()
+        }
+        _ => Verifications::new(),
+    };
+    let mut run =
+        Run { store, previous, current: Verifications::new(), result: Verified::default() };
+
+    let total_bytes = manifest.object_refs().map(|object| object.bytes).sum();
     let mut done_bytes = 0;
-    for (name, bytes, expected) in manifest.all() {
-        verified.objects += 1;
-        done_bytes += bytes;
-        let fault = match store.head(&name)? {
-            None => Some("missing"),
-            Some((stored_bytes, version)) => {
-                verified.bytes += stored_bytes;
-                let since_ms = now_ms().saturating_sub(VERIFIED_MAX_MS);
-                let is_known = |(known, at_ms): &&(String, u64)| {
-                    known == version.as_str() && *at_ms >= since_ms
-                };
-                if let Some(known_before) = before.get(&name).filter(is_known) {
-                    // A move to cold storage does not change the version.
-                    if stored_bytes > 0 {
-                        store.check_readable(&name)?;
-                    }
-                    known.insert(name, known_before.clone());
-                    continue;
-                }
-                verified.read_bytes += stored_bytes;
-                let content = content_of(store, &name, (bytes, expected))?;
-                if content.is_ok() {
-                    known.insert(name.clone(), (version.as_str().to_owned(), now_ms()));
-                }
-                content.err()
-            }
-        };
-        let damaged = fault.map(|fault| DamagedObject { name, fault: fault.to_owned() });
-        verified.damaged.extend(damaged);
+    let mut read_bytes_at_save = 0;
+    for object in manifest.object_refs() {
+        done_bytes += object.bytes;
+        if run.check(object)? == Check::Skipped {
+            continue;
+        }
         progress(Progress { done_bytes, total_bytes });
-        if verified.read_bytes - saved_bytes >= SAVE_BYTES {
-            saved_bytes = verified.read_bytes;
-            save(store, &before, &known);
+        if run.result.read_bytes - read_bytes_at_save >= SAVE_BYTES {
+            read_bytes_at_save = run.result.read_bytes;
+            // The objects that this run has not reached yet keep their entries.
+            let mut merged = run.previous.clone();
+            merged.extend(run.current.clone());
+            save(store, &merged);
         }
     }
-    save(store, &Known::new(), &known);
+    save(store, &run.current);
+
+    let mut verified = run.result;
     if !verified.damaged.is_empty() {
-        // Some may have been replaced or pruned meanwhile.
-        let now = read_manifest(store)?;
-        let names: BTreeSet<_> = now.all().map(|(name, ..)| name).collect();
+        // An object that was replaced or pruned meanwhile is not damaged.
+        let names: BTreeSet<_> =
+            read_manifest(store)?.object_refs().map(|object| object.name).collect();
         verified.damaged.retain(|damaged| names.contains(&damaged.name));
     }
     Ok(verified)
 }
 
-/// Saves the list. Without it the next run reads more: the keys may only allow reading.
-fn save(store: &dyn Store, before: &Known, known: &Known) {
-    let mut all = before.clone();
-    all.extend(known.clone());
-    if let Ok(bytes) = serde_json::to_vec(&all) {
+/// The verification of one log.
+struct Run<'a> {
+    store: &'a dyn Store,
+    /// The list that earlier runs have saved.
+    previous: Verifications,
+    /// The objects that this run has found intact, or has skipped.
+    current: Verifications,
+    result: Verified,
+}
+
+#[derive(PartialEq, Eq)]
+enum Check {
+    Done,
+    /// The object was verified recently, and has not changed since.
+    Skipped,
+}
+
+impl Run<'_> {
+    fn check(&mut self, object: ObjectRef<'_>) -> Result<Check, BackupError> {
+        self.result.objects += 1;
+        let Some((stored_bytes, version)) = self.store.head(&object.name)? else {
+            self.add_damaged(object.name, "missing");
+            return Ok(Check::Done);
+        };
+        self.result.bytes += stored_bytes;
+
+        let oldest_valid_ms = now_ms().saturating_sub(VERIFIED_MAX_MS);
+        if let Some(previous @ Verification(verified_version, verified_ms)) =
+            self.previous.get(&object.name)
+            && verified_version == version.as_str()
+            && *verified_ms >= oldest_valid_ms
+        {
+            // A move to cold storage does not change the version.
+            if stored_bytes > 0 {
+                self.store.check_readable(&object.name)?;
+            }
+            self.current.insert(object.name, previous.clone());
+            return Ok(Check::Skipped);
+        }
+
+        self.result.read_bytes += stored_bytes;
+        match fetch_object(self.store, &object)? {
+            Fetched::Intact(_) => {
+                let verification = Verification(version.as_str().to_owned(), now_ms());
+                self.current.insert(object.name, verification);
+            }
+            Fetched::Damaged { fault } => self.add_damaged(object.name, fault),
+        }
+        Ok(Check::Done)
+    }
+
+    fn add_damaged(&mut self, name: String, fault: &str) {
+        self.result.damaged.push(DamagedObject { name, fault: fault.to_owned() });
+    }
+}
+
+/// Saves the list. Errors are ignored, because the keys may only allow reading. The next run then
+/// reads more.
+fn save(store: &dyn Store, verifications: &Verifications) {
+    if let Ok(bytes) = serde_json::to_vec(verifications) {
         let _ = store.put(VERIFIED, bytes);
     }
 }

@@ -4,23 +4,25 @@
 //! the later records, and must notice that this log continues without them.
 //!
 //! Invariants
-//!  B1. The log is shortened and gets its new lineage in one change. Running the same command again
-//!      after a crash finishes the rest.
-//!      test `an_interrupted_rollback_is_finished`
-//!  B2. The log knows exactly the producers of its remaining records.
-//!                                     test `a_trimmed_log_goes_back_with_its_producers` in
-//!                                     tests/producers.rs
+//!  ROLLBACK-1. The log is shortened and gets its new lineage in one change. Running the same
+//!              command again after a crash finishes the rest.
+//!              Test: `an_interrupted_rollback_is_finished`.
+//!  ROLLBACK-2. The log knows exactly the producers of its remaining records.
+//!              Test: `a_trimmed_log_goes_back_with_its_producers` in tests/producers.rs.
 
-use std::fs::{DirEntry, File};
+use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use cairnlog_engine::answers::{Epoch, Truncated};
+use cairnlog_engine::errors::{ChangeError, OpenError};
 use cairnlog_engine::format::fork::{ForkHeader, file_name};
 use cairnlog_engine::format::packed::{HEADER_BYTES, PackedHeader};
+use cairnlog_engine::offline::ForkReader;
+use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::ReplicaStreams;
 use cairnlog_engine::{
-    ChangeError, Config, Epoch, ForkReader, Identity, LeaderId, Log, LogReader, Lsn, LsnRange,
-    NewLineage, OpenError, Promise, Replica, Truncated,
+    Config, Identity, LeaderId, Log, LogReader, Lsn, LsnRange, NewLineage, Promise,
 };
 
 use super::{LineageError, go_on_alone, others_of, start_lineage};
@@ -71,7 +73,8 @@ fn config_for(directory: &Path) -> Config {
     config
 }
 
-/// Appends what a rollback has removed again: in its place, with its streams, producers and times.
+/// Appends what a rollback has removed again: at its old LSNs, with its streams, producers and
+/// times.
 /// Nothing may have been appended since. Other nodes that have joined a server's log meanwhile are
 /// given up.
 ///
@@ -84,28 +87,24 @@ pub fn undo(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<LsnRange, Lineag
         return Err(LineageError::Continued { lsn, end_lsn, epoch });
     }
     let config = config_for(directory);
+
     if others_of(directory) > 0 {
         let (replica, _) = Replica::open(directory, config.clone())?;
-        let own = replica.identity().lineage_id;
+        let own_lineage = replica.identity().lineage_id;
         replica.close()?;
-        if fork.header().lineage_id == own {
+        // A rollback starts a new lineage. A fork of the current one comes from a change of leader.
+        if fork.header().lineage_id == own_lineage {
             return Err(LineageError::Replaced { lsn });
         }
         go_on_alone(directory, None, false)?;
     }
+
     match Log::open(directory, config.clone()) {
         Err(OpenError::Replica(_)) => {
             let (replica, _) = Replica::open(directory, config)?;
             let first = ForkReader::open(directory, lsn, epoch)?.next_record()?;
             // No record can be older than the start of its epoch.
-            let time_ms = first.map_or(0, |record| record.time_ms);
-            replica.log().set_wall_clock(move || time_ms);
-            let Identity { incarnation, nonce, .. } = replica.identity();
-            let members = cluster_state::decode(&replica.log().cell()).unwrap_or_default().members;
-            let node = members.node_of(incarnation).ok_or(LineageError::Nameless)?;
-            let leader = LeaderId { node: node.get(), incarnation, nonce };
-            replica.promise(Promise { epoch: replica.epoch().next(), leader })?;
-            replica.lead()?.wait()?;
+            lead_new_epoch(&replica, first.map_or(0, |record| record.time_ms))?;
             fork.append_to(replica.log())?;
             replica.close()?;
         }
@@ -118,18 +117,37 @@ pub fn undo(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<LsnRange, Lineag
     Ok(lsn..fork.header().end_lsn)
 }
 
-/// The length of the largest segment. That of a packed one is in its header.
+/// Makes a replica without other members the leader of a new epoch that starts at `time_ms`.
+fn lead_new_epoch(replica: &Replica, time_ms: u64) -> Result<(), LineageError> {
+    replica.log().set_wall_clock(move || time_ms);
+    let Identity { incarnation, nonce, .. } = replica.identity();
+    let members = cluster_state::decode(&replica.log().cell()).unwrap_or_default().members;
+    let node = members.node_of(incarnation).ok_or(LineageError::Nameless)?;
+    let leader = LeaderId { node: node.get(), incarnation, nonce };
+    replica.promise(Promise { epoch: replica.epoch().next(), leader })?;
+    replica.lead()?.wait()?;
+    Ok(())
+}
+
+/// The length of the largest segment in a directory.
 fn segment_bytes(directory: &Path) -> Option<u64> {
-    let entries = std::fs::read_dir(directory).ok()?.filter_map(Result::ok);
-    let segments = entries.filter(|entry| entry.path().extension().is_some_and(|e| e == "seg"));
-    let bytes = |entry: DirEntry| {
-        let mut file = File::open(entry.path()).ok()?;
-        let mut block = [0; HEADER_BYTES];
-        let packed =
-            file.read_exact(&mut block).ok().and_then(|()| PackedHeader::decode(&block).ok());
-        packed.map(|header| header.segment_bytes).or(file.metadata().ok().map(|file| file.len()))
-    };
-    segments.filter_map(bytes).max()
+    let paths = std::fs::read_dir(directory).ok()?.flatten().map(|entry| entry.path());
+    paths
+        .filter(|path| path.extension().is_some_and(|extension| extension == "seg"))
+        .filter_map(|path| plain_bytes(&path))
+        .max()
+}
+
+/// The length of a segment file, or for a packed one, the length that it had before.
+fn plain_bytes(path: &Path) -> Option<u64> {
+    let mut file = File::open(path).ok()?;
+    let mut block = [0; HEADER_BYTES];
+    if file.read_exact(&mut block).is_ok()
+        && let Ok(header) = PackedHeader::decode(&block)
+    {
+        return Some(header.segment_bytes);
+    }
+    Some(file.metadata().ok()?.len())
 }
 
 fn roll_back_replica(
@@ -149,7 +167,7 @@ fn roll_back_replica(
         })?;
         rolled_back.removed = truncated.given_up;
         rolled_back.fork = truncated.fork;
-    } else if let Some(fork) = interrupted(&replica, directory, lsn) {
+    } else if let Some(fork) = fork_of_interrupted_rollback(&replica, directory, lsn) {
         start_lineage(&replica, directory, node, Some(fork.lineage_id), |new, cell| {
             replica.begin_lineage(new, cell)
         })?;
@@ -161,40 +179,47 @@ fn roll_back_replica(
     Ok(rolled_back)
 }
 
+/// Truncates the log and starts the new lineage. If the log has no checkpoint at or before `lsn`,
+/// derives one with the producers first.
 fn truncate(
     replica: &Replica,
     lsn: Lsn,
     new: NewLineage,
     cell: &[u8],
 ) -> Result<Truncated, ChangeError> {
-    let refused = match replica.roll_back(lsn, new, cell) {
+    let refusal = match replica.roll_back(lsn, new, cell) {
         Err(error @ ChangeError::BeforeCheckpoints { .. }) => error,
-        done => return done,
+        result => return result,
     };
     if ReplicaStreams::are_on(replica) {
         // Only a checkpoint has the streams of the trimmed records, and their table cannot be cut
         // back.
-        return Err(refused);
+        return Err(refusal);
     }
     // All checkpoints have later records, and older records were trimmed: only a checkpoint has
     // their producers.
-    let table = table_at(replica, lsn).map_err(ChangeError::Unreadable)?.ok_or(refused)?;
+    let table = table_at(replica, lsn).map_err(ChangeError::Unreadable)?.ok_or(refusal)?;
     let bytes = encode(&table);
     replica.checkpoint_earlier(lsn, |out| out.write_all(&bytes))?;
     replica.roll_back(lsn, new, cell)
 }
 
 /// If an earlier rollback to `lsn`, the end of the log, was interrupted after the change of the
-/// superblock: its fork. That has the lineage before the change.
-fn interrupted(replica: &Replica, directory: &Path, lsn: Lsn) -> Option<ForkHeader> {
-    let own = replica.identity().lineage_id;
-    if lineage_file::load(directory).known.contains_key(&own) {
+/// superblock, returns the header of its fork, which has the lineage before the change.
+fn fork_of_interrupted_rollback(
+    replica: &Replica,
+    directory: &Path,
+    lsn: Lsn,
+) -> Option<ForkHeader> {
+    let own_lineage = replica.identity().lineage_id;
+    if lineage_file::load(directory).known.contains_key(&own_lineage) {
         return None;
     }
     let forks = ForkReader::list(directory).unwrap_or_default().into_iter();
-    let here = forks.filter(|(first, _)| *first == lsn);
-    let opened = here.filter_map(|(lsn, epoch)| ForkReader::open(directory, lsn, epoch).ok());
-    opened.map(|fork| fork.header().clone()).find(|header| header.lineage_id != own)
+    let forks_at_lsn = forks.filter(|(first, _)| *first == lsn);
+    let opened =
+        forks_at_lsn.filter_map(|(lsn, epoch)| ForkReader::open(directory, lsn, epoch).ok());
+    opened.map(|fork| fork.header().clone()).find(|header| header.lineage_id != own_lineage)
 }
 
 #[cfg(test)]
@@ -232,7 +257,7 @@ mod tests {
         (known.into_iter().collect(), members.len())
     }
 
-    /// B1.
+    /// ROLLBACK-1.
     #[test]
     fn an_interrupted_rollback_is_finished() {
         let folder = tempfile::tempdir().unwrap();

@@ -6,9 +6,9 @@ pub(super) const DURABILITY: &[Mutation] = &[
     Mutation {
         what: "the digest of an object is that of its compressed bytes",
         edits: &[(
-            "backup/copy.rs",
+            "backup/copy/batches.rs",
             "let digest = digest(&content);",
-            "let digest = digest(&stored(content.clone(), packs));",
+            "let digest = digest(&compression.apply(content.clone()));",
         )],
         test: "all::backup::a_backup_may_have_both_kinds_of_objects",
     },

@@ -1,67 +1,91 @@
 //! Builds a log from the objects of a backup, like that of a follower: every batch is checked, and
-//! put at its old place.
+//! put at its old position.
 //!
 //! Bounds: two objects in memory, and the buffers of a log.
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::mpsc::sync_channel;
 
 use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{Config, LeaderId, LogPosition, Lsn, NewLineage, Promise, Replica, Ticket};
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::{Config, LeaderId, LogPosition, Lsn, NewLineage, Promise, Ticket};
 
-use super::{RestoreError, UNFINISHED, log_failed, read, read_manifest};
+use super::{RestoreError, RestoreOptions, UNFINISHED, log_failed, read_object};
+use crate::backup::fetch::read_manifest;
 use crate::backup::manifest::{Checkpoint, Manifest, Object};
-use crate::backup::pieces::{Walk, committed};
+use crate::backup::pieces::{Walk, committed, disk_order};
 use crate::backup::plan::Plan;
 use crate::backup::store::Store;
 use crate::backup::{BackupError, Progress};
 use crate::lineage::random;
 
-/// Pieces that are being written.
+/// The most writes in flight.
 const WRITES_MAX: usize = 3;
-/// Length of the pieces, and at most one batch more.
-const PIECE_BYTES: usize = 4 << 20;
+/// The length of one write, which may be exceeded by one batch.
+const WRITE_BYTES: usize = 4 << 20;
 
 pub(super) struct Builder<'a> {
-    pub(super) store: &'a dyn Store,
-    pub(super) manifest: &'a Manifest,
-    pub(super) plan: &'a Plan<'a>,
+    store: &'a dyn Store,
+    manifest: &'a Manifest,
+    plan: Plan<'a>,
     /// The log ends before this record.
-    pub(super) end_lsn: Lsn,
-    /// Whether to go on after a damaged object.
-    pub(super) salvages: bool,
+    end_lsn: Lsn,
+    /// Whether to continue after a damaged object.
+    salvages: bool,
 }
 
-/// The log, and the lengths of its parts.
-struct Opened {
+/// The bytes to append for one object.
+struct Writes<'a> {
+    /// Runs of whole batches, each of about [`WRITE_BYTES`].
+    runs: Vec<&'a [u8]>,
+    /// The shortened batch that the end of the log splits. Empty if there is none.
+    shortened_batch: Vec<u8>,
+}
+
+/// The log that is being built, and the lengths of its blocks and segments.
+struct OpenLog {
     replica: Replica,
     block_bytes: u32,
     segment_bytes: u64,
 }
 
-impl Builder<'_> {
+impl<'a> Builder<'a> {
+    /// Fails if the backup cannot restore a log that ends before `end_lsn`.
+    pub(super) fn new(
+        store: &'a dyn Store,
+        manifest: &'a Manifest,
+        end_lsn: Lsn,
+        options: RestoreOptions,
+    ) -> Result<Builder<'a>, RestoreError> {
+        let plan = manifest.plan(end_lsn).ok_or_else(|| unavailable(manifest, end_lsn))?;
+        Ok(Builder { store, manifest, plan, end_lsn, salvages: options.salvages })
+    }
+
     /// Builds the log in a folder.
     pub(super) fn build(
         &self,
         folder: &Path,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), RestoreError> {
-        let opened = self.open(folder)?;
-        self.feed(&opened, progress)?;
-        let replica = opened.replica;
+        std::fs::create_dir_all(folder)?;
+        let log = self.open(folder)?;
+        self.append_objects(&log, progress)?;
+
+        // The log gets the newest checkpoint, or when salvaging, the newest one that is intact.
+        let replica = log.replica;
         for checkpoint in self.plan.checkpoints.iter().rev() {
             match self.add_checkpoint(&replica, checkpoint) {
+                Ok(()) => break,
                 Err(_) if self.salvages => {}
-                done => {
-                    done?;
-                    break;
-                }
+                Err(error) => return Err(error),
             }
         }
+        // The log of an embedder becomes a log of its own again, with its cell.
         if let Some(cell) = &self.manifest.cell {
             let new = NewLineage { lineage_id: random()?, incarnation: random()? };
             replica.leave_replicas(new, cell).map_err(log_failed)?;
@@ -70,26 +94,34 @@ impl Builder<'_> {
     }
 
     fn get(&self, object: &Object) -> Result<Vec<u8>, RestoreError> {
-        read(self.store, &object.name(), (object.bytes, &object.digest))
+        read_object(self.store, object.to_ref())
     }
 
-    /// Whether to go on without this damaged object. A copier may have replaced it meanwhile; then
-    /// the restore starts again.
+    /// Whether to continue without this damaged object. A copier may have replaced it meanwhile;
+    /// then the restore starts again.
     fn is_lost(&self, object: &Object) -> bool {
-        let is_named = |now: Manifest| now.all().any(|(name, ..)| name == object.name());
-        self.salvages && read_manifest(self.store).map_or(true, is_named)
+        if !self.salvages {
+            return false;
+        }
+        match read_manifest(self.store) {
+            Ok(current) => current.lists(&object.name()),
+            Err(_) => true,
+        }
     }
 
-    fn add_checkpoint(&self, replica: &Replica, from: &Checkpoint) -> Result<(), RestoreError> {
-        let lsn = Lsn::new(from.lsn);
+    fn add_checkpoint(
+        &self,
+        replica: &Replica,
+        checkpoint: &Checkpoint,
+    ) -> Result<(), RestoreError> {
+        let lsn = Lsn::new(checkpoint.lsn);
         if lsn > replica.log().durable_lsn() {
             // The records before it are lost.
             return Ok(());
         }
         let saved = replica.log().checkpoint(lsn, |out| {
-            for (name, (bytes, digest)) in from.names().zip(&from.parts) {
-                let part = read(self.store, &name, (*bytes, digest)).map_err(io::Error::other)?;
-                out.write_all(&part)?;
+            for part in checkpoint.part_refs() {
+                out.write_all(&read_object(self.store, part).map_err(io::Error::other)?)?;
             }
             Ok(())
         });
@@ -116,8 +148,8 @@ impl Builder<'_> {
         Ok((block_bytes, segment_bytes))
     }
 
-    /// Opens the log as that of a follower, at the start of the plan.
-    fn open(&self, folder: &Path) -> Result<Opened, RestoreError> {
+    /// Opens the log as a follower's replica, at the start of the plan.
+    fn open(&self, folder: &Path) -> Result<OpenLog, RestoreError> {
         let (block_bytes, segment_bytes) = self.lengths()?;
         let mut config = Config::default();
         config.segment_bytes = segment_bytes;
@@ -133,7 +165,9 @@ impl Builder<'_> {
         config.fork_reserve_bytes = 0;
         config.prewrites_segments = false;
         config.hot_bytes_max = 0;
+
         let (replica, _) = Replica::open(folder, config).map_err(log_failed)?;
+        // A replica accepts batches only up to the epoch that it has promised.
         if self.plan.epoch > replica.epoch() {
             let incarnation = replica.identity().incarnation;
             let leader = LeaderId { node: 1, incarnation, nonce: random()? };
@@ -145,111 +179,150 @@ impl Builder<'_> {
         {
             replica.install_snapshot(start, Lsn::FIRST, Lsn::NONE).map_err(log_failed)?;
         }
-        Ok(Opened { replica, block_bytes, segment_bytes })
+        Ok(OpenLog { replica, block_bytes, segment_bytes })
     }
 
     /// Appends the objects from the end of the log on. Reads the next one while one is written.
-    fn feed(
+    fn append_objects(
         &self,
-        opened: &Opened,
+        log: &OpenLog,
         progress: &mut dyn FnMut(Progress),
     ) -> Result<(), RestoreError> {
-        let replica = &opened.replica;
-        let objects = self.plan.objects;
-        let end_lsn = self.end_lsn;
-        // Also behind records that are marked as lost.
-        let at = replica.end_place();
-        if at.lsn >= end_lsn {
-            return if at.lsn == end_lsn { Ok(()) } else { Err(another()) };
+        // An interrupted restore has left this end, which may be after records marked as lost.
+        let log_end = log.replica.end_place();
+        if log_end.lsn >= self.end_lsn {
+            return if log_end.lsn == self.end_lsn { Ok(()) } else { Err(another_restore()) };
         }
-        let is_before = |o: &Object| (o.end.segment, o.end.offset) <= (at.segment, at.offset);
-        let first = objects.partition_point(is_before);
+        let objects = self.plan.objects;
+        let first = objects.partition_point(|object| disk_order(object.end) <= disk_order(log_end));
         let total_bytes = objects.iter().map(|object| object.bytes).sum();
         let mut done_bytes = objects[..first].iter().map(|object| object.bytes).sum();
+
         let mut tickets = VecDeque::new();
-        let mut begin = Some(at);
         std::thread::scope(|scope| {
             let (sender, contents) = sync_channel(0);
             scope.spawn(move || {
-                let mut left = objects[first..].iter();
-                // The receiver is gone after an error.
-                while left.next().is_some_and(|o| sender.send((o, self.get(o))).is_ok()) {}
+                for object in &objects[first..] {
+                    // The receiver is gone after an error.
+                    if sender.send((object, self.get(object))).is_err() {
+                        break;
+                    }
+                }
             });
-            for (object, content) in contents {
-                let at = begin.take();
+
+            for (index, (object, content)) in contents.into_iter().enumerate() {
                 match content {
+                    Ok(content) => {
+                        // The log may already have the start of the first object.
+                        let resume_at = (index == 0).then_some(log_end);
+                        let writes =
+                            self.writes_of(&content, object, resume_at, log.block_bytes)?;
+                        submit(&log.replica, &writes, &mut tickets)?;
+                    }
                     Err(RestoreError::Damaged { .. }) if self.is_lost(object) => {
-                        if object.end.lsn >= end_lsn {
+                        if object.end.lsn >= self.end_lsn {
                             break;
                         }
-                        let passed = replica.append_lost(object.end, opened.segment_bytes);
-                        passed.map_err(log_failed)?;
+                        log.replica
+                            .append_lost(object.end, log.segment_bytes)
+                            .map_err(log_failed)?;
                     }
-                    content => {
-                        let content = content?;
-                        let (whole, split) =
-                            self.pieces(&content, object, at, opened.block_bytes)?;
-                        for piece in whole.into_iter().chain((!split.is_empty()).then_some(&*split))
-                        {
-                            tickets.push_back(replica.submit_raw(piece).map_err(log_failed)?);
-                            while tickets.len() > WRITES_MAX {
-                                let written = tickets.pop_front().map(Ticket::wait);
-                                written.transpose().map_err(log_failed)?;
-                            }
-                        }
-                    }
+                    Err(error) => return Err(error),
                 }
                 done_bytes += object.bytes;
                 progress(Progress { done_bytes, total_bytes });
             }
-            Ok::<_, RestoreError>(())
+            Ok(())
         })?;
-        tickets.into_iter().try_for_each(|ticket| ticket.wait().map(drop).map_err(log_failed))
+
+        for ticket in tickets {
+            ticket.wait().map_err(log_failed)?;
+        }
+        Ok(())
     }
 
-    /// The whole batches of an object behind the position `from` and before the end of the log, and
-    /// the start of the one that the end splits.
-    fn pieces<'b>(
+    /// The part of an object between `resume_at` and the end of the restored log.
+    fn writes_of<'b>(
         &self,
         content: &'b [u8],
         object: &Object,
-        from: Option<LogPosition>,
+        resume_at: Option<LogPosition>,
         block_bytes: u32,
-    ) -> Result<(Vec<&'b [u8]>, Vec<u8>), RestoreError> {
+    ) -> Result<Writes<'b>, RestoreError> {
         let invalid = |fault| RestoreError::from(BackupError::Batch(fault));
-        let mut begin = match from {
-            Some(at) => {
-                offset_of(content, object.start, at).map_err(invalid)?.ok_or_else(another)?
-            }
+        let mut run_start = match resume_at {
+            Some(position) => offset_of(content, object.start, position)
+                .map_err(invalid)?
+                .ok_or_else(another_restore)?,
             None => 0,
         };
-        let whole = committed(content, object.start, self.end_lsn).map_err(invalid)?;
-        let (end, at) = whole.map_or((0, object.start), |whole| (whole.bytes, whole.end));
-        let split = Walk::new(&content[end..], at).next().map_err(invalid)?;
-        let split = match split.filter(|_| at.lsn < self.end_lsn) {
-            Some(step) => prefix(&content[end..][step.range], self.end_lsn, block_bytes),
-            None => Ok(Vec::new()),
-        };
-        let mut pieces = Vec::new();
-        let mut walk = Walk::new(&content[..end], object.start);
+        let kept = committed(content, object.start, self.end_lsn).map_err(invalid)?;
+        let kept_end = kept.as_ref().map_or(object.start, |kept| kept.end);
+        let (kept, rest) = content.split_at(kept.map_or(0, |kept| kept.bytes));
+
+        let mut shortened_batch = Vec::new();
+        if let Some(step) = Walk::new(rest, kept_end).next().map_err(invalid)?
+            && kept_end.lsn < self.end_lsn
+        {
+            shortened_batch =
+                prefix(&rest[step.range], self.end_lsn, block_bytes).map_err(invalid)?;
+        }
+
+        let mut runs = Vec::new();
+        let mut walk = Walk::new(kept, object.start);
         while let Some(step) = walk.next().map_err(invalid)? {
-            if step.range.end >= begin + PIECE_BYTES || step.range.end == end && end > begin {
-                pieces.push(&content[begin..step.range.end]);
-                begin = step.range.end;
+            let is_full = step.range.end >= run_start + WRITE_BYTES;
+            let is_last = step.range.end == kept.len() && kept.len() > run_start;
+            if is_full || is_last {
+                runs.push(&kept[run_start..step.range.end]);
+                run_start = step.range.end;
             }
         }
-        Ok((pieces, split.map_err(invalid)?))
+        Ok(Writes { runs, shortened_batch })
     }
 }
 
-fn another() -> RestoreError {
+/// Submits the writes, and waits for the oldest ones while more than [`WRITES_MAX`] are in flight.
+fn submit(
+    replica: &Replica,
+    writes: &Writes<'_>,
+    tickets: &mut VecDeque<Ticket>,
+) -> Result<(), RestoreError> {
+    let shortened_batch =
+        (!writes.shortened_batch.is_empty()).then_some(&writes.shortened_batch[..]);
+    for bytes in writes.runs.iter().copied().chain(shortened_batch) {
+        tickets.push_back(replica.submit_raw(bytes).map_err(log_failed)?);
+        while tickets.len() > WRITES_MAX
+            && let Some(oldest) = tickets.pop_front()
+        {
+            oldest.wait().map_err(log_failed)?;
+        }
+    }
+    Ok(())
+}
+
+fn unavailable(manifest: &Manifest, end_lsn: Lsn) -> RestoreError {
+    let ranges = manifest.spans.iter().filter_map(|span| manifest.restorable(span));
+    let ranges = ranges.map(|Range { start, end }| format!("{start} to {end}"));
+    let ranges = ranges.collect::<Vec<_>>().join(", and ");
+    let possible = if ranges.is_empty() {
+        "it has no checkpoint yet".to_owned()
+    } else {
+        format!("it can end at LSN {ranges}")
+    };
+    RestoreError::Unavailable(format!(
+        "the backup cannot restore the log up to LSN {end_lsn}: {possible}"
+    ))
+}
+
+fn another_restore() -> RestoreError {
     let text = format!("the folder `{UNFINISHED}` holds another restore: delete it first");
     RestoreError::Unavailable(text)
 }
 
-/// Where a position is in the bytes of an object.
+/// The offset of the position `at` in an object that begins at `start`; `None` if it is not there.
 fn offset_of(content: &[u8], start: LogPosition, at: LogPosition) -> Result<Option<usize>, Fault> {
-    let is_at = |place: LogPosition| (place.segment, place.offset) == (at.segment, at.offset);
+    let is_at = |position: LogPosition| disk_order(position) == disk_order(at);
     if is_at(start) {
         return Ok(Some(0));
     }

@@ -14,8 +14,9 @@ use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
 use crate::backup::manifest::digest;
 use crate::lineage::random;
 
-/// A replacement waits this long for it.
-const LOCK_MAX: Duration = Duration::from_secs(10);
+/// A replacement waits this long for the lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub(in crate::backup) struct LocalStore {
@@ -40,19 +41,38 @@ impl LocalStore {
         let folder = path.parent().unwrap_or(&self.root);
         create_all(folder)?;
         let mut temporary = path.clone().into_os_string();
-        // Not the process id, which is the same in several containers.
+        // The name has 32 random bits, because the process id is the same in several containers.
         temporary.push(format!(".{:08x}.tmp", random()? >> 96));
-        let written = File::create(&temporary).and_then(|mut file| {
-            file.write_all(bytes)?;
-            file.sync_all()
-        });
-        let written = written.and_then(|()| std::fs::rename(&temporary, &path));
-        if written.is_err() {
-            // The next attempt replaces it.
+        if let Err(error) = write_and_rename(temporary.as_ref(), &path, bytes) {
+            // A temporary file that remains does no harm.
             let _ = std::fs::remove_file(&temporary);
+            return Err(error);
         }
-        written?;
         File::open(folder)?.sync_all()
+    }
+
+    /// Returns `None` if the object does not have the expected version.
+    fn write_if_unchanged(
+        &self,
+        name: &str,
+        bytes: &[u8],
+        expected: Option<&Version>,
+    ) -> io::Result<Option<Version>> {
+        if expected.is_some() && !self.root.join(name).exists() {
+            // The disk may not be mounted. Nothing must be written to the disk below the mount
+            // point.
+            return Ok(None);
+        }
+        create_all(&self.root)?;
+        let lock = File::create(self.root.join(LOCK))?;
+        lock_in_time(&lock)?;
+
+        let current = self.read(name)?.map(|bytes| Version(digest(&bytes)));
+        if current.as_ref() != expected {
+            return Ok(None);
+        }
+        self.write(name, bytes)?;
+        Ok(Some(Version(digest(bytes))))
     }
 
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
@@ -68,13 +88,21 @@ impl LocalStore {
     }
 }
 
+fn write_and_rename(temporary: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let mut file = File::create(temporary)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    drop(file);
+    std::fs::rename(temporary, path)
+}
+
 /// Takes the lock of the backup. A process that was paused may hold it.
 fn lock_in_time(lock: &File) -> io::Result<()> {
-    let deadline = Instant::now() + LOCK_MAX;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match lock.try_lock() {
             Err(TryLockError::WouldBlock) if Instant::now() < deadline => {
-                std::thread::sleep(Duration::from_millis(10));
+                std::thread::sleep(LOCK_POLL_INTERVAL);
             }
             Err(TryLockError::WouldBlock) => {
                 let text = "another process holds the lock of this backup: find it with `fuser`";
@@ -110,15 +138,16 @@ impl Store for LocalStore {
         }))
     }
 
-    /// The version changes with the file, as far as its length and times tell.
+    /// The version changes with the file, because it consists of its change time and its inode.
     fn head(&self, name: &str) -> Result<Option<(u64, Version)>, StoreError> {
         use std::os::unix::fs::MetadataExt;
         match std::fs::metadata(self.root.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(self.error("read", name)(error)),
-            Ok(found) => {
-                let version = format!("{}.{}-{}", found.ctime(), found.ctime_nsec(), found.ino());
-                Ok(Some((found.len(), Version(version))))
+            Ok(metadata) => {
+                let version =
+                    format!("{}.{}-{}", metadata.ctime(), metadata.ctime_nsec(), metadata.ino());
+                Ok(Some((metadata.len(), Version(version))))
             }
         }
     }
@@ -128,22 +157,7 @@ impl Store for LocalStore {
     }
 
     fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&Version>) -> Replaced {
-        let replaced = || -> io::Result<Option<Version>> {
-            if version.is_some() && !self.root.join(name).exists() {
-                // The disk may not be mounted: write nothing to the one below it.
-                return Ok(None);
-            }
-            create_all(&self.root)?;
-            let lock = File::create(self.root.join(LOCK))?;
-            lock_in_time(&lock)?;
-            let found = self.read(name)?.map(|bytes| Version(digest(&bytes)));
-            if found.as_ref() != version {
-                return Ok(None);
-            }
-            self.write(name, &bytes)?;
-            Ok(Some(Version(digest(&bytes))))
-        };
-        replaced().map_err(self.error("write", name))
+        self.write_if_unchanged(name, &bytes, version).map_err(self.error("write", name))
     }
 
     fn delete(&self, name: &str) -> Result<(), StoreError> {

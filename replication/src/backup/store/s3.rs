@@ -8,33 +8,24 @@
 //! refused.
 //! Each object is sent with a checksum, which buckets with Object Lock demand.
 
-use std::path::PathBuf;
-use std::pin::Pin;
-use std::sync::Arc;
+mod credentials;
+
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::path::Path;
 use object_store::{
-    BackoffConfig, ClientConfigKey, CredentialProvider, Error, ObjectStore, ObjectStoreExt,
-    PutMode, PutPayload, RetryConfig, UpdateVersion,
+    BackoffConfig, ClientConfigKey, Error, ObjectStore, ObjectStoreExt, PutMode, PutPayload,
+    RetryConfig, UpdateVersion,
 };
-use parking_lot::Mutex;
 use tokio::runtime::{Builder, Runtime};
 
 use super::{LOCK, OBJECT_BYTES_MAX, Replaced, Store, StoreError, Version};
 
 /// Longest time for a request, without `AWS_TIMEOUT`. An object of 8 MiB then needs 0.6 Mbit/s.
-const REQUEST_MAX: &str = "120s";
-/// Most repetitions of a request, which come at growing intervals.
+const REQUEST_TIMEOUT: &str = "120s";
+/// The most retries of a request, which come at growing intervals.
 const RETRIES_MAX: usize = 1000;
-/// Variables that name other sources of keys.
-const OTHER_KEYS: [&str; 4] = [
-    "AWS_ACCESS_KEY_ID",
-    "AWS_WEB_IDENTITY_TOKEN_FILE",
-    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
-    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
-];
 
 #[derive(Debug)]
 pub(super) struct S3Store {
@@ -44,22 +35,22 @@ pub(super) struct S3Store {
 }
 
 impl S3Store {
-    /// Requests that fail are repeated for the time `patience`.
+    /// Requests that fail are retried for `retry_time`.
     pub(super) fn new(
         bucket: &str,
         prefix: &str,
-        patience: Duration,
+        retry_time: Duration,
     ) -> Result<S3Store, StoreError> {
         // reqwest takes its TLS from the default provider of the process. A provider that the
         // program has installed stays.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let url = format!("s3://{bucket}/{prefix}");
         let failed = |error: &dyn std::fmt::Display| StoreError::new("open", &url, error);
-        let is_set = |name: &&str| std::env::var_os(name).is_some();
+
         let retry = RetryConfig {
             backoff: BackoffConfig::default(),
             max_retries: RETRIES_MAX,
-            retry_timeout: patience,
+            retry_timeout: retry_time,
         };
         let mut builder = AmazonS3Builder::from_env()
             .with_bucket_name(bucket)
@@ -67,32 +58,18 @@ impl S3Store {
             // Objects are deleted one at a time, and not every store has `DeleteObjects`.
             .with_disable_bulk_delete(true)
             .with_retry(retry);
-        if !is_set(&"AWS_TIMEOUT") {
+        if std::env::var_os("AWS_TIMEOUT").is_none() {
             let timeout = AmazonS3ConfigKey::Client(ClientConfigKey::Timeout);
-            builder = builder.with_config(timeout, REQUEST_MAX);
+            builder = builder.with_config(timeout, REQUEST_TIMEOUT);
         }
-        // In the order in which they count.
+        // The endpoint for S3 takes precedence over the general one.
         let endpoints = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
         let endpoint = endpoints.iter().find_map(|key| builder.get_config_value(key));
         if endpoint.is_some_and(|endpoint| endpoint.starts_with("http://")) {
             builder = builder.with_allow_http(true);
         }
-        if !OTHER_KEYS.iter().any(is_set) {
-            let is_disabled = std::env::var("AWS_EC2_METADATA_DISABLED");
-            let is_disabled = is_disabled.is_ok_and(|value| value.eq_ignore_ascii_case("true"));
-            match keys_in_file() {
-                Some(keys) => {
-                    let keys = KeysInFile(Mutex::new(Arc::new(keys)));
-                    builder = builder.with_credentials(Arc::new(keys));
-                }
-                None if is_disabled => {
-                    return Err(failed(
-                        &"no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
-                    ));
-                }
-                None => {}
-            }
-        }
+        let builder = credentials::configure(builder).map_err(|reason| failed(&reason))?;
+
         let store = build(builder).map_err(|error| failed(&error))?;
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| failed(&error))?;
@@ -123,17 +100,18 @@ impl S3Store {
         }
     }
 
-    /// Tries both conditions out at an object of their own, before a manifest depends on them.
+    /// Tests both kinds of conditional writes on the lock object, before a manifest depends on
+    /// them.
     fn check_conditions(&self) -> Result<(), StoreError> {
         self.put(LOCK, Vec::new())?;
-        let another = UpdateVersion { e_tag: Some(NO_VERSION.to_owned()), version: None };
+        let wrong_version = UpdateVersion { e_tag: Some(NO_VERSION.to_owned()), version: None };
         for (mode, header) in
-            [(PutMode::Create, "If-None-Match"), (PutMode::Update(another), "If-Match")]
+            [(PutMode::Create, "If-None-Match"), (PutMode::Update(wrong_version), "If-Match")]
         {
             if self.put_if(LOCK, &[], mode)?.is_some() {
                 let reason = format!(
-                    "the store ignores conditional writes ({header}), so two logs could get mixed: use another store or a \
-                     newer version of it"
+                    "the store ignores conditional writes ({header}), so two logs could get mixed: \
+                     use another store or a newer version of it"
                 );
                 return Err(StoreError::new("use", self.path(LOCK).as_ref(), reason));
             }
@@ -152,25 +130,26 @@ fn build(builder: AmazonS3Builder) -> Result<AmazonS3, Error> {
     })
 }
 
-/// The version of no object.
+/// A version that no object has.
 const NO_VERSION: &str = "\"00000000000000000000000000000000\"";
 
-/// The reason of an error on one line: what the store says, or the last cause.
+/// The reason of an error on one line: the message of the store, or the last cause.
 fn reason_of(error: &Error) -> String {
     let mut text = error.to_string();
     let mut cause = std::error::Error::source(error);
     while let Some(error) = cause {
-        // The texts before it repeat it, with times and ids that differ each time.
+        // The outer errors repeat the innermost one, with times and ids that differ each time.
         text = error.to_string();
         cause = error.source();
     }
-    let within = |name: &str| {
+    let xml_element = |name: &str| {
         let (_, rest) = text.split_once(&format!("<{name}>"))?;
         rest.split_once(&format!("</{name}>")).map(|(found, _)| found.to_owned())
     };
-    match (within("Code"), within("Message")) {
+    match (xml_element("Code"), xml_element("Message")) {
         (Some(code), _) if code == "InvalidObjectState" => {
-            "the object is in cold storage: have the store bring it back (`aws s3api restore-object`), and try again"
+            "the object is in cold storage: have the store bring it back (`aws s3api \
+             restore-object`), and try again"
                 .to_owned()
         }
         (Some(code), Some(message)) => format!("{code}: {message}"),
@@ -191,6 +170,7 @@ impl Store for S3Store {
                 found => found?,
             };
             let version = Version(found.meta.e_tag.clone().unwrap_or_default());
+            // An oversized object is returned as empty, so it counts as damaged.
             if found.meta.size > OBJECT_BYTES_MAX {
                 return Ok(Some((Vec::new(), version)));
             }
@@ -235,7 +215,7 @@ impl Store for S3Store {
             self.check_conditions()?;
         }
         let Some(written) = self.put_if(name, &bytes, mode)? else {
-            // A repeated request fails if the first one succeeded and its answer was lost.
+            // A retried request fails if the first one succeeded and its response was lost.
             let found = self.get(name)?.filter(|(found, _)| *found == bytes);
             return Ok(found.map(|(_, version)| version));
         };
@@ -247,70 +227,5 @@ impl Store for S3Store {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.error("delete", name)(error)),
         }
-    }
-}
-
-/// The keys in the file that `aws configure` writes, read for each request: other programs replace
-/// them there. While the file has none, the last ones count.
-#[derive(Debug)]
-struct KeysInFile(Mutex<Arc<AwsCredential>>);
-
-impl CredentialProvider for KeysInFile {
-    type Credential = AwsCredential;
-
-    fn get_credential<'a, 'f>(
-        &'a self,
-    ) -> Pin<Box<dyn Future<Output = object_store::Result<Arc<AwsCredential>>> + Send + 'f>>
-    where
-        'a: 'f,
-        Self: 'f,
-    {
-        let mut last = self.0.lock();
-        if let Some(keys) = keys_in_file() {
-            *last = Arc::new(keys);
-        }
-        Box::pin(std::future::ready(Ok(Arc::clone(&last))))
-    }
-}
-
-fn keys_in_file() -> Option<AwsCredential> {
-    let path = std::env::var_os("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
-    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".aws/credentials"));
-    let text = std::fs::read_to_string(path.or_else(home)?).ok()?;
-    let profile = std::env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
-    keys_of(&text, &profile)
-}
-
-fn keys_of(text: &str, profile: &str) -> Option<AwsCredential> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
-    let header = |line: &str| Some(line.strip_prefix('[')?.strip_suffix(']')?.trim().to_owned());
-    let own = lines.skip_while(|line| header(line).as_deref() != Some(profile)).skip(1);
-    let own: Vec<_> = own.take_while(|line| !line.starts_with('[')).collect();
-    let value = |name: &str| {
-        let mut pairs = own.iter().filter_map(|line| line.split_once('='));
-        let found = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
-        found.map(|(_, value)| value.trim().to_owned())
-    };
-    let key_id = value("aws_access_key_id")?;
-    let secret_key = value("aws_secret_access_key")?;
-    Some(AwsCredential { key_id, secret_key, token: value("aws_session_token") })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn keys_come_from_a_profile() {
-        let text = "\u{feff}[default]\r\naws_access_key_id = a\r\naws_secret_access_key=b=\r\n\r\n\
-                    [ other ]\nAWS_ACCESS_KEY_ID=c\naws_secret_access_key = d\naws_session_token = e\n";
-        let keys = |id: &str, key: &str, token: Option<&str>| {
-            let key_id = id.to_owned();
-            let secret_key = key.to_owned();
-            Some(AwsCredential { key_id, secret_key, token: token.map(str::to_owned) })
-        };
-        assert_eq!(keys_of(text, "default"), keys("a", "b=", None));
-        assert_eq!(keys_of(text, "other"), keys("c", "d", Some("e")));
-        assert_eq!(keys_of(text, "third"), None);
     }
 }

@@ -1,0 +1,236 @@
+//! Copies the committed batches of a log into objects.
+//!
+//! The newest objects of a segment are small, because the end of the log is copied every few
+//! seconds. A new object replaces those before it that are not longer ([`merge`]), so each byte is
+//! copied a few times, and a segment has few objects.
+//!
+//! Bounds: the objects that are being written and two more, each at most [`OBJECT_BYTES`] and one
+//! batch.
+//! Threads: each object is hashed and written by a thread of its own.
+
+use std::collections::VecDeque;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::thread::{self, ScopedJoinHandle};
+use std::time::Duration;
+
+use cairnlog_engine::answers::EpochEntry;
+use cairnlog_engine::{LogPosition, Lsn};
+
+use super::{Copier, OBJECT_BYTES, Progress};
+use crate::backup::BackupError;
+use crate::backup::manifest::{Object, digest};
+use crate::backup::pieces::committed;
+use crate::backup::source::{Source, SourceError, SourceState};
+use crate::backup::store::StoreError;
+use crate::events::now_ms;
+
+/// A long copy saves the manifest this often, so that little is lost if it is interrupted.
+const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What the manifest needs to know about a new object.
+struct NewObject {
+    /// The digest is empty until the object is written.
+    object: Object,
+    /// The epochs that start in the object.
+    epochs: Vec<EpochEntry>,
+    /// The number of objects at the end of the span that this object replaces.
+    replaces: usize,
+    /// Whether a repair has marked records in the object as lost.
+    has_lost: bool,
+}
+
+/// Committed batches of one segment that were read from the log.
+struct Batches {
+    new: NewObject,
+    content: Vec<u8>,
+}
+
+/// An object that is being written. Its thread returns the digest.
+struct Upload<'scope> {
+    new: NewObject,
+    thread: ScopedJoinHandle<'scope, Result<String, StoreError>>,
+}
+
+impl Copier {
+    /// Copies the committed batches after the end of the backup, and returns their bytes.
+    pub(super) fn copy_batches(
+        &mut self,
+        source: &mut dyn Source,
+        state: &SourceState,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<u64, BackupError> {
+        let store = Arc::clone(&self.store);
+        let compression = self.compression;
+        let start = self.manifest().end_place().unwrap_or_default();
+        let mut next = self.read_first_object(source, start, state.commit_lsn)?;
+
+        thread::scope(|scope| {
+            let mut copied_bytes = 0;
+            let mut uploads = VecDeque::new();
+            while let Some(Batches { new, content }) = next {
+                self.finish_uploads(&mut uploads, self.writes_max - 1)?;
+                let end = new.object.end;
+                copied_bytes += new.object.bytes;
+                progress(estimate(copied_bytes, start.lsn, end.lsn, state.commit_lsn));
+
+                let name = new.object.name();
+                let store = &store;
+                let thread = scope.spawn(move || {
+                    let digest = digest(&content);
+                    store.put(&name, compression.apply(content))?;
+                    Ok(digest)
+                });
+                uploads.push_back(Upload { new, thread });
+                // The next object is read while the others are written.
+                next = read_object(source, end, state.commit_lsn)?;
+            }
+            self.finish_uploads(&mut uploads, 0)?;
+            Ok(copied_bytes)
+        })
+    }
+
+    /// Waits for the oldest uploads until at most `remaining` are left, and adds their objects to
+    /// the manifest, in order.
+    fn finish_uploads(
+        &mut self,
+        uploads: &mut VecDeque<Upload<'_>>,
+        remaining: usize,
+    ) -> Result<(), BackupError> {
+        while uploads.len() > remaining
+            && let Some(Upload { mut new, thread }) = uploads.pop_front()
+        {
+            new.object.digest = thread.join().unwrap_or_else(|panic| resume_unwind(panic))?;
+            self.add_object(new);
+            if self.saved_at.is_none_or(|saved_at| saved_at.elapsed() > SAVE_INTERVAL) {
+                self.save()?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the first object after `end`, the end of the backup. If it replaces earlier objects
+    /// (see [`merge`]), it begins where the first of those does.
+    fn read_first_object(
+        &mut self,
+        source: &mut dyn Source,
+        end: LogPosition,
+        commit_lsn: Lsn,
+    ) -> Result<Option<Batches>, BackupError> {
+        let Some(batches) = read_object(source, end, commit_lsn)? else { return Ok(None) };
+        let span = self.manifest().spans.last().expect("`find_start` has added one");
+        let object = &batches.new.object;
+        let replaces = merge(&span.objects, object.end.segment, object.bytes);
+        if replaces > 0 {
+            let start = span.objects[span.objects.len() - replaces].start;
+            // The log may have deleted or lost some of these records since. Then the backup must
+            // keep the objects that it has (COPY-3).
+            if let Ok(Some(mut merged)) = read_object(source, start, commit_lsn)
+                && !merged.new.has_lost
+            {
+                merged.new.replaces = replaces;
+                return Ok(Some(merged));
+            }
+        }
+        Ok(Some(batches))
+    }
+
+    fn add_object(&mut self, new: NewObject) {
+        let now_ms = now_ms();
+        let manifest = self.manifest();
+        let span = manifest.spans.last_mut().expect("`find_start` has added one");
+        for replaced in span.objects.split_off(span.objects.len() - new.replaces) {
+            manifest.removed.push((replaced.name(), now_ms));
+        }
+
+        // The span already has the epochs that start in the replaced objects.
+        let newest_epoch = span.epochs.last().map(|entry| entry.epoch);
+        for entry in new.epochs {
+            if newest_epoch.is_none_or(|newest| entry.epoch > newest) {
+                span.epochs.push(entry);
+            }
+        }
+        span.objects.push(new.object);
+    }
+}
+
+/// Reads the committed batches of one segment after `start`; `None` if there are none.
+fn read_object(
+    source: &mut dyn Source,
+    start: LogPosition,
+    commit_lsn: Lsn,
+) -> Result<Option<Batches>, BackupError> {
+    let Some(mut content) = source.read(start, OBJECT_BYTES)? else {
+        return Err(SourceError::Moved.into());
+    };
+    let Some(committed) = committed(&content, start, commit_lsn)? else { return Ok(None) };
+    content.truncate(committed.bytes);
+
+    let object = Object {
+        start,
+        end: committed.end,
+        last_ms: committed.last_ms,
+        bytes: content.len() as u64,
+        digest: String::new(),
+    };
+    let new =
+        NewObject { object, epochs: committed.epochs, replaces: 0, has_lost: committed.has_lost };
+    Ok(Some(Batches { new, content }))
+}
+
+/// The number of objects at the end of a span that a new object replaces. The new object has their
+/// content, followed by `bytes` of new batches in the same segment. So within a segment, the
+/// lengths of the objects decrease.
+fn merge(objects: &[Object], segment: u64, mut bytes: u64) -> usize {
+    let mut count = 0;
+    for object in objects.iter().rev() {
+        if object.end.segment != segment
+            || object.bytes > bytes
+            || object.bytes + bytes > OBJECT_BYTES as u64
+        {
+            break;
+        }
+        bytes += object.bytes;
+        count += 1;
+    }
+    count
+}
+
+/// Estimates the bytes of all records from those of the first ones.
+fn estimate(done_bytes: u64, start: Lsn, current: Lsn, end: Lsn) -> Progress {
+    let done_records = current.since(start).max(1);
+    let total_records = end.since(start).max(1);
+    let total = u128::from(done_bytes) * u128::from(total_records) / u128::from(done_records);
+    let total_bytes = u64::try_from(total).unwrap_or(u64::MAX).max(done_bytes);
+    Progress { done_bytes, total_bytes }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::manifest::tests::manifest;
+
+    /// The end of a slow log is copied again and again.
+    #[test]
+    fn a_segment_has_few_objects() {
+        let mut span = manifest(&[]).spans.remove(0);
+        let mut written = 0;
+        let step = 4096;
+        for round in 1..=10_000 {
+            let end = manifest(&[(1, round * step, round)]).spans[0].objects[0].end;
+            let count = merge(&span.objects, 1, step);
+            let old = span.objects.split_off(span.objects.len() - count);
+            let bytes = step + old.iter().map(|object| object.bytes).sum::<u64>();
+            written += bytes;
+            let start = old.first().map_or(span.end_place(), |old| old.start);
+            span.objects.push(Object { start, end, last_ms: 0, bytes, digest: String::new() });
+            assert!(span.objects.len() <= 16, "{round}: {}", span.objects.len());
+        }
+        assert!(
+            written < 16 * 10_000 * step,
+            "each byte was written {} times",
+            written / 10_000 / step
+        );
+        assert_eq!(merge(&span.objects, 2, 1 << 20), 0, "an object is of one segment");
+    }
+}

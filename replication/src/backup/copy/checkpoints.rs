@@ -1,0 +1,81 @@
+//! Copies the checkpoints of a log, in parts of at most [`OBJECT_BYTES`].
+
+use std::io::Read;
+use std::time::Duration;
+
+use super::{Copier, OBJECT_BYTES};
+use crate::backup::BackupError;
+use crate::backup::manifest::{Checkpoint, digest};
+use crate::backup::source::{SourceCheckpoint, SourceState};
+use crate::events::now_ms;
+
+/// A checkpoint is copied when the last copied one is this old.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(3600);
+/// A checkpoint is also copied when the log has grown this much since the last copied one.
+const CHECKPOINT_BYTES: u64 = 1 << 30;
+
+impl Copier {
+    pub(super) fn is_checkpoint_due(&mut self) -> bool {
+        let Some(span) = self.manifest().spans.last() else { return true };
+        let Some(last) = span.checkpoints.last() else { return true };
+        let age = Duration::from_millis(now_ms().saturating_sub(last.time_ms));
+        let newer_objects =
+            span.objects.iter().rev().take_while(|object| object.end.lsn.get() > last.lsn);
+        age > CHECKPOINT_INTERVAL
+            || newer_objects.map(|object| object.bytes).sum::<u64>() > CHECKPOINT_BYTES
+    }
+
+    /// Copies a checkpoint, if it is newer than the last one and the backup has its records.
+    pub(super) fn copy_checkpoint(
+        &mut self,
+        mut source: SourceCheckpoint,
+        state: &SourceState,
+    ) -> Result<(), BackupError> {
+        let span = self.manifest().spans.last().expect("`find_start` has added one");
+        // A checkpoint that has replaced another one at the same LSN has a later time.
+        let is_newer = span
+            .checkpoints
+            .last()
+            .is_none_or(|last| (source.lsn.get(), source.time_ms) > (last.lsn, last.time_ms));
+        if !is_newer || source.lsn > span.end_place().lsn {
+            return Ok(());
+        }
+
+        let mut checkpoint = Checkpoint {
+            lsn: source.lsn.get(),
+            time_ms: source.time_ms,
+            first_lsn: state.first_lsn.get(),
+            parts: Vec::new(),
+        };
+        loop {
+            let mut content = Vec::new();
+            (&mut source.content)
+                .take(OBJECT_BYTES as u64)
+                .read_to_end(&mut content)
+                .map_err(|error| BackupError::Checkpoint(error.to_string()))?;
+            // An empty checkpoint has one empty part.
+            if content.is_empty() && !checkpoint.parts.is_empty() {
+                break;
+            }
+            checkpoint.parts.push((content.len() as u64, digest(&content)));
+            let name = checkpoint.names().last().expect("a part was added");
+            self.store.put(&name, self.compression.apply(content))?;
+        }
+        self.add_checkpoint(checkpoint);
+        Ok(())
+    }
+
+    /// Adds a checkpoint to the manifest. It replaces an earlier one with the same LSN.
+    fn add_checkpoint(&mut self, checkpoint: Checkpoint) {
+        let manifest = self.manifest();
+        let span = manifest.spans.last_mut().expect("`find_start` has added one");
+        if let Some(replaced) = span.checkpoints.pop_if(|last| last.lsn == checkpoint.lsn) {
+            let removed_ms = now_ms();
+            manifest.removed.extend(replaced.names().map(|name| (name, removed_ms)));
+            // Parts with the same content have the same name, and must not be deleted.
+            let names: Vec<String> = checkpoint.names().collect();
+            manifest.removed.retain(|(name, _)| !names.contains(name));
+        }
+        span.checkpoints.push(checkpoint);
+    }
+}

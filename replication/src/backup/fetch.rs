@@ -1,0 +1,60 @@
+//! Reads the manifest and the objects of a backup, and checks them.
+
+use cairnlog_engine::format::packed::unpack_object;
+
+use super::BackupError;
+use super::manifest::{MANIFEST, MANIFEST_COPY, Manifest, ObjectRef, digest};
+use super::store::{OBJECT_BYTES_MAX, Store, StoreError};
+
+/// Reads the manifest of a backup.
+///
+/// # Errors
+/// [`BackupError::Missing`] if there is none, and [`BackupError::Gone`] if there was one.
+pub fn read_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
+    match store.get(MANIFEST)? {
+        Some((bytes, _)) => Ok(Manifest::decode(&bytes)?),
+        None if store.head(MANIFEST_COPY)?.is_some() => Err(BackupError::Gone),
+        None => Err(BackupError::Missing),
+    }
+}
+
+/// Reads the manifest, or its older copy if the manifest is damaged or gone.
+pub(super) fn salvage_manifest(store: &dyn Store) -> Result<Manifest, BackupError> {
+    let result = read_manifest(store);
+    if matches!(result, Err(BackupError::Manifest(_) | BackupError::Gone))
+        && let Ok(Some((bytes, _))) = store.get(MANIFEST_COPY)
+        && let Ok(copy) = Manifest::decode(&bytes)
+    {
+        return Ok(copy);
+    }
+    result
+}
+
+/// The result of reading an object.
+pub(super) enum Fetched {
+    /// The uncompressed content.
+    Intact(Vec<u8>),
+    Damaged {
+        fault: &'static str,
+    },
+}
+
+/// Reads an object, compressed or not, and checks that it is the one that was written.
+pub(super) fn fetch_object(
+    store: &dyn Store,
+    object: &ObjectRef<'_>,
+) -> Result<Fetched, StoreError> {
+    let Some((bytes, _)) = store.get(&object.name)? else {
+        return Ok(Fetched::Damaged { fault: "missing" });
+    };
+    if digest(&bytes) == object.digest {
+        return Ok(Fetched::Intact(bytes));
+    }
+    if object.bytes <= OBJECT_BYTES_MAX
+        && let Ok(content) = unpack_object(&bytes, object.bytes)
+        && digest(&content) == object.digest
+    {
+        return Ok(Fetched::Intact(content));
+    }
+    Ok(Fetched::Damaged { fault: "not what was written" })
+}

@@ -1,0 +1,114 @@
+//! Decides which logs of a backup are restored, and before which LSN each of them ends.
+
+use cairnlog_engine::Lsn;
+use cairnlog_engine::format::batch::BatchHeader;
+
+use super::{RestoreError, RestoreOptions, Target, manifest_of, read_object};
+use crate::backup::BackupError;
+use crate::backup::fetch::read_manifest;
+use crate::backup::logs::logs_in;
+use crate::backup::manifest::{Manifest, Object};
+use crate::backup::pieces::Walk;
+use crate::backup::store::Store;
+
+/// A log to restore.
+pub(super) struct SelectedLog {
+    pub(super) log: u32,
+    pub(super) end_lsn: Lsn,
+    /// The value for [`Restored::complete_ms`](super::Restored::complete_ms).
+    pub(super) complete_ms: Option<u64>,
+}
+
+/// The logs that a backup has of the wanted moment.
+pub(super) fn select_logs(
+    store: &dyn Store,
+    options: RestoreOptions,
+) -> Result<Vec<SelectedLog>, RestoreError> {
+    let logs = logs_in(store).map_err(BackupError::from)?;
+    if logs.len() > 1 && matches!(options.target, Target::Lsn(_)) {
+        let text = "the backup has several logs, and LSNs count in each: restore it to a time";
+        return Err(RestoreError::Unavailable(text.to_owned()));
+    }
+    let manifests = logs.iter().map(|(_, store)| manifest_of(store, options));
+    let manifests = manifests.collect::<Result<Vec<_>, _>>()?;
+    let newest_ms = manifests.iter().map(|manifest| manifest.complete_ms).max().unwrap_or(0);
+
+    let mut selected = Vec::new();
+    for ((log, store), manifest) in logs.into_iter().zip(&manifests) {
+        // A quiet log, or one that failed, must not keep the others from their newest records.
+        let (target, complete_ms) = match options.target {
+            Target::Time(time_ms) if time_ms > newest_ms => {
+                return Err(RestoreError::TooEarly { complete_ms: newest_ms });
+            }
+            Target::Time(time_ms) if time_ms > manifest.complete_ms => {
+                (Target::End, Some(manifest.complete_ms))
+            }
+            target => (target, None),
+        };
+        let end_lsn = end_of(&store, manifest, target)?;
+        // A further log without records is built later, and only if another log lists it.
+        if log == 1 || end_lsn > Lsn::FIRST {
+            selected.push(SelectedLog { log, end_lsn, complete_ms });
+        }
+    }
+    Ok(selected)
+}
+
+/// The LSN before which the restored log ends.
+fn end_of(store: &dyn Store, manifest: &Manifest, target: Target) -> Result<Lsn, RestoreError> {
+    let end_lsn = manifest.end_place().map_or(Lsn::FIRST, |end| end.lsn);
+    let time_ms = match target {
+        Target::End => return Ok(end_lsn),
+        Target::Lsn(lsn) => return Ok(lsn),
+        Target::Time(time_ms) => time_ms,
+    };
+    let Some(object) = manifest.object_at(time_ms) else { return Ok(end_lsn) };
+    let Some(batch) = first_batch_since(store, object, time_ms)? else { return Ok(object.end.lsn) };
+
+    // If a gap ends at this batch, the requested time may be inside of the gap.
+    let mut starts = manifest.spans.iter().filter_map(|span| span.start);
+    if starts.any(|start| start.at.lsn == batch.base_lsn && start.time_ms >= time_ms) {
+        return Err(RestoreError::Unavailable(format!(
+            "the backup lacks the records before LSN {}, which were appended after the requested \
+             time",
+            batch.base_lsn
+        )));
+    }
+    Ok(batch.base_lsn)
+}
+
+/// The time of the first record of the log, in milliseconds since 1970. `None` if the backup has
+/// no record, or does not reach back to the start of the log.
+///
+/// # Errors
+/// [`RestoreError`]
+pub fn first_record_ms(store: &dyn Store) -> Result<Option<u64>, RestoreError> {
+    let manifest = read_manifest(store)?;
+    let objects = match manifest.spans.first() {
+        Some(span) if span.start.is_none() => &span.objects,
+        _ => return Ok(None),
+    };
+    let Some(object) = objects.iter().find(|object| object.end.lsn > Lsn::FIRST) else {
+        return Ok(None);
+    };
+    Ok(first_batch_since(store, object, 0)?.map(|batch| batch.time_ms))
+}
+
+/// The first batch of an object that has records, and was appended at or after `time_ms`.
+fn first_batch_since(
+    store: &dyn Store,
+    object: &Object,
+    time_ms: u64,
+) -> Result<Option<BatchHeader>, RestoreError> {
+    let content = read_object(store, object.to_ref())?;
+    let mut walk = Walk::new(&content, object.start);
+    while let Some(step) = walk.next().map_err(BackupError::from)? {
+        if let Some(batch) = step.batch
+            && batch.record_count > 0
+            && batch.time_ms >= time_ms
+        {
+            return Ok(Some(batch));
+        }
+    }
+    Ok(None)
+}

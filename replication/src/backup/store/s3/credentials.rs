@@ -1,0 +1,101 @@
+//! The keys for a bucket from the file of shared credentials, which `aws configure` writes.
+
+use std::path::PathBuf;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use object_store::CredentialProvider;
+use object_store::aws::{AmazonS3Builder, AwsCredential};
+use parking_lot::Mutex;
+
+/// Variables that name other sources of keys.
+const OTHER_KEY_VARIABLES: [&str; 4] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+];
+
+/// Uses the keys in the file, unless the environment names another source. Without any keys, the
+/// builder uses the role of the machine. Fails if that is disabled.
+pub(super) fn configure(builder: AmazonS3Builder) -> Result<AmazonS3Builder, &'static str> {
+    if OTHER_KEY_VARIABLES.iter().any(|name| std::env::var_os(name).is_some()) {
+        return Ok(builder);
+    }
+    if let Some(keys) = keys_in_file() {
+        let provider = KeysInFile(Mutex::new(Arc::new(keys)));
+        return Ok(builder.with_credentials(Arc::new(provider)));
+    }
+    let is_role_disabled = std::env::var("AWS_EC2_METADATA_DISABLED")
+        .is_ok_and(|value| value.eq_ignore_ascii_case("true"));
+    if is_role_disabled {
+        return Err("no keys: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+    }
+    Ok(builder)
+}
+
+/// The keys in the file that `aws configure` writes, read for each request: other programs replace
+/// them there. While the file has none, the last ones count.
+#[derive(Debug)]
+struct KeysInFile(Mutex<Arc<AwsCredential>>);
+
+impl CredentialProvider for KeysInFile {
+    type Credential = AwsCredential;
+
+    fn get_credential<'a, 'f>(
+        &'a self,
+    ) -> Pin<Box<dyn Future<Output = object_store::Result<Arc<AwsCredential>>> + Send + 'f>>
+    where
+        'a: 'f,
+        Self: 'f,
+    {
+        let mut last = self.0.lock();
+        if let Some(keys) = keys_in_file() {
+            *last = Arc::new(keys);
+        }
+        Box::pin(std::future::ready(Ok(Arc::clone(&last))))
+    }
+}
+
+fn keys_in_file() -> Option<AwsCredential> {
+    let path = std::env::var_os("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
+    let home = || Some(PathBuf::from(std::env::var_os("HOME")?).join(".aws/credentials"));
+    let text = std::fs::read_to_string(path.or_else(home)?).ok()?;
+    let profile = std::env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
+    keys_of(&text, &profile)
+}
+
+/// The keys in the section `[profile]` of an INI file.
+fn keys_of(text: &str, profile: &str) -> Option<AwsCredential> {
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let header = |line: &str| Some(line.strip_prefix('[')?.strip_suffix(']')?.trim().to_owned());
+    let section = lines.skip_while(|line| header(line).as_deref() != Some(profile)).skip(1);
+    let section: Vec<_> = section.take_while(|line| !line.starts_with('[')).collect();
+    let value = |name: &str| {
+        let mut pairs = section.iter().filter_map(|line| line.split_once('='));
+        let found = pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(name));
+        found.map(|(_, value)| value.trim().to_owned())
+    };
+    let key_id = value("aws_access_key_id")?;
+    let secret_key = value("aws_secret_access_key")?;
+    Some(AwsCredential { key_id, secret_key, token: value("aws_session_token") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_come_from_a_profile() {
+        let text = "\u{feff}[default]\r\naws_access_key_id = a\r\naws_secret_access_key=b=\r\n\r\n\
+                    [ other ]\nAWS_ACCESS_KEY_ID=c\naws_secret_access_key = d\naws_session_token = e\n";
+        let keys = |id: &str, key: &str, token: Option<&str>| {
+            let key_id = id.to_owned();
+            let secret_key = key.to_owned();
+            Some(AwsCredential { key_id, secret_key, token: token.map(str::to_owned) })
+        };
+        assert_eq!(keys_of(text, "default"), keys("a", "b=", None));
+        assert_eq!(keys_of(text, "other"), keys("c", "d", Some("e")));
+        assert_eq!(keys_of(text, "third"), None);
+    }
+}

@@ -1,0 +1,101 @@
+//! Sets the directory of log 1 aside when its node joins another lineage. The directories of the
+//! further logs, which are inside of it, stay in use.
+//!
+//! Crash: the further logs may be left beside the directory. [`restore_logs`] moves them back.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use cairnlog_engine::Identity;
+use cairnlog_engine::disk::LOGS_DIRECTORY;
+
+/// Where the directories of further logs are while [`set_aside`] replaces that of log 1.
+fn logs_beside(directory: &Path) -> PathBuf {
+    let mut beside = directory.as_os_str().to_owned();
+    beside.push(".cairnlog-logs");
+    PathBuf::from(beside)
+}
+
+/// Brings the directories of further logs back, also after a crash.
+pub(crate) fn restore_logs(directory: &Path) -> io::Result<()> {
+    let directory = directory.canonicalize().unwrap_or_else(|_| directory.to_owned());
+    let beside = logs_beside(&directory);
+    let logs = directory.join(LOGS_DIRECTORY);
+    if beside.exists() && !logs.exists() {
+        std::fs::create_dir_all(&directory)?;
+        std::fs::rename(beside, logs)?;
+    }
+    Ok(())
+}
+
+/// Renames a directory of another lineage, and creates an empty one in its place for its node.
+/// Returns the new path. If the name is a symbolic link, it leads to the empty directory
+/// afterwards, on the same disk as before.
+///
+/// # Errors
+/// The error of the rename. Nothing is changed then.
+pub(crate) fn set_aside(directory: &Path, identity: &Identity) -> io::Result<PathBuf> {
+    // `components` removes a trailing slash, which would follow a link.
+    let mut directory = directory.components().as_path().to_owned();
+    if directory.is_symlink() || directory.file_name().is_none() {
+        directory = directory.canonicalize()?;
+    }
+    let permissions = directory.metadata()?.permissions();
+
+    // The new name has the first 32 bits of both ids.
+    let mut kept = directory.as_os_str().to_owned();
+    let lineage = identity.lineage_id >> 96;
+    let incarnation = identity.incarnation >> 96;
+    kept.push(format!(".lineage-{lineage:08x}-{incarnation:08x}"));
+    let kept = PathBuf::from(kept);
+
+    let logs = directory.join(LOGS_DIRECTORY);
+    let moved = if logs.exists() { std::fs::rename(logs, logs_beside(&directory)) } else { Ok(()) };
+    moved.and_then(|()| std::fs::rename(&directory, &kept)).map_err(|error| {
+        let from = directory.display();
+        let to = kept.display();
+        let text = format!(
+            "cannot rename {from} to {to}: {error}. Move the files to another directory, and start \
+             again"
+        );
+        io::Error::new(error.kind(), text)
+    })?;
+
+    std::fs::create_dir(&directory)?;
+    std::fs::set_permissions(&directory, permissions)?;
+    restore_logs(&directory)?;
+    Ok(kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::Config;
+    use cairnlog_engine::replica::Replica;
+
+    use super::*;
+
+    /// The directory of a log is often a link to a larger disk.
+    #[test]
+    fn a_link_leads_to_the_new_directory() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = folder.path().join("disk");
+        let link = folder.path().join("link");
+        std::fs::create_dir_all(disk.join("log")).unwrap();
+        std::os::unix::fs::symlink(disk.join("log"), &link).unwrap();
+        std::fs::write(link.join("superblock"), "old").unwrap();
+        std::fs::create_dir_all(link.join("logs/2")).unwrap();
+        let mut config = Config::default();
+        config.create = true;
+        let (replica, _) = Replica::open(folder.path().join("other"), config).unwrap();
+        let kept = set_aside(&folder.path().join("link/"), &replica.identity()).unwrap();
+        assert_eq!(kept.parent(), Some(&*disk.canonicalize().unwrap()), "it stays on its disk");
+        assert_eq!(std::fs::read(kept.join("superblock")).unwrap(), b"old");
+        assert!(link.is_symlink() && disk.join("log").is_dir());
+        assert!(disk.join("log/logs/2").is_dir(), "only log 1 was replaced");
+        // A crash came before the other logs were back.
+        std::fs::rename(disk.join("log/logs"), disk.join("log.cairnlog-logs")).unwrap();
+        restore_logs(&link).unwrap();
+        assert!(disk.join("log/logs/2").is_dir());
+        assert_eq!(std::fs::read_dir(&link).unwrap().count(), 1, "nothing but them");
+    }
+}
