@@ -1,14 +1,16 @@
 //! The open log: what an embedder holds.
 //!
-//! Opens and closes a log and owns its threads. Appending is in `committer`, reading in `read`,
-//! background work in `maintenance`.
+//! Opens and closes a log and owns its threads. Appending is in `append` and `committer`, reading
+//! in `read`, and background work in `maintenance`.
 //!
 //! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, it has
 //! threads of its own that write for tickets, maintain segments, scrub them and watch the disk.
 //! They end when the log is dropped.
 
-mod buffering;
+pub(crate) mod append;
+mod async_api;
 mod checkpoints;
+mod clock;
 pub(crate) mod commit_thread;
 pub(crate) mod committer;
 mod create;
@@ -22,26 +24,30 @@ mod owner;
 mod retention;
 pub(crate) mod scrub_state;
 pub(crate) mod shared;
+pub(crate) mod signals;
+pub(crate) mod state;
 pub(crate) mod tasks;
+mod ticket;
 pub(crate) mod truncate;
 mod waiting;
 mod watch;
 
-use std::future::Future;
 use std::io::{self, Write};
 use std::path::Path;
-use std::pin::Pin;
-use std::task::{Context, Poll};
 
 use maintenance::check_cell;
+use open::Threading;
 use owner::Owner;
+use retention::RetentionLimits;
+use shared::LogShared;
+use truncate::SplitBatch;
 
 use crate::disk::Disk;
 use crate::format::ProducerRun;
 use crate::format::stream_runs::is_reserved;
-use crate::log::shared::{LogShared, WallClock};
+
 use crate::sync::Arc;
-use crate::wal::commit::Commit;
+
 use crate::{
     AppendError, ChangeError, Config, ConfigError, Corruption, EpochEntry, Lsn, LsnRange,
     OpenError, RecoveryReport, Stats,
@@ -51,6 +57,7 @@ pub(crate) use checkpoints::Placement;
 pub(crate) use create::{first_superblock, take_lock};
 pub use ordered_appender::OrderedAppender;
 pub use retention::{DropReason, Dropped};
+pub use ticket::Ticket;
 pub use truncate::Truncated;
 
 /// A durable log. One process writes to a directory, from any number of threads.
@@ -63,21 +70,8 @@ pub struct Log {
     owner: Arc<Owner>,
 }
 
-/// Records on their way to the disk, with the LSNs they will have.
-///
-/// Wait with [`Ticket::wait`], or `.await` it in any runtime. The records are written even if the
-/// ticket is dropped, except while the embedder defers writes (see
-/// [`Replica::defer_writes`](crate::Replica::defer_writes)).
-#[derive(Debug)]
-#[must_use = "the records are durable only when the ticket says so"]
-pub struct Ticket {
-    shared: Arc<LogShared>,
-    pub(crate) commit: Arc<Commit>,
-    lsns: LsnRange,
-}
-
-/// The LSN of a record that is only in memory so far. `Log::append_buffered` says when the log
-/// writes it. If the process or the power fails before that, the record is lost.
+/// The LSN of a record that is only in memory so far. [`Log::append_buffered`] describes when the
+/// log writes it. If the process or the power fails before that, the record is lost.
 ///
 /// This is not an [`Lsn`], so that it cannot be mistaken for a durable one. [`Log::sync`] makes all
 /// buffered records durable.
@@ -132,7 +126,7 @@ impl Log {
         disk: Arc<dyn Disk>,
         config: Config,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        open::open_on(disk, config, false)
+        open::open_on(disk, config, Threading::Inline)
     }
 
     /// Opens the log on any [`Disk`], with the threads that [`Log::open`] has.
@@ -143,7 +137,7 @@ impl Log {
         disk: Arc<dyn Disk>,
         config: Config,
     ) -> Result<(Log, RecoveryReport), OpenError> {
-        open::open_on(disk, config, true)
+        open::open_on(disk, config, Threading::OwnThreads)
     }
 
     /// Appends a record and returns its LSN when it is durable.
@@ -172,7 +166,7 @@ impl Log {
         self.shared.append(&[record], &[])
     }
 
-    /// Appends several records, all or none: they are durable when this returns, and a crash never
+    /// Appends several records atomically: they are durable when this returns, and a crash never
     /// leaves only some of them. Together they must fit into one batch; see
     /// [`AppendError::BatchTooLarge`].
     ///
@@ -180,7 +174,7 @@ impl Log {
     /// # use cairnlog_engine::Log;
     /// # fn example(log: &Log) -> Result<(), Box<dyn std::error::Error>> {
     /// log.append_batch(&["withdraw 30 from A", "deposit 30 to B"])?;
-    /// // Arrays of different lengths need to be told that they are slices.
+    /// // Arrays of different lengths must be passed as slices.
     /// log.append_batch::<&[u8]>(&[b"one", b"three"])?;
     /// # Ok(())
     /// # }
@@ -258,7 +252,7 @@ impl Log {
     }
 
     /// Like [`Log::append_buffered`], but never blocks: returns `None`, and stores nothing, if the
-    /// log has no room at the moment. [`Log::wait_for_room`] tells when to try again.
+    /// log has no capacity at the moment. [`Log::wait_for_room`] waits until a retry can succeed.
     ///
     /// # Errors
     /// As for [`Log::append_buffered`].
@@ -340,14 +334,14 @@ impl Log {
     /// background work then drops what is over the limits.
     ///
     /// # Errors
-    /// A limit is 0.
+    /// [`ConfigError`] if a limit is 0.
     pub fn set_retention(
         &self,
         retain_bytes: Option<u64>,
         retain_seconds: Option<u64>,
     ) -> Result<(), ConfigError> {
         Config { retain_bytes, retain_seconds, ..self.shared.config.clone() }.check()?;
-        *self.shared.limits.lock() = (retain_bytes, retain_seconds);
+        self.shared.retention_state.set_limits(RetentionLimits { retain_bytes, retain_seconds });
         Ok(())
     }
 
@@ -356,7 +350,7 @@ impl Log {
     /// are kept. Does not wait for the disk.
     #[must_use]
     pub fn take_dropped(&self) -> Vec<Dropped> {
-        self.shared.dropped.take()
+        self.shared.retention_state.take_dropped()
     }
 
     /// Removes every record from `lsn` on, so that the next append gets this LSN. Use this when the
@@ -374,7 +368,9 @@ impl Log {
     /// next open finishes a truncation that had begun.
     pub fn truncate(&self, lsn: Lsn) -> Result<Truncated, ChangeError> {
         // A replica cannot append the rest of a split batch again: the others have the whole batch.
-        self.shared.truncate_with(lsn, !self.shared.config.is_replica, |_| ())
+        let split =
+            if self.shared.config.is_replica { SplitBatch::Refuse } else { SplitBatch::Allow };
+        self.shared.truncate_at(lsn, split, |_| ())
     }
 
     /// Takes a checkpoint: a state of the embedder that covers exactly the records below `lsn`.
@@ -411,7 +407,7 @@ impl Log {
         self.shared.lock_maintenance().checkpoints.clone()
     }
 
-    /// Whether the log has or had streams. Their table is in its checkpoints.
+    /// Whether the log has or had streams. The table of the streams is in the log's checkpoints.
     #[doc(hidden)]
     #[must_use]
     pub fn has_streams(&self) -> bool {
@@ -432,10 +428,11 @@ impl Log {
     /// failed.
     pub fn set_cell(&self, cell: &[u8]) -> Result<(), ChangeError> {
         check_cell(cell)?;
-        self.shared.change_superblock(|store| store.change(|s| s.cell = cell.to_vec()))
+        self.shared
+            .change_superblock(|store| store.change(|superblock| superblock.cell = cell.to_vec()))
     }
 
-    /// The first damaged place of each sealed segment that this node cannot repair itself. Get
+    /// The first damaged position of each sealed segment that this node cannot repair itself. Get
     /// these records from another replica (see
     /// [`Replica::repair_segment`](crate::Replica::repair_segment)), restore them, or close the log
     /// and repair the directory.
@@ -444,22 +441,22 @@ impl Log {
         self.shared.scrub.damage()
     }
 
-    /// Dates records and measures their age by this clock from now on: milliseconds since 1970.
-    /// Default: the system's clock. For replicas that compare their clocks. It is called for each
-    /// batch, under a lock of the log, so it must not use the log. Only the first call has an
-    /// effect.
+    /// Replaces the system's clock with `now_ms`, which returns milliseconds since 1970. The log
+    /// uses it to date records and to measure their age. This is meant for replicas that compare
+    /// their clocks. `now_ms` is called for each batch, under a lock of the log, so it must not use
+    /// the log. Only the first call of this method has an effect.
     pub fn set_wall_clock(&self, now_ms: impl Fn() -> u64 + Send + Sync + 'static) {
-        let _is_set = self.shared.wall_clock.set(WallClock(Box::new(now_ms)));
+        self.shared.clock.set_wall_clock(Box::new(now_ms));
     }
 
     /// The date of the newest batch, in milliseconds since 1970; 0 if there is none. No later batch
     /// gets an earlier date.
     #[must_use]
     pub fn newest_time_ms(&self) -> u64 {
-        self.shared.lock_state().writer.time_ms
+        self.shared.lock_state().writer.time_ms()
     }
 
-    /// Checks that the log is open and has not failed. Does not use the disk. A full disk is no
+    /// Checks that the log is open and has not failed. Does not use the disk. A full disk is not a
     /// failure: appends succeed again when there is free space.
     ///
     /// # Errors
@@ -471,7 +468,7 @@ impl Log {
     /// The current state of the log, and counters since it was opened.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        // Before the lock on the counters, which the writer takes while it holds the state.
+        // Checked before the counters are locked: the append path locks them after the state.
         let is_poisoned = self.shared.check_health().is_err();
         Stats {
             is_poisoned,
@@ -502,7 +499,7 @@ impl Log {
     }
 }
 
-/// The run of records that a producer has numbered.
+/// The run for `records` records of a producer. Fails if the ID of the producer is reserved.
 pub(crate) fn run_of(
     producer_id: u128,
     first_sequence: u64,
@@ -512,54 +509,4 @@ pub(crate) fn run_of(
         return Err(AppendError::ReservedProducer { producer_id });
     }
     Ok(ProducerRun::all(producer_id, first_sequence, records))
-}
-
-impl Ticket {
-    /// The ticket of a number of records, the first of which gets the LSN `first`.
-    pub(crate) fn new(
-        shared: &Arc<LogShared>,
-        (first, commit): (Lsn, Arc<Commit>),
-        records: usize,
-    ) -> Ticket {
-        let lsns = first..first.plus(records as u64);
-        Ticket { shared: Arc::clone(shared), commit, lsns }
-    }
-
-    /// The LSNs of the records if they become durable.
-    #[must_use]
-    pub fn lsns_if_durable(&self) -> LsnRange {
-        self.lsns.clone()
-    }
-
-    /// The time that the log stores with the records, in milliseconds since 1970.
-    ///
-    /// Returns `None` while their batch still accepts other records. The time is known at the
-    /// latest when the records are durable. A ticket of a replica for an epoch start, or for
-    /// batches of its leader, has no time.
-    #[must_use]
-    pub fn time_ms(&self) -> Option<u64> {
-        self.commit.time_ms()
-    }
-
-    /// Waits until the records are durable, and returns the LSN of the first one.
-    ///
-    /// # Errors
-    /// As for [`Log::append`].
-    pub fn wait(self) -> Result<Lsn, AppendError> {
-        self.shared.wait(&self.commit)?;
-        Ok(self.lsns.start)
-    }
-}
-
-impl Future for Ticket {
-    type Output = Result<Lsn, AppendError>;
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.shared.check_process().map_err(AppendError::Poisoned)?;
-        if !self.shared.has_threads {
-            // A log without threads: this caller writes.
-            return Poll::Ready(self.shared.wait(&self.commit).map(|()| self.lsns.start));
-        }
-        self.commit.poll(context).map_ok(|()| self.lsns.start)
-    }
 }

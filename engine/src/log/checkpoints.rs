@@ -1,67 +1,95 @@
-//! Takes the embedder's checkpoints of an open log, keeps the engine's up to date, and limits
-//! trimming to what they cover.
+//! Takes the embedder's checkpoints of an open log, and limits trimming to what they cover. Also
+//! writes the engine's own checkpoint, the table of segments.
 //!
 //! Invariants
-//!  J1. No segment is dropped that has records at or after the oldest checkpoint kept, or the one
-//!      being taken.
-//!                    tests `trim_stops_at_the_oldest_checkpoint`,
-//!                    `the_records_after_an_unfinished_checkpoint_stay`
-//!  J2. A checkpoint covers durable records only.
-//!      checked in `crate::checkpoint`
-//!  J3. A damaged checkpoint does not count as kept. Taking it again writes it again, and no older
-//!      one is removed for it.
-//!                                                     test `a_damaged_checkpoint_is_not_counted`
-//!  J4. A replica keeps a checkpoint that stays useful if the active segment is damaged.
-//!                              test `a_checkpoint_before_the_last_segment_is_kept` in
-//!                              tests/replica/damaged.rs
-//!  J5. Two more stay for a rollback: the newest one from before `undo_seconds`, and the next one,
-//!      which will follow it. They limit `streams::dead_front` only. Trims and retention remove
-//!      them with the records that they need.
-//!                              test `a_rollback_brings_deleted_streams_back` in
-//!                              tests/streams/dead_front.rs
+//!  CHECKPOINTS-1. No segment is dropped that has records at or after the oldest checkpoint kept,
+//!      or the one being taken. Tests: `trim_stops_at_the_oldest_checkpoint`,
+//!      `the_records_after_an_unfinished_checkpoint_stay`.
+//!  CHECKPOINTS-2. A checkpoint covers durable records only. Checked in `LogShared::checkpoint`.
+//!  CHECKPOINTS-3. A damaged checkpoint does not count as kept. PendingCheckpoint it again writes
+//!  it again, and no older one is removed for it. Test: `a_damaged_checkpoint_is_not_counted`.
+//!  CHECKPOINTS-4. A replica keeps a checkpoint that stays useful if the active segment is damaged.
+//!  Test: `a_checkpoint_before_the_last_segment_is_kept`. CHECKPOINTS-5. Two more checkpoints stay
+//!  for a rollback: the newest one from before `undo_seconds`, and the next one, which will replace
+//!  it. They limit `streams::dead_front` only. Trims and retention remove them with the records
+//!  that they need. Test: `a_rollback_brings_deleted_streams_back`.
 //!
-//! Crash: a checkpoint is whole or does not exist. Threads: one checkpoint at a time. Appends and
-//! background work continue.
+//! Crash: a checkpoint is intact or does not exist.
+//!
+//! Threads: one checkpoint at a time. Appends and background work continue.
 
 use std::io::{self, Write};
 
 use super::Log;
-use super::shared::{LogShared, Maintenance};
+use super::maintenance::Maintenance;
+use super::shared::LogShared;
 use crate::checkpoint;
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::file_names::RESERVE_FILE_NAME;
 use crate::directory::files::{DirectoryInDoubt, remove_if_there};
 use crate::format::checkpoint::{Kind, file_name};
 use crate::format::{CheckpointHeader, table};
-use crate::segment::Segment;
-use crate::sync::Arc;
-use crate::sync::atomic::Ordering;
+use crate::sync::Mutex;
+use crate::sync::atomic::{AtomicU64, Ordering};
 use crate::{ChangeError, CheckpointReader, IoFailure, Lsn, ReadError};
 
 /// Number of segment tables kept.
 const TABLES_KEPT: usize = CHECKPOINTS_KEPT_MIN;
-/// A checkpoint that found a full disk has the room of the reserve for this time, or until one is
-/// written.
-const RETRY_MS_MAX: u64 = 60_000;
+/// After a checkpoint has found the disk full, the space of the reserve stays free for a retry for
+/// this time, or until a checkpoint is written.
+const RESERVE_LOAN_MS: u64 = 60_000;
+/// The value of `CheckpointTurn::pending_lsn` while no checkpoint is being written.
+const NO_PENDING_CHECKPOINT: u64 = u64::MAX;
+
+/// Lets one checkpoint be written at a time, and holds the LSNs that connect checkpoints with the
+/// dropping of segments.
+#[derive(Debug)]
+pub(crate) struct CheckpointTurn {
+    /// Taken before any other lock.
+    pub(crate) turn: Mutex<()>,
+    /// The LSN of the checkpoint that is being written. Records from this LSN on stay.
+    pub(crate) pending_lsn: AtomicU64,
+    /// A rollback reaches back to this LSN at least. 0 until that is known.
+    pub(crate) undo_lsn: AtomicU64,
+    /// The end of a segment that was due, but could not be dropped.
+    pub(super) due_lsn: AtomicU64,
+    /// What was removed from streams below this LSN may be dropped as soon as a checkpoint covers
+    /// it. 0 if the newest checkpoint covers all removals.
+    pub(crate) unsaved_lsn: AtomicU64,
+}
+
+impl Default for CheckpointTurn {
+    fn default() -> CheckpointTurn {
+        CheckpointTurn {
+            turn: Mutex::new(()),
+            pending_lsn: AtomicU64::new(NO_PENDING_CHECKPOINT),
+            undo_lsn: AtomicU64::new(0),
+            due_lsn: AtomicU64::new(0),
+            unsaved_lsn: AtomicU64::new(0),
+        }
+    }
+}
 
 impl Maintenance {
     /// The checkpoints that are not known to be damaged, newest first.
     pub(crate) fn whole_checkpoints(&self) -> impl Iterator<Item = Lsn> {
-        let is_whole = |lsn: &Lsn| !self.damaged_checkpoints.contains(lsn);
-        self.checkpoints.iter().copied().filter(is_whole)
+        self.checkpoints.iter().copied().filter(|lsn| !self.damaged_checkpoints.contains(lsn))
     }
 
-    /// Those for a rollback to this LSN, and to later ones when it is too old (J5).
+    /// The checkpoints to keep for a rollback: the newest one at or before `undo_lsn`, and the one
+    /// after that (CHECKPOINTS-5).
     fn for_undo(&self, undo_lsn: Lsn) -> Vec<Lsn> {
-        let older = self.checkpoints.partition_point(|lsn| *lsn > undo_lsn);
-        self.checkpoints.iter().copied().take(older + 1).skip(older.saturating_sub(1)).collect()
+        let newer_count = self.checkpoints.partition_point(|lsn| *lsn > undo_lsn);
+        let start = newer_count.saturating_sub(1);
+        let end = (newer_count + 1).min(self.checkpoints.len());
+        self.checkpoints[start..end].to_vec()
     }
 }
 
 /// How a new checkpoint relates to the newest one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Placement {
-    /// At a later LSN, or in its place.
+    /// At a later LSN, or at the same LSN as its replacement.
     Replacing,
     /// At a later LSN. At the same LSN, nothing is written unless the newest one is damaged.
     UnlessTaken,
@@ -70,11 +98,11 @@ pub(crate) enum Placement {
 }
 
 /// Keeps the records that the new checkpoint needs, until it is listed or has failed.
-struct Taking<'a>(&'a LogShared);
+struct PendingCheckpoint<'a>(&'a LogShared);
 
-impl Drop for Taking<'_> {
+impl Drop for PendingCheckpoint<'_> {
     fn drop(&mut self) {
-        self.0.checkpoints.pending_lsn.store(u64::MAX, Ordering::SeqCst);
+        self.0.checkpoints.pending_lsn.store(NO_PENDING_CHECKPOINT, Ordering::SeqCst);
     }
 }
 
@@ -100,46 +128,54 @@ impl Log {
     /// Do not start with an empty state: restore the directory.
     pub fn newest_checkpoint(&self) -> Result<Option<CheckpointReader>, ReadError> {
         let shared = &self.shared;
-        let (lsns, (found, notes)) = loop {
+        loop {
             let lsns = self.checkpoints();
-            let newest =
+            let (reader, damage_notes) =
                 checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ());
-            // Newer checkpoints may have replaced all of these meanwhile.
-            if newest.0.is_some() || self.checkpoints() == lsns {
-                break (lsns, newest);
+            if reader.is_none() {
+                if self.checkpoints() != lsns {
+                    // Newer checkpoints have replaced these meanwhile.
+                    continue;
+                }
+                if !lsns.is_empty() && shared.front().lsn > Lsn::FIRST {
+                    let error = io::Error::new(io::ErrorKind::InvalidData, damage_notes.join("; "));
+                    return Err(ReadError::Io(IoFailure::new("restore", "any checkpoint", error)));
+                }
             }
-        };
-        if found.is_none() && !lsns.is_empty() && shared.front().lsn > Lsn::FIRST {
-            let error = io::Error::new(io::ErrorKind::InvalidData, notes.join("; "));
-            return Err(ReadError::Io(IoFailure::new("restore", "any checkpoint", error)));
+
+            // There is one note for each damaged checkpoint, from the newest one on.
+            let damaged = &lsns[..damage_notes.len()];
+            if !damaged.is_empty() {
+                let mut maintenance = shared.lock_maintenance();
+                maintenance.damaged_checkpoints.retain(|lsn| !damaged.contains(lsn));
+                maintenance.damaged_checkpoints.extend(damaged);
+            }
+            return Ok(reader);
         }
-        // There is one note for each damaged checkpoint.
-        let damaged = &lsns[..notes.len()];
-        if !damaged.is_empty() {
-            let mut maintenance = shared.lock_maintenance();
-            maintenance.damaged_checkpoints.retain(|lsn| !damaged.contains(lsn));
-            maintenance.damaged_checkpoints.extend(damaged);
-        }
-        Ok(found)
     }
 }
 
 impl LogShared {
-    /// The start of the active segment of a replica, which may discard that whole segment if it is
-    /// damaged. A trimmed log is useless without a state from before it (J4).
-    fn certain_lsn(&self) -> Option<Lsn> {
-        let last = self.segments.last().filter(|_| self.config.is_replica);
-        last.map(|segment| segment.header.base_lsn)
+    /// The start of the active segment of a replica; `None` in other logs. A replica may discard
+    /// that whole segment if it is damaged, and then needs a state from before it (CHECKPOINTS-4).
+    fn active_segment_lsn(&self) -> Option<Lsn> {
+        let last = self.segments.last()?;
+        self.config.is_replica.then_some(last.header.base_lsn)
     }
 
     /// Records at or after this LSN are needed to restore from the checkpoints kept, except those
     /// for a rollback. Without any checkpoint, none are.
     pub(super) fn checkpoint_limit(&self, maintenance: &Maintenance) -> Lsn {
-        let whole = || maintenance.whole_checkpoints();
-        let certain = self.certain_lsn().and_then(|certain| whole().find(|lsn| *lsn <= certain));
-        // If all checkpoints are damaged, the state is rebuilt from the first record.
-        let without = if maintenance.checkpoints.is_empty() { Lsn::MAX } else { Lsn::NONE };
-        whole().take(self.config.checkpoints_kept).chain(certain).min().unwrap_or(without)
+        let newest = maintenance.whole_checkpoints().take(self.config.checkpoints_kept);
+        let before_active_segment = self
+            .active_segment_lsn()
+            .and_then(|active_lsn| maintenance.whole_checkpoints().find(|lsn| *lsn <= active_lsn));
+        match newest.chain(before_active_segment).min() {
+            Some(oldest_lsn) => oldest_lsn,
+            None if maintenance.checkpoints.is_empty() => Lsn::MAX,
+            // All checkpoints are damaged, so the state is rebuilt from the first record.
+            None => Lsn::NONE,
+        }
     }
 
     /// Removes the checkpoints that need records before this LSN.
@@ -163,137 +199,163 @@ impl LogShared {
         if lsn > durable_lsn || lsn < Lsn::FIRST {
             return Err(ChangeError::OutOfRange { lsn, durable_lsn });
         }
+
         let maintenance = self.lock_to_change()?;
-        match maintenance.checkpoints.first() {
-            _ if placement == Placement::Earlier => {}
-            // A checkpoint of another replica may be ahead of this log.
-            Some(newest_lsn) if lsn < *newest_lsn && *newest_lsn <= durable_lsn => {
-                return Err(ChangeError::Outdated { lsn, newest_lsn: *newest_lsn });
+        if placement != Placement::Earlier
+            && let Some(&newest_lsn) = maintenance.checkpoints.first()
+        {
+            // A checkpoint that came from another replica may be ahead of this log. It does not
+            // make this one outdated.
+            if lsn < newest_lsn && newest_lsn <= durable_lsn {
+                return Err(ChangeError::Outdated { lsn, newest_lsn });
             }
-            Some(newest_lsn)
-                if placement == Placement::UnlessTaken
-                    && lsn == *newest_lsn
-                    && !maintenance.damaged_checkpoints.contains(&lsn) =>
-            {
+            let is_taken = lsn == newest_lsn && !maintenance.damaged_checkpoints.contains(&lsn);
+            if is_taken && placement == Placement::UnlessTaken {
                 return Ok(());
             }
-            _ => {}
         }
         let first_lsn = maintenance.superblock.current().first_lsn;
         if lsn < first_lsn {
             return Err(ChangeError::Trimmed { lsn, first_lsn });
         }
-        let _taking = Taking(self);
+
+        let _pending = PendingCheckpoint(self);
         self.checkpoints.pending_lsn.store(lsn.get(), Ordering::SeqCst);
         let replaces = maintenance.checkpoints.contains(&lsn);
         drop(maintenance);
+
         let mut header = self.checkpoint_header(Kind::State, lsn);
         if replaces {
             header.time_ms = header.time_ms.max(self.time_after_checkpoint_ms(lsn));
         }
         let written = checkpoint::write(&*self.disk, header, save);
         written.map_err(|error| self.not_taken(&file_name(Kind::State, lsn), error))?;
+
         let mut maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
-        // A failed one may have taken the reserve.
+        self.end_reserve_loan(&mut maintenance);
+        if placement == Placement::Earlier {
+            maintenance.checkpoints.retain(|known| *known != lsn);
+            let index = maintenance.checkpoints.partition_point(|known| *known > lsn);
+            maintenance.checkpoints.insert(index, lsn);
+        } else {
+            self.list_and_prune(&mut maintenance, lsn);
+        }
+        drop(maintenance);
+
+        // Segments that older checkpoints needed can be dropped now.
+        self.threads.background.raise();
+        Ok(())
+    }
+
+    /// Lets the background work make the reserve again, which a failed checkpoint may have removed.
+    fn end_reserve_loan(&self, maintenance: &mut Maintenance) {
         maintenance.reserve_pending = self.config.fork_reserve_bytes > 0;
         let _ = self.scrub.reserve_taken_until_ms.fetch_update(
             Ordering::SeqCst,
             Ordering::SeqCst,
-            // Not that of a segment that is being packed.
+            // `u64::MAX` means that a segment is being packed in that space. That loan continues.
             |until_ms| (until_ms < u64::MAX).then_some(0),
         );
-        if placement == Placement::Earlier {
-            maintenance.checkpoints.retain(|known| *known != lsn);
-            let at = maintenance.checkpoints.partition_point(|known| *known > lsn);
-            maintenance.checkpoints.insert(at, lsn);
-            drop(maintenance);
-            self.threads.background.raise();
-            return Ok(());
-        }
+    }
+
+    /// Lists the new checkpoint at `lsn`, and removes the old ones that are no longer needed.
+    fn list_and_prune(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         // Damaged checkpoints do not count.
         let kept = self.config.checkpoints_kept + maintenance.damaged_checkpoints.len();
         let has_undo = self.config.undo_seconds.is_some() && self.has_streams();
         let undo_lsn =
             if has_undo { self.checkpoints.undo_lsn.load(Ordering::SeqCst) } else { u64::MAX };
         let for_undo = maintenance.for_undo(undo_lsn.into());
-        match checkpoint::prune(&*self.disk, Kind::State, kept, self.certain_lsn(), &for_undo) {
-            Ok(kept) => {
-                maintenance.damaged_checkpoints.retain(|damaged| kept.contains(damaged));
-                maintenance.checkpoints = kept;
+
+        let active_lsn = self.active_segment_lsn();
+        match checkpoint::prune(&*self.disk, Kind::State, kept, active_lsn, &for_undo) {
+            Ok(remaining) => {
+                maintenance.damaged_checkpoints.retain(|damaged| remaining.contains(damaged));
+                maintenance.checkpoints = remaining;
             }
-            // The checkpoint exists nevertheless. Old ones are removed with the next one.
-            Err(_) if maintenance.checkpoints.first() == Some(&lsn) => {}
-            Err(_) => maintenance.checkpoints.insert(0, lsn),
+            // The new checkpoint exists nevertheless. Old ones are removed with the next one.
+            Err(_) => {
+                if maintenance.checkpoints.first() != Some(&lsn) {
+                    maintenance.checkpoints.insert(0, lsn);
+                }
+            }
         }
-        drop(maintenance);
-        // Segments that older checkpoints needed can be dropped now.
-        self.threads.background.raise();
-        Ok(())
     }
 
-    /// The earliest time for a checkpoint that replaces the one at `lsn`. Backups tell the two
-    /// apart by their times.
+    /// The earliest time for a checkpoint that replaces the one at `lsn`. Backups distinguish
+    /// the two by their times.
     fn time_after_checkpoint_ms(&self, lsn: Lsn) -> u64 {
         let replaced = CheckpointReader::open(&*self.disk, Kind::State, lsn, self.log_id);
         replaced.map_or(0, |replaced| replaced.time_ms().saturating_add(1))
     }
 
     pub(crate) fn checkpoint_header(&self, kind: Kind, lsn: Lsn) -> CheckpointHeader {
-        let log_id = self.log_id;
-        let epoch = self.epoch();
-        let time_ms = self.now_ms();
-        CheckpointHeader { kind, log_id, lsn, epoch, time_ms, content_bytes: 0 }
+        CheckpointHeader {
+            kind,
+            log_id: self.log_id,
+            lsn,
+            epoch: self.epoch(),
+            time_ms: self.now_ms(),
+            content_bytes: 0,
+        }
     }
 
+    /// The error of a checkpoint that could not be written. Frees space if the disk was full.
     fn not_taken(&self, name: &str, error: io::Error) -> ChangeError {
         let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
         let failure = IoFailure::new("write", name, error);
         if failure.is_full() {
-            // Without checkpoints, nothing frees space. The next attempt gets the room of the
-            // reserve, and of those for a rollback.
-            let until_ms = self.disk.elapsed_ms() + RETRY_MS_MAX;
+            // Without checkpoints, nothing frees space. The next attempt gets the space of the
+            // reserve, and that of the checkpoints that are kept only for a rollback.
+            let until_ms = self.disk.elapsed_ms() + RESERVE_LOAN_MS;
             self.scrub.reserve_taken_until_ms.fetch_max(until_ms, Ordering::SeqCst);
             let _ = remove_if_there(&*self.disk, RESERVE_FILE_NAME);
             let mut maintenance = self.lock_maintenance();
             let needed_lsn = self.checkpoint_limit(&maintenance);
             self.forget_checkpoints(&mut maintenance, needed_lsn);
         }
+
         // As after any failed sync of the directory, its names cannot be trusted anymore.
         if in_doubt { self.poisoned_by(failure) } else { ChangeError::NotTaken(failure) }
     }
 
-    /// Writes the engine's checkpoint if at least `due` sealed segments are missing from it. Only a
-    /// failed sync of the directory is an error.
+    /// Writes the table of segments if at least `unlisted_max` sealed segments are missing from it.
+    /// Only a failed sync of the directory is an error.
     pub(crate) fn list_segments(
         &self,
         maintenance: &mut Maintenance,
-        due: u64,
+        unlisted_max: u64,
     ) -> Result<(), IoFailure> {
         let sealed_end = self.segments.sealed_end();
-        if sealed_end < maintenance.unlisted_segment.saturating_add(due) {
+        if sealed_end < maintenance.unlisted_segment.saturating_add(unlisted_max) {
             return Ok(());
         }
+
         // A derived header is not listed, so that every open searches for the real one until it is
         // repaired.
-        let is_listed = |segment: &&Arc<Segment>| !segment.header_is_derived;
-        let all = self.segments.all();
-        let entries: Vec<_> =
-            all.iter().take_while(is_listed).map_while(|segment| segment.table_entry()).collect();
+        let segments = self.segments.all();
+        let entries: Vec<_> = segments
+            .iter()
+            .take_while(|segment| !segment.header_is_derived)
+            .map_while(|segment| segment.table_entry())
+            .collect();
         let Some(last) = entries.last() else { return Ok(()) };
         let lsn = last.trailer.end_lsn;
-        let next = last.header.segment + 1;
-        if next <= maintenance.unlisted_segment {
+        let unlisted_segment = last.header.segment + 1;
+        if unlisted_segment <= maintenance.unlisted_segment {
             return Ok(());
         }
+
         let mut epochs = self.epochs.lock().list();
-        epochs.retain(|started| started.segment < next);
+        epochs.retain(|started| started.segment < unlisted_segment);
         let content = table::encode(&entries, &epochs);
         let header = self.checkpoint_header(Kind::Segments, lsn);
         let written = checkpoint::write(&*self.disk, header, &mut |out| out.write_all(&content));
+
         // Without the checkpoint, the next open reads more files. The next segment triggers another
         // attempt.
-        maintenance.unlisted_segment = next;
+        maintenance.unlisted_segment = unlisted_segment;
         match written {
             Ok(_) => {
                 // If this fails, an extra checkpoint is removed next time.

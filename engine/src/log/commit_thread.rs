@@ -5,14 +5,16 @@
 //! thread drives; its invariants hold here too. In a log without threads, the thread that waits for
 //! a ticket runs the loop.
 //!
-//! Threads: one runs the loop.
+//! Threads: one thread at a time runs the loop.
 
-use super::committer::FULL_PAUSE;
-use super::shared::{LogShared, State, StateGuard, WritingThread};
+use super::committer::DISK_FULL_PAUSE;
+use super::shared::LogShared;
+use super::state::{State, StateGuard, WritingThread};
 use crate::disk::{Completion, Waker, Write, WriteQueue};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Arc, OnceLock};
-use crate::wal::commit::{Commit, FinishedCommits};
+use crate::wal::commit::Commit;
+use crate::wal::finished_commits::FinishedCommits;
 use crate::wal::steps::Poll;
 use crate::{AppendError, IoFailure};
 
@@ -23,6 +25,7 @@ pub(super) const PIPELINE_BYTES: usize = 64 << 10;
 #[derive(Default)]
 pub(crate) struct CommitWaker {
     waker: OnceLock<Arc<dyn Waker>>,
+    /// Set under `LogShared::state` before the thread waits, so that no wake-up is lost.
     sleeps: AtomicBool,
 }
 
@@ -39,6 +42,7 @@ impl CommitWaker {
         }
     }
 
+    /// Wakes the thread, or ends its next wait at once.
     pub(crate) fn wake(&self) {
         if let Some(waker) = self.waker.get() {
             waker.wake();
@@ -51,7 +55,7 @@ pub(crate) fn awaits_commit_thread(state: &State) -> bool {
     match state.driver {
         WritingThread::None => state.writer.has_pending(),
         WritingThread::CommitThread => state.writer.pending_bytes() >= PIPELINE_BYTES,
-        // It checks for more batches after its write.
+        // That appender checks for more batches after its write.
         WritingThread::Appender => false,
     }
 }
@@ -63,9 +67,11 @@ impl LogShared {
         let mut completions = Vec::new();
         loop {
             let is_stopping = self.threads.is_stopping();
-            if !self.run_round(queue, &mut completions) && is_stopping {
+            let is_driving = self.run_round(queue, &mut completions);
+            if is_stopping && !is_driving {
                 return;
             }
+
             let waited = queue.wait(&mut completions, None);
             if !completions.is_empty() {
                 self.note_answer();
@@ -83,30 +89,34 @@ impl LogShared {
     pub(super) fn drive_inline(&self, commit: &Commit) -> Result<(), AppendError> {
         let mut inline = self.inline_queue.lock();
         let queue = inline.as_mut().expect("a log without threads has its queue here");
+
         let mut completions = Vec::new();
         while self.run_round(&mut **queue, &mut completions) {
             if let Err(error) = queue.wait(&mut completions, None) {
                 self.fail(IoFailure::new("wait for", "write queue", error));
             }
         }
+
         self.run_maintenance();
         commit.ended().expect("nothing is pending, so the batch has ended")
     }
 
-    /// Takes completed writes, and hands over others. Returns whether some are in flight. This
-    /// thread then sleeps.
+    /// Handles completed writes, and submits further ones. Returns whether this thread is still the
+    /// driver, so that writes are in flight. The caller waits for completions next.
     fn run_round(&self, queue: &mut dyn WriteQueue, completions: &mut Vec<Completion>) -> bool {
-        let mut ended = FinishedCommits::new(&self.replication_buffer);
+        let mut finished = FinishedCommits::new(&self.replication_buffer);
         let mut state = self.lock_state();
         for completion in completions.drain(..) {
-            self.complete(&mut state, completion, &mut ended);
+            self.complete(&mut state, completion, &mut finished);
         }
-        state = self.drive_queue(state, queue, &mut ended);
-        let drives = state.driver == WritingThread::CommitThread;
+
+        state = self.drive_queue(state, queue, &mut finished);
+
+        let is_driving = state.driver == WritingThread::CommitThread;
         self.commit_waker.sleeps.store(true, Ordering::SeqCst);
         drop(state);
-        ended.finish();
-        drives
+        finished.finish();
+        is_driving
     }
 
     /// Keeps the queue filled while there is something to write and no other thread drives.
@@ -114,62 +124,64 @@ impl LogShared {
         &'a self,
         mut state: StateGuard<'a>,
         queue: &mut dyn WriteQueue,
-        ended: &mut FinishedCommits<'_>,
+        finished: &mut FinishedCommits<'_>,
     ) -> StateGuard<'a> {
-        if state.driver == WritingThread::None && state.writer.has_pending() {
+        if !state.has_driver() && state.writer.has_pending() {
             self.start_driving(&mut state, WritingThread::CommitThread);
         }
+
         while state.driver == WritingThread::CommitThread {
             let in_flight = state.writer.writes_in_flight();
-            let worth_it = in_flight == 0
+            // A small open batch keeps filling while the disk is busy.
+            let is_write_due = in_flight == 0
                 || state.writer.has_ready()
                 || state.writer.pending_bytes() >= PIPELINE_BYTES;
-            if in_flight >= queue.depth() || !worth_it {
+            if in_flight >= queue.depth() || !is_write_due {
                 break;
             }
-            let (next, more) = self.step_queue(state, queue, ended);
-            state = next;
-            if !more {
-                break;
-            }
+
+            state = match state.writer.poll_write(self.now_ms()) {
+                Poll::Write(write) => self.submit_write(state, queue, write, finished),
+                // Preparing a segment may take seconds: acknowledge the writes in flight first.
+                Poll::NeedSegment if state.writer.writes_in_flight() > 0 => break,
+                Poll::NeedSegment => self.prepare_or_refuse(state, finished),
+                Poll::Nothing => break,
+            };
         }
-        let idle = state.writer.writes_in_flight() == 0 && !state.writer.has_pending();
-        if state.driver == WritingThread::CommitThread && (idle || state.writer.poison.is_some()) {
+
+        let is_idle = state.writer.writes_in_flight() == 0 && !state.writer.has_pending();
+        if state.driver == WritingThread::CommitThread && (is_idle || state.writer.is_poisoned()) {
             state.driver = WritingThread::None;
         }
         state
     }
 
-    fn step_queue<'a>(
+    /// Submits a write to the queue. The lock is released meanwhile.
+    fn submit_write<'a>(
         &'a self,
-        mut state: StateGuard<'a>,
+        state: StateGuard<'a>,
         queue: &mut dyn WriteQueue,
-        ended: &mut FinishedCommits<'_>,
-    ) -> (StateGuard<'a>, bool) {
-        match state.writer.poll_write(self.now_ms()) {
-            Poll::Write(write) => {
-                let is_repeated = state.writer.lacks_room();
-                drop(state);
-                self.replication_buffer.announce();
-                let Write { id, .. } = write;
-                if queue.submit_waits() || is_repeated {
-                    ended.finish();
-                }
-                if is_repeated {
-                    self.disk.pause(FULL_PAUSE);
-                }
-                self.note_answer();
-                let submitted = queue.submit(write);
-                let mut state = self.lock_state();
-                if let Err(error) = submitted {
-                    self.complete(&mut state, Completion { id, result: Err(error) }, ended);
-                }
-                (state, true)
-            }
-            // Preparing a segment may take a while: acknowledge the writes in flight first.
-            Poll::NeedSegment if state.writer.writes_in_flight() > 0 => (state, false),
-            Poll::NeedSegment => (self.prepare_or_refuse(state, ended), true),
-            Poll::Nothing => (state, false),
+        write: Write,
+        finished: &mut FinishedCommits<'_>,
+    ) -> StateGuard<'a> {
+        let is_retry = state.writer.lacks_room();
+        self.unlock_and_announce(state);
+        // Commits are finished before any wait for the disk (COMMITTER-3).
+        if queue.submit_waits() || is_retry {
+            finished.finish();
         }
+        if is_retry {
+            self.disk.pause(DISK_FULL_PAUSE);
+        }
+
+        let id = write.id;
+        self.note_answer();
+        let submitted = queue.submit(write);
+
+        let mut state = self.lock_state();
+        if let Err(error) = submitted {
+            self.complete(&mut state, Completion { id, result: Err(error) }, finished);
+        }
+        state
     }
 }

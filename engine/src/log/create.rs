@@ -15,42 +15,46 @@ use crate::format::{Superblock, file_name, parse_file_name};
 use crate::sync::thread;
 use crate::{Config, Fault, IoFailure, Lsn, OpenError};
 
-/// Number of attempts. A reader that checks whether the log is locked holds the lock for a moment,
-/// and a killed process until the kernel has ended it.
+/// Number of attempts to take the lock. A reader that checks whether the log is locked holds the
+/// lock for a moment, and a killed process holds it until the kernel has ended the process.
 const LOCK_TRIES: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
 /// Writes may be in flight to this many of the newest segments: one that is prepared, one that is
 /// written, one that was just finished.
-const WRITTEN_MAX: usize = 3;
+const WRITTEN_SEGMENTS_MAX: usize = 3;
 
-/// Whether the directory holds a log. If it holds none, returns an error unless `create` is set and
-/// there are no other files.
-pub(super) fn check_directory(disk: &dyn Disk, create: bool) -> Result<bool, OpenError> {
+/// Whether the directory holds a log. If it holds none, returns an error unless `config.create`
+/// is set and there are no other files.
+pub(super) fn check_directory(disk: &dyn Disk, config: &Config) -> Result<bool, OpenError> {
     if disk.open(FILE_NAME, Access::Read).is_ok() {
         return Ok(true);
     }
-    let mut foreign = None;
-    let mut ours = false;
+
+    let mut foreign_name = None;
+    let mut has_log_files = false;
     for entry in list(disk)? {
         match classify(&entry.name) {
             Name::Superblock if matches!(entry.kind, EntryKind::File(_)) => return Ok(true),
             Name::Temporary if entry.kind != EntryKind::Other => {}
             Name::Foreign if leaves_directory_empty(&entry.name) => {}
-            Name::Foreign => foreign = Some(entry.name),
+            Name::Foreign => foreign_name = Some(entry.name),
             _ if entry.kind == EntryKind::Other => return Err(OpenError::NotAFile(entry.name)),
-            _ => ours = true,
+            _ => has_log_files = true,
         }
     }
+
     let directory = disk.describe();
-    match foreign {
-        _ if ours => {
-            let file = format!("{directory}/{FILE_NAME}");
-            Err(OpenError::Superblock { file, fault: Fault::Missing })
-        }
-        Some(found) => Err(OpenError::NotALog { directory, found }),
-        None if !create => Err(OpenError::NotFound(directory)),
-        None => Ok(false),
+    if has_log_files {
+        let file = format!("{directory}/{FILE_NAME}");
+        return Err(OpenError::Superblock { file, fault: Fault::Missing });
     }
+    if let Some(found) = foreign_name {
+        return Err(OpenError::NotALog { directory, found });
+    }
+    if !config.create {
+        return Err(OpenError::NotFound(directory));
+    }
+    Ok(false)
 }
 
 pub(super) fn list(disk: &dyn Disk) -> Result<Vec<Entry>, OpenError> {
@@ -69,17 +73,20 @@ pub(super) fn check_identity(
 ) -> Result<(), OpenError> {
     let found = superblock.log_id;
     let directory = disk.describe();
-    match config.log_id {
-        Some(expected) if expected != found => {
-            Err(OpenError::AnotherLog { directory, found, expected })
-        }
-        _ if superblock.promised_to.node != 0 && !config.is_replica => {
-            Err(OpenError::Replica(directory))
-        }
-        _ => Ok(()),
+    if let Some(expected) = config.log_id
+        && expected != found
+    {
+        return Err(OpenError::AnotherLog { directory, found, expected });
     }
+
+    let belongs_to_cluster = superblock.promised_to.node != 0;
+    if belongs_to_cluster && !config.is_replica {
+        return Err(OpenError::Replica(directory));
+    }
+    Ok(())
 }
 
+/// Creates a log in an empty directory.
 pub(super) fn create(disk: &dyn Disk, config: &Config) -> Result<SuperblockStore, OpenError> {
     // Another process may have created the directory without syncing its name.
     disk.sync_own_name().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
@@ -88,18 +95,30 @@ pub(super) fn create(disk: &dyn Disk, config: &Config) -> Result<SuperblockStore
 
 /// The superblock of a new log.
 pub(crate) fn first_superblock(disk: &dyn Disk, config: &Config) -> Result<Superblock, IoFailure> {
-    let random = || disk.random_id().map_err(|e| IoFailure::new("make", "an identity", e));
+    let log_id = match config.log_id {
+        Some(log_id) => log_id,
+        None => random_id(disk)?,
+    };
+    let lineage_id = match config.lineage_id {
+        Some(lineage_id) => lineage_id,
+        None => random_id(disk)?,
+    };
+
     Ok(Superblock {
         sequence: 1,
-        log_id: config.log_id.map_or_else(random, Ok)?,
-        lineage_id: config.lineage_id.map_or_else(random, Ok)?,
-        incarnation: random()?,
+        log_id,
+        lineage_id,
+        incarnation: random_id(disk)?,
         block_bytes: config.block_bytes,
         inflight_bytes_max: config.inflight_bytes_max as u64,
         first_lsn: Lsn::FIRST,
         first_segment: 1,
         ..Superblock::default()
     })
+}
+
+pub(super) fn random_id(disk: &dyn Disk) -> Result<u128, IoFailure> {
+    disk.random_id().map_err(|error| IoFailure::new("make", "an identity", error))
 }
 
 /// Takes the lock, and waits for writes that an earlier process left in flight.
@@ -128,7 +147,7 @@ fn wait_for_writes(disk: &dyn Disk) -> Result<(), OpenError> {
     let names = names(disk)?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| parse_file_name(name)).collect();
     numbers.sort_unstable();
-    for number in numbers.iter().rev().take(WRITTEN_MAX) {
+    for number in numbers.iter().rev().take(WRITTEN_SEGMENTS_MAX) {
         disk.wait_for_writes(&file_name(*number));
     }
     Ok(())

@@ -1,29 +1,30 @@
 //! Appends batches in an order that also holds when the disk is full.
 //!
 //! A refused batch is not in the log, but a later batch, submitted before the refusal was known,
-//! could be. [`OrderedAppender`] refuses those.
+//! could be. [`OrderedAppender`] refuses such later batches.
 //!
-//! Invariant: the log holds the records of one handle up to some point, without a gap. Threads: use
-//! a handle from one thread at a time to keep its order.
+//! Invariant: the log holds the records of one handle up to some point, without a gap.
+//!
+//! Threads: use a handle from one thread at a time to keep its order.
 
 use std::sync::{Arc, OnceLock};
 
-use super::committer::{check_open, check_refusals};
 use super::shared::LogShared;
 use super::{Buffered, Log, Ticket, run_of};
 use crate::format::ProducerRun;
 use crate::{AppendError, Lsn};
 
-/// Appends records that depend on earlier ones; see [`Log::in_order`]. A clone has the errors so
-/// far.
-/// Later, records that the log refuses end both handles; any other error ends only the handle whose
-/// call failed.
+/// Appends records that depend on earlier ones; see [`Log::in_order`].
+///
+/// A clone starts with the errors of the original. After that, a refusal of records by the log
+/// stops both handles, and any other error stops only the handle whose call failed.
 #[derive(Clone, Debug)]
 pub struct OrderedAppender {
     shared: Arc<LogShared>,
-    refusals: u64,
-    /// The first error of a call.
-    ended: OnceLock<AppendError>,
+    /// How often the log had refused records when the handle was taken.
+    known_refusals: u64,
+    /// The error of the first call that failed. All later calls return it.
+    first_error: OnceLock<AppendError>,
 }
 
 impl Log {
@@ -33,8 +34,12 @@ impl Log {
     /// earlier one. To continue, take a new handle and start with the first refused record.
     #[must_use]
     pub fn in_order(&self) -> OrderedAppender {
-        let refusals = self.shared.lock_state().refusals;
-        OrderedAppender { shared: Arc::clone(&self.shared), refusals, ended: OnceLock::new() }
+        let known_refusals = self.shared.lock_state().refusal_count();
+        OrderedAppender {
+            shared: Arc::clone(&self.shared),
+            known_refusals,
+            first_error: OnceLock::new(),
+        }
     }
 }
 
@@ -42,7 +47,7 @@ impl OrderedAppender {
     /// Like [`Log::submit_batch`].
     ///
     /// # Errors
-    /// The same; after the first error, always that one.
+    /// As for [`Log::submit_batch`]. After an error, every later call returns that error.
     pub fn submit_batch<R: AsRef<[u8]>>(&self, records: &[R]) -> Result<Ticket, AppendError> {
         self.submit(records, &[])
     }
@@ -61,7 +66,7 @@ impl OrderedAppender {
     }
 
     /// Like [`OrderedAppender::submit_batch`], but never blocks: returns `None` if the log has no
-    /// room until the disk has answered, or if a truncation is in progress. Wait with
+    /// capacity until a write completes, or if a truncation is in progress. Wait with
     /// [`Log::wait_for_room`] in another thread, then try again.
     ///
     /// # Errors
@@ -87,8 +92,8 @@ impl OrderedAppender {
         self.try_submit(records, &[run_of(producer_id, first_sequence, records.len())?])
     }
 
-    /// Like [`OrderedAppender::submit_batch`], for async code: waits only for room, and returns a
-    /// ticket that can be awaited. Await this before the next submission, which keeps the order.
+    /// Like [`OrderedAppender::submit_batch`], for async code: waits only for capacity, and returns
+    /// a ticket that can be awaited. To keep the order, await this call before the next one.
     ///
     /// ```
     /// # use cairnlog_engine::{AppendError, Log};
@@ -112,13 +117,13 @@ impl OrderedAppender {
         records: &[R],
     ) -> Result<Ticket, AppendError> {
         self.shared.yield_sometimes().await;
-        self.check_ended()?;
-        let submitted = self.shared.submit_in_task(records, &[], Some(self.refusals)).await;
+        self.check_no_error()?;
+        let submitted = self.shared.submit_in_task(records, &[], Some(self.known_refusals)).await;
         Ok(Ticket::new(&self.shared, self.note_error(submitted)?, records.len()))
     }
 
-    /// Waits until [`OrderedAppender::try_submit_batch`] is worth another try. An error ends the
-    /// handle, as that of a submission does.
+    /// Waits until [`OrderedAppender::try_submit_batch`] is worth another try. An error stops the
+    /// handle, like the error of a submission.
     #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
     pub(crate) async fn wait_for_room_async(&self) -> Result<(), AppendError> {
         self.note_error(self.shared.wait_for_room_in_task().await)
@@ -130,11 +135,11 @@ impl OrderedAppender {
     /// # Errors
     /// The error that the next submission would return.
     pub fn check(&self) -> Result<(), AppendError> {
-        self.check_ended()?;
+        self.check_no_error()?;
         self.shared.check_process().map_err(AppendError::Poisoned)?;
         let state = self.shared.lock_state();
-        check_open(&state)?;
-        check_refusals(&state, self.refusals)
+        state.check_open()?;
+        state.check_refusals(self.known_refusals)
     }
 
     /// Like [`OrderedAppender::check`], but a closed or poisoned log is no error: records that
@@ -144,12 +149,15 @@ impl OrderedAppender {
     /// Why records were refused.
     #[doc(hidden)]
     pub fn check_refusals(&self) -> Result<(), AppendError> {
-        self.check_ended()?;
-        check_refusals(&self.shared.lock_state(), self.refusals)
+        self.check_no_error()?;
+        self.shared.lock_state().check_refusals(self.known_refusals)
     }
 
-    fn check_ended(&self) -> Result<(), AppendError> {
-        self.ended.get().cloned().map_or(Ok(()), Err)
+    fn check_no_error(&self) -> Result<(), AppendError> {
+        match self.first_error.get() {
+            Some(error) => Err(error.clone()),
+            None => Ok(()),
+        }
     }
 
     /// Like [`Log::append_buffered`].
@@ -157,7 +165,7 @@ impl OrderedAppender {
     /// # Errors
     /// As for [`OrderedAppender::submit_batch`].
     pub fn append_buffered(&self, record: &[u8]) -> Result<Buffered, AppendError> {
-        self.unless_ended(|| self.shared.buffer(record, Some(self.refusals))).map(Buffered)
+        self.unless_failed(|| self.shared.buffer(record, Some(self.known_refusals))).map(Buffered)
     }
 
     /// Like [`Log::try_append_buffered`].
@@ -165,7 +173,8 @@ impl OrderedAppender {
     /// # Errors
     /// As for [`OrderedAppender::submit_batch`].
     pub fn try_append_buffered(&self, record: &[u8]) -> Result<Option<Buffered>, AppendError> {
-        let lsn = self.unless_ended(|| self.shared.try_buffer(record, Some(self.refusals)))?;
+        let lsn =
+            self.unless_failed(|| self.shared.try_buffer(record, Some(self.known_refusals)))?;
         Ok(lsn.map(Buffered))
     }
 
@@ -177,8 +186,8 @@ impl OrderedAppender {
         &self,
         record: impl AsRef<[u8]>,
     ) -> Result<Buffered, AppendError> {
-        self.check_ended()?;
-        let buffered = self.shared.buffer_in_task(record.as_ref(), Some(self.refusals)).await;
+        self.check_no_error()?;
+        let buffered = self.shared.buffer_in_task(record.as_ref(), Some(self.known_refusals)).await;
         self.note_error(buffered).map(Buffered)
     }
 
@@ -187,7 +196,7 @@ impl OrderedAppender {
     /// # Errors
     /// As for [`OrderedAppender::submit_batch`].
     pub fn sync(&self) -> Result<Lsn, AppendError> {
-        self.unless_ended(|| self.shared.sync(Some(self.refusals)))
+        self.unless_failed(|| self.shared.sync(Some(self.known_refusals)))
     }
 
     fn submit<R: AsRef<[u8]>>(
@@ -195,8 +204,9 @@ impl OrderedAppender {
         records: &[R],
         runs: &[ProducerRun],
     ) -> Result<Ticket, AppendError> {
-        let submit = || self.shared.submit(records, runs, Some(self.refusals));
-        Ok(Ticket::new(&self.shared, self.unless_ended(submit)?, records.len()))
+        let submitted =
+            self.unless_failed(|| self.shared.submit(records, runs, Some(self.known_refusals)))?;
+        Ok(Ticket::new(&self.shared, submitted, records.len()))
     }
 
     fn try_submit<R: AsRef<[u8]>>(
@@ -204,24 +214,26 @@ impl OrderedAppender {
         records: &[R],
         runs: &[ProducerRun],
     ) -> Result<Option<Ticket>, AppendError> {
-        let submit = || self.shared.try_submit(records, runs, Some(self.refusals));
-        let submitted = self.unless_ended(submit)?;
+        let submitted = self
+            .unless_failed(|| self.shared.try_submit(records, runs, Some(self.known_refusals)))?;
         Ok(submitted.map(|submitted| Ticket::new(&self.shared, submitted, records.len())))
     }
 
     /// Runs a call unless an earlier one has failed, and stores its error.
-    fn unless_ended<T>(
+    fn unless_failed<T>(
         &self,
-        submit: impl FnOnce() -> Result<T, AppendError>,
+        call: impl FnOnce() -> Result<T, AppendError>,
     ) -> Result<T, AppendError> {
-        self.check_ended()?;
-        self.note_error(submit())
+        self.check_no_error()?;
+        self.note_error(call())
     }
 
+    /// Stores the error of `result`, if it is the first one, and returns `result`.
     fn note_error<T>(&self, result: Result<T, AppendError>) -> Result<T, AppendError> {
-        result.inspect_err(|error| {
-            // If another thread has set it, that is an error too.
-            let _ = self.ended.set(error.clone());
-        })
+        if let Err(error) = &result {
+            // If another thread was faster, its error stays.
+            let _ = self.first_error.set(error.clone());
+        }
+        result
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Threads: any; the log ends once.
 
-use super::shared::{LOOK_PAUSE, LogShared, WritingThread};
+use super::shared::{LogShared, POLL_PAUSE};
 use crate::sync::atomic::Ordering;
 use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Mutex, has_ended, pause};
@@ -16,13 +16,19 @@ use crate::{AppendError, IoFailure};
 pub(super) struct Owner {
     shared: Arc<LogShared>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    /// The result of the end.
-    ended: Mutex<Option<Result<(), AppendError>>>,
+    lifecycle: Mutex<Lifecycle>,
+}
+
+#[derive(Debug)]
+enum Lifecycle {
+    Open,
+    /// Every later `close` returns this result.
+    Ended(Result<(), AppendError>),
 }
 
 impl Owner {
     pub(super) fn new(shared: Arc<LogShared>) -> Owner {
-        Owner { shared, threads: Mutex::default(), ended: Mutex::default() }
+        Owner { shared, threads: Mutex::default(), lifecycle: Mutex::new(Lifecycle::Open) }
     }
 
     /// Starts a thread of the log, which is joined when the log ends.
@@ -32,16 +38,23 @@ impl Owner {
         run: impl FnOnce(&LogShared) + Send + 'static,
     ) -> Result<(), IoFailure> {
         let shared = Arc::clone(&self.shared);
-        let started = thread::Builder::new().name(name.to_owned()).spawn(move || run(&shared));
-        let started = started.map_err(|error| IoFailure::new("start", "a thread", error))?;
-        self.threads.lock().push(started);
+        let spawned = thread::Builder::new().name(name.to_owned()).spawn(move || run(&shared));
+        let handle = spawned.map_err(|error| IoFailure::new("start", "a thread", error))?;
+        self.threads.lock().push(handle);
         Ok(())
     }
 
     /// Ends the log, or returns how it has ended.
     pub(super) fn end(&self) -> Result<(), AppendError> {
         self.shared.check_process().map_err(AppendError::Poisoned)?;
-        self.ended.lock().get_or_insert_with(|| self.finish()).clone()
+
+        let mut lifecycle = self.lifecycle.lock();
+        if let Lifecycle::Ended(result) = &*lifecycle {
+            return result.clone();
+        }
+        let result = self.finish();
+        *lifecycle = Lifecycle::Ended(result.clone());
+        result
     }
 
     /// Leaves the log to the parent of this forked process: waits for nothing, and writes nothing.
@@ -51,39 +64,58 @@ impl Owner {
             std::mem::forget(std::mem::take(&mut *threads));
         }
         std::mem::forget(Arc::clone(&self.shared));
+
         // The parent keeps the lock on the directory through its own descriptors. Those of this
         // process would keep it after the parent has closed the log.
-        if let Some(mut lock) = self.shared.lock.try_lock() {
+        if let Some(mut lock) = self.shared.directory_lock.try_lock() {
             *lock = None;
         }
     }
 
     fn finish(&self) -> Result<(), AppendError> {
+        let shared = &*self.shared;
+        let synced = self.close_for_appends();
+        let joined = self.stop_threads();
+        shared.progress.notify();
+
+        // Another clone may be taking a checkpoint.
+        let checkpoint_turn =
+            shared.lock_in_time(&shared.checkpoints.turn, &shared.watch.maintained_ms);
+        // After a failure, the log writes nothing more.
+        let result = match (synced, joined) {
+            (Err(error), _) => Err(error),
+            (Ok(()), Err(failure)) => Err(AppendError::Poisoned(failure)),
+            (Ok(()), Ok(())) => shared.finish_maintenance().map_err(AppendError::Poisoned),
+        };
+        if checkpoint_turn.is_ok() {
+            shared.unlock_directory();
+        }
+        result
+    }
+
+    /// Makes all appended records durable, and accepts no more.
+    fn close_for_appends(&self) -> Result<(), AppendError> {
         self.shared.lock_state().writer.handle_closing();
-        let synced = self.shared.sync_at_close();
+        let first_sync = self.shared.sync_at_close();
         self.shared.lock_state().closed = true;
         // Other threads may have appended in between, and the thread that writes for them is about
         // to end.
-        let synced = synced.and(self.shared.sync_at_close());
+        let second_sync = self.shared.sync_at_close();
+        first_sync.and(second_sync)
+    }
+
+    /// Requests all threads to end, and joins them unless the disk stalls.
+    fn stop_threads(&self) -> Result<(), IoFailure> {
         self.shared.threads.stop();
         self.shared.scrub.signal.raise();
         self.shared.commit_waker.wake();
-        let asked_ms = self.shared.disk.running_ms();
-        let mut threads = std::mem::take(&mut *self.threads.lock()).into_iter();
-        let joined =
-            threads.try_for_each(|thread| self.shared.join_in_time(thread, asked_ms, || false));
-        self.shared.progress.notify();
-        // Another clone may be taking a checkpoint.
-        let checkpoint = self
-            .shared
-            .lock_in_time(&self.shared.checkpoints.turn, &self.shared.watch.maintained_ms);
-        // A poisoned log writes nothing more.
-        let finish = || joined.and_then(|()| self.shared.finish_maintenance());
-        let ended = synced.and_then(|()| finish().map_err(AppendError::Poisoned));
-        if checkpoint.is_ok() {
-            self.shared.unlock_directory();
+
+        let requested_ms = self.shared.disk.running_ms();
+        let threads = std::mem::take(&mut *self.threads.lock());
+        for thread in threads {
+            self.shared.join_in_time(thread, requested_ms, || false)?;
         }
-        ended
+        Ok(())
     }
 }
 
@@ -92,42 +124,47 @@ impl Drop for Owner {
         if !self.shared.process.is_current() {
             return self.abandon();
         }
-        let here = thread::current().id();
-        let is_own = self.threads.lock().iter().any(|thread| thread.thread().id() == here);
-        if is_own {
+
+        let current_id = thread::current().id();
+        let is_log_thread =
+            self.threads.lock().iter().any(|thread| thread.thread().id() == current_id);
+        if is_log_thread {
             // A waker that this thread called had the last clone. The thread cannot wait for its
-            // own end.
-            let rest = Owner::new(Arc::clone(&self.shared));
-            *rest.threads.lock() = std::mem::take(&mut *self.threads.lock());
-            let ending = thread::Builder::new().name("cairnlog-end".to_owned());
-            let _ = ending.spawn(move || drop(rest));
+            // own end, so a new thread ends the log.
+            let successor = Owner::new(Arc::clone(&self.shared));
+            *successor.threads.lock() = std::mem::take(&mut *self.threads.lock());
+            let builder = thread::Builder::new().name("cairnlog-end".to_owned());
+            let _ = builder.spawn(move || drop(successor));
             return;
         }
+
         // `drop` cannot report errors; `close` does.
         let _ = self.end();
     }
 }
 
 impl LogShared {
-    /// Joins a thread that was told to end. If the disk does not answer, or `is_left` returns true,
-    /// the thread is left alone: it keeps what it uses, including the lock on the directory.
+    /// Joins a thread that was requested to end at `requested_ms`. If the disk does not respond, or
+    /// `should_detach` returns true, the thread is detached: it keeps what it uses, including the
+    /// lock on the directory.
     pub(crate) fn join_in_time(
         &self,
         thread: JoinHandle<()>,
-        asked_ms: u64,
-        is_left: impl Fn() -> bool,
+        requested_ms: u64,
+        should_detach: impl Fn() -> bool,
     ) -> Result<(), IoFailure> {
         while self.stall_interval().is_some() && !has_ended(&thread) {
-            if is_left() {
+            if should_detach() {
                 return Ok(());
             }
             if self.watch.is_stalled.load(Ordering::SeqCst) {
                 return self.check_health();
             }
             let maintained_ms = self.watch.maintained_ms.load(Ordering::Relaxed);
-            self.check_silence(asked_ms.max(maintained_ms))?;
-            pause(LOOK_PAUSE);
+            self.check_silence(requested_ms.max(maintained_ms))?;
+            pause(POLL_PAUSE);
         }
+
         // A panic was already reported, and has poisoned or closed the log.
         let _ = thread.join();
         Ok(())
@@ -138,9 +175,9 @@ impl LogShared {
     /// released with the last user of the log. (The commit thread has ended, and its queue has
     /// waited for its writes.)
     fn unlock_directory(&self) {
-        let driver = self.lock_state().driver;
-        if driver == WritingThread::None && !self.watch.is_stalled.load(Ordering::SeqCst) {
-            *self.lock.lock() = None;
+        let has_driver = self.lock_state().has_driver();
+        if !has_driver && !self.watch.is_stalled.load(Ordering::SeqCst) {
+            *self.directory_lock.lock() = None;
         }
     }
 }

@@ -1,325 +1,124 @@
-//! Drops old segments, by retention and on request, and lists what was dropped.
+//! Drops old segments, by retention and on request.
 //!
-//! Followers that need a segment, the oldest checkpoint kept, and a checkpoint that is being
-//! written keep it. Consumers keep it from being trimmed, but not from retention.
+//! A segment stays while a follower, the oldest checkpoint kept, or a checkpoint that is being
+//! written needs it. Consumers keep a segment from being trimmed, but not from retention.
 //!
 //! Invariants
-//!  N3. The trim point is durable in both copies of the superblock before a file is dropped. The
-//!      active segment is never dropped.
-//!  N5. A replica drops only committed records, and keeps the last committed one.
-//!                                          test `a_replica_trims_only_what_is_committed` in
-//!                                          tests/replica/keeping.rs
-//!  N7. After a jump of the clock, no record is dropped more than an hour early. A replica counts
-//!      time from the newest record, which has the leader's time.
-//!      test `d17_a_jump_forward_drops_nothing` in tests/clock.rs, test
-//!                                          `a_replica_with_a_wrong_clock_drops_nothing_early` in
-//!                                          tests/replica/keeping.rs
-//!  A1. No record is taken for older than it is, whatever any wall clock shows.
-//!                                                       test
-//!                                                       `records_that_are_dated_ahead_are_dropped`
-//!                                                       in tests/clock.rs
+//!  RETENTION-1. The trim point is durable in both copies of the superblock before a file is
+//!      dropped. The active segment is never dropped.
+//!  RETENTION-2. A replica drops only committed records, and keeps the last committed one. Test:
+//!      `a_replica_trims_only_what_is_committed`.
 //!
-//! Threads: the holder of `maintenance`.
+//! Threads: the holder of the lock `LogShared::maintenance`.
 
+mod age;
+mod dropped;
+mod followers;
 mod needed_checkpoints;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+pub(super) use age::NewestBatch;
+pub use dropped::{DropReason, Dropped};
+pub(crate) use followers::FollowerRetention;
+
 use std::io;
 
-use super::shared::{LogShared, Maintenance};
+use age::{DatedAhead, Expiry};
+use dropped::DroppedList;
+
+use super::maintenance::Maintenance;
+use super::shared::LogShared;
 use crate::config::CHECKPOINTS_KEPT_MIN;
 use crate::directory::consumer_files;
 use crate::directory::file_names::spare_name;
 use crate::directory::files::remove_if_there;
 use crate::disk::Access;
 use crate::format::superblock::StoredLogStart;
-use crate::format::{Superblock, file_name, parity};
-use crate::segment::{Extent, Segment};
-use crate::sync::atomic::{AtomicU64, Ordering};
+use crate::format::{file_name, parity};
+use crate::segment::Segment;
+use crate::sync::atomic::Ordering;
 use crate::sync::{Arc, Mutex};
-use crate::{ChangeError, IoFailure, Lsn, LsnRange};
+use crate::{ChangeError, Config, IoFailure, Lsn};
 
-/// A wall clock may jump ahead by this much before retention by age ignores it.
-const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
-/// The age horizon is stored each time it has advanced by this much.
-const HORIZON_STEP_MS: u64 = 5 * 60 * 1000;
-/// Maximum number of entries that wait for [`Log::take_dropped`](crate::Log::take_dropped). Older
-/// ones are removed.
-const DROPPED_MAX: usize = 64;
-
-/// Why records were dropped.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum DropReason {
-    /// The log was larger than [`Config::retain_bytes`](crate::Config::retain_bytes).
-    RetainBytes,
-    /// The records were older than [`Config::retain_seconds`](crate::Config::retain_seconds).
-    RetainSeconds,
-    /// [`Log::trim`](crate::Log::trim) was called.
-    Trim,
-    /// They were deleted, expired or trimmed in their streams; see
-    /// [`Config::undo_seconds`](crate::Config::undo_seconds).
-    Dead,
+/// [`Config::retain_bytes`] and [`Config::retain_seconds`], which can change while the log is open.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RetentionLimits {
+    pub(super) retain_bytes: Option<u64>,
+    pub(super) retain_seconds: Option<u64>,
 }
 
-impl DropReason {
-    /// The name of the setting or the call, as in configuration files.
-    #[must_use]
-    pub fn name(self) -> &'static str {
-        match self {
-            DropReason::RetainBytes => "retain_bytes",
-            DropReason::RetainSeconds => "retain_seconds",
-            DropReason::Trim => "trim",
-            DropReason::Dead => "dead",
-        }
-    }
-}
-
-/// Records that the log has dropped with their segments.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Dropped {
-    /// The records.
-    pub lsns: LsnRange,
-    /// Time of the first one, in milliseconds since 1970.
-    pub first_time_ms: u64,
-    /// Time of the last one, in milliseconds since 1970.
-    pub last_time_ms: u64,
-    /// Why they were dropped.
-    pub reason: DropReason,
-}
-
-/// What was dropped since the last call of [`Log::take_dropped`](crate::Log::take_dropped), oldest
-/// first.
-#[derive(Debug, Default)]
-pub(crate) struct DroppedList(Mutex<VecDeque<Dropped>>);
-
-impl DroppedList {
-    pub(crate) fn take(&self) -> Vec<Dropped> {
-        std::mem::take(&mut *self.0.lock()).into()
-    }
-
-    fn note(&self, first_lsn: Lsn, extent: &Extent, reason: DropReason) {
-        if first_lsn == extent.end_lsn {
-            return;
-        }
-        let mut list = self.0.lock();
-        if let Some(last) = list.back_mut()
-            && (last.reason, last.lsns.end) == (reason, first_lsn)
-        {
-            last.lsns.end = extent.end_lsn;
-            last.last_time_ms = extent.last_time_ms;
-            return;
-        }
-        if list.len() == DROPPED_MAX {
-            list.pop_front();
-        }
-        let Extent { first_time_ms, last_time_ms, .. } = *extent;
-        let lsns = first_lsn..extent.end_lsn;
-        list.push_back(Dropped { lsns, first_time_ms, last_time_ms, reason });
-    }
-}
-
-/// The first segment that a follower needs, and how many bytes may be kept for followers beyond
-/// retention and trims.
+/// The state of retention that is not guarded by the lock `LogShared::maintenance`.
 #[derive(Debug)]
-pub(crate) struct FollowerRetention {
-    segment: AtomicU64,
-    bytes_max: AtomicU64,
-    /// Dead records from this LSN on stay, because the leader has them too.
-    pub(crate) dead_lsn: AtomicU64,
+pub(super) struct RetentionState {
+    limits: Mutex<RetentionLimits>,
+    dropped: DroppedList,
+    dated_ahead: DatedAhead,
 }
 
-impl FollowerRetention {
-    /// Keeps everything or nothing until [`FollowerRetention::set`].
-    pub(crate) fn new(keeps_all: bool) -> FollowerRetention {
-        let (segment, bytes_max) = if keeps_all { (0, u64::MAX) } else { (u64::MAX, 0) };
-        let dead_lsn = AtomicU64::new(u64::MAX);
-        FollowerRetention { segment: segment.into(), bytes_max: bytes_max.into(), dead_lsn }
-    }
-
-    pub(crate) fn set(&self, segment: u64, bytes_max: u64) {
-        self.bytes_max.store(bytes_max, Ordering::Release);
-        self.segment.store(segment, Ordering::Release);
-    }
-
-    /// Whether a segment stays although retention would drop `due_bytes`, its own length included.
-    pub(crate) fn keeps(&self, segment: u64, due_bytes: u64) -> bool {
-        segment >= self.segment.load(Ordering::Acquire)
-            && due_bytes <= self.bytes_max.load(Ordering::Acquire)
-    }
-
-    /// Whether a segment of dead records stays for others. That has no limit in bytes.
-    pub(crate) fn keeps_dead(&self, segment: &Segment) -> bool {
-        segment.number() >= self.segment.load(Ordering::Acquire)
-            || segment.extent().end_lsn.get() > self.dead_lsn.load(Ordering::Acquire)
-    }
-}
-
-/// Lets one checkpoint be written at a time.
-#[derive(Debug)]
-pub(crate) struct CheckpointTurn {
-    /// Taken before any other lock.
-    pub(crate) turn: Mutex<()>,
-    /// The LSN of the checkpoint that is being written: records from this LSN on stay. The greatest
-    /// number if there is none.
-    pub(crate) pending_lsn: AtomicU64,
-    /// A rollback reaches back to this LSN at least. 0 until that is known.
-    pub(crate) undo_lsn: AtomicU64,
-    /// The end of a segment that was due, but could not be dropped.
-    due_lsn: AtomicU64,
-    /// What was removed from streams below this LSN may be dropped as soon as a checkpoint covers
-    /// it. 0 if the newest checkpoint does.
-    pub(crate) unsaved_lsn: AtomicU64,
-}
-
-impl Default for CheckpointTurn {
-    fn default() -> CheckpointTurn {
-        CheckpointTurn {
-            turn: Mutex::new(()),
-            pending_lsn: AtomicU64::new(u64::MAX),
-            undo_lsn: AtomicU64::new(0),
-            due_lsn: AtomicU64::new(0),
-            unsaved_lsn: AtomicU64::new(0),
+impl RetentionState {
+    pub(super) fn new(config: &Config) -> RetentionState {
+        let Config { retain_bytes, retain_seconds, .. } = *config;
+        RetentionState {
+            limits: Mutex::new(RetentionLimits { retain_bytes, retain_seconds }),
+            dropped: DroppedList::default(),
+            dated_ahead: DatedAhead::default(),
         }
     }
-}
 
-/// Segments that are dated ahead of now, because a clock was wrong: by their number, when each was
-/// first seen sealed, by the clock that never jumps. Later records get the same date, so retention
-/// by age would keep all of them until that time has come. Instead, their age counts from that
-/// moment.
-#[derive(Debug, Default)]
-pub(crate) struct DatedAhead(Mutex<BTreeMap<u64, u64>>);
+    fn limits(&self) -> RetentionLimits {
+        *self.limits.lock()
+    }
 
-impl DatedAhead {
-    /// Finds sealed segments with a date after `latest_ms`. Returns the numbers of those that were
-    /// seen more than `retain_ms` ago.
-    pub(crate) fn older_than(
-        &self,
-        retain_ms: u64,
-        all: &[Arc<Segment>],
-        latest_ms: u64,
-        elapsed_ms: u64,
-    ) -> BTreeSet<u64> {
-        let mut seen = self.0.lock();
-        let is_ahead = |s: &&Arc<Segment>| s.is_sealed() && s.extent().last_time_ms > latest_ms;
-        let since = |number| seen.get(&number).copied().unwrap_or(elapsed_ms);
-        let ahead = all.iter().filter(is_ahead).map(|s| (s.number(), since(s.number())));
-        *seen = ahead.collect();
-        let is_old = |(_, since_ms): &(&u64, &u64)| elapsed_ms - **since_ms > retain_ms;
-        seen.iter().filter(is_old).map(|(number, _)| *number).collect()
+    pub(super) fn set_limits(&self, limits: RetentionLimits) {
+        *self.limits.lock() = limits;
+    }
+
+    /// What was dropped since the last call, oldest first.
+    pub(super) fn take_dropped(&self) -> Vec<Dropped> {
+        self.dropped.take()
     }
 }
 
 impl LogShared {
+    /// Drops the oldest segments while the log exceeds its limit of size or age.
     pub(super) fn apply_retention(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
-        let (retain_bytes, retain_seconds) = *self.limits.lock();
-        let horizon_ms = self.age_horizon_ms(maintenance).saturating_sub(CLOCK_JUMP_MAX_MS);
-        let noted_ms = maintenance.superblock.current().age_horizon_ms;
-        if self.counts_age() && horizon_ms >= noted_ms + HORIZON_STEP_MS {
-            // A log that is always killed, never closed, would otherwise never advance its horizon.
-            self.note_horizon(maintenance, |_| ())?;
-        }
+        let RetentionLimits { retain_bytes, retain_seconds } = self.retention_state.limits();
+        self.store_horizon_if_due(maintenance)?;
         if retain_bytes.is_none() && retain_seconds.is_none() {
             return Ok(());
         }
+
         let horizon_ms = self.age_horizon_ms(maintenance);
         let now_ms = horizon_ms.min(self.time_of_leader(maintenance));
-        let oldest_ms = retain_seconds.map(|s| now_ms.saturating_sub(s.saturating_mul(1000)));
-        let all = self.segments.all();
-        let latest_ms = horizon_ms.saturating_add(CLOCK_JUMP_MAX_MS);
-        let old_ahead = retain_seconds.map(|seconds| {
-            let retain_ms = seconds.saturating_mul(1000);
-            let elapsed_ms = self.disk.elapsed_ms();
-            self.dated_ahead.older_than(retain_ms, &all, latest_ms, elapsed_ms)
-        });
-        let bytes = bytes_of(all.iter());
-        let over = retain_bytes.map_or(0, |retain_bytes| bytes.saturating_sub(retain_bytes));
-        let is_old = |segment: &Segment| {
-            oldest_ms.is_some_and(|oldest| segment.extent().last_time_ms < oldest)
-                || old_ahead.as_ref().is_some_and(|old| old.contains(&segment.number()))
+        let segments = self.segments.all();
+        let expiry = match retain_seconds {
+            Some(seconds) => self.expiry(&segments, seconds, horizon_ms, now_ms),
+            None => Expiry::default(),
         };
-        let mut due_bytes = over.max(bytes_of(all.iter().take_while(|segment| is_old(segment))));
+
+        let total_bytes = bytes_of(segments.iter());
+        let excess_bytes = retain_bytes.map_or(0, |limit| total_bytes.saturating_sub(limit));
+        let expired_bytes = bytes_of(segments.iter().take_while(|segment| expiry.covers(segment)));
+        let mut due_bytes = excess_bytes.max(expired_bytes);
+
         while let Some(segment) = self.segments.first() {
-            let needed = segment.extent().end_lsn > self.trim_limit(maintenance);
+            let is_needed = segment.extent().end_lsn > self.trim_limit(maintenance);
             let is_retained = self.retention.keeps(segment.number(), due_bytes);
             if due_bytes == 0 || is_retained || !segment.is_sealed() {
                 break;
             }
-            if needed {
+            if is_needed {
                 self.note_due_segment(segment.extent().end_lsn);
                 break;
             }
+
             due_bytes = due_bytes.saturating_sub(segment.header.segment_bytes);
-            let reason =
-                if is_old(&segment) { DropReason::RetainSeconds } else { DropReason::RetainBytes };
+            let reason = if expiry.covers(&segment) {
+                DropReason::RetainSeconds
+            } else {
+                DropReason::RetainBytes
+            };
             self.drop_first(maintenance, &segment, reason)?;
             self.prepare_ahead(maintenance);
-        }
-        Ok(())
-    }
-
-    /// The time up to which retention by age trusts the wall clock: at most the last horizon, plus
-    /// twice the time that has really passed, plus one hour. After a jump ahead, no record is
-    /// dropped early, and the horizon catches up at double speed.
-    fn age_horizon_ms(&self, maintenance: &Maintenance) -> u64 {
-        let passed_ms = self.disk.elapsed_ms().saturating_sub(maintenance.clock_checked_ms);
-        let newest_ms = || self.segments.last().map_or(0, |segment| segment.extent().last_time_ms);
-        let believed_ms = match maintenance.superblock.current().age_horizon_ms {
-            // The first limit for ages starts with the time of the newest batch, or with the
-            // current time.
-            0 => Some(newest_ms()).filter(|time_ms| *time_ms > 0).unwrap_or_else(|| self.now_ms()),
-            stored_ms => stored_ms,
-        };
-        let limit_ms = believed_ms.saturating_add(passed_ms.saturating_mul(2));
-        self.now_ms().min(limit_ms.saturating_add(CLOCK_JUMP_MAX_MS))
-    }
-
-    /// The present time, as far as the clocks can be trusted.
-    pub(crate) fn trusted_ms(&self) -> u64 {
-        let mut maintenance = self.lock_maintenance();
-        self.age_horizon_ms(&maintenance).min(self.time_of_leader(&mut maintenance))
-    }
-
-    /// The latest present time that the records prove, by the clock of the leader that wrote the
-    /// newest one. The own clock only adds the time that has passed since. Without replication,
-    /// both clocks are the same, and there is no limit.
-    fn time_of_leader(&self, maintenance: &mut Maintenance) -> u64 {
-        if !self.config.is_replica {
-            return u64::MAX;
-        }
-        let newest_ms = self.segments.last().map_or(0, |segment| segment.extent().last_time_ms);
-        let elapsed_ms = self.disk.elapsed_ms();
-        if newest_ms != maintenance.newest.0 {
-            maintenance.newest = (newest_ms, elapsed_ms);
-        }
-        newest_ms.saturating_add(elapsed_ms.saturating_sub(maintenance.newest.1))
-    }
-
-    /// Whether the age horizon is stored.
-    pub(super) fn counts_age(&self) -> bool {
-        self.config.counts_age() || self.limits.lock().1.is_some()
-    }
-
-    /// Changes the superblock, and stores the age horizon with it. The hour of tolerance is left
-    /// out: each change would add another one.
-    pub(super) fn note_horizon(
-        &self,
-        maintenance: &mut Maintenance,
-        change: impl FnOnce(&mut Superblock),
-    ) -> Result<(), IoFailure> {
-        let horizon_ms = self.age_horizon_ms(maintenance).saturating_sub(CLOCK_JUMP_MAX_MS);
-        let counts_age = self.counts_age();
-        maintenance.superblock.change(|superblock| {
-            change(superblock);
-            if counts_age {
-                superblock.age_horizon_ms = superblock.age_horizon_ms.max(horizon_ms);
-            }
-        })?;
-        if counts_age {
-            // The stored horizon includes the time that has passed.
-            maintenance.clock_checked_ms = self.disk.elapsed_ms();
         }
         Ok(())
     }
@@ -334,19 +133,22 @@ impl LogShared {
         } else {
             Lsn::MAX
         };
-        // With one checkpoint only, a damaged one can be replaced by reading the log from its first
-        // record.
-        let is_complete = self.segments.first().is_none_or(|s| s.header.base_lsn == Lsn::FIRST);
-        let needed = if is_complete { CHECKPOINTS_KEPT_MIN } else { 1 };
+
+        // While the log has its first record, it can replace a damaged checkpoint. So it keeps that
+        // record until it has a second checkpoint.
+        let has_first_record =
+            self.segments.first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
+        let needed = if has_first_record { CHECKPOINTS_KEPT_MIN } else { 1 };
         if self.config.trim_needs_checkpoint && maintenance.whole_checkpoints().count() < needed {
             return Lsn::NONE;
         }
+
         let pending_checkpoint_lsn = Lsn::new(self.checkpoints.pending_lsn.load(Ordering::SeqCst));
         self.checkpoint_limit(maintenance).min(pending_checkpoint_lsn).min(committed_lsn)
     }
 
-    /// Drops whole segments that end at or before `lsn`. Returns the new first LSN. The caller
-    /// knows what others need of dead records.
+    /// Drops whole segments that end at or before `lsn`. Returns the new first LSN. With
+    /// [`DropReason::Dead`], the caller has already checked what followers need.
     pub(crate) fn trim_for(&self, lsn: Lsn, reason: DropReason) -> Result<Lsn, ChangeError> {
         let mut maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
         let durable_lsn = self.progress.durable_lsn();
@@ -354,29 +156,43 @@ impl LogShared {
             return Err(ChangeError::OutOfRange { lsn, durable_lsn });
         }
         self.check_poison()?;
-        // Keep everything if the positions cannot be read.
+
         let truncations = maintenance.superblock.current().truncations;
         let needed_lsn = consumer_files::oldest_lsn(&*self.disk, self.log_id, &truncations);
+        // Keep everything if the positions of the consumers cannot be read.
         let needed_lsn = needed_lsn.unwrap_or(Lsn::FIRST);
         let lsn = lsn.min(self.trim_limit(&maintenance)).min(needed_lsn);
-        let trimmed = self.seal_finished(&mut maintenance).and_then(|()| {
-            let all = self.segments.all();
-            let mut due_bytes = bytes_of(all.iter().take_while(|s| s.extent().end_lsn <= lsn));
-            while let Some(segment) = self.segments.first() {
-                let is_retained =
-                    reason != DropReason::Dead && self.retention.keeps(segment.number(), due_bytes);
-                if segment.extent().end_lsn > lsn || is_retained || !segment.is_sealed() {
-                    break;
-                }
-                due_bytes = due_bytes.saturating_sub(segment.header.segment_bytes);
-                self.drop_first(&mut maintenance, &segment, reason)?;
-                // Appends may need a new segment meanwhile.
-                self.prepare_ahead(&mut maintenance);
-            }
-            Ok(maintenance.superblock.current().first_lsn)
-        });
+
+        let trimmed = self.drop_before(&mut maintenance, lsn, reason);
         drop(maintenance);
         trimmed.map_err(|failure| self.not_changed(failure))
+    }
+
+    /// Drops the segments that end at or before `lsn`, unless followers need them. Returns the new
+    /// first LSN.
+    fn drop_before(
+        &self,
+        maintenance: &mut Maintenance,
+        lsn: Lsn,
+        reason: DropReason,
+    ) -> Result<Lsn, IoFailure> {
+        self.seal_finished(maintenance)?;
+        let segments = self.segments.all();
+        let due_segments = segments.iter().take_while(|segment| segment.extent().end_lsn <= lsn);
+        let mut due_bytes = bytes_of(due_segments);
+
+        while let Some(segment) = self.segments.first() {
+            let is_retained =
+                reason != DropReason::Dead && self.retention.keeps(segment.number(), due_bytes);
+            if segment.extent().end_lsn > lsn || is_retained || !segment.is_sealed() {
+                break;
+            }
+            due_bytes = due_bytes.saturating_sub(segment.header.segment_bytes);
+            self.drop_first(maintenance, &segment, reason)?;
+            // Appends may need a new segment meanwhile.
+            self.prepare_ahead(maintenance);
+        }
+        Ok(maintenance.superblock.current().first_lsn)
     }
 
     /// Drops the oldest segment, which is sealed and has a successor.
@@ -387,12 +203,13 @@ impl LogShared {
         reason: DropReason,
     ) -> Result<(), IoFailure> {
         self.note_maintained();
-        let first_lsn = segment.extent().end_lsn;
-        let first_segment = segment.number() + 1;
         let extent = segment.extent();
+        let first_lsn = extent.end_lsn;
+        let first_segment = segment.number() + 1;
         self.forget_checkpoints(maintenance, first_lsn);
+
         let first_epoch = self.epochs.lock().find(extent.last_epoch).copied();
-        self.note_horizon(maintenance, |superblock| {
+        self.change_with_horizon(maintenance, |superblock| {
             superblock.first_epoch = first_epoch;
             superblock.beginning = StoredLogStart {
                 offset: extent.end_offset,
@@ -404,51 +221,61 @@ impl LogShared {
             superblock.first_lsn = first_lsn;
             superblock.first_segment = first_segment;
         })?;
+
         self.set_front(maintenance);
         self.epochs.lock().trim(first_lsn, first_segment);
         let removed = self.segments.remove_first();
-        assert_eq!(removed.map(|s| s.number()), Some(segment.number()));
+        assert_eq!(removed.map(|removed| removed.number()), Some(segment.number()));
         self.scrub.forget(segment.number());
-        self.dropped.note(segment.header.base_lsn, &extent, reason);
+        self.retention_state.dropped.note(segment.header.base_lsn, &extent, reason);
+
         let name = file_name(segment.number());
-        let dropped = remove_if_there(&*self.disk, &parity::file_name(segment.number()))
-            .and_then(|()| self.recycle(maintenance, segment, &name));
-        // The segment is no longer part of the log, even if removing its file fails.
-        let is_gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        let dropped = dropped.or_else(|error| if is_gone(&error) { Ok(()) } else { Err(error) });
-        dropped.map_err(|error| IoFailure::new("drop", &name, error))
+        match self.remove_files(maintenance, segment, &name) {
+            // The segment is no longer part of the log, so a missing file is not an error.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result.map_err(|error| IoFailure::new("drop", &name, error)),
+        }
     }
 
-    fn recycle(
+    /// Removes the parity of a dropped segment, and removes its file or keeps it as a spare.
+    fn remove_files(
         &self,
         maintenance: &mut Maintenance,
         segment: &Segment,
         name: &str,
     ) -> io::Result<()> {
-        let wanted = maintenance.spares.len() < self.config.spare_segments_max
+        remove_if_there(&*self.disk, &parity::file_name(segment.number()))?;
+
+        let is_wanted = maintenance.spares.len() < self.config.spare_segments_max
             && segment.header.segment_bytes == self.config.segment_bytes
             && segment.packed_bytes().is_none();
-        let unread = segment.retire();
-        let spare = segment.number();
-        let keep = || -> io::Result<bool> {
-            // Readers of other processes have locked it. This lock lasts until the file has its new
-            // name.
-            let file = self.disk.open(name, Access::Write)?;
-            let is_unread = file.try_lock_exclusive()?;
-            if is_unread {
-                self.disk.rename(name, &spare_name(spare))?;
-            }
-            Ok(is_unread)
-        };
-        // A full disk may not have room for another name, and dropping a segment must free space.
-        if wanted && unread && keep().unwrap_or(false) {
-            maintenance.spares.push(spare);
+        let has_no_readers = segment.retire();
+        // If the rename fails, the file is removed: a full disk may have no space for another name,
+        // and dropping a segment must free space.
+        if is_wanted
+            && has_no_readers
+            && self.try_make_spare(name, segment.number()).unwrap_or(false)
+        {
+            maintenance.spares.push(segment.number());
             return Ok(());
         }
         self.disk.remove(name)
     }
+
+    /// Renames the file of a segment to a spare. Returns false if a reader in another process has
+    /// locked the file (PREPARE-2).
+    fn try_make_spare(&self, name: &str, number: u64) -> io::Result<bool> {
+        let file = self.disk.open(name, Access::Write)?;
+        // The lock lasts until the file has its new name.
+        if !file.try_lock_exclusive()? {
+            return Ok(false);
+        }
+        self.disk.rename(name, &spare_name(number))?;
+        Ok(true)
+    }
 }
 
+/// The sum of the lengths of the segments. A packed segment counts with its original length.
 fn bytes_of<'a>(segments: impl Iterator<Item = &'a Arc<Segment>>) -> u64 {
     segments.map(|segment| segment.header.segment_bytes).sum()
 }

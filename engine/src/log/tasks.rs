@@ -19,19 +19,24 @@ use crate::wal::commit::Commit;
 
 /// A task yields after this many results that were ready at once. Tokio has the same budget.
 pub(crate) const READY_IN_A_ROW_MAX: u32 = 128;
+/// Number of threads that may use the disk for the tasks of one log.
 const WORKERS_MAX: usize = 4;
 /// A worker ends after this time without a job.
 const WORKER_IDLE_MAX: Duration = Duration::from_millis(100);
 
-type Panic = Box<dyn Any + Send>;
+/// The value that a job has returned, or its panic.
+type JobResult<T> = Result<T, Box<dyn Any + Send>>;
 type Job = Box<dyn FnOnce() + Send>;
 
 /// What a log keeps for its async callers.
 #[derive(Default)]
 pub(crate) struct Tasks {
     workers: Arc<Workers>,
-    /// Counted for each log and not for each thread, so that simulations are repeatable.
+    /// Number of async calls. They are counted for each log and not for each thread, so that
+    /// simulations are repeatable.
     calls: AtomicU32,
+    /// Set while a thread waits for capacity on behalf of tasks. It ends with that wait.
+    pub(super) capacity_wait: Mutex<Option<Arc<Commit>>>,
 }
 
 #[derive(Default)]
@@ -48,6 +53,7 @@ struct Queue {
 }
 
 impl Workers {
+    /// Queues a job, and starts a worker for it if all workers are busy.
     fn add(self: &Arc<Self>, job: Job) {
         let mut queue = self.queue.lock();
         if queue.jobs.len() >= queue.idle_workers && queue.workers < WORKERS_MAX {
@@ -55,6 +61,7 @@ impl Workers {
             let builder = thread::Builder::new().name("cairnlog-task".to_owned());
             match builder.spawn(move || workers.work()) {
                 Ok(_) => queue.workers += 1,
+                // A worker that exists runs the job later.
                 Err(_) if queue.workers > 0 => {}
                 Err(_) => {
                     // Blocking the executor is better than failing a read of a healthy log.
@@ -63,6 +70,7 @@ impl Workers {
                 }
             }
         }
+
         queue.jobs.push_back(job);
         drop(queue);
         self.has_job.notify_one();
@@ -70,12 +78,12 @@ impl Workers {
 
     fn work(&self) {
         while let Some(job) = self.next_job() {
-            // A job reports its own panic. The other jobs must survive one of a waker.
+            // A job reports its own panic. If a waker panics, the other jobs must still run.
             let _ = catch_unwind(AssertUnwindSafe(job));
         }
     }
 
-    /// Waits for a job. After `None`, the worker no longer counts.
+    /// Waits for a job. Returns `None` if the worker should end; it is then no longer counted.
     fn next_job(&self) -> Option<Job> {
         let mut queue = self.queue.lock();
         if queue.jobs.is_empty() {
@@ -83,6 +91,7 @@ impl Workers {
             self.has_job.wait_for(&mut queue, WORKER_IDLE_MAX);
             queue.idle_workers -= 1;
         }
+
         let job = queue.jobs.pop_front();
         if job.is_none() {
             queue.workers -= 1;
@@ -91,19 +100,20 @@ impl Workers {
     }
 }
 
-/// The result of work that a worker does. The work continues if this is dropped.
+/// The result of work that a worker does. The work continues if this value is dropped.
 pub(crate) struct Offloaded<T> {
     done: Arc<Commit>,
-    result: Arc<Mutex<Option<Result<T, Panic>>>>,
+    /// Set before `done` ends.
+    result: Arc<Mutex<Option<JobResult<T>>>>,
 }
 
 impl<T> Offloaded<T> {
-    /// Returns the result once. Every task that has polled is woken when it is there.
+    /// Returns the result once. Every task that has polled is woken when the work is done.
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<T> {
         self.done.poll(context).map(|_| self.take())
     }
 
-    /// Blocks until the result is there.
+    /// Blocks until the work is done, and returns its result.
     pub(crate) fn wait(&self) -> T {
         self.done.wait();
         self.take()
@@ -136,6 +146,7 @@ impl LogShared {
             *result.lock() = Some(returned);
             done.finish(Ok(()));
         };
+
         if self.has_threads && self.process.is_current() {
             self.tasks.workers.add(Box::new(job));
         } else {
@@ -148,10 +159,14 @@ impl LogShared {
     /// so that a loop of them lets other tasks and timers run.
     pub(crate) async fn yield_sometimes(&self) {
         let calls = self.tasks.calls.fetch_add(1, Ordering::Relaxed);
-        let mut yields = calls % READY_IN_A_ROW_MAX == READY_IN_A_ROW_MAX - 1;
-        poll_fn(|context| match std::mem::take(&mut yields) {
-            true => yield_now(context),
-            false => Poll::Ready(()),
+        let mut must_yield = calls % READY_IN_A_ROW_MAX == READY_IN_A_ROW_MAX - 1;
+        poll_fn(|context| {
+            if must_yield {
+                must_yield = false;
+                yield_now(context)
+            } else {
+                Poll::Ready(())
+            }
         })
         .await;
     }

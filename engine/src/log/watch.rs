@@ -1,22 +1,23 @@
-//! Detects a disk that does not answer, by the deadline
-//! [`Config::stall_deadline_ms`](crate::Config::stall_deadline_ms), and files that have lost their
-//! names: writes to them succeed, but the next open does not find them. Both poison the log.
+//! Detects a disk that does not respond within
+//! [`Config::stall_deadline_ms`](crate::Config::stall_deadline_ms). Also detects files that were
+//! removed or renamed: writes to them succeed, but the next open does not find them. Both faults
+//! poison the log.
 //!
 //! Invariants
-//!  H1. The watching thread never uses the disk, and never waits for a lock that is held during
-//!      disk operations: all other threads may be inside an operation that never ends.
-//!                                             test `the_deadline_applies_to_awaited_tickets` in
-//!                                             tests/io_faults
-//!  E1. Within about a second after the directory or a file that is written lost its name, nothing
-//!      more is acknowledged. A long operation of the disk may delay the check.
-//!      test `nothing_is_acknowledged_without_its_names`
+//!  STALL-1. The watching thread never uses the disk, and never waits for a lock that is held
+//!      during disk operations: all other threads may be inside an operation that never ends. Test:
+//!      `the_deadline_applies_to_awaited_tickets`.
+//!  STALL-2. Within about a second after the directory or a file that is written has lost its name,
+//!      nothing more is acknowledged. A long operation of the disk may delay the check. Test:
+//!      `nothing_is_acknowledged_without_its_names`.
 //!
 //! Units: milliseconds of a clock that stops while the machine is suspended.
 
 use std::io;
 use std::time::Duration;
 
-use super::shared::{LogShared, Maintenance, WritingThread};
+use super::maintenance::Maintenance;
+use super::shared::LogShared;
 use crate::IoFailure;
 use crate::directory::superblock::FILE_NAME;
 use crate::format::file_name;
@@ -24,19 +25,19 @@ use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// Longest pause between two checks. It is shorter than the gap that the clock treats as a
 /// suspension.
-pub(super) const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(5);
+pub(super) const WATCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 /// Time between two checks of the names.
-const CHECK_INTERVAL_MS: u64 = 1000;
+const NAME_CHECK_INTERVAL_MS: u64 = 1000;
 
-/// When the disk last answered, by `Disk::running_ms`.
+/// When the disk last responded, by `Disk::running_ms`.
 #[derive(Debug, Default)]
 pub(crate) struct DiskWatch {
-    /// The last answer to the writer, or when it was asked while nothing was in flight.
+    /// The last response to a write, or the start of a write while nothing was in flight.
     pub(crate) answered_ms: AtomicU64,
-    /// The last answer to the holder of the `maintenance` lock, or when the lock was taken.
+    /// The last response to the holder of the `maintenance` lock, or when the lock was taken.
     pub(crate) maintained_ms: AtomicU64,
-    /// Set when the disk did not answer in time. Its threads are then not joined.
+    /// Set when the disk did not respond in time. The threads of the log are then not joined.
     pub(crate) is_stalled: AtomicBool,
 }
 
@@ -50,18 +51,17 @@ impl LogShared {
         }
     }
 
-    /// Records that the disk has answered.
+    /// Restarts the stall deadline of the append path: the disk has responded, or a write begins.
     pub(crate) fn note_answer(&self) {
         self.watch.answered_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 
-    /// Records that the disk has answered the holder of `maintenance`.
+    /// Restarts the stall deadline of the holder of `maintenance`: the disk has responded to it.
     pub(crate) fn note_maintained(&self) {
         self.watch.maintained_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 
-    /// Records an answer while a segment is prepared, which also counts for the threads that wait
-    /// for it.
+    /// Restarts both stall deadlines while a segment is prepared, because appends may wait for it.
     pub(super) fn note_prepared(&self) {
         self.note_answer();
         self.note_maintained();
@@ -76,7 +76,7 @@ impl LogShared {
     /// How often the watching thread checks, often enough for the clock that leaves out
     /// suspensions.
     pub(crate) fn look_interval(&self) -> Option<Duration> {
-        self.stall_interval().map(|interval| interval.min(LOOK_INTERVAL_MAX))
+        self.stall_interval().map(|interval| interval.min(WATCH_INTERVAL_MAX))
     }
 
     /// Poisons the log if a thread has waited for the disk past the deadline.
@@ -84,11 +84,11 @@ impl LogShared {
         if self.watch.is_stalled.load(Ordering::SeqCst) {
             return;
         }
+
         let is_waiting = {
             let state = self.lock_state();
-            let is_poisoned = state.writer.poison.is_some();
-            !is_poisoned
-                && (state.driver != WritingThread::None || state.writer.writes_in_flight() > 0)
+            !state.writer.is_poisoned()
+                && (state.has_driver() || state.writer.writes_in_flight() > 0)
         };
         if is_waiting {
             // The waiting thread gets the error.
@@ -96,16 +96,17 @@ impl LogShared {
         }
     }
 
-    /// Poisons the log if the disk has not answered since `answered_ms` for longer than the
+    /// Poisons the log if the disk has not responded since `answered_ms` for longer than the
     /// deadline.
     pub(crate) fn check_silence(&self, answered_ms: u64) -> Result<(), IoFailure> {
         let silent_ms = self.disk.running_ms().saturating_sub(answered_ms);
         if silent_ms <= u64::from(self.config.stall_deadline_ms) {
             return Ok(());
         }
+
         self.watch.is_stalled.store(true, Ordering::SeqCst);
-        let what = format!("the disk has not answered for {silent_ms} ms");
-        let error = io::Error::new(io::ErrorKind::TimedOut, what);
+        let text = format!("the disk has not answered for {silent_ms} ms");
+        let error = io::Error::new(io::ErrorKind::TimedOut, text);
         let failure = IoFailure::new("write to", &self.disk.describe(), error);
         self.fail(failure.clone());
         Err(failure)
@@ -117,24 +118,31 @@ impl LogShared {
         if now_ms < maintenance.names_due_ms {
             return Ok(());
         }
-        maintenance.names_due_ms = now_ms + CHECK_INTERVAL_MS;
+        maintenance.names_due_ms = now_ms + NAME_CHECK_INTERVAL_MS;
+
         let directory = self.disk.describe();
         if !self.disk.is_in_place() {
-            return Err(self.lost(&directory, "directory"));
+            return Err(self.poison_for_lost_name(&directory, "directory"));
         }
-        let written = self.lock_state().writer.files();
-        let written = written.iter().map(|(number, file)| (file_name(*number), &**file));
-        let superblock = (FILE_NAME.to_owned(), maintenance.superblock.file());
-        let mut files = written.chain([superblock]);
-        match files.find(|(name, file)| !self.disk.has_file(name, *file)) {
-            Some((name, _)) => Err(self.lost(&format!("{directory}/{name}"), "file")),
-            None => Ok(()),
+
+        let segment_files = self.lock_state().writer.files();
+        for (number, file) in &segment_files {
+            let name = file_name(*number);
+            if !self.disk.has_file(&name, &**file) {
+                return Err(self.poison_for_lost_name(&format!("{directory}/{name}"), "file"));
+            }
         }
+        if !self.disk.has_file(FILE_NAME, maintenance.superblock.file()) {
+            return Err(self.poison_for_lost_name(&format!("{directory}/{FILE_NAME}"), "file"));
+        }
+        Ok(())
     }
 
-    fn lost(&self, path: &str, what: &str) -> IoFailure {
+    /// Poisons the log because the file or directory at `path` is gone, and returns the failure.
+    fn poison_for_lost_name(&self, path: &str, what: &str) -> IoFailure {
         let text = format!(
-            "the {what} was removed, moved or replaced while the log was open: put it back, and open the log again"
+            "the {what} was removed, moved or replaced while the log was open: put it back, \
+             and open the log again"
         );
         let failure = IoFailure::new("find", path, io::Error::new(io::ErrorKind::NotFound, text));
         self.fail(failure.clone());

@@ -3,27 +3,28 @@
 //! Does not decide when a batch is durable (`writer`), nor which thread writes it (`committer`).
 //!
 //! Invariants
-//!  C1. `DURABLE` and `FAILED` are final.                           asserted in `finish`
-//!  C2. A waiter is woken only when its own batch ends, or to write it. It takes no lock after its
-//!      batch has ended.
-//!  C3. A failure is stored before the state becomes `FAILED`.
+//!  COMMIT-1. `DURABLE` and `FAILED` are final. Asserted in `finish`.
+//!  COMMIT-2. A waiter is woken only when its own batch ends, or to write that batch. It takes no
+//!      lock after its batch has ended.
+//!  COMMIT-3. A failure is stored before the state becomes `FAILED`.
 
 use std::task::{Context, Poll, Waker};
 
-use super::replication_buffer::{LogEvent, ReplicationBuffer};
 use crate::sync::atomic::Ordering;
-use crate::sync::{Arc, Futex, Mutex, OnceLock};
-use crate::wal::progress::PendingWakers;
-use crate::{AppendError, IoFailure};
+use crate::sync::{Futex, Mutex, OnceLock};
 
-/// No thread waits for this batch, so `finish` skips the futex call (about 1 µs).
+use crate::AppendError;
+
+// The values of `Commit::state`. They are numbers because the state is a futex word.
+
+/// Pending, and no thread waits, so `finish` skips the futex call (about 1 µs).
 const PENDING: u32 = 0;
 const DURABLE: u32 = 1;
 const FAILED: u32 = 2;
-/// Pending; one of the waiting threads is asked to write the batch.
-const LEAD: u32 = 3;
-/// Pending; threads may be asleep.
-const WAITED: u32 = 4;
+/// Pending, and one of the waiting threads is asked to write the batch.
+const WRITE_REQUESTED: u32 = 3;
+/// Pending, and threads may be asleep.
+const AWAITED: u32 = 4;
 
 /// The outcome of one batch. Any number of threads and tasks can wait for it.
 #[derive(Debug, Default)]
@@ -71,17 +72,24 @@ impl Commit {
                 return Wake::Ended(ended);
             }
             match self.state.load(Ordering::Acquire) {
-                LEAD => return Wake::BecomeWriter,
-                PENDING => drop(self.change(PENDING, WAITED)),
-                _ => drop(self.state.wait(WAITED, None)),
+                WRITE_REQUESTED => return Wake::BecomeWriter,
+                PENDING => {
+                    // If another thread changes the state first, the next round sees that.
+                    self.try_transition(PENDING, AWAITED);
+                }
+                _ => {
+                    self.state.wait(AWAITED, None);
+                }
             }
         }
     }
 
     /// Asks one waiting thread to write the batch. Has no effect after the batch has ended.
     pub(crate) fn ask_to_write(&self) {
-        // In this order, because the state never goes back to `PENDING`.
-        if self.change(PENDING, LEAD).is_ok() || self.change(WAITED, LEAD).is_ok() {
+        // `PENDING` is tried first: a waiter may change it to `AWAITED` in between, but never back.
+        if self.try_transition(PENDING, WRITE_REQUESTED)
+            || self.try_transition(AWAITED, WRITE_REQUESTED)
+        {
             self.state.wake_one();
         }
     }
@@ -90,12 +98,13 @@ impl Commit {
     /// whether there is still something to write. Returns false if another thread was faster or the
     /// batch has ended.
     pub(crate) fn accept_write(&self) -> bool {
-        // Other threads may be asleep.
-        self.change(LEAD, WAITED).is_ok()
+        // Not back to `PENDING`: other threads may be asleep.
+        self.try_transition(WRITE_REQUESTED, AWAITED)
     }
 
-    fn change(&self, from: u32, to: u32) -> Result<u32, u32> {
-        self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire)
+    /// Sets the state to `to` if it is `from`. Returns whether it was.
+    fn try_transition(&self, from: u32, to: u32) -> bool {
+        self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     /// Ends the batch and wakes all waiting threads and tasks.
@@ -108,93 +117,33 @@ impl Commit {
                 FAILED
             }
         };
+
         let before = self.state.swap(state, Ordering::AcqRel);
         assert!(before != DURABLE && before != FAILED, "a batch ends once");
         if before != PENDING {
             self.state.wake_all();
         }
+
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             task.wake();
         }
     }
 
-    /// Checks for the end on behalf of a task, and wakes the task when it comes.
+    /// Returns the result to a task, or registers the task to be woken when the batch ends.
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<(), AppendError>> {
         if let Some(ended) = self.ended() {
             return Poll::Ready(ended);
         }
+
         let mut tasks = self.tasks.lock();
         if !tasks.iter().any(|task| task.will_wake(context.waker())) {
             tasks.push(context.waker().clone());
         }
         drop(tasks);
+
         // The batch may have ended before the task was added to the list.
         self.ended().map_or(Poll::Pending, Poll::Ready)
-    }
-}
-
-/// Batches that ended while the lock was held. They are finished after its release, at the latest
-/// when this value is dropped: if the writing thread panics, no thread waits forever.
-pub(crate) struct FinishedCommits<'a> {
-    feed: &'a ReplicationBuffer,
-    commits: Vec<(Arc<Commit>, Result<(), AppendError>)>,
-    /// The event for readers of the replication buffer, sent after the commits are finished.
-    news: Option<LogEvent>,
-    woken: PendingWakers,
-}
-
-impl<'a> FinishedCommits<'a> {
-    pub(crate) fn new(feed: &'a ReplicationBuffer) -> FinishedCommits<'a> {
-        FinishedCommits { feed, commits: Vec::new(), news: None, woken: PendingWakers::default() }
-    }
-
-    pub(crate) fn add(&mut self, commit: Arc<Commit>, result: Result<(), AppendError>) {
-        self.commits.push((commit, result));
-        self.tell(LogEvent::Settled);
-    }
-
-    /// Sets the event that follows the commits. A failure replaces any other event.
-    pub(crate) fn tell(&mut self, news: LogEvent) {
-        if self.news != Some(LogEvent::Failed) {
-            self.news = Some(news);
-        }
-    }
-
-    /// Adds tasks to wake after the commits.
-    pub(crate) fn wake(&mut self, woken: PendingWakers) {
-        self.woken.join(woken);
-    }
-
-    pub(crate) fn has(&self, commit: &Arc<Commit>) -> bool {
-        self.commits.iter().any(|(ended, _)| Arc::ptr_eq(ended, commit))
-    }
-
-    /// Finishes the commits, then sends the event and wakes the tasks. Called before the next disk
-    /// operation, which may never return: waiting threads must not depend on it.
-    pub(crate) fn finish(&mut self) {
-        for (commit, result) in self.commits.drain(..) {
-            commit.finish(result);
-        }
-        if let Some(news) = self.news.take() {
-            self.feed.tell(news);
-        }
-        drop(std::mem::take(&mut self.woken));
-    }
-}
-
-impl Drop for FinishedCommits<'_> {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            // The batch may not have been written: replace the result that was about to be
-            // reported.
-            let error = std::io::Error::other("a thread of the log panicked");
-            let failure = IoFailure::new("end", "a batch", error);
-            for (_, result) in &mut self.commits {
-                *result = Err(AppendError::Poisoned(failure.clone()));
-            }
-        }
-        self.finish();
     }
 }
 

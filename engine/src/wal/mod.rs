@@ -5,10 +5,12 @@
 //! - [`progress::Progress`] publishes how far the log is durable.
 //! - [`scan::Chain`] decides whether bytes continue the log, and [`scan::LogPosition`] names a
 //!   point between two batches.
+//! - [`raw::parse`] checks the bytes that a follower receives, and splits them into writes.
 //! - [`tail_cache::TailCache`] holds the newest batches for readers.
-//! - [`replication_buffer::ReplicationBuffer`] holds what is being written, for followers.
+//! - [`replication_buffer::ReplicationBuffer`] holds the newest writes, for followers.
 
 pub(crate) mod commit;
+pub(crate) mod finished_commits;
 pub(crate) mod progress;
 pub(crate) mod raw;
 pub(crate) mod replication_buffer;

@@ -1,9 +1,9 @@
 //! Publishes how far the log is durable, and lets readers wait for more.
 //!
 //! The committer advances `durable_lsn`. Otherwise only a truncation or an installed snapshot
-//! changes it; readers learn of that from [`Progress::truncated_below`].
+//! changes it. Readers learn of those from [`Progress::truncated_below`].
 //!
-//! Threads: one publishes, any read and wait.
+//! Threads: one thread publishes; any number of threads and tasks read and wait.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Waker};
@@ -13,32 +13,46 @@ use crate::Lsn;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use crate::sync::{Futex, Instant, Mutex, thread};
 
+/// Number of truncations that are remembered one by one. An older one is merged into its successor.
+const RECENT_TRUNCATIONS_MAX: usize = 64;
+
 /// Durable LSN and truncations of an open log.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
     durable_lsn: AtomicU64,
-    /// Changes whenever something changes that a reader may wait for.
+    /// Incremented with each change that a reader may wait for.
     generation: Futex,
     waiting_threads: AtomicU32,
-    /// The task of each waiting tail, by the tail's number.
+    /// The task of each waiting tail reader, by the number of that reader.
     waiting_tasks: Mutex<BTreeMap<u64, Waker>>,
-    tasks_are_waiting: AtomicU32,
-    tails: AtomicU64,
+    /// False if `waiting_tasks` is empty, so that `notify` need not lock it.
+    has_waiting_tasks: AtomicBool,
+    next_tail_number: AtomicU64,
     /// Number of truncations so far.
     truncations: AtomicU64,
     /// A truncation is in progress: data read now may belong to the old or the new log.
     is_truncating: AtomicBool,
-    truncating: Mutex<Option<thread::ThreadId>>,
-    /// The newest truncations: number and LSN. Both grow from front to back.
-    cuts: Mutex<VecDeque<(u64, Lsn)>>,
+    /// The thread that began the last truncation.
+    truncating_thread: Mutex<Option<thread::ThreadId>>,
+    /// Both the numbers and the LSNs grow from front to back.
+    recent_truncations: Mutex<VecDeque<Truncation>>,
 }
 
-/// Tasks to wake when this is dropped. Drop it without holding a lock: wakers run foreign code.
+#[derive(Debug)]
+struct Truncation {
+    /// 1 for the first truncation since the log was opened.
+    number: u64,
+    /// The first LSN that was removed.
+    lsn: Lsn,
+}
+
+/// Tasks to wake when this value is dropped. Drop it without holding a lock: wakers run foreign
+/// code.
 #[derive(Debug, Default)]
 pub(crate) struct PendingWakers(BTreeMap<u64, Waker>);
 
 impl PendingWakers {
-    pub(crate) fn join(&mut self, mut others: PendingWakers) {
+    pub(crate) fn append(&mut self, mut others: PendingWakers) {
         self.0.append(&mut others.0);
     }
 }
@@ -51,18 +65,14 @@ impl Drop for PendingWakers {
     }
 }
 
-/// Lets readers continue when it is dropped.
+/// A truncation in progress. Readers continue when this guard is dropped.
 pub(crate) struct Truncating<'a>(&'a Progress);
 
 impl Drop for Truncating<'_> {
     fn drop(&mut self) {
-        self.0.let_readers_go_on();
+        self.0.end_truncation();
     }
 }
-
-/// Number of truncations remembered. Older ones are merged into the oldest of these, which gets the
-/// lowest LSN of them.
-const CUTS_MAX: usize = 64;
 
 impl Progress {
     pub(crate) fn new(durable_lsn: Lsn) -> Progress {
@@ -74,13 +84,13 @@ impl Progress {
         self.truncations.load(Ordering::Acquire)
     }
 
-    /// Number of truncations so far, after the current one has ended. Data read between two equal
-    /// answers belongs to one log.
+    /// Waits until no truncation is in progress, and returns the number of truncations. If two
+    /// calls return the same number, no truncation has affected the data read between them.
     pub(crate) fn finished_truncations(&self) -> u64 {
         loop {
-            // Load this first: a truncation that ends in between has already been counted.
+            // Load the count first: a truncation that ends in between has already been counted.
             let count = self.truncations();
-            if !self.is_truncating() || self.truncates_here() {
+            if !self.is_truncating() || self.is_truncating_thread() {
                 return count;
             }
             self.wait(None, || (!self.is_truncating()).then_some(()));
@@ -92,30 +102,29 @@ impl Progress {
         self.is_truncating.load(Ordering::SeqCst)
     }
 
-    /// Whether no truncation has begun since the first `seen` ones. Does not wait.
-    pub(crate) fn is_untruncated_since(&self, seen: u64) -> bool {
-        // In this order: a truncation that ends in between has already been counted.
-        !self.is_truncating() && self.truncations() == seen
+    /// Whether no truncation has begun after the first `known_count` ones. Does not wait.
+    pub(crate) fn is_untruncated_since(&self, known_count: u64) -> bool {
+        // Load the flag first: a truncation that ends in between has already been counted.
+        !self.is_truncating() && self.truncations() == known_count
     }
 
     /// Whether this thread is the one that truncates. It runs wakers, which may read the log, and
     /// must not wait for itself.
-    fn truncates_here(&self) -> bool {
-        let truncating = self.truncating.lock();
-        *truncating == Some(thread::current().id())
+    fn is_truncating_thread(&self) -> bool {
+        *self.truncating_thread.lock() == Some(thread::current().id())
     }
 
-    /// Makes readers wait until the returned value is dropped or the log has failed. One truncation
-    /// at a time.
+    /// Makes readers wait until the returned value is dropped or the log has failed. Only one
+    /// truncation may be in progress.
     pub(crate) fn begin_truncation(&self) -> Truncating<'_> {
-        let mut truncating = self.truncating.lock();
-        *truncating = Some(thread::current().id());
+        let mut truncating_thread = self.truncating_thread.lock();
+        *truncating_thread = Some(thread::current().id());
         self.is_truncating.store(true, Ordering::SeqCst);
         Truncating(self)
     }
 
     /// Ends the truncation, also one that failed.
-    pub(crate) fn let_readers_go_on(&self) {
+    pub(crate) fn end_truncation(&self) {
         if self.is_truncating.swap(false, Ordering::SeqCst) {
             self.notify();
         }
@@ -124,27 +133,31 @@ impl Progress {
     /// Publishes a truncation to `lsn`; readers past it must start again. `durable_lsn` may be
     /// lower for a moment: kept records of a split batch are appended again.
     pub(crate) fn truncate(&self, lsn: Lsn, durable_lsn: Lsn) {
-        let mut cuts = self.cuts.lock();
+        let mut recent = self.recent_truncations.lock();
         let number = self.truncations() + 1;
-        while cuts.back().is_some_and(|(_, earlier)| *earlier >= lsn) {
-            cuts.pop_back();
+
+        // This truncation also removes all that earlier ones at or above its LSN have removed.
+        while recent.back().is_some_and(|earlier| earlier.lsn >= lsn) {
+            recent.pop_back();
         }
-        cuts.push_back((number, lsn));
-        if cuts.len() > CUTS_MAX {
-            // Merge the oldest entry into the next one, which keeps the lower LSN.
-            let (_, lowest) = cuts.pop_front().expect("there are many");
-            cuts[0].1 = lowest;
+        recent.push_back(Truncation { number, lsn });
+        if recent.len() > RECENT_TRUNCATIONS_MAX {
+            // Merge the oldest entry into the next one, which gets the lower LSN.
+            let oldest = recent.pop_front().expect("the list is not empty");
+            recent[0].lsn = oldest.lsn;
         }
+
         self.durable_lsn.store(durable_lsn.get(), Ordering::Release);
         self.truncations.store(number, Ordering::Release);
-        drop(cuts);
+        drop(recent);
         self.notify();
     }
 
-    /// The lowest LSN of all truncations after the first `seen` ones.
-    pub(crate) fn truncated_below(&self, seen: u64) -> Option<Lsn> {
-        let cuts = self.cuts.lock();
-        cuts.iter().find(|(number, _)| *number > seen).map(|(_, lsn)| *lsn)
+    /// The lowest LSN of all truncations after the first `known_count` ones.
+    pub(crate) fn truncated_below(&self, known_count: u64) -> Option<Lsn> {
+        let recent = self.recent_truncations.lock();
+        let first_unknown = recent.iter().find(|truncation| truncation.number > known_count)?;
+        Some(first_unknown.lsn)
     }
 
     pub(crate) fn durable_lsn(&self) -> Lsn {
@@ -164,15 +177,15 @@ impl Progress {
         if self.waiting_threads.load(Ordering::SeqCst) > 0 {
             self.generation.wake_all();
         }
-        if self.tasks_are_waiting.swap(0, Ordering::SeqCst) == 0 {
+        if !self.has_waiting_tasks.swap(false, Ordering::SeqCst) {
             return PendingWakers::default();
         }
         PendingWakers(std::mem::take(&mut *self.waiting_tasks.lock()))
     }
 
-    /// Returns a number for a new tail.
+    /// Returns a number for a new tail reader.
     pub(crate) fn new_tail(&self) -> u64 {
-        self.tails.fetch_add(1, Ordering::Relaxed)
+        self.next_tail_number.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Blocks until `ready` returns a value, or returns `None` at the deadline.
@@ -182,33 +195,35 @@ impl Progress {
         mut ready: impl FnMut() -> Option<T>,
     ) -> Option<T> {
         self.waiting_threads.fetch_add(1, Ordering::SeqCst);
-        let answer = loop {
+        let value = loop {
             let generation = self.generation.load(Ordering::SeqCst);
-            if let Some(answer) = ready() {
-                break Some(answer);
+            if let Some(value) = ready() {
+                break Some(value);
             }
-            let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-            if left == Some(Duration::ZERO) {
+            let timeout =
+                deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+            if timeout == Some(Duration::ZERO) {
                 break None;
             }
             // Woken by a change, a signal or the deadline: check again.
-            let _ = self.generation.wait(generation, left);
+            let _ = self.generation.wait(generation, timeout);
         };
         self.waiting_threads.fetch_sub(1, Ordering::SeqCst);
-        answer
+        value
     }
 
-    /// Registers the task of a tail for the next change. The caller must check for changes after
-    /// this call.
+    /// Registers the task of a tail reader for the next change. The caller must check for changes
+    /// after this call.
     pub(crate) fn register(&self, tail: u64, context: &Context<'_>) {
         let waker = context.waker().clone();
-        let _before = self.waiting_tasks.lock().insert(tail, waker);
-        self.tasks_are_waiting.store(1, Ordering::SeqCst);
+        // Bound to a name so that it is dropped after the lock: wakers run foreign code.
+        let _old_waker = self.waiting_tasks.lock().insert(tail, waker);
+        self.has_waiting_tasks.store(true, Ordering::SeqCst);
     }
 
-    /// Removes the task of a tail.
+    /// Removes the task of a tail reader.
     pub(crate) fn forget(&self, tail: u64) {
-        let _before = self.waiting_tasks.lock().remove(&tail);
+        let _old_waker = self.waiting_tasks.lock().remove(&tail);
     }
 }
 
@@ -237,17 +252,21 @@ mod tests {
     #[test]
     fn of_many_truncations_the_oldest_are_remembered_as_one() {
         let progress = Progress::new(Lsn::new(1000));
-        let truncations = CUTS_MAX as u64 * 2;
+        let truncations = RECENT_TRUNCATIONS_MAX as u64 * 2;
         for number in 0..truncations {
             let lsn = Lsn::new(100 + number);
             progress.truncate(lsn, lsn);
         }
-        assert_eq!(progress.cuts.lock().len(), CUTS_MAX);
-        for seen in 0..truncations {
-            let lowest = progress.truncated_below(seen).expect("there was one since").get();
+        assert_eq!(progress.recent_truncations.lock().len(), RECENT_TRUNCATIONS_MAX);
+        for known_count in 0..truncations {
+            let lowest = progress.truncated_below(known_count).expect("there was one since").get();
             // Never above what it is, and exact for those that are not among the oldest.
-            assert!(lowest <= 100 + seen, "{seen}: {lowest}");
-            assert!(lowest == 100 + seen || seen <= truncations - CUTS_MAX as u64, "{seen}");
+            assert!(lowest <= 100 + known_count, "{known_count}: {lowest}");
+            assert!(
+                lowest == 100 + known_count
+                    || known_count <= truncations - RECENT_TRUNCATIONS_MAX as u64,
+                "{known_count}"
+            );
         }
         assert_eq!(progress.truncated_below(truncations), None);
         progress.truncate(Lsn::new(50), Lsn::new(50));

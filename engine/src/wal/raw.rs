@@ -30,6 +30,12 @@ pub(crate) enum RawPiece {
 }
 
 impl RawPiece {
+    pub(super) fn bytes(&self) -> &Shared {
+        match self {
+            RawPiece::Segment(_, bytes) | RawPiece::Batches(_, bytes) => bytes,
+        }
+    }
+
     /// The newest epoch in this piece.
     pub(crate) fn epoch(&self) -> Option<Epoch> {
         match self {
@@ -38,18 +44,24 @@ impl RawPiece {
         }
     }
 
-    /// The level that a log needs for this piece. `own`: the level that it has.
-    pub(crate) fn level(&self, own: u8) -> u8 {
-        let RawPiece::Batches(headers, bytes) = self else { return own };
-        let start = headers.first().map_or(0, |header| header.offset);
-        let levels = headers.iter().map(|header| {
-            let batch = bytes.get(to_usize(header.offset - start)..).unwrap_or_default();
-            let has_streams = own < LEVEL_STREAMS
+    /// The format level that a log needs for this piece, which is at least its `current_level`.
+    pub(crate) fn level(&self, current_level: u8) -> u8 {
+        let RawPiece::Batches(headers, bytes) = self else { return current_level };
+        let first_offset = headers.first().map_or(0, |header| header.offset);
+
+        let mut level = current_level;
+        for header in headers {
+            let batch = bytes.get(to_usize(header.offset - first_offset)..).unwrap_or_default();
+            level = level.max(level_of(batch));
+
+            let adds_streams = current_level < LEVEL_STREAMS
                 && header.producer_run_count > 0
                 && !stream_runs(header, batch).is_empty();
-            level_of(batch).max(if has_streams { LEVEL_STREAMS } else { own })
-        });
-        levels.max().unwrap_or(own)
+            if adds_streams {
+                level = level.max(LEVEL_STREAMS);
+            }
+        }
+        level
     }
 }
 
@@ -67,15 +79,15 @@ impl Default for ReceiveBuffer {
 }
 
 impl ReceiveBuffer {
-    /// Copies whole blocks.
+    /// Copies `bytes`, whose length must be a multiple of the block size.
     pub(crate) fn copy(&self, bytes: &[u8]) -> Shared {
         if bytes.len() > SHARED_BYTES_MAX {
             return copy_alone(bytes);
         }
+
         let mut current = self.current.lock();
-        let fits = |buffer: &Appendable| buffer.room() >= bytes.len();
-        let mut buffer =
-            current.take().filter(fits).unwrap_or_else(|| self.pool.appendable(bytes.len()));
+        let usable = current.take().filter(|buffer| buffer.room() >= bytes.len());
+        let mut buffer = usable.unwrap_or_else(|| self.pool.appendable(bytes.len()));
         buffer.push(bytes);
         let copy = buffer.freeze();
         *current = Some(buffer);
@@ -99,51 +111,65 @@ pub(crate) fn parse(
     piece_bytes_max: usize,
     copy: impl FnOnce(&[u8]) -> Shared,
 ) -> Result<Vec<RawPiece>, Fault> {
-    let block = to_usize(u64::from(block_bytes));
-    if bytes.is_empty() || !bytes.len().is_multiple_of(block) {
+    let block_length = to_usize(u64::from(block_bytes));
+    if bytes.is_empty() || !bytes.len().is_multiple_of(block_length) {
         return Err(Fault::Short);
     }
-    let all = copy(bytes);
+
+    let bytes = copy(bytes);
     let mut pieces = Vec::new();
-    let mut batches: Vec<BatchHeader> = Vec::new();
-    let mut at = 0;
     let mut start = 0;
-    while at < all.len() {
-        let is_header = all[at..].starts_with(&MAGIC_SEGMENT.to_le_bytes());
-        let is_gap = batches.last().is_some_and(|batch| batch.lost.is_some());
-        if (is_header || is_gap) && !batches.is_empty() {
-            pieces.push(RawPiece::Batches(std::mem::take(&mut batches), all.slice(start..at)));
-        }
-        if is_header {
-            let header = SegmentHeader::decode(&all[at..])?;
+    while start < bytes.len() {
+        let piece = if is_segment_header(&bytes[start..]) {
+            let header = SegmentHeader::decode(&bytes[start..])?;
             if header.block_bytes != block_bytes {
                 return Err(Fault::Field);
             }
-            pieces.push(RawPiece::Segment(header, all.slice(at..at + block)));
-            at += block;
+            RawPiece::Segment(header, bytes.slice(start..start + block_length))
         } else {
-            let header = BatchHeader::decode(&all[at..])?;
-            let end = at + to_usize(u64::from(header.length));
-            let batch = all.get(at..end).ok_or(Fault::Short)?;
-            if !header.body_is_whole(batch) {
-                return Err(Fault::Body);
-            }
-            if !batch.len().is_multiple_of(block) {
-                return Err(Fault::Field);
-            }
-            if !batches.is_empty() && end - start > piece_bytes_max {
-                let piece = all.slice(start..at);
-                pieces.push(RawPiece::Batches(std::mem::take(&mut batches), piece));
-            }
-            if batches.is_empty() {
-                start = at;
-            }
-            batches.push(header);
-            at = end;
-        }
-    }
-    if !batches.is_empty() {
-        pieces.push(RawPiece::Batches(batches, all.slice(start..at)));
+            parse_batches(&bytes, start, block_length, piece_bytes_max)?
+        };
+        start += piece.bytes().len();
+        pieces.push(piece);
     }
     Ok(pieces)
+}
+
+fn is_segment_header(bytes: &[u8]) -> bool {
+    bytes.starts_with(&MAGIC_SEGMENT.to_le_bytes())
+}
+
+/// Parses the batches from `start` on that can be one write. The piece has at least one batch.
+fn parse_batches(
+    bytes: &Shared,
+    start: usize,
+    block_length: usize,
+    piece_bytes_max: usize,
+) -> Result<RawPiece, Fault> {
+    let mut headers = Vec::new();
+    let mut end = start;
+    while end < bytes.len() && !is_segment_header(&bytes[end..]) {
+        let header = BatchHeader::decode(&bytes[end..])?;
+        let batch_end = end + to_usize(u64::from(header.length));
+        if !headers.is_empty() && batch_end - start > piece_bytes_max {
+            break;
+        }
+
+        let batch = bytes.get(end..batch_end).ok_or(Fault::Short)?;
+        if !header.body_is_whole(batch) {
+            return Err(Fault::Body);
+        }
+        if !batch.len().is_multiple_of(block_length) {
+            return Err(Fault::Field);
+        }
+
+        // After a lost range, the next batch is not adjacent on the disk.
+        let is_lost_range = header.lost.is_some();
+        headers.push(header);
+        end = batch_end;
+        if is_lost_range {
+            break;
+        }
+    }
+    Ok(RawPiece::Batches(headers, bytes.slice(start..end)))
 }

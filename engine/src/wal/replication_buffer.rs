@@ -1,16 +1,16 @@
 //! The newest pieces of the log, for sending them to followers while they are written.
 //!
-//! Holds segment headers and batches in log order, durable or not. A reader that falls behind the
-//! bound reads segments instead.
+//! Holds segment headers and batches in log order, durable or not. A reader that needs older pieces
+//! reads the segments instead.
 //!
 //! Invariants
-//!  F1. Pieces follow each other without a gap.                                  asserted in `push`
-//!  F2. Never notify while holding the committer's lock: the woken thread takes that lock first.
-//!                                                        test `readers_of_the_buffer_are_notified`
-//!                                                        in tests/replica
+//!  PIECES-1. Pieces follow each other without a gap. Asserted in `push`.
+//!  PIECES-2. No event is sent under the lock `LogShared::state`, because the woken thread takes
+//!      that lock first. Test: `readers_of_the_buffer_are_notified`.
 //!
-//! Bounds: `bytes_max` bytes of pieces, besides dropped pieces that readers still hold. Threads:
-//! the writer pushes, any read.
+//! Bounds: `bytes_max` bytes of pieces, besides dropped pieces that readers still hold.
+//!
+//! Threads: the writer pushes; any number of threads read.
 
 use std::collections::VecDeque;
 use std::sync::OnceLock;
@@ -49,8 +49,8 @@ pub enum BufferRead {
 pub enum LogEvent {
     /// New pieces are in the buffer.
     Placed,
-    /// More records are durable, or records were refused because no segment was available. Their
-    /// tickets say which.
+    /// More records are durable, or records were refused because no segment was available. The
+    /// ticket of each record has its result.
     Settled,
     /// The log has failed.
     Failed,
@@ -59,7 +59,7 @@ pub enum LogEvent {
 /// A callback for [`LogEvent`].
 pub(crate) type Notify = Box<dyn Fn(LogEvent) + Send + Sync>;
 
-/// See the module documentation.
+/// The newest writes of the log, from which a leader sends to its followers.
 #[derive(Default)]
 pub(crate) struct ReplicationBuffer {
     bytes_max: usize,
@@ -74,8 +74,21 @@ struct State {
     pieces: VecDeque<BufferedPiece>,
     bytes: usize,
     end: LogPosition,
-    /// The greatest end (segment, offset) of a piece that was read since the last restart.
-    read_end: (u64, u64),
+    /// The greatest end of a piece that was read since the last restart.
+    read_end: Address,
+}
+
+/// The part of a position by which positions are ordered.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Address {
+    segment: u64,
+    offset: u64,
+}
+
+impl Address {
+    fn of(position: LogPosition) -> Address {
+        Address { segment: position.segment, offset: position.offset }
+    }
 }
 
 impl ReplicationBuffer {
@@ -86,7 +99,7 @@ impl ReplicationBuffer {
     }
 
     /// Sets the callback. Returns false if there already is one, which then stays. Appending
-    /// threads call it, so it must be quick.
+    /// threads run the callback, so it must be quick.
     pub(crate) fn set_notify(&self, notify: Notify) -> bool {
         self.notify.set(notify).is_ok()
     }
@@ -96,38 +109,40 @@ impl ReplicationBuffer {
         if self.bytes_max == 0 {
             return;
         }
+
         let mut state = self.state.lock();
         let after = std::mem::replace(&mut state.end, end);
-        let is_next = (end.segment, end.offset) > (after.segment, after.offset);
-        assert!(is_next, "F1: {end:?} behind {after:?}");
+        assert!(Address::of(end) > Address::of(after), "PIECES-1: {end:?} must follow {after:?}");
         state.bytes += bytes.len();
         state.pieces.push_back(BufferedPiece { after, end, bytes: bytes.clone() });
+
         while state.bytes > self.bytes_max {
             let Some(dropped) = state.pieces.pop_front() else { break };
             state.bytes -= dropped.bytes.len();
         }
         drop(state);
+
         self.is_unannounced.store(true, Ordering::SeqCst);
     }
 
     /// Notifies readers of the pieces pushed since the last call.
     pub(crate) fn announce(&self) {
         if self.take_unannounced() {
-            self.tell(LogEvent::Placed);
+            self.send_event(LogEvent::Placed);
         }
     }
 
-    /// Returns whether pieces were pushed since the last call of this or
+    /// Returns whether pieces were pushed since the last call of this method or of
     /// [`ReplicationBuffer::announce`]. The caller then notifies the readers.
     pub(crate) fn take_unannounced(&self) -> bool {
-        // Read first: appenders then share the cache line.
+        // The load comes first, so that appenders share the cache line while the flag is not set.
         self.is_unannounced.load(Ordering::SeqCst)
             && self.is_unannounced.swap(false, Ordering::SeqCst)
     }
 
-    pub(crate) fn tell(&self, news: LogEvent) {
+    pub(crate) fn send_event(&self, event: LogEvent) {
         if let Some(notify) = self.notify.get() {
-            notify(news);
+            notify(event);
         }
     }
 
@@ -137,27 +152,29 @@ impl ReplicationBuffer {
         *state = State { end, ..State::default() };
     }
 
-    /// Restarts at `end`, unless a piece after it was read. Returns whether it did.
-    pub(crate) fn take_back(&self, end: LogPosition) -> bool {
+    /// Restarts at `end`, unless a piece after it was read. Returns whether it restarted.
+    pub(crate) fn restart_if_unread(&self, end: LogPosition) -> bool {
         let mut state = self.state.lock();
-        let is_unread = state.read_end <= (end.segment, end.offset);
+        let is_unread = state.read_end <= Address::of(end);
         if is_unread {
             *state = State { end, ..State::default() };
         }
         is_unread
     }
 
-    /// The pieces after a position: at least one, and at most `bytes_max` bytes if there are
-    /// several.
+    /// The pieces after the position `from`, which is a segment and an offset: at least one piece,
+    /// and at most `bytes_max` bytes if there are several.
     pub(crate) fn read(&self, from: (u64, u64), bytes_max: usize) -> BufferRead {
+        let (segment, offset) = from;
+        let from = Address { segment, offset };
+
         let mut state = self.state.lock();
-        if from == (state.end.segment, state.end.offset) {
+        if from == Address::of(state.end) {
             return BufferRead::AtEnd;
         }
-        let place = |piece: &BufferedPiece| (piece.after.segment, piece.after.offset);
-        let Ok(first) = state.pieces.binary_search_by_key(&from, place) else {
-            return BufferRead::Gone;
-        };
+        let first = state.pieces.binary_search_by_key(&from, |piece| Address::of(piece.after));
+        let Ok(first) = first else { return BufferRead::Gone };
+
         let mut pieces = Vec::new();
         let mut bytes = 0;
         for piece in state.pieces.range(first..) {
@@ -167,8 +184,10 @@ impl ReplicationBuffer {
             }
             pieces.push(piece.clone());
         }
-        let read_end = pieces.last().map(|piece| (piece.end.segment, piece.end.offset));
-        state.read_end = state.read_end.max(read_end.unwrap_or_default());
+
+        if let Some(last) = pieces.last() {
+            state.read_end = state.read_end.max(Address::of(last.end));
+        }
         BufferRead::Pieces(pieces)
     }
 }
@@ -179,29 +198,29 @@ mod tests {
     use crate::disk::Appendable;
     use crate::{Epoch, Lsn};
 
-    fn place(segment: u64, offset: u64) -> LogPosition {
+    fn position(segment: u64, offset: u64) -> LogPosition {
         LogPosition { segment, offset, lsn: Lsn::new(offset / 512), epoch: Epoch::new(1), link: 7 }
     }
 
     #[test]
     fn the_newest_pieces_follow_each_other() {
-        let feed = ReplicationBuffer::new(3 * 512, LogPosition::default());
+        let pieces_buffer = ReplicationBuffer::new(3 * 512, LogPosition::default());
         let mut buffer = Appendable::alone(5 * 512);
-        let places = [(1, 512), (1, 1024), (1, 1536), (2, 512), (2, 1024)];
-        for (segment, offset) in places {
+        let positions = [(1, 512), (1, 1024), (1, 1536), (2, 512), (2, 1024)];
+        for (segment, offset) in positions {
             buffer.pad_to(512);
-            feed.push(place(segment, offset), &buffer.freeze());
+            pieces_buffer.push(position(segment, offset), &buffer.freeze());
         }
-        assert!(matches!(feed.read((0, 0), 9000), BufferRead::Gone));
-        assert!(matches!(feed.read((1, 700), 9000), BufferRead::Gone));
-        assert!(matches!(feed.read((2, 1024), 9000), BufferRead::AtEnd));
-        let BufferRead::Pieces(pieces) = feed.read((1, 1024), 1024) else {
+        assert!(matches!(pieces_buffer.read((0, 0), 9000), BufferRead::Gone));
+        assert!(matches!(pieces_buffer.read((1, 700), 9000), BufferRead::Gone));
+        assert!(matches!(pieces_buffer.read((2, 1024), 9000), BufferRead::AtEnd));
+        let BufferRead::Pieces(pieces) = pieces_buffer.read((1, 1024), 1024) else {
             panic!("they are there")
         };
         assert_eq!(pieces.iter().map(|p| p.end.offset).collect::<Vec<_>>(), [1536, 512]);
-        assert_eq!(pieces[1].after, place(1, 1536));
-        feed.restart(place(1, 512));
-        assert!(matches!(feed.read((1, 512), 1), BufferRead::AtEnd));
-        assert!(matches!(feed.read((2, 512), 1), BufferRead::Gone));
+        assert_eq!(pieces[1].after, position(1, 1536));
+        pieces_buffer.restart(position(1, 512));
+        assert!(matches!(pieces_buffer.read((1, 512), 1), BufferRead::AtEnd));
+        assert!(matches!(pieces_buffer.read((2, 512), 1), BufferRead::Gone));
     }
 }

@@ -1,15 +1,13 @@
 //! Decides whether bytes continue the log, and names positions between batches, by which replicas
 //! compare their logs.
 //!
-//! Holds the rules by which a batch is valid at its place (FORMAT.md). Recovery, readers, verify
+//! Holds the rules by which a batch is valid at its position (FORMAT.md). Recovery, readers, verify
 //! and inspect all use them. Reads nothing itself.
 //!
 //! Invariants
-//!  S1. A batch accepted by [`Chain::accept`] carries its own address (log, segment, offset, LSN),
-//!      continues the checksum chain, has no older epoch than its predecessor, and is not void by a
-//!      cut.
-//!                                             tests `wrong_addresses_are_refused`,
-//!                                             `the_chain_holds`
+//!  CHAIN-1. A batch accepted by [`Chain::accept`] carries its own address (log, segment, offset,
+//!      LSN), continues the checksum chain, has no older epoch than its predecessor, and is not
+//!      voided by a cut. Tests: `wrong_addresses_are_refused`, `the_chain_holds`.
 
 use crate::format::batch::Kind;
 use crate::format::superblock::StoredLogStart;
@@ -42,14 +40,17 @@ impl LogPosition {
 
     /// The end of a batch.
     pub(crate) fn after(batch: &BatchHeader) -> LogPosition {
-        let BatchHeader { segment, epoch, .. } = *batch;
-        let offset = batch.end_offset();
-        let lsn = batch.end_lsn();
-        let link = batch.link();
-        LogPosition { segment, offset, lsn, epoch, link }
+        LogPosition {
+            segment: batch.segment,
+            offset: batch.end_offset(),
+            lsn: batch.end_lsn(),
+            epoch: batch.epoch,
+            link: batch.link(),
+        }
     }
 
-    /// Moves past the next batch. A lost range does not tell its epoch.
+    /// Moves past the next batch. The epoch stays if the batch marks a lost range, because the
+    /// epoch of the lost records is unknown.
     pub(crate) fn pass(&mut self, batch: &BatchHeader) {
         let epoch = if batch.lost.is_some() { self.epoch } else { batch.epoch };
         *self = LogPosition { epoch, ..LogPosition::after(batch) };
@@ -59,9 +60,13 @@ impl LogPosition {
     /// the preceding batch is unknown.
     pub(crate) fn in_front_of(superblock: &Superblock) -> LogPosition {
         let StoredLogStart { offset, epoch, link, .. } = superblock.beginning;
-        let segment = superblock.first_segment - 1;
-        let lsn = superblock.first_lsn;
-        LogPosition { segment, offset, lsn, epoch, link }
+        LogPosition {
+            segment: superblock.first_segment - 1,
+            offset,
+            lsn: superblock.first_lsn,
+            epoch,
+            link,
+        }
     }
 }
 
@@ -75,15 +80,19 @@ impl Default for LogPosition {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Chain {
     pub(crate) log_id: u128,
+    /// A pending truncation. Batches that it voids are not accepted.
     pub(crate) cut: Cut,
     pub(crate) segment: u64,
     pub(crate) offset: u64,
+    /// The batch must end at or before this offset.
     pub(crate) data_end: u64,
     pub(crate) block_bytes: u32,
     pub(crate) lsn: Lsn,
     /// Checksum of the preceding batch; `None` if the scan starts in the middle of a segment.
     pub(crate) checksum: Option<u32>,
+    /// The oldest epoch that the batch may have.
     pub(crate) epoch: Epoch,
+    /// The earliest time that the batch may have.
     pub(crate) time_ms: u64,
 }
 
@@ -108,30 +117,34 @@ impl Chain {
     pub(crate) fn in_front_of(superblock: &Superblock) -> Chain {
         let Superblock { log_id, block_bytes, cut, beginning, .. } = *superblock;
         let front = LogPosition::in_front_of(superblock);
-        Chain { cut, ..Chain::behind(front, beginning.time_ms, log_id, block_bytes) }
+        Chain { cut, ..Chain::after(front, beginning.time_ms, log_id, block_bytes) }
     }
 
     /// The chain after the batch that ends at `end` and has the time `time_ms`. The caller sets
     /// `data_end`.
     pub(crate) fn after(end: LogPosition, time_ms: u64, log_id: u128, block_bytes: u32) -> Chain {
-        Chain::behind(end, time_ms, log_id, block_bytes)
+        Chain {
+            log_id,
+            segment: end.segment,
+            offset: end.offset,
+            block_bytes,
+            lsn: end.lsn,
+            checksum: Some(end.link),
+            epoch: end.epoch,
+            time_ms,
+            ..Chain::default()
+        }
     }
 
-    /// The position at which the next batch starts.
-    pub(crate) fn position(&self) -> LogPosition {
-        self.place()
-    }
-
-    /// The chain behind the batch that ends at a position and has this time. The caller sets
-    /// `data_end`.
     pub(crate) fn behind(end: LogPosition, time_ms: u64, log_id: u128, block_bytes: u32) -> Chain {
-        let LogPosition { segment, offset, lsn, epoch, link } = end;
-        let chain =
-            Chain { log_id, segment, offset, block_bytes, lsn, epoch, time_ms, ..Chain::default() };
-        Chain { checksum: Some(link), ..chain }
+        Chain::after(end, time_ms, log_id, block_bytes)
     }
 
-    /// Checks that the header at the expected place continues the log. Does not check the body.
+    pub(crate) fn place(&self) -> LogPosition {
+        self.position()
+    }
+
+    /// Decodes a batch header and checks that it continues the log. Does not check the body.
     pub(crate) fn accept_header(&self, bytes: &[u8]) -> Result<BatchHeader, Fault> {
         let header = BatchHeader::decode(bytes)?;
         self.accept(&header)?;
@@ -149,6 +162,7 @@ impl Chain {
         if self.cut.voids(header.segment, header.offset, header.epoch) {
             return Err(Fault::Void);
         }
+
         if header.base_lsn != self.lsn
             || self.checksum.is_some_and(|checksum| header.prev_checksum != checksum)
             || header.epoch < self.epoch
@@ -156,16 +170,17 @@ impl Chain {
         {
             return Err(Fault::Chain);
         }
+
         let block_bytes = u64::from(self.block_bytes);
-        let in_blocks = u64::from(header.length).is_multiple_of(block_bytes)
+        let is_block_aligned = u64::from(header.length).is_multiple_of(block_bytes)
             && header.end_offset().is_multiple_of(block_bytes);
-        if !in_blocks || header.end_offset() > self.data_end {
+        if !is_block_aligned || header.end_offset() > self.data_end {
             return Err(Fault::Field);
         }
         Ok(())
     }
 
-    /// Advances past an accepted batch whose body is whole.
+    /// Advances past an accepted batch whose body is intact.
     pub(crate) fn advance(&mut self, header: &BatchHeader) {
         self.offset = header.end_offset();
         self.lsn = header.end_lsn();
@@ -178,7 +193,7 @@ impl Chain {
         }
     }
 
-    /// Continues at a recognized batch behind damage.
+    /// Continues at a recognized batch after damage.
     pub(crate) fn continue_at(&mut self, header: &BatchHeader) {
         self.offset = header.offset;
         self.lsn = header.base_lsn;
@@ -186,13 +201,13 @@ impl Chain {
     }
 
     /// The position at which the next batch starts.
-    pub(crate) fn place(&self) -> LogPosition {
+    pub(crate) fn position(&self) -> LogPosition {
         let Chain { segment, offset, lsn, epoch, .. } = *self;
         LogPosition { segment, offset, lsn, epoch, link: self.checksum.unwrap_or_default() }
     }
 
     /// The header of a batch without records that continues this chain. Lengths and checksums are
-    /// added when it is complete.
+    /// added when the batch is complete.
     pub(crate) fn batch_header(&self, kind: Kind) -> BatchHeader {
         BatchHeader {
             kind,
@@ -215,7 +230,7 @@ impl Chain {
         }
     }
 
-    /// The header of the next segment, if that continues this chain.
+    /// The header of a new segment that continues this chain.
     pub(crate) fn segment_header(&self, segment_bytes: u64) -> SegmentHeader {
         SegmentHeader {
             log_id: self.log_id,
@@ -230,7 +245,7 @@ impl Chain {
         }
     }
 
-    /// Damage at the place of the next batch.
+    /// Damage at the position of the next batch.
     pub(crate) fn damage(&self, fault: Fault) -> Corruption {
         Corruption { segment: self.segment, offset: self.offset, lsn: self.lsn, fault }
     }
@@ -246,15 +261,15 @@ impl Chain {
             && !self.cut.voids(next.segment, 0, next.epoch)
     }
 
-    /// Recognizes a batch that carries its own address in this segment, at any `offset`. That
-    /// proves that it was written there, also if data before it is damaged.
+    /// Recognizes a batch that carries its own address in this segment, at any `offset`. The
+    /// address proves that the batch was written there, even if data before it is damaged.
     pub(crate) fn recognize(&self, bytes: &[u8], offset: u64) -> Option<BatchHeader> {
         let header = BatchHeader::decode(bytes).ok()?;
-        let here = header.log_id == self.log_id
+        let has_own_address = header.log_id == self.log_id
             && header.segment == self.segment
             && header.offset == offset
             && !self.cut.voids(header.segment, header.offset, header.epoch);
-        here.then_some(header)
+        has_own_address.then_some(header)
     }
 }
 

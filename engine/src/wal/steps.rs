@@ -13,12 +13,13 @@ use crate::{AppendError, Epoch, Lsn};
 pub(crate) struct Start {
     pub(crate) log_id: u128,
     pub(crate) epoch: Epoch,
-    /// Written before the first batch; `None` while another replica leads.
+    /// The epoch start to write before the first batch; `None` while another replica leads.
     pub(crate) epoch_start: Option<EpochStart>,
     /// The end of the log.
     pub(crate) end: LogPosition,
+    /// The time of the newest batch.
     pub(crate) time_ms: u64,
-    /// The segment to continue; `None` to start with the one after the end.
+    /// The segment to continue; `None` if the log continues in a new segment.
     pub(crate) segment: Option<ActiveSegment>,
 }
 
@@ -29,7 +30,14 @@ pub(crate) struct ActiveSegment {
     pub(crate) file: Arc<dyn DiskFile>,
     /// Offset of the next batch.
     pub(crate) offset: u64,
+    /// Offset at which the space for batches ends.
     pub(crate) data_end: u64,
+}
+
+impl ActiveSegment {
+    pub(super) fn has_space_for(&self, bytes: u64) -> bool {
+        self.offset + bytes <= self.data_end
+    }
 }
 
 /// A segment file that is ready to be written.
@@ -46,7 +54,7 @@ pub(crate) struct PreparedSegment {
 pub(crate) enum Push {
     /// The records are in the open batch; the first one has this LSN.
     Pushed(Lsn),
-    /// The open batch has no room: close it, then push again.
+    /// The open batch is full: close it, then push again.
     Full,
     /// Too many bytes are in flight: wait until some are durable, then push again.
     Backlogged,
@@ -59,7 +67,7 @@ pub(crate) struct NoSegment;
 /// What the caller of [`Writer::poll_write`] must do next.
 #[derive(Debug)]
 pub(crate) enum Poll {
-    /// Make this durable, then pass the result to [`Writer::handle_completion`].
+    /// Make this write durable, then pass the result to [`Writer::handle_completion`].
     Write(Write),
     /// Prepare the next segment, then pass it to [`Writer::handle_prepared`].
     NeedSegment,
@@ -67,22 +75,39 @@ pub(crate) enum Poll {
     Nothing,
 }
 
-/// Records that left the log again, because the disk was full.
+/// Records that left the log again, because the disk was full or no segment was available.
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) error: AppendError,
-    /// The caller finishes them with the error.
+    /// The caller finishes these commits with `error`.
     pub(crate) commits: Vec<Arc<Commit>>,
     /// Some of the records have an appender that does not wait for their commit.
-    pub(crate) has_unheard: bool,
+    pub(crate) has_buffered_records: bool,
+}
+
+/// An open batch that was dropped before it got a position.
+#[derive(Debug)]
+pub(crate) struct DiscardedBatch {
+    pub(super) commit: Arc<Commit>,
+    pub(super) has_buffered_records: bool,
+}
+
+impl DiscardedBatch {
+    pub(crate) fn refuse(self, error: AppendError) -> Refused {
+        Refused {
+            error,
+            commits: vec![self.commit],
+            has_buffered_records: self.has_buffered_records,
+        }
+    }
 }
 
 /// The content of a write.
 #[derive(Clone, Debug)]
 pub(crate) enum Content {
-    /// The header of a new segment.
+    /// The header of a new segment, and the file of that segment.
     Segment(SegmentHeader, Arc<dyn DiskFile>),
-    /// A batch.
+    /// A batch that this writer has encoded.
     Batch(CachedBatch),
     /// Consecutive batches of another replica.
     Raw(Vec<CachedBatch>),

@@ -2,8 +2,9 @@
 //!
 //! Holds only durable batches, in LSN order without gaps.
 //!
-//! Bounds: `bytes_max` bytes of batches, besides evicted batches that readers still hold. Threads:
-//! one pushes, any read.
+//! Bounds: `bytes_max` bytes of batches, besides evicted batches that readers still hold.
+//!
+//! Threads: one thread pushes; any number of threads read.
 
 use std::collections::VecDeque;
 
@@ -26,7 +27,7 @@ impl CachedBatch {
     }
 }
 
-/// See the module documentation.
+/// The newest durable batches with records, so that readers at the tail need no disk reads.
 #[derive(Debug)]
 pub(crate) struct TailCache {
     bytes_max: usize,
@@ -44,6 +45,7 @@ impl TailCache {
         TailCache { bytes_max, state: RwLock::default() }
     }
 
+    /// Adds the next batch, and evicts the oldest ones that exceed the capacity.
     pub(crate) fn push(&self, batch: CachedBatch) {
         let mut state = self.state.write();
         if let Some(last) = state.batches.back() {
@@ -61,7 +63,7 @@ impl TailCache {
     pub(crate) fn truncate(&self, lsn: Lsn) {
         let mut state = self.state.write();
         while state.batches.back().is_some_and(|batch| batch.end_lsn > lsn) {
-            let dropped = state.batches.pop_back().expect("looked at above");
+            let dropped = state.batches.pop_back().expect("the cache is not empty");
             state.bytes -= dropped.bytes.len();
         }
     }
@@ -69,8 +71,9 @@ impl TailCache {
     /// The batch with this record, or `None` if it is not in memory.
     pub(crate) fn find(&self, lsn: Lsn) -> Option<CachedBatch> {
         let state = self.state.read();
-        let after = state.batches.partition_point(|batch| batch.base_lsn <= lsn);
-        let batch = state.batches.get(after.checked_sub(1)?)?;
+        let first_later = state.batches.partition_point(|batch| batch.base_lsn <= lsn);
+        let index = first_later.checked_sub(1)?;
+        let batch = &state.batches[index];
         (lsn < batch.end_lsn).then(|| batch.clone())
     }
 }
@@ -82,18 +85,18 @@ mod tests {
 
     #[test]
     fn keeps_the_newest_within_bounds() {
-        let hot = TailCache::new(3 * 512);
+        let cache = TailCache::new(3 * 512);
         for n in 1..=5 {
             let mut buffer = Appendable::alone(512);
             buffer.pad_to(512);
             let base_lsn = Lsn::new(n * 10);
             let end_lsn = Lsn::new(n * 10 + 10);
             let bytes = buffer.freeze();
-            hot.push(CachedBatch { base_lsn, end_lsn, bytes });
+            cache.push(CachedBatch { base_lsn, end_lsn, bytes });
         }
-        assert!(hot.find(Lsn::new(29)).is_none());
-        assert_eq!(hot.find(Lsn::new(39)).unwrap().base_lsn, Lsn::new(30));
-        assert_eq!(hot.find(Lsn::new(50)).unwrap().end_lsn, Lsn::new(60));
-        assert!(hot.find(Lsn::new(60)).is_none());
+        assert!(cache.find(Lsn::new(29)).is_none());
+        assert_eq!(cache.find(Lsn::new(39)).unwrap().base_lsn, Lsn::new(30));
+        assert_eq!(cache.find(Lsn::new(50)).unwrap().end_lsn, Lsn::new(60));
+        assert!(cache.find(Lsn::new(60)).is_none());
     }
 }

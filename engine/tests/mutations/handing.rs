@@ -10,12 +10,16 @@ pub(super) const HANDING: &[Mutation] = &[
     },
     Mutation {
         what: "a write request forgets the threads that already wait",
-        edits: &[("wal/commit.rs", "self.change(LEAD, WAITED)", "self.change(LEAD, PENDING)")],
+        edits: &[(
+            "wal/commit.rs",
+            "self.try_transition(WRITE_REQUESTED, AWAITED)",
+            "self.try_transition(WRITE_REQUESTED, PENDING)",
+        )],
         test: INTERLEAVINGS,
     },
     Mutation {
         what: "the end of a batch wakes only the thread that was asked to write",
-        edits: &[("wal/commit.rs", "if before != PENDING {", "if before == LEAD {")],
+        edits: &[("wal/commit.rs", "if before != PENDING {", "if before == WRITE_REQUESTED {")],
         test: INTERLEAVINGS,
     },
     Mutation {
@@ -62,15 +66,19 @@ pub(super) const HANDING: &[Mutation] = &[
     },
     Mutation {
         what: "a writer that stops asks no other thread to write",
-        edits: &[("log/committer.rs", "Some(leader) => leader.ask_to_write(),", "Some(_) => {}")],
+        edits: &[(
+            "log/committer.rs",
+            "Some(next_commit) => next_commit.ask_to_write(),",
+            "Some(_) => {}",
+        )],
         test: INTERLEAVINGS,
     },
     Mutation {
         what: "a writer that stops does not wake the commit thread",
         edits: &[(
             "log/committer.rs",
-            "None if pending => self.commit_waker.wake_sleeper(),",
-            "None if pending => {}",
+            "None if has_pending => self.commit_waker.wake_sleeper(),",
+            "None if has_pending => {}",
         )],
         test: INTERLEAVINGS,
     },
@@ -85,7 +93,7 @@ pub(super) const HANDING: &[Mutation] = &[
     },
     Mutation {
         what: "a batch ends before its durable LSN is published",
-        edits: &[("log/committer.rs", "ended.add(commit, Ok(()));", "commit.finish(Ok(()));")],
+        edits: &[("log/committer.rs", "finished.add(commit, Ok(()));", "commit.finish(Ok(()));")],
         test: INTERLEAVINGS,
     },
     Mutation {
@@ -98,8 +106,8 @@ pub(super) const HANDING: &[Mutation] = &[
             ),
             (
                 "wal/progress.rs",
-                "let left = deadline.map(",
-                "let generation = self.generation.load(Ordering::SeqCst); let left = deadline.map(",
+                "let timeout = deadline.map(",
+                "let generation = self.generation.load(Ordering::SeqCst); let timeout = deadline.map(",
             ),
         ],
         test: INTERLEAVINGS,
@@ -107,7 +115,7 @@ pub(super) const HANDING: &[Mutation] = &[
     Mutation {
         what: "a signal is raised without the lock",
         edits: &[(
-            "log/shared.rs",
+            "log/signals.rs",
             "drop(self.lock.lock());\n            self.changed",
             "self.changed",
         )],

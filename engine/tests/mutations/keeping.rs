@@ -76,11 +76,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     },
     Mutation {
         what: "parity: an open keeps the parity of a dropped segment",
-        edits: &[(
-            "log/open.rs",
-            "                        _ => disk.remove(&name).map_err(failed)?,",
-            "                        _ => {}",
-        )],
+        edits: &[("log/open/clean_up.rs", "None => disk.remove(name)?,", "None => {}")],
         test: "all::parity::parity_is_removed_with",
     },
     Mutation {
@@ -337,8 +333,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: an older one replaces a newer one",
         edits: &[(
             "log/checkpoints.rs",
-            "Some(newest_lsn) if lsn < *newest_lsn && *newest_lsn <= durable_lsn => {",
-            "Some(newest_lsn) if lsn < *newest_lsn && false => {",
+            "if lsn < newest_lsn && newest_lsn <= durable_lsn {",
+            "if lsn < newest_lsn && false {",
         )],
         test: "all::checkpoints::a_refused_checkpoint_changes_nothing",
     },
@@ -373,8 +369,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: a trim goes up to the newest one",
         edits: &[(
             "log/checkpoints.rs",
-            "chain(certain).min().unwrap_or(without)",
-            "chain(certain).max().unwrap_or(without)",
+            "chain(before_active_segment).min()",
+            "chain(before_active_segment).max()",
         )],
         test: "all::checkpoints::trim_stops",
     },
@@ -382,8 +378,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: retention passes the oldest one",
         edits: &[(
             "log/retention.rs",
-            "let needed = segment.extent().end_lsn > self.trim_limit(maintenance);",
-            "let needed = false;",
+            "let is_needed = segment.extent().end_lsn > self.trim_limit(maintenance);",
+            "let is_needed = false;",
         )],
         test: "all::checkpoints::retention_stops",
     },
@@ -463,8 +459,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "watermark: it is never made durable",
         edits: &[(
             "log/maintenance.rs",
-            "maintenance.watermark.write(watermark, !moved);",
-            "maintenance.watermark.write(watermark, false);",
+            "maintenance.watermark.write_durably(watermark)",
+            "maintenance.watermark.write_lazily(watermark)",
         )],
         test: "all::lies::a_lost_write_is_detected",
     },
@@ -480,9 +476,9 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "superblock: a damaged copy is not repaired before the other one is written",
         edits: &[(
-            "log/open.rs",
+            "log/open/recover.rs",
             "        self.superblock.mend(disk)?;\n",
-            "        let _ = SuperblockStore::mend;\n",
+            "        let _ = crate::directory::superblock::SuperblockStore::mend;\n",
         )],
         test: "all::damage::roots::a_power_cut_while_a_superblock",
     },
@@ -512,7 +508,7 @@ pub(super) const KEEPING: &[Mutation] = &[
     Mutation {
         what: "recovery: a sector that cannot store a footer prevents an open",
         edits: &[(
-            "log/maintenance.rs",
+            "log/maintenance/seal.rs",
             "Err(error) if is_of_the_medium(&error) => {",
             "Err(error) if false => {",
         )],
@@ -531,8 +527,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "deadline: it does not apply to threads that wait for the background work",
         edits: &[(
             "log/shared.rs",
-            "            self.check_silence(asked_ms.max(answered_ms.load(Ordering::Relaxed)))?;\n",
-            "            let _ = (asked_ms, answered_ms);\n",
+            "self.check_silence(started_ms.max(last_response_ms.load(Ordering::Relaxed)))?;",
+            "let _ = (started_ms, last_response_ms);",
         )],
         test: "all::io_faults::hangs::d19_each_operation_hangs",
     },
@@ -540,8 +536,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "deadline: it does not apply to a close",
         edits: &[(
             "log/owner.rs",
-            "self.check_silence(asked_ms.max(maintained_ms))?;",
-            "let _ = (asked_ms, maintained_ms);",
+            "self.check_silence(requested_ms.max(maintained_ms))?;",
+            "let _ = (requested_ms, maintained_ms);",
         )],
         test: "all::io_faults::hangs::d19_a_log_whose_background",
     },
@@ -549,8 +545,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "a durable batch is acknowledged only after the next segment is ready",
         edits: &[(
             "log/committer.rs",
-            "        ended.finish();\n        self.note_answer();\n        let prepared",
-            "        self.note_answer();\n        let prepared",
+            "finished.finish(); self.note_answer(); let prepared",
+            "self.note_answer(); let prepared",
         )],
         test: "all::io_faults::hangs::a_durable_record",
     },

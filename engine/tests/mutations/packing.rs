@@ -68,7 +68,7 @@ pub(super) const PACKING: &[Mutation] = &[
     Mutation {
         what: "packing: a new segment takes the room of the reserve",
         edits: &[(
-            "log/maintenance.rs",
+            "log/maintenance/prepare.rs",
             "                fork::make_reserve(&*self.disk, self.config.fork_reserve_bytes)?;\n",
             "",
         )],

@@ -33,9 +33,9 @@ pub(super) const REPLICATING: &[Mutation] = &[
     Mutation {
         what: "replica: old data of a recycled file stays after the last batch",
         edits: &[(
-            "log/maintenance.rs",
-            "in pieces(extent.end_offset..header.data_end(), ZERO_BYTES) {",
-            "in pieces(0..0, ZERO_BYTES) {",
+            "log/maintenance/seal.rs",
+            "in pieces(extent.end_offset..header.data_end(), ZERO_PIECE_BYTES) {",
+            "in pieces(extent.end_offset..extent.end_offset, ZERO_PIECE_BYTES) {",
         )],
         test: "all::replica::replicas_are_identical",
     },
@@ -83,7 +83,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
     Mutation {
         what: "replica: more than the limit is retained for other replicas",
         edits: &[(
-            "log/retention.rs",
+            "log/retention/followers.rs",
             "            && due_bytes <= self.bytes_max.load(Ordering::Acquire)\n",
             "            && due_bytes < u64::MAX\n",
         )],
@@ -91,7 +91,11 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: nothing is retained for other replicas",
-        edits: &[("log/retention.rs", "segment >= self.segment.load(Ordering::Acquire)", "false")],
+        edits: &[(
+            "log/retention/followers.rs",
+            "segment >= self.segment.load(Ordering::Acquire)",
+            "false",
+        )],
         test: "all::replica::keeping::segments_are_kept_for_other_replicas",
     },
     Mutation {
@@ -111,7 +115,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
     Mutation {
         what: "snapshot: it is installed without its checkpoint",
         edits: &[(
-            "log/open.rs",
+            "log/open/recover.rs",
             "if self.superblock.current().cut.installs_snapshot() {",
             "if false {",
         )],
@@ -128,11 +132,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: data loss is not recorded",
-        edits: &[(
-            "log/damage.rs",
-            "superblock.missing = Missing { end_lsn: end_lsn.max(before), epoch };",
-            "let _ = (end_lsn.max(before), epoch);",
-        )],
+        edits: &[("log/damage.rs", "superblock.missing = Missing {", "let _ = Missing {")],
         test: "all::replica::damaged",
     },
     Mutation {
@@ -189,14 +189,14 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a trimmed log continues without a state",
         edits: &[(
             "log/damage.rs",
-            "(begins_here && is_nearer",
-            "((begins_here || true) && is_nearer",
+            "(is_usable && is_earlier",
+            "((is_usable || true) && is_earlier",
         )],
         test: "all::replica::damaged",
     },
     Mutation {
         what: "replica: batches are appended at any position",
-        edits: &[("wal/writer/placing.rs", "            chain.accept(header)?;\n", "")],
+        edits: &[("wal/writer/replicated.rs", "            chain.accept(header)?;\n", "")],
         test: "all::replica::batches_that_do_not_continue",
     },
     Mutation {
@@ -233,7 +233,11 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: a follower uses its own segment length",
-        edits: &[("wal/writer/placing.rs", "next.bytes == header.segment_bytes", "next.bytes > 0")],
+        edits: &[(
+            "wal/writer/replicated.rs",
+            "let Some(next) = self.take_next_segment(header.segment_bytes) else {",
+            "let Some(next) = self.next_segment.take() else {",
+        )],
         test: "all::replica::followers_use_the_segment_lengths_of_the_leader",
     },
 ];

@@ -79,17 +79,17 @@ pub(super) const STREAMING: &[Mutation] = &[
         what: "dead front: retention waits for the checkpoint of a rollback",
         edits: &[(
             "log/checkpoints.rs",
-            "whole().take(self.config.checkpoints_kept)",
-            "whole().take(usize::MAX)",
+            "whole_checkpoints().take(self.config.checkpoints_kept)",
+            "whole_checkpoints().take(usize::MAX)",
         )],
         test: "all::streams::dead_front::retention_does_not_wait_for_a_rollback",
     },
     Mutation {
         what: "dead front: records take the room of deletions on a full disk",
         edits: &[(
-            "wal/writer/room.rs",
-            "SpaceUse::Takes => self.config.segment_bytes / POSITION_PARTS,",
-            "SpaceUse::Takes => POSITION_PARTS,",
+            "wal/writer/disk_full.rs",
+            "SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,",
+            "SpaceUse::Takes => POSITION_RESERVE_DIVISOR,",
         )],
         test: "all::streams::dead_front::a_full_disk_takes_deletions",
     },

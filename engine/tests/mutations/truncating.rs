@@ -20,14 +20,14 @@ pub(super) const TRUNCATING: &[Mutation] = &[
         edits: &[
             (
                 "log/truncate.rs",
-                "let fork = self.write_fork(&maintenance, place, lsn..end_lsn)?;",
+                "let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?;",
                 "",
             ),
             (
                 "log/truncate.rs",
-                "self.tail_cache.truncate(place.cut.lsn);",
-                "let fork = self.write_fork(&maintenance, place, lsn..end_lsn)?; \
-                 self.tail_cache.truncate(place.cut.lsn);",
+                "self.tail_cache.truncate(cut_point.cut.lsn);",
+                "let fork = self.write_fork(&maintenance, cut_point, lsn..end_lsn)?; \
+                 self.tail_cache.truncate(cut_point.cut.lsn);",
             ),
         ],
         test: "all::truncate::a_power_cut",
@@ -72,7 +72,7 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     Mutation {
         what: "the watermark is lowered before the tail is durable",
         edits: &[(
-            "log/open.rs",
+            "log/open/recover.rs",
             "        sync_tail(found)?;
         renew_tail(disk, found)?;
         if was_pending {
@@ -100,7 +100,7 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     Mutation {
         what: "a cut is finished before its records are appended again",
         edits: &[(
-            "log/open.rs",
+            "log/open/recover.rs",
             "if superblock.restore.end_lsn <= end_lsn {",
             "if end_lsn >= superblock.first_lsn {",
         )],
@@ -123,16 +123,16 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     Mutation {
         what: "appends continue while the log is truncated",
         edits: &[(
-            "log/committer.rs",
-            "    state.paused_by.is_some_and(|paused_by| paused_by",
-            "    false && state.paused_by.is_some_and(|paused_by| paused_by",
+            "log/state.rs",
+            "self.paused_by.is_some_and(|paused_by| paused_by",
+            "false && self.paused_by.is_some_and(|paused_by| paused_by",
         )],
         test: "all::truncate::beside::appenders_wait",
     },
     Mutation {
         what: "a tail that was read through the cache is not rewritten",
         edits: &[(
-            "log/open.rs",
+            "log/open/recover.rs",
             "        renew_tail(disk, found)?;\n",
             "        let _ = renew_tail;\n",
         )],

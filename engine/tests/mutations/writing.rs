@@ -14,13 +14,13 @@ pub(super) const WRITING: &[Mutation] = &[
     },
     Mutation {
         what: "a new segment is renamed before it is synced",
-        edits: &[("log/maintenance.rs", "file.sync()?;", "")],
+        edits: &[("log/maintenance/prepare.rs", "file.sync()?;", "")],
         test: "all::explorer::",
     },
     Mutation {
         what: "a recycled file keeps its old header",
         edits: &[(
-            "log/maintenance.rs",
+            "log/maintenance/prepare.rs",
             "file.write_durable_at(&Aligned::zeroed(HEADER_BLOCK_MAX), 0)?;",
             "let _ = HEADER_BLOCK_MAX;",
         )],
@@ -33,10 +33,12 @@ pub(super) const WRITING: &[Mutation] = &[
             ("log/retention.rs", "superblock.first_segment = first_segment;", ""),
             (
                 "log/retention.rs",
-                "dropped.map_err(|error| IoFailure::new(\"drop\", &name, error))",
-                "dropped.map_err(|error| IoFailure::new(\"drop\", &name, error))?; \
+                "match self.remove_files(maintenance, segment, &name) {",
+                "let removed = self.remove_files(maintenance, segment, &name); \
+                 if !matches!(&removed, Err(error) if error.kind() != io::ErrorKind::NotFound) { \
                  maintenance.superblock.change(|superblock| { superblock.first_lsn = first_lsn; \
-                 superblock.first_segment = first_segment; })",
+                 superblock.first_segment = first_segment; })?; } \
+                 match removed {",
             ),
         ],
         test: "all::explorer::",
@@ -44,7 +46,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "a segment is sealed while it is written",
         edits: &[(
-            "log/maintenance.rs",
+            "log/maintenance/seal.rs",
             "if number < unfinished && self.segments.get(number + 1).is_some() {",
             "if number <= unfinished {",
         )],
@@ -88,7 +90,7 @@ pub(super) const WRITING: &[Mutation] = &[
             (
                 "log/commit_thread.rs",
                 "if let Err(error) = submitted {",
-                "self.complete(&mut state, Completion { id, result: Ok(()) }, ended);\
+                "self.complete(&mut state, Completion { id, result: Ok(()) }, finished);\
                  if let Err(error) = submitted {",
             ),
             (
@@ -103,8 +105,9 @@ pub(super) const WRITING: &[Mutation] = &[
         what: "a write is acknowledged before earlier ones",
         edits: &[(
             "wal/writer.rs",
-            "placed.completed = true;",
-            "placed.completed = true; if result.is_ok() && let Some(commit) = placed.commit.take() \
+            "assigned.status = WriteStatus::Completed;",
+            "assigned.status = WriteStatus::Completed; \
+             if result.is_ok() && let Some(commit) = assigned.commit.take() \
              { commit.finish(Ok(())); }",
         )],
         test: "all::explorer::",
@@ -112,7 +115,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "two batches get the same blocks",
         edits: &[(
-            "wal/writer/placing.rs",
+            "wal/writer/assign.rs",
             "segment.offset += to_u64(length);",
             "segment.offset += to_u64(length).max(1024) - 512;",
         )],
@@ -121,7 +124,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "a batch counts itself as durable",
         edits: &[(
-            "wal/writer.rs",
+            "wal/writer/open_batch.rs",
             "durable_lsn: self.durable.lsn,\n            commit_lsn",
             "durable_lsn: self.end.lsn,\n            commit_lsn",
         )],
@@ -167,7 +170,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "an open does not sync the directory",
         edits: &[(
-            "log/open.rs",
+            "log/open/recover.rs",
             "disk.sync_directory().map_err(",
             "Ok::<(), std::io::Error>(()).map_err(",
         )],
@@ -245,7 +248,7 @@ pub(super) const WRITING: &[Mutation] = &[
     Mutation {
         what: "an open does not raise the epoch",
         edits: &[(
-            "log/open.rs",
+            "log/open/recover.rs",
             "epoch.max(found.end.epoch).next()",
             "epoch.max(found.end.epoch).max(crate::Epoch::new(1))",
         )],

@@ -10,7 +10,7 @@ use shuttle::future::block_on;
 use super::bounded::Cost;
 use super::check_all;
 use crate::disk::{BlockingQueue, WriteQueue};
-use crate::log::shared::Signal;
+use crate::log::signals::Signal;
 use crate::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use crate::sync::{Arc, Mutex, thread};
 use crate::wal::commit::{Commit, Wake};

@@ -5,13 +5,10 @@
 //! found as a deadlock.
 //!
 //! Invariants in every scenario
-//!  - A successful append or ticket is below the published `durable_lsn` (M3), and no LSN is
-//!    assigned twice.
-//!                                                                    asserted in
-//!                                                                    `TestLog::acknowledged`
-//!  - A submitted record becomes durable even if no thread waits for it (M2).
-//!                                                                    asserted in
-//!                                                                    `wait_until_durable`
+//!  - A successful append or ticket is below the published `durable_lsn` (COMMITTER-3), and no LSN
+//!    is assigned twice. Asserted in `TestLog::acknowledged`.
+//!  - A submitted record becomes durable even if no thread waits for it (COMMITTER-2). Asserted in
+//!    `wait_until_durable`.
 //!  - After a failure every caller gets an error.
 
 use std::collections::BTreeSet;
@@ -19,7 +16,7 @@ use std::io;
 
 use shuttle::future::block_on;
 
-use super::super::{Log, Ticket, open};
+use super::super::{Log, Ticket};
 use super::bounded::Cost;
 use super::{check_all, sample, sample_slow};
 use crate::config::Config;
@@ -50,7 +47,7 @@ struct TestLog {
 impl TestLog {
     fn new(config: Config) -> Arc<TestLog> {
         let disk = SimDisk::new(1);
-        let opened = open::open_on(Arc::new(disk.clone()), config, true);
+        let opened = Log::open_with_threads_on(Arc::new(disk.clone()), config);
         let (log, _) = opened.expect("an empty disk is opened");
         let acknowledged = Mutex::default();
         let threads = Mutex::default();

@@ -1,4 +1,4 @@
-//! Tells the owner of the checkpoints which ones the log lacks to drop segments that are due.
+//! Reports which checkpoints the embedder must take before the log can drop segments that are due.
 //!
 //! A log keeps the records that its older checkpoint needs, and a replica also those of a
 //! checkpoint from before its newest segment. Appends cause new checkpoints, so a quiet log would
@@ -6,14 +6,16 @@
 //! the start of that segment, and a later one. Only the owner of the state can write them.
 //! A log that keeps more than two checkpoints still waits for appends, and so does a `StateLog`.
 //!
-//! Invariant J6: no checkpoint is requested while nothing waits for one.
-//!                 test `a_log_that_drops_nothing_takes_no_extra_checkpoints` in tests/streams
+//! Invariants
+//!  NEEDED-1. No checkpoint is requested while nothing waits for one. Test:
+//!      `a_log_that_drops_nothing_takes_no_extra_checkpoints`.
 
 use crate::Lsn;
 use crate::checkpoint::{self, CheckpointReader};
 use crate::format::checkpoint::Kind;
 use crate::log::Log;
-use crate::log::shared::{LogShared, Maintenance};
+use crate::log::maintenance::Maintenance;
+use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 
 impl Log {
@@ -28,12 +30,13 @@ impl Log {
         }
         let maintenance = shared.lock_maintenance();
         let newest_lsn = maintenance.whole_checkpoints().next().unwrap_or(Lsn::FIRST);
-        newest_lsn < unsaved_lsn.min(shared.committed_end())
+        let has_unsaved_removals = newest_lsn < unsaved_lsn.min(shared.committed_end());
+        has_unsaved_removals
             || shared.releasing_lsn(&maintenance).is_some_and(|lsn| newest_lsn <= lsn)
     }
 
-    /// The LSN of a checkpoint before the newest one that segments wait for. It is the start of a
-    /// segment, and the records below it are committed.
+    /// If segments wait for a checkpoint that is older than the newest one, the LSN of that missing
+    /// checkpoint. It is the start of a segment, and the records below it are committed.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_earlier_checkpoint(&self) -> Option<Lsn> {
@@ -56,7 +59,9 @@ impl Log {
         let usable = self.first_lsn()..=lsn;
         let mut lsns = self.checkpoints();
         lsns.retain(|known| usable.contains(known));
-        checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ()).0
+        let (reader, _) =
+            checkpoint::newest(&*shared.disk, Kind::State, &lsns, shared.log_id, &|| ());
+        reader
     }
 }
 
@@ -66,18 +71,20 @@ impl LogShared {
         self.checkpoints.due_lsn.store(end_lsn.get(), Ordering::Release);
     }
 
-    /// Does not lock `maintenance`, whose holder may wait for the disk.
+    /// Whether the oldest segment is due and could not be dropped. Does not lock `maintenance`,
+    /// whose holder may wait for the disk.
     fn has_due_segment(&self) -> bool {
         let due_lsn = Lsn::new(self.checkpoints.due_lsn.load(Ordering::Acquire));
         self.segments.first().is_some_and(|first| first.extent().end_lsn == due_lsn)
     }
 
+    /// The end of the records that are both committed and durable here.
     fn committed_end(&self) -> Lsn {
         self.commit_lsn().min(self.progress.durable_lsn())
     }
 
-    /// If checkpoints keep a segment that is due: the start of the newest segment that has a
-    /// committed record.
+    /// The LSN at which a checkpoint would release the segment that is due: the start of the newest
+    /// segment with a committed record. `None` if no checkpoint would help.
     fn releasing_lsn(&self, maintenance: &Maintenance) -> Option<Lsn> {
         let due_lsn = Lsn::new(self.checkpoints.due_lsn.load(Ordering::Acquire));
         if !self.has_due_segment() || due_lsn <= self.trim_limit(maintenance) {

@@ -4,7 +4,9 @@ use super::*;
 use crate::disk::Disk;
 use crate::disk::sim::SimDisk;
 use crate::format::bytes::to_u64;
+use crate::format::{BatchHeader, ProducerRun};
 use crate::wal::replication_buffer::BufferRead;
+use crate::wal::steps::{DiscardedBatch, Push};
 
 const BLOCK: u32 = 512;
 const SEGMENT: u64 = 64 << 10;
@@ -13,7 +15,7 @@ fn writer() -> Writer {
     writer_with(Arc::default())
 }
 
-fn writer_with(feed: Arc<ReplicationBuffer>) -> Writer {
+fn writer_with(buffer: Arc<ReplicationBuffer>) -> Writer {
     let config = Config {
         block_bytes: BLOCK,
         segment_bytes: SEGMENT,
@@ -29,7 +31,7 @@ fn writer_with(feed: Arc<ReplicationBuffer>) -> Writer {
         time_ms: 0,
         segment: None,
     };
-    let mut writer = Writer::new(config, Pool::new(64 << 10, 2), feed, start);
+    let mut writer = Writer::new(config, Pool::new(64 << 10, 2), buffer, start);
     prepare(&mut writer);
     writer
 }
@@ -56,9 +58,9 @@ fn writes(writer: &mut Writer) -> Vec<Write> {
 }
 
 /// Writes the header of the segment that begins now.
-fn write_header(writer: &mut Writer, durable: &mut Vec<Placed>) {
+fn write_header(writer: &mut Writer, durable: &mut Vec<AssignedWrite>) {
     let next = writes(writer);
-    assert_eq!((next.len(), next[0].offset), (1, 0), "N2 of `room`");
+    assert_eq!((next.len(), next[0].offset), (1, 0), "FULL-2");
     writer.handle_completion(next[0].id, Ok(()), durable);
 }
 
@@ -129,11 +131,11 @@ fn writes_do_not_overlap() {
         push(&mut writer, 37 * round % 7000);
         while let Poll::Write(write) = writer.poll_write(7) {
             let file = Arc::as_ptr(&write.file).cast::<()>() as usize;
-            let behind = end.entry(file).or_insert(0);
-            assert!(write.offset >= *behind, "round {round}");
+            let written_end = end.entry(file).or_insert(0);
+            assert!(write.offset >= *written_end, "round {round}");
             assert_eq!(write.offset % u64::from(BLOCK), 0);
-            *behind = write.offset + to_u64(write.bytes.len());
-            assert!(*behind <= crate::format::segment::data_end(SEGMENT, BLOCK));
+            *written_end = write.offset + to_u64(write.bytes.len());
+            assert!(*written_end <= crate::format::segment::data_end(SEGMENT, BLOCK));
             writer.handle_completion(write.id, Ok(()), &mut durable);
         }
     }
@@ -158,8 +160,8 @@ fn without_a_segment_the_open_batch_is_given_up() {
     let Poll::NeedSegment = writer.poll_write(99) else { panic!("a segment is needed") };
     assert_eq!(writer.time_ms, 7, "no batch has that time: another's may be earlier");
     let end_lsn = writer.end_lsn();
-    let (commit, has_unheard) = writer.give_up_open().unwrap();
-    assert!(commit.ended().is_none() && !has_unheard);
+    let DiscardedBatch { commit, has_buffered_records } = writer.discard_open().unwrap();
+    assert!(commit.ended().is_none() && !has_buffered_records);
     assert_eq!(end_lsn.since(writer.end_lsn()), 1);
     prepare(&mut writer);
     let (lsn, _) = push(&mut writer, 7000);
@@ -172,7 +174,7 @@ fn full() -> io::Result<()> {
     Err(io::ErrorKind::StorageFull.into())
 }
 
-/// N2 of `room`.
+/// FULL-2.
 #[test]
 fn a_header_is_written_alone() {
     let mut writer = writer();
@@ -194,10 +196,10 @@ fn a_header_is_written_alone() {
         }
     }
     write_header(&mut writer, &mut Vec::new());
-    assert_eq!(writes(&mut writer)[0].offset, u64::from(BLOCK), "the batch behind it");
+    assert_eq!(writes(&mut writer)[0].offset, u64::from(BLOCK), "the batch after it");
 }
 
-/// D5, and N1 of `room`.
+/// D5, and FULL-1.
 #[test]
 fn refused_records_do_not_come_back() {
     let mut writer = writer();
@@ -252,17 +254,17 @@ fn a_header_without_room_is_written_again() {
 /// D5. Other replicas may have the batches of a leader.
 #[test]
 fn a_leader_repeats_a_write_that_others_have() {
-    let feed = Arc::new(ReplicationBuffer::new(64 << 10, LogPosition::default()));
-    let mut writer = writer_with(Arc::clone(&feed));
+    let buffer = Arc::new(ReplicationBuffer::new(64 << 10, LogPosition::default()));
+    let mut writer = writer_with(Arc::clone(&buffer));
     let mut durable = Vec::new();
-    let (_, placed) = push(&mut writer, 100);
+    let (_, assigned) = push(&mut writer, 100);
     write_header(&mut writer, &mut durable);
     let first = writes(&mut writer);
     let (_, open) = push(&mut writer, 100);
-    assert!(matches!(feed.read((1, u64::from(BLOCK)), 9000), BufferRead::Pieces(_)));
+    assert!(matches!(buffer.read((1, u64::from(BLOCK)), 9000), BufferRead::Pieces(_)));
     writer.handle_completion(first[0].id, full(), &mut durable);
     writer.handle_completion(first[1].id, full(), &mut durable);
-    assert!(matches!(writer.no_room(), Some(AppendError::Full(_))));
+    assert!(matches!(writer.disk_full_error(), Some(AppendError::Full(_))));
     let refused = writer.take_refused().unwrap();
     assert!(refused.commits.len() == 1 && Arc::ptr_eq(&refused.commits[0], &open));
     for result in [full(), Ok(())] {
@@ -275,20 +277,20 @@ fn a_leader_repeats_a_write_that_others_have() {
     writer.handle_closing();
     let refused = writer.take_refused().unwrap();
     assert!(matches!(refused.error, AppendError::InDoubt(_)));
-    assert!(refused.commits.len() == 1 && Arc::ptr_eq(&refused.commits[0], &placed));
+    assert!(refused.commits.len() == 1 && Arc::ptr_eq(&refused.commits[0], &assigned));
     assert_eq!((writer.end_lsn(), durable.len()), (Lsn::FIRST, 2));
 }
 
-/// D5. The write behind the one without room succeeds.
+/// D5. The write after the one that found the disk full succeeds.
 #[test]
 fn a_leader_repeats_a_write_before_a_complete_one() {
-    let feed = Arc::new(ReplicationBuffer::new(64 << 10, LogPosition::default()));
-    let mut writer = writer_with(Arc::clone(&feed));
+    let buffer = Arc::new(ReplicationBuffer::new(64 << 10, LogPosition::default()));
+    let mut writer = writer_with(Arc::clone(&buffer));
     let mut durable = Vec::new();
     push(&mut writer, 100);
     write_header(&mut writer, &mut durable);
     let first = writes(&mut writer);
-    assert!(matches!(feed.read((1, u64::from(BLOCK)), 9000), BufferRead::Pieces(_)));
+    assert!(matches!(buffer.read((1, u64::from(BLOCK)), 9000), BufferRead::Pieces(_)));
     writer.handle_completion(first[0].id, full(), &mut durable);
     writer.handle_completion(first[1].id, Ok(()), &mut durable);
     assert!(writer.take_refused().is_none() && durable.len() == 1);

@@ -1,0 +1,331 @@
+//! The first half of the append path: checks records and adds them to the open batch. `committer`
+//! writes the batch.
+//!
+//! Most calls take `known_refusals`. With `Some`, a call fails if the log has refused records since
+//! `State::refusal_count` returned that number. This keeps the appends of one caller free of gaps.
+//!
+//! Threads: any number of appenders.
+
+use super::commit_thread::{PIPELINE_BYTES, awaits_commit_thread};
+use super::shared::{LogShared, PoisonOnPanic};
+use super::state::{State, StateGuard, WritingThread};
+use crate::disk::WriteQueue;
+use crate::format::ProducerRun;
+use crate::format::stream_runs::{StreamRun, space_use};
+use crate::sync::atomic::Ordering;
+use crate::sync::{Arc, MutexGuard};
+use crate::wal::commit::Commit;
+use crate::wal::steps::Push;
+use crate::wal::writer::payload_bytes;
+use crate::{AppendError, IoFailure, Lsn, RECORD_BYTES_MAX};
+
+/// Lets one call at a time use a log without threads. `None` in a log with threads.
+pub(crate) type Turn<'a> = Option<MutexGuard<'a, Option<Box<dyn WriteQueue>>>>;
+
+/// Held during an append. The turn is released before a panic poisons the log.
+struct AppendGuard<'a> {
+    _turn: Turn<'a>,
+    _poison_on_panic: PoisonOnPanic<'a>,
+}
+
+impl LogShared {
+    /// Appends records, and returns the LSN of the first one when they are durable.
+    pub(crate) fn append<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+    ) -> Result<Lsn, AppendError> {
+        let _guard = self.begin_append(records, runs)?;
+        self.append_in_turn(records, runs)
+    }
+
+    /// Like `append`, but does not check the size of the records, and the caller has the turn.
+    pub(super) fn append_in_turn<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+    ) -> Result<Lsn, AppendError> {
+        let (mut state, first_lsn) = self.push(records, runs, None)?;
+        let commit = Arc::clone(state.writer.open_commit());
+        state.writer.add_waiter();
+        self.drive_or_wait(state, &commit)?;
+        Ok(first_lsn)
+    }
+
+    /// Appends records, and returns the LSN of the first one and the commit of their batch. Does
+    /// not wait until they are durable, but may wait for capacity.
+    pub(crate) fn submit<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+        known_refusals: Option<u64>,
+    ) -> Result<(Lsn, Arc<Commit>), AppendError> {
+        let _guard = self.begin_append(records, runs)?;
+        let (state, first_lsn) = self.push(records, runs, known_refusals)?;
+        let commit = Arc::clone(state.writer.open_commit());
+
+        let needs_wake = awaits_commit_thread(&state);
+        self.unlock_and_announce(state);
+        if needs_wake {
+            self.commit_waker.wake_sleeper();
+        }
+        Ok((first_lsn, commit))
+    }
+
+    /// Like `submit`, but returns `None` if it would have to wait. The caller can then wait with
+    /// [`LogShared::wait_for_room`].
+    pub(crate) fn try_submit<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+        known_refusals: Option<u64>,
+    ) -> Result<Option<(Lsn, Arc<Commit>)>, AppendError> {
+        let _guard = self.begin_append(records, runs)?;
+        let Some((state, first_lsn)) = self.try_push(records, runs, known_refusals)? else {
+            return Ok(None);
+        };
+        let defers_writes = self.defers_writes.load(Ordering::Acquire);
+        let commit = Arc::clone(state.writer.open_commit());
+
+        let needs_wake = !defers_writes && awaits_commit_thread(&state);
+        self.unlock_and_announce(state);
+        if needs_wake {
+            self.commit_waker.wake_sleeper();
+        }
+        Ok(Some((first_lsn, commit)))
+    }
+
+    /// Like `try_submit`, for a thread that calls [`LogShared::end_append`] next. That call writes
+    /// the records if no other thread does.
+    pub(crate) fn try_append<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+        known_refusals: Option<u64>,
+    ) -> Result<Option<(Lsn, Arc<Commit>)>, AppendError> {
+        let _guard = self.begin_append(records, runs)?;
+        let Some((mut state, first_lsn)) = self.try_push(records, runs, known_refusals)? else {
+            return Ok(None);
+        };
+        state.writer.add_waiter();
+        Ok(Some((first_lsn, Arc::clone(state.writer.open_commit()))))
+    }
+
+    /// Waits until the records of [`LogShared::try_append`] are durable.
+    pub(crate) fn end_append(&self, commit: &Arc<Commit>) -> Result<(), AppendError> {
+        let _guard = self.poison_on_panic();
+        let _turn = self.take_turn();
+        match commit.ended() {
+            Some(result) => result,
+            None => self.drive_or_wait(self.lock_state(), commit),
+        }
+    }
+
+    /// Appends a buffered record, for which no caller waits. May wait for capacity.
+    ///
+    /// Does not touch the commit of the batch, whose cache line many threads would otherwise share.
+    pub(crate) fn buffer(
+        &self,
+        record: &[u8],
+        known_refusals: Option<u64>,
+    ) -> Result<Lsn, AppendError> {
+        let _guard = self.begin_append(&[record], &[])?;
+        let (state, lsn) = self.push(&[record], &[], known_refusals)?;
+        self.end_buffered(state);
+        Ok(lsn)
+    }
+
+    /// Like `buffer`, but returns `None` if it would have to wait.
+    pub(crate) fn try_buffer(
+        &self,
+        record: &[u8],
+        known_refusals: Option<u64>,
+    ) -> Result<Option<Lsn>, AppendError> {
+        let _guard = self.begin_append(&[record], &[])?;
+        let Some((state, lsn)) = self.try_push(&[record], &[], known_refusals)? else {
+            return Ok(None);
+        };
+        self.end_buffered(state);
+        Ok(Some(lsn))
+    }
+
+    /// Wakes the commit thread if enough records are buffered for a write.
+    #[inline]
+    fn end_buffered(&self, mut state: StateGuard<'_>) {
+        state.writer.mark_buffered();
+        let needs_wake = state.driver != WritingThread::Appender
+            && state.writer.pending_bytes() >= PIPELINE_BYTES;
+        self.unlock_and_announce(state);
+        if needs_wake {
+            self.commit_waker.wake_sleeper();
+        }
+    }
+
+    /// Releases the lock, and only then notifies the readers of the replication buffer of new
+    /// pieces (PIECES-2).
+    #[inline]
+    pub(super) fn unlock_and_announce(&self, state: StateGuard<'_>) {
+        drop(state);
+        self.replication_buffer.announce();
+    }
+
+    /// In a log without threads, waits until no other call uses the log.
+    pub(crate) fn take_turn(&self) -> Turn<'_> {
+        if self.has_threads { None } else { Some(self.inline_queue.lock()) }
+    }
+
+    /// Takes the turn, and checks the records. A panic while the guard exists poisons the log.
+    fn begin_append<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+    ) -> Result<AppendGuard<'_>, AppendError> {
+        self.check_process().map_err(AppendError::Poisoned)?;
+        let poison_on_panic = self.poison_on_panic();
+        let turn = self.take_turn();
+        self.check_sizes(records, runs)?;
+        Ok(AppendGuard { _turn: turn, _poison_on_panic: poison_on_panic })
+    }
+
+    /// Checks that there are records, that none is too long, and that they fit into one batch.
+    #[inline]
+    fn check_sizes<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+    ) -> Result<(), AppendError> {
+        if records.is_empty() {
+            return Err(AppendError::Empty);
+        }
+
+        let bytes_max = self.config.record_bytes_max.min(RECORD_BYTES_MAX);
+        for record in records {
+            let bytes = record.as_ref().len();
+            if bytes > bytes_max {
+                return Err(AppendError::RecordTooLarge { bytes, bytes_max });
+            }
+        }
+
+        // The limits of a payload already leave space for one run.
+        let extra_run_bytes = runs.len().saturating_sub(1) * ProducerRun::BYTES;
+        let bytes = payload_bytes(records) + extra_run_bytes;
+        let has_streams = runs.iter().any(|run| StreamRun::of(run).is_some());
+        let bytes_max = if has_streams {
+            self.config.stream_payload_bytes_max()
+        } else {
+            self.config.payload_bytes_max()
+        };
+        if bytes > bytes_max {
+            return Err(AppendError::BatchTooLarge { bytes, bytes_max });
+        }
+        Ok(())
+    }
+
+    /// Adds records to the open batch, after waiting for capacity if necessary. Returns the lock,
+    /// which is still held, and the LSN of the first record.
+    fn push<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+        known_refusals: Option<u64>,
+    ) -> Result<(StateGuard<'_>, Lsn), AppendError> {
+        let mut state = self.lock_state();
+        loop {
+            state.check_accepts(known_refusals)?;
+            if state.is_paused() {
+                state.wait(&self.resumed);
+                continue;
+            }
+            if self.lacks_segment_for(&state, records, runs) {
+                state = self.prepare_unlocked(state)?;
+                continue;
+            }
+
+            match state.writer.push(records, runs) {
+                Push::Pushed(first_lsn) => return Ok((state, first_lsn)),
+                Push::Full => state = self.close_full_batch(state)?,
+                Push::Backlogged => {
+                    self.make_room(state)?;
+                    state = self.lock_state();
+                }
+            }
+        }
+    }
+
+    /// Like `push`, but returns `None` if it would have to wait.
+    fn try_push<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+        runs: &[ProducerRun],
+        known_refusals: Option<u64>,
+    ) -> Result<Option<(StateGuard<'_>, Lsn)>, AppendError> {
+        let mut state = self.lock_state();
+        loop {
+            state.check_accepts(known_refusals)?;
+            if state.is_paused() || self.lacks_segment_for(&state, records, runs) {
+                return Ok(None);
+            }
+
+            match state.writer.push(records, runs) {
+                Push::Pushed(first_lsn) => return Ok(Some((state, first_lsn))),
+                Push::Full => {
+                    if state.writer.close(self.now_ms()).is_err() {
+                        return Ok(None);
+                    }
+                }
+                Push::Backlogged => return Ok(None),
+            }
+        }
+    }
+
+    /// Whether these records have to wait for the next segment, because the rest of the active one
+    /// is reserved for operations on streams that free space (FULL-3).
+    fn lacks_segment_for<R: AsRef<[u8]>>(
+        &self,
+        state: &State,
+        records: &[R],
+        runs: &[ProducerRun],
+    ) -> bool {
+        // The records that a truncation restores have fitted into this segment before.
+        if !self.has_streams() || self.clock.is_restoring() {
+            return false;
+        }
+        // The usual case, which is decided without reading the records.
+        if state.writer.has_next_segment(self.config.segment_bytes) {
+            return false;
+        }
+        state.writer.lacks_segment_for(payload_bytes(records), space_use(records, runs))
+    }
+
+    /// Closes the open batch, or prepares the segment that it needs. May release the lock
+    /// meanwhile, so the caller must check the state again.
+    fn close_full_batch<'a>(
+        &'a self,
+        mut state: StateGuard<'a>,
+    ) -> Result<StateGuard<'a>, AppendError> {
+        if state.writer.close(self.now_ms()).is_err() {
+            return self.prepare_unlocked(state);
+        }
+        if !state.has_driver() && self.has_threads {
+            drop(state);
+            self.commit_waker.wake_sleeper();
+            state = self.lock_state();
+        }
+        Ok(state)
+    }
+
+    /// Releases the lock, prepares the next segment, and takes the lock again.
+    fn prepare_unlocked<'a>(
+        &'a self,
+        state: StateGuard<'a>,
+    ) -> Result<StateGuard<'a>, AppendError> {
+        drop(state);
+        self.prepare_segment().map_err(no_segment_error)?;
+        Ok(self.lock_state())
+    }
+}
+
+/// The error of an append for which no segment could be prepared.
+pub(crate) fn no_segment_error(failure: IoFailure) -> AppendError {
+    if failure.is_full() { AppendError::Full(failure) } else { AppendError::NoSegment(failure) }
+}

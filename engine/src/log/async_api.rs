@@ -1,0 +1,106 @@
+//! The methods of [`Log`] that append from async code. They work in any runtime, because the log's
+//! own threads write and wake the tasks.
+//!
+//! Invariants
+//!  ASYNC-1. A loop of async calls lets other tasks run, even if each call is ready at once. Test:
+//!      `loops_of_calls_yield`.
+
+use super::{Buffered, Log, Ticket};
+use crate::{AppendError, Lsn, LsnRange};
+
+impl Log {
+    /// Appends a record, and returns its LSN when it is durable. If the future is dropped before
+    /// that, the record may or may not be stored.
+    ///
+    /// ```
+    /// # use cairnlog_engine::{AppendError, Log, Lsn};
+    /// async fn deposit(log: &Log, amount: u64) -> Result<Lsn, AppendError> {
+    ///     log.append_async(format!("deposit {amount}")).await
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Log::append`].
+    pub async fn append_async(&self, record: impl AsRef<[u8]>) -> Result<Lsn, AppendError> {
+        Ok(self.append_batch_async(&[record]).await?.start)
+    }
+
+    /// Like [`Log::append_batch`], for async code: the records are stored atomically.
+    ///
+    /// # Errors
+    /// As for [`Log::append_batch`].
+    pub async fn append_batch_async<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+    ) -> Result<LsnRange, AppendError> {
+        let ticket = self.submit_in_order_of_polls(records).await?;
+        let lsns = ticket.lsns_if_durable();
+        ticket.await?;
+        self.shared.yield_sometimes().await;
+        Ok(lsns)
+    }
+
+    /// Submits without yielding first, so that appends that one task polls in turn keep their
+    /// order while the log has capacity. The caller yields later.
+    pub(crate) async fn submit_in_order_of_polls<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+    ) -> Result<Ticket, AppendError> {
+        let submitted = self.shared.submit_in_task(records, &[], None).await?;
+        Ok(Ticket::new(&self.shared, submitted, records.len()))
+    }
+
+    /// Like [`Log::submit_batch`], for async code: waits only for capacity, and returns a ticket
+    /// that can be awaited. Use it to have several appends in flight from one task. If the future
+    /// is dropped, nothing is stored.
+    ///
+    /// # Errors
+    /// As for [`Log::submit_batch`].
+    pub async fn submit_batch_async<R: AsRef<[u8]>>(
+        &self,
+        records: &[R],
+    ) -> Result<Ticket, AppendError> {
+        self.shared.yield_sometimes().await;
+        self.submit_in_order_of_polls(records).await
+    }
+
+    /// Like [`Log::append_buffered`], for async code: waits for capacity without blocking the
+    /// thread. If the future is dropped, nothing is stored.
+    ///
+    /// # Errors
+    /// As for [`Log::append_buffered`].
+    pub async fn append_buffered_async(
+        &self,
+        record: impl AsRef<[u8]>,
+    ) -> Result<Buffered, AppendError> {
+        self.shared.buffer_in_task(record.as_ref(), None).await.map(Buffered)
+    }
+
+    /// Makes all appended records durable; see [`Log::sync`].
+    ///
+    /// ```
+    /// # use cairnlog_engine::{AppendError, Log};
+    /// async fn count_views(log: &Log) -> Result<(), AppendError> {
+    ///     for _ in 0..1000 {
+    ///         log.append_buffered_async(b"one more view").await?;
+    ///     }
+    ///     log.sync_async().await?;
+    ///     Ok(())
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`Log::sync`].
+    pub async fn sync_async(&self) -> Result<Lsn, AppendError> {
+        self.shared.sync_in_task().await
+    }
+
+    /// Waits until the log accepts records again; see [`Log::wait_for_room`].
+    ///
+    /// # Errors
+    /// As for [`Log::wait_for_room`].
+    pub async fn wait_for_room_async(&self) -> Result<(), AppendError> {
+        self.shared.yield_sometimes().await;
+        self.shared.wait_for_room_in_task().await
+    }
+}

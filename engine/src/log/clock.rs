@@ -1,0 +1,53 @@
+//! The wall clock that dates the batches of a log.
+
+use std::sync::OnceLock;
+
+use crate::disk::Disk;
+use crate::sync::atomic::{AtomicU64, Ordering};
+
+/// Returns milliseconds since 1970.
+type WallClock = Box<dyn Fn() -> u64 + Send + Sync>;
+
+/// The value of `Clock::restored_ms` while no records are being restored.
+const NOT_RESTORING: u64 = 0;
+
+/// The source of the time for new batches.
+#[derive(Default)]
+pub(super) struct Clock {
+    /// The embedder's clock, which replaces that of the disk.
+    wall_clock: OnceLock<WallClock>,
+    /// The original time of the records that a truncation appends again.
+    restored_ms: AtomicU64,
+}
+
+impl Clock {
+    /// Milliseconds since 1970. While records are restored, the time that they had.
+    pub(super) fn now_ms(&self, disk: &dyn Disk) -> u64 {
+        let restored_ms = self.restored_ms.load(Ordering::Relaxed);
+        if restored_ms != NOT_RESTORING {
+            return restored_ms;
+        }
+        match self.wall_clock.get() {
+            Some(wall_clock) => wall_clock(),
+            None => disk.now_ms(),
+        }
+    }
+
+    /// Only the first call has an effect.
+    pub(super) fn set_wall_clock(&self, wall_clock: WallClock) {
+        let _ = self.wall_clock.set(wall_clock);
+    }
+
+    /// Stops the clock at `time_ms` while a truncation appends the kept records of a split batch.
+    pub(super) fn begin_restore(&self, time_ms: u64) {
+        self.restored_ms.store(time_ms, Ordering::Relaxed);
+    }
+
+    pub(super) fn end_restore(&self) {
+        self.restored_ms.store(NOT_RESTORING, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_restoring(&self) -> bool {
+        self.restored_ms.load(Ordering::Relaxed) != NOT_RESTORING
+    }
+}

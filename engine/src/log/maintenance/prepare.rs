@@ -1,0 +1,229 @@
+//! Prepares the file of the next segment: reuses a spare file, or fills a new one with zeros.
+//!
+//! Invariants
+//!  PREPARE-1. A segment gets its name after all its bytes are written and synced. The writer gets
+//!      the segment after the directory is synced.
+//!  PREPARE-2. A file is recycled only if no reader has it open, in this process or another.
+
+use std::io;
+use std::time::Duration;
+
+use super::{Maintenance, ZERO_PIECE_BYTES};
+use crate::IoFailure;
+use crate::directory::file_names::spare_name;
+use crate::directory::files::NewFile;
+use crate::disk::{Access, Aligned, DiskFile};
+use crate::format::{file_name, pieces, to_u64, to_usize};
+use crate::log::shared::LogShared;
+use crate::segment::fork;
+use crate::sync::atomic::Ordering;
+use crate::sync::{Arc, Instant};
+use crate::wal::steps::PreparedSegment;
+
+/// While records are appended, each write of zeros is followed by a pause this many times as long.
+/// The zeros then take a quarter of the disk's time, and appends do not wait for a whole segment.
+const ZERO_PAUSE_FACTOR: u32 = 3;
+/// The longest of those pauses. It is short because other changes wait for `maintenance` meanwhile.
+const ZERO_PAUSE_MAX: Duration = Duration::from_millis(4);
+/// The longest header block, which is also the shortest segment.
+const HEADER_BLOCK_MAX: usize = 64 << 10;
+/// A log with at most this many segments has nothing to pack.
+const NEW_LOG_SEGMENTS_MAX: usize = 2;
+
+impl LogShared {
+    /// Prepares the next segment if there is none.
+    /// After an error nothing is lost: a half-written segment is a temporary file.
+    pub(crate) fn prepare_segment(&self) -> Result<(), IoFailure> {
+        self.prepare_segment_of(self.config.segment_bytes)
+    }
+
+    /// Like `prepare_segment`, with the length that the segment has on another replica.
+    pub(crate) fn prepare_segment_of(&self, bytes: u64) -> Result<(), IoFailure> {
+        let is_prepared = || {
+            // While the writing thread waits here, only the background work uses the disk. Count
+            // its responses for the append path too, so that the stall check does not poison the
+            // log.
+            let maintained_ms = self.watch.maintained_ms.load(Ordering::SeqCst);
+            self.watch.answered_ms.fetch_max(maintained_ms, Ordering::SeqCst);
+            self.lock_state().writer.has_next_segment(bytes)
+        };
+        let guard = self.lock_unless(&self.maintenance, &self.watch.maintained_ms, is_prepared)?;
+        let Some(mut maintenance) = guard else { return Ok(()) };
+
+        self.check_health()?;
+        if self.threads.is_stopping() {
+            // Another process may write to the directory now.
+            let error = io::Error::other("the log is closed");
+            return Err(IoFailure::new("prepare", "a segment", error));
+        }
+        self.note_maintained();
+        self.prepare(&mut maintenance, bytes)
+    }
+
+    /// Prepares the next segment between two steps of other work, so that appends wait for one step
+    /// at most. If the disk is full, the next append that needs the segment reports that. A
+    /// prepared segment of another length is kept: it is meant for the data of another replica.
+    pub(in crate::log) fn prepare_ahead(&self, maintenance: &mut Maintenance) {
+        if !self.lock_state().writer.has_prepared() {
+            let _ = self.prepare(maintenance, self.config.segment_bytes);
+        }
+    }
+
+    /// Gives the writer a next segment of this length, in place of one of another length.
+    fn prepare(&self, maintenance: &mut Maintenance, bytes: u64) -> Result<(), IoFailure> {
+        let number = {
+            let mut state = self.lock_state();
+            if state.writer.has_next_segment(bytes) {
+                return Ok(());
+            }
+            if state.writer.has_next_segment(self.config.segment_bytes) {
+                // The file stays usable until a file of another length replaces it.
+                maintenance.prepared = Some(state.writer.next_segment_number());
+            }
+            state.writer.discard_prepared();
+            state.writer.next_segment_number()
+        };
+
+        let made = self
+            .make_segment(maintenance, number, bytes)
+            .map_err(|error| IoFailure::new("prepare", &file_name(number), error));
+        self.lacks_space.store(made.as_ref().is_err_and(IoFailure::is_full), Ordering::Release);
+        let file = made?;
+
+        let mut state = self.lock_state();
+        if state.writer.next_segment_number() == number && !state.writer.has_prepared() {
+            state.writer.handle_prepared(PreparedSegment { number, file, bytes });
+        } else {
+            // Meanwhile the disk was full, and the segment before this one is unused again.
+            maintenance.prepared = (bytes == self.config.segment_bytes).then_some(number);
+        }
+        Ok(())
+    }
+
+    /// Whether the space of the reserve is lent to a packed segment or a checkpoint.
+    pub(super) fn is_reserve_taken(&self) -> bool {
+        self.disk.elapsed_ms() < self.scrub.reserve_taken_until_ms.load(Ordering::SeqCst)
+    }
+
+    /// Opens, recycles or creates the file of a segment.
+    fn make_segment(
+        &self,
+        maintenance: &mut Maintenance,
+        number: u64,
+        bytes: u64,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let name = file_name(number);
+        if bytes != self.config.segment_bytes {
+            let file = self.create_zeroed(maintenance, &name, bytes)?;
+            maintenance.prepared = None;
+            return Ok(file);
+        }
+
+        let file = if maintenance.prepared.take() == Some(number) {
+            self.disk.open(&name, Access::Write)?
+        } else if let Some(spare) = maintenance.spares.pop() {
+            self.take_spare(maintenance, &spare_name(spare), &name)?
+        } else {
+            self.make_reserve_for_packing()?;
+            self.create_zeroed(maintenance, &name, bytes)?
+        };
+
+        if std::mem::take(&mut maintenance.self_test_pending) {
+            self.note_prepared();
+            self.disk.self_test(&*file, bytes)?;
+        }
+        Ok(file)
+    }
+
+    /// Gives the reserve priority over a new segment: packing needs the reserve, and frees space.
+    fn make_reserve_for_packing(&self) -> io::Result<()> {
+        let needs_reserve = self.config.pack
+            && self.config.fork_reserve_bytes > 0
+            && self.segments.len() > NEW_LOG_SEGMENTS_MAX;
+        if needs_reserve {
+            if self.is_reserve_taken() {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            fork::make_reserve(&*self.disk, self.config.fork_reserve_bytes)?;
+        }
+        Ok(())
+    }
+
+    /// Renames the file of a dropped segment for reuse. If another process still reads the file, a
+    /// new one is made. The old header is cleared first, so that a reader that opens the file now
+    /// notices the change.
+    fn take_spare(
+        &self,
+        maintenance: &mut Maintenance,
+        spare: &str,
+        name: &str,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let file = self.disk.open(spare, Access::Write)?;
+        if !file.try_lock_exclusive()? {
+            self.disk.remove(spare)?;
+            return self.create_zeroed(maintenance, name, self.config.segment_bytes);
+        }
+
+        file.write_durable_at(&Aligned::zeroed(HEADER_BLOCK_MAX), 0)?;
+        file.unlock()?;
+        self.disk.rename(spare, name)?;
+        self.sync_directory()?;
+        self.counters.lock().segments_recycled += 1;
+        Ok(file)
+    }
+
+    /// Creates a file of written zeros. It gets its name when all of them are synced.
+    fn create_zeroed(
+        &self,
+        maintenance: &mut Maintenance,
+        name: &str,
+        bytes: u64,
+    ) -> io::Result<Arc<dyn DiskFile>> {
+        let file = NewFile::create(&*self.disk, name, bytes)?;
+        let zeros = Aligned::zeroed(to_usize(bytes).min(ZERO_PIECE_BYTES));
+        // Without prewriting, nothing is written: space that was never written reads as zeros too.
+        let range = if self.config.prewrites_segments { 0..bytes } else { bytes..bytes };
+
+        for (offset, length) in pieces(range, ZERO_PIECE_BYTES) {
+            let start = Instant::now();
+            let batches_before = self.counters.lock().batches;
+            file.write_at(&zeros[..length], offset)?;
+            self.note_prepared();
+            // A long segment takes many seconds, and the check of the names must not wait for it.
+            self.check_names(maintenance).map_err(io::Error::other)?;
+
+            let zeroed = offset + to_u64(length);
+            if zeroed < bytes && self.threads.is_stopping() {
+                // No thread appends anymore, and the rest may be gigabytes.
+                return Err(io::Error::other("the log is closed"));
+            }
+            let has_appends = self.counters.lock().batches != batches_before;
+            if zeroed < bytes && has_appends && !self.is_late(zeroed, bytes) {
+                let pause = (start.elapsed() * ZERO_PAUSE_FACTOR).min(ZERO_PAUSE_MAX);
+                self.threads.stopping.wait_timeout(pause);
+            }
+        }
+
+        file.sync()?;
+        self.note_prepared();
+        let file = file.rename()?;
+        self.sync_directory()?;
+        self.counters.lock().segments_created += 1;
+        Ok(file)
+    }
+
+    /// Whether the preparation must hurry. It should be at least twice as far in the new segment,
+    /// where `zeroed` of `bytes` are written, as the log is in the active one.
+    fn is_late(&self, zeroed: u64, bytes: u64) -> bool {
+        // Without threads, and before the first segment, an append waits for the new segment.
+        if !self.has_threads {
+            return true;
+        }
+        let state = self.lock_state();
+        let Some(active) = state.writer.active_segment() else { return true };
+
+        // zeroed / bytes <= 2 * offset / data_end, without divisions.
+        u128::from(zeroed) * u128::from(active.data_end)
+            <= 2 * u128::from(active.offset) * u128::from(bytes)
+    }
+}

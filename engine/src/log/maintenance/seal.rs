@@ -1,0 +1,85 @@
+//! Seals finished segments: clears their unused end, and writes their index and trailer.
+//!
+//! Invariants
+//!  SEAL-1. A segment is sealed only after everything in it is durable.
+//!  SEAL-2. A segment is sealed only after the header of the next one is durable. If that header
+//!      gets lost, the log continues in this segment. Test:
+//!      `a_segment_is_sealed_after_the_next_header_is_durable`.
+
+use std::io;
+
+use super::{Maintenance, ZERO_PIECE_BYTES};
+use crate::disk::{Aligned, DiskFile};
+use crate::format::{SegmentHeader, file_name, pieces, to_u64, to_usize};
+use crate::log::shared::LogShared;
+use crate::recovery::renew;
+use crate::segment::{Extent, Segment, footer};
+use crate::{IoFailure, is_of_the_medium};
+
+impl LogShared {
+    /// Seals each segment that the log has left for good.
+    pub(in crate::log) fn seal_finished(
+        &self,
+        maintenance: &mut Maintenance,
+    ) -> Result<(), IoFailure> {
+        let unfinished = self.lock_state().writer.first_unfinished_segment();
+        for segment in self.segments.unsealed() {
+            let number = segment.number();
+            // A segment is in the list once its header is durable (SEAL-2).
+            if number < unfinished && self.segments.get(number + 1).is_some() {
+                let sealed = self.seal(&segment);
+                sealed.map_err(|error| IoFailure::new("seal", &file_name(number), error))?;
+                self.prepare_ahead(maintenance);
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the footer of a segment in which everything is durable.
+    fn seal(&self, segment: &Segment) -> io::Result<()> {
+        self.note_maintained();
+        let Some(file) = segment.writer() else { return Ok(()) };
+        let header = &segment.header;
+        let extent = segment.extent();
+        let index = self.segments.index(segment, &*self.disk)?.unwrap_or_default();
+        let (footer_bytes, trailer) = footer(header, &extent, &index);
+
+        match write_footer(&*file, header, &extent, &footer_bytes) {
+            Ok(()) => {}
+            // The bad sectors hold no acknowledged data, and a copy of the file uses other sectors.
+            Err(error) if is_of_the_medium(&error) => {
+                let name = file_name(segment.number());
+                let progress = || self.note_maintained();
+                let copy = renew(&*self.disk, segment, file, &name, false, &progress)?;
+                write_footer(&*copy, header, &extent, &footer_bytes)?;
+                drop(copy);
+                self.sync_directory()?;
+                segment.handle_replaced();
+            }
+            Err(error) => return Err(error),
+        }
+        self.segments.handle_sealed(segment, trailer);
+        Ok(())
+    }
+}
+
+/// Writes everything after the last batch: zeros, and then `footer_bytes`, which are the index and
+/// the trailer.
+fn write_footer(
+    file: &dyn DiskFile,
+    header: &SegmentHeader,
+    extent: &Extent,
+    footer_bytes: &[u8],
+) -> io::Result<()> {
+    // A recycled file has old data after the last batch, and the segment must be the same on every
+    // replica.
+    for (offset, length) in pieces(extent.end_offset..header.data_end(), ZERO_PIECE_BYTES) {
+        file.write_durable_at(&Aligned::zeroed(length), offset)?;
+    }
+
+    // The index first, so that a valid trailer never belongs to a torn index.
+    let trailer_start = footer_bytes.len() - to_usize(u64::from(header.block_bytes));
+    let (index, trailer) = footer_bytes.split_at(trailer_start);
+    file.write_durable_at(index, header.data_end())?;
+    file.write_durable_at(trailer, header.data_end() + to_u64(trailer_start))
+}

@@ -1,0 +1,94 @@
+//! Removes the files that a crash has left behind, and collects those that can be reused.
+
+use std::io;
+
+use super::Opening;
+use crate::directory::file_names::{Name, classify};
+use crate::directory::files::remove_if_there;
+use crate::disk::Access;
+use crate::format::checkpoint::Kind;
+use crate::log::create::names;
+use crate::recovery::Examined;
+use crate::segment::Segment;
+use crate::{IoFailure, Lsn, OpenError};
+
+/// The files that the clean-up has kept, besides the segments of the log.
+#[derive(Default)]
+pub(in crate::log) struct CleanedUp {
+    /// Numbers of spare files, in ascending order.
+    pub(super) spares: Vec<u64>,
+    /// LSNs of the embedder's checkpoints, newest first.
+    pub(super) checkpoints: Vec<Lsn>,
+    /// The number of the next segment, if its file is already prepared.
+    pub(super) prepared: Option<u64>,
+}
+
+impl Opening {
+    /// Removes leftovers of crashes, and collects files that can be reused.
+    pub(in crate::log) fn clean_up(&self, found: &Examined) -> Result<CleanedUp, OpenError> {
+        let mut cleaned = CleanedUp::default();
+        for name in names(&*self.disk)? {
+            self.keep_or_remove(&name, found, &mut cleaned)
+                .map_err(|error| IoFailure::new("clean up", &name, error))?;
+        }
+        cleaned.spares.sort_unstable();
+        cleaned.checkpoints.sort_unstable_by(|a, b| b.cmp(a));
+        Ok(cleaned)
+    }
+
+    fn keep_or_remove(
+        &self,
+        name: &str,
+        found: &Examined,
+        cleaned: &mut CleanedUp,
+    ) -> io::Result<()> {
+        let disk = &*self.disk;
+        match classify(name) {
+            // A transfer that the superblock names was already renamed.
+            Name::Temporary | Name::Transfer(_) => remove_if_there(disk, name)?,
+            Name::Spare(number) => {
+                let is_wanted = cleaned.spares.len() < self.config.spare_segments_max;
+                if is_wanted && self.is_reusable(name, self.config.segment_bytes) {
+                    cleaned.spares.push(number);
+                } else {
+                    disk.remove(name)?;
+                }
+            }
+            Name::Segment(number) => {
+                let last_number = found.segments.last().map_or(found.end.segment, Segment::number);
+                let may_be_next = number == last_number + 1 && !found.is_unreadable(number);
+                if may_be_next && self.is_reusable(name, self.config.segment_bytes) {
+                    cleaned.prepared = Some(number);
+                } else if found.trimmed.contains(&number) || found.unused.contains(&number) {
+                    disk.remove(name)?;
+                }
+            }
+            Name::Parity(number) => match sealed_plain_segment(found, number) {
+                Some(segment) => segment.set_has_parity(true),
+                // The segment of this parity was dropped, replaced or packed.
+                None => disk.remove(name)?,
+            },
+            Name::Checkpoint(Kind::State, lsn) => cleaned.checkpoints.push(lsn),
+            // The background work makes a reserve of the current length.
+            Name::Reserve if !self.is_reusable(name, self.config.fork_reserve_bytes) => {
+                disk.remove(name)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Whether a file has the length `bytes` and is safe to reuse. A file that cannot be opened,
+    /// for example because another user made it, is not.
+    fn is_reusable(&self, name: &str, bytes: u64) -> bool {
+        let Ok(file) = self.disk.open(name, Access::Read) else { return false };
+        file.len().is_ok_and(|length| length == bytes) && !file.may_read_old_copies()
+    }
+}
+
+/// The segment with this number, if it is in the log, sealed and not packed.
+fn sealed_plain_segment(found: &Examined, number: u64) -> Option<&Segment> {
+    let index = found.segments.binary_search_by_key(&number, Segment::number).ok()?;
+    let segment = &found.segments[index];
+    (segment.is_sealed() && segment.packed_bytes().is_none()).then_some(segment)
+}

@@ -1,0 +1,208 @@
+//! The recovery of a log that is being opened: finds its end, makes that end final, and stores the
+//! epoch of this open. The rules are in `crate::recovery`.
+
+use super::Opening;
+use crate::directory::file_names::{Name, classify};
+use crate::directory::watermark::{self, WatermarkStore};
+use crate::disk::{Access, Entry, EntryKind};
+use crate::format::{Cut, Restore, Superblock};
+use crate::log::create::list;
+use crate::recovery::{
+    Examination, Examined, examine, finish_cut, lower_watermark, read_back, renew_tail, sync_tail,
+    verdict_of,
+};
+use crate::segment::fork;
+use crate::sync::Arc;
+use crate::{IoFailure, Lsn, OpenError, RecoveryReport, Verdict, checkpoint};
+
+/// Why a log is recovered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::log) enum RecoveryCause {
+    /// The log is opened, which the superblock counts.
+    Open,
+    /// An open log has recorded a cut, and recovery carries it out.
+    Truncation,
+}
+
+impl Opening {
+    /// Finds the end of the log, makes it final, and stores the epoch of this open.
+    pub(in crate::log) fn recover(
+        &mut self,
+        cause: RecoveryCause,
+    ) -> Result<(Examined, RecoveryReport), OpenError> {
+        // The report shows the first loss, although the examination after its cut is clean.
+        let mut first_loss = None;
+        let (entries, mut found) = loop {
+            let (entries, found) = self.examine_until_sure()?;
+            let verdict = verdict_of(&found);
+            if !verdict.is_loss() || !self.discard_damage(&found, &entries)? {
+                break (entries, found);
+            }
+            first_loss.get_or_insert(verdict);
+        };
+
+        let disk = &*Arc::clone(&self.disk);
+        let mut report = self.report(&found, &entries, cause);
+        if report.verdict.is_loss() {
+            return Err(OpenError::Damaged {
+                directory: disk.describe(),
+                report: Box::new(report),
+            });
+        }
+        self.check_restore(found.end.lsn)?;
+
+        self.superblock.mend(disk)?;
+        // Names that a killed process created may be in the cache only.
+        disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
+        self.make_end_final(&report.verdict, &mut found, &entries)?;
+        if found.segments.iter().any(|segment| segment.packed_bytes().is_some()) {
+            // A repair may have made a new superblock, which lacks this flag.
+            self.superblock.set_packing(true)?;
+        }
+        self.store_open(&found, &report)?;
+
+        report.verdict = first_loss.unwrap_or(report.verdict);
+        Ok((found, report))
+    }
+
+    /// Stores the epoch and the settings of this open in the superblock.
+    fn store_open(&mut self, found: &Examined, report: &RecoveryReport) -> Result<(), IoFailure> {
+        let inflight_bytes_max = self.config.inflight_bytes_max as u64;
+        let counts_age = self.config.counts_age();
+        // A log without a stored horizon starts with the time of its last batch, or with the
+        // current time.
+        let age_horizon_ms =
+            if found.end.time_ms > 0 { found.end.time_ms } else { self.disk.now_ms() };
+        let end_lsn = found.end.lsn;
+
+        self.superblock.change(|superblock| {
+            // A pending cut is finished, unless the kept records of a split batch must still be
+            // appended again.
+            if superblock.restore.end_lsn <= end_lsn {
+                superblock.restore = Restore::default();
+                superblock.cut = Cut::default();
+            }
+            superblock.promised_epoch = report.epoch;
+            superblock.start_counter = report.start_counter;
+            superblock.inflight_bytes_max = inflight_bytes_max;
+            if superblock.age_horizon_ms == 0 && counts_age {
+                superblock.age_horizon_ms = age_horizon_ms;
+            }
+        })
+    }
+
+    /// Examines the directory, and determines what is known to be committed.
+    pub(in crate::log) fn examine_directory(
+        &mut self,
+    ) -> Result<(Vec<Entry>, Examined), OpenError> {
+        let disk = &*Arc::clone(&self.disk);
+        let entries = list(disk)?;
+        let mut log_entries = entries.iter().filter(|entry| classify(&entry.name) != Name::Foreign);
+        if let Some(entry) = log_entries.find(|entry| entry.kind == EntryKind::Other) {
+            return Err(OpenError::NotAFile(entry.name.clone()));
+        }
+
+        let watermark = WatermarkStore::read(disk)
+            .map_err(|error| IoFailure::new("read", watermark::FILE_NAME, error))?;
+        let current = self.superblock.current();
+        let examination = Examination {
+            access: Access::Write,
+            gives_up: self.config.is_replica && self.config.gives_up_damage,
+            is_only_copy: self.config.is_only_copy,
+        };
+        let found = examine(disk, current, watermark.as_ref(), &entries, examination)?;
+
+        let noted_lsn = match watermark {
+            // Without replication, every durable record is committed.
+            _ if !self.config.is_replica => Lsn::MAX,
+            Some(watermark) if watermark.log_id == current.log_id => watermark.commit_lsn,
+            _ => Lsn::NONE,
+        };
+        // Other replicas may have the records that are marked as lost at the end of this one.
+        let present_lsn = found.before_loss.map_or(found.end.lsn, |position| position.lsn);
+        self.commit_lsn = self.commit_lsn.max(noted_lsn.min(present_lsn));
+        if current.first_lsn > Lsn::FIRST {
+            // A replica has trimmed only committed records.
+            self.commit_lsn = self.commit_lsn.max(current.first_lsn);
+        }
+        Ok((entries, found))
+    }
+
+    /// The report of this open, with the epoch and the start counter that it will store.
+    fn report(&self, found: &Examined, entries: &[Entry], cause: RecoveryCause) -> RecoveryReport {
+        let disk = &*self.disk;
+        let current = self.superblock.current();
+        let verdict = verdict_of(found);
+        let names = entries.iter().map(|entry| &entry.name);
+        let foreign = names.filter(|name| classify(name) == Name::Foreign).cloned().collect();
+
+        let mut epoch = current.promised_epoch;
+        let mut start_counter = current.start_counter;
+        if !verdict.is_loss() {
+            if cause == RecoveryCause::Open {
+                start_counter += 1;
+            }
+            // A replica that starts no epoch continues in the one that it has promised.
+            if self.starts_epoch() {
+                epoch = epoch.max(found.end.epoch).next();
+            }
+        }
+
+        RecoveryReport {
+            verdict,
+            created: cause == RecoveryCause::Open && current.start_counter == 0,
+            first_lsn: found.segments.first().map_or(found.end.lsn, |first| first.header.base_lsn),
+            end_lsn: found.end.lsn,
+            evidence_lsn: found.facts.evidence_lsn,
+            epoch,
+            start_counter,
+            segments: found.segments.len() as u64,
+            segments_listed: found.segments_listed,
+            segments_scanned: found.segments_scanned,
+            batches_scanned: found.batches_scanned,
+            backend: disk.backend_name(),
+            backend_reason: disk.backend_reason().to_owned(),
+            foreign,
+            notes: found.notes.clone(),
+        }
+    }
+
+    /// Whether the log starts an epoch by itself. A replica does so only to append the kept records
+    /// of a split batch.
+    pub(super) fn starts_epoch(&self) -> bool {
+        !self.config.is_replica || self.superblock.current().restore.end_lsn > Lsn::NONE
+    }
+
+    /// Removes everything after the end of the log, and syncs everything before it.
+    fn make_end_final(
+        &mut self,
+        verdict: &Verdict,
+        found: &mut Examined,
+        entries: &[Entry],
+    ) -> Result<(), IoFailure> {
+        let disk = &*self.disk;
+        let was_pending = self.superblock.current().cut.is_pending();
+        if self.superblock.current().cut.installs_snapshot() {
+            checkpoint::install(disk, self.superblock.current().beginning.state_lsn)?;
+        }
+        finish_cut(disk, &mut self.superblock, verdict, found, entries)?;
+
+        read_back(disk, found)?;
+        sync_tail(found)?;
+        renew_tail(disk, found)?;
+        if was_pending {
+            lower_watermark(disk, self.superblock.current(), found.end.lsn, self.commit_lsn)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the kept records of a split batch can be appended again. If not, the open fails
+    /// before it changes anything.
+    fn check_restore(&self, end_lsn: Lsn) -> Result<(), OpenError> {
+        let Superblock { restore, log_id, .. } = *self.superblock.current();
+        if end_lsn < restore.end_lsn {
+            fork::first_batch(&*self.disk, log_id, restore)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,52 @@
+//! Which segments a replica keeps for the other replicas of its log.
+
+use crate::segment::Segment;
+use crate::sync::atomic::{AtomicU64, Ordering};
+
+/// The first segment that a follower needs, and how many bytes may be kept for followers beyond
+/// retention and trims.
+#[derive(Debug)]
+pub(crate) struct FollowerRetention {
+    segment: AtomicU64,
+    bytes_max: AtomicU64,
+    /// Dead records from this LSN on stay, because the leader has them too.
+    pub(crate) dead_lsn: AtomicU64,
+}
+
+impl FollowerRetention {
+    /// Keeps all segments until [`FollowerRetention::set`] is called.
+    pub(crate) fn keeping_all() -> FollowerRetention {
+        FollowerRetention::new(0, u64::MAX)
+    }
+
+    /// Keeps no segment until [`FollowerRetention::set`] is called.
+    pub(crate) fn keeping_none() -> FollowerRetention {
+        FollowerRetention::new(u64::MAX, 0)
+    }
+
+    fn new(segment: u64, bytes_max: u64) -> FollowerRetention {
+        FollowerRetention {
+            segment: AtomicU64::new(segment),
+            bytes_max: AtomicU64::new(bytes_max),
+            dead_lsn: AtomicU64::new(u64::MAX),
+        }
+    }
+
+    /// Keeps the segments from `segment` on, while at most `bytes_max` bytes are due to be dropped.
+    pub(crate) fn set(&self, segment: u64, bytes_max: u64) {
+        self.bytes_max.store(bytes_max, Ordering::Release);
+        self.segment.store(segment, Ordering::Release);
+    }
+
+    /// Whether a segment stays although retention would drop `due_bytes`, its own length included.
+    pub(crate) fn keeps(&self, segment: u64, due_bytes: u64) -> bool {
+        segment >= self.segment.load(Ordering::Acquire)
+            && due_bytes <= self.bytes_max.load(Ordering::Acquire)
+    }
+
+    /// Whether a segment of dead records stays for other replicas. `bytes_max` does not apply.
+    pub(crate) fn keeps_dead(&self, segment: &Segment) -> bool {
+        segment.number() >= self.segment.load(Ordering::Acquire)
+            || segment.extent().end_lsn.get() > self.dead_lsn.load(Ordering::Acquire)
+    }
+}

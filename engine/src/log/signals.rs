@@ -1,0 +1,66 @@
+//! The signals that wake and stop the background threads of a log.
+
+use std::time::Duration;
+
+use crate::sync::atomic::{AtomicBool, Ordering};
+use crate::sync::{Condvar, Mutex};
+
+/// The signals of the background threads.
+#[derive(Debug, Default)]
+pub(crate) struct ThreadSignals {
+    is_stopping: AtomicBool,
+    /// Raised when the maintenance thread has something to do.
+    pub(crate) background: Signal,
+    /// Raised when the writer enters a new segment, and when the log stops: ends the pause between
+    /// two rounds of maintenance.
+    pub(crate) segment_begun: Signal,
+    /// Raised when the log stops: ends the pauses of the background threads.
+    pub(crate) stopping: Signal,
+}
+
+impl ThreadSignals {
+    /// Requests every background thread to end.
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::SeqCst);
+        self.background.raise();
+        self.segment_begun.raise();
+        self.stopping.raise();
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::SeqCst)
+    }
+}
+
+/// A flag that threads wait for.
+#[derive(Debug, Default)]
+pub(crate) struct Signal {
+    /// Set without the lock, so that raising a raised signal takes no lock.
+    raised: AtomicBool,
+    lock: Mutex<()>,
+    changed: Condvar,
+}
+
+impl Signal {
+    pub(crate) fn raise(&self) {
+        if !self.raised.swap(true, Ordering::SeqCst) {
+            // A waiter holds the lock from its check of the flag until it sleeps. Taking the lock
+            // makes sure that such a waiter is asleep, so that it gets the notification.
+            drop(self.lock.lock());
+            self.changed.notify_all();
+        }
+    }
+
+    /// Waits until the signal is raised, but at most for `timeout`. Does not lower the signal.
+    pub(crate) fn wait_timeout(&self, timeout: Duration) {
+        let mut guard = self.lock.lock();
+        if !self.raised.load(Ordering::SeqCst) {
+            self.changed.wait_for(&mut guard, timeout);
+        }
+    }
+
+    /// Lowers the signal, and returns whether it was raised.
+    pub(crate) fn take(&self) -> bool {
+        self.raised.swap(false, Ordering::SeqCst)
+    }
+}

@@ -1,0 +1,188 @@
+//! The state of the append path, which the lock `LogShared::state` guards: the writer, which thread
+//! drives it, and whether the log accepts records.
+
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+use crate::sync::thread::{self, ThreadId};
+use crate::sync::{Condvar, MutexGuard};
+use crate::wal::finished_commits::FinishedCommits;
+use crate::wal::steps::Refused;
+use crate::wal::writer::{AssignedWrite, Writer};
+use crate::{AppendError, Lsn};
+
+/// The thread that hands writes to the disk, which is called the driver.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WritingThread {
+    None,
+    /// A thread that appends and waits.
+    Appender,
+    /// The commit thread.
+    CommitThread,
+}
+
+/// The writer, and which thread drives it.
+pub(crate) struct State {
+    pub(crate) writer: Writer,
+    pub(crate) driver: WritingThread,
+    pub(crate) closed: bool,
+    /// The thread that truncates the log. Other threads that append wait for `LogShared::resumed`.
+    pub(crate) paused_by: Option<ThreadId>,
+    /// How often the log has refused records that it had accepted before.
+    pub(crate) refusals: u64,
+    /// The reason of the last refusal.
+    last_refusal: Option<AppendError>,
+    /// The lowest LSN that was refused since the last call of `take_lowest_refused_lsn`.
+    pub(crate) refused_lsn: Lsn,
+    /// Why buffered records were refused. The next sync returns this error, once.
+    buffered_refusal: Option<AppendError>,
+    /// Number of threads that waited for the last batch or the open one when the last write ended.
+    /// They are likely to append again at once.
+    pub(super) expected_waiters: u32,
+    pub(super) last_write_duration: Duration,
+    /// Empty between completions. It is kept so that a completion needs no allocation.
+    pub(super) durable_writes: Vec<AssignedWrite>,
+}
+
+impl State {
+    pub(super) fn new(writer: Writer) -> State {
+        State {
+            writer,
+            driver: WritingThread::None,
+            closed: false,
+            paused_by: None,
+            refusals: 0,
+            last_refusal: None,
+            refused_lsn: Lsn::MAX,
+            buffered_refusal: None,
+            expected_waiters: 0,
+            last_write_duration: Duration::ZERO,
+            durable_writes: Vec::new(),
+        }
+    }
+
+    /// Whether a thread hands writes to the disk at the moment.
+    pub(crate) fn has_driver(&self) -> bool {
+        self.driver != WritingThread::None
+    }
+
+    /// Whether any thread, this one included, has paused appends for a truncation.
+    pub(crate) fn has_paused_appends(&self) -> bool {
+        self.paused_by.is_some()
+    }
+
+    /// Whether this thread must wait because another one has paused appends.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.paused_by.is_some_and(|paused_by| paused_by != thread::current().id())
+    }
+
+    /// Checks that the log is open and has not failed.
+    pub(crate) fn check_open(&self) -> Result<(), AppendError> {
+        if self.closed {
+            return Err(AppendError::Closed);
+        }
+        self.check_not_poisoned()
+    }
+
+    pub(super) fn check_not_poisoned(&self) -> Result<(), AppendError> {
+        match self.writer.poison() {
+            Some(poison) => Err(poison.clone()),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the log accepts records. With `known_refusals`, it also checks that no records
+    /// were refused since [`State::refusal_count`] returned that number.
+    pub(super) fn check_accepts(&self, known_refusals: Option<u64>) -> Result<(), AppendError> {
+        self.check_open()?;
+        if !self.writer.leads() {
+            return Err(AppendError::NotLeading);
+        }
+        if let Some(error) = self.writer.disk_full_error() {
+            return Err(error);
+        }
+        match known_refusals {
+            Some(known_refusals) => self.check_refusals(known_refusals),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that no records were refused since [`State::refusal_count`] returned this number.
+    pub(super) fn check_refusals(&self, known_refusals: u64) -> Result<(), AppendError> {
+        if known_refusals == self.refusals {
+            return Ok(());
+        }
+        Err(self.last_refusal.clone().expect("counted with its reason"))
+    }
+
+    /// How often the log has refused records that it had accepted before.
+    pub(crate) fn refusal_count(&self) -> u64 {
+        self.refusals
+    }
+
+    /// The lowest LSN of the records refused since the last call, or `Lsn::MAX` if there are none.
+    pub(crate) fn take_lowest_refused_lsn(&mut self) -> Lsn {
+        std::mem::replace(&mut self.refused_lsn, Lsn::MAX)
+    }
+
+    /// Why buffered records were refused since the last call, if any were.
+    pub(super) fn take_buffered_refusal(&mut self) -> Option<AppendError> {
+        self.buffered_refusal.take()
+    }
+
+    /// Counts a refusal, and adds the commits of the refused records to `finished`.
+    pub(super) fn note_refused(&mut self, refused: Refused, finished: &mut FinishedCommits<'_>) {
+        let Refused { error, commits, has_buffered_records } = refused;
+        if has_buffered_records {
+            self.buffered_refusal = Some(error.clone());
+        }
+        self.refusals += 1;
+        self.refused_lsn = self.refused_lsn.min(self.writer.end_lsn());
+        self.last_refusal = Some(error.clone());
+
+        for commit in commits {
+            finished.add(commit, Err(error.clone()));
+        }
+    }
+}
+
+/// The lock on the writer. A panic while it is held closes the log: the writer's methods assert
+/// before they change anything, and after a failed assertion nothing more must be written.
+pub(crate) struct StateGuard<'a> {
+    state: MutexGuard<'a, State>,
+    /// A destructor may append while its thread unwinds; that panic does not concern the log.
+    was_panicking: bool,
+}
+
+impl<'a> StateGuard<'a> {
+    pub(super) fn new(state: MutexGuard<'a, State>) -> StateGuard<'a> {
+        StateGuard { state, was_panicking: thread::panicking() }
+    }
+
+    /// Releases the lock and waits at `condvar`.
+    pub(crate) fn wait(&mut self, condvar: &Condvar) {
+        condvar.wait(&mut self.state);
+    }
+}
+
+impl Deref for StateGuard<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+impl DerefMut for StateGuard<'_> {
+    fn deref_mut(&mut self) -> &mut State {
+        &mut self.state
+    }
+}
+
+impl Drop for StateGuard<'_> {
+    fn drop(&mut self) {
+        if thread::panicking() && !self.was_panicking {
+            self.state.closed = true;
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Finds the point at which a log is cut, and makes sure that recovery can read the log up to it.
+
+use crate::disk::Access;
+use crate::format::stream_runs::whole_appends;
+use crate::format::{Cut, CutKind, Restore, Superblock, file_name};
+use crate::log::shared::LogShared;
+use crate::recovery::read_header;
+use crate::segment::batches::{Cursor, ReadMode, ScanEnd, Window};
+use crate::segment::open_segment;
+use crate::wal::scan::{Chain, LogPosition};
+use crate::{ChangeError, Epoch, Fault, IoFailure, Lsn, ReadError};
+
+/// A point between two batches at which the log is cut.
+pub(crate) struct CutPoint {
+    pub(super) cut: Cut,
+    /// The records to append again if the truncation splits the batch after the cut.
+    pub(crate) restore: Restore,
+}
+
+impl CutPoint {
+    /// The cut that keeps everything before `kept`, and splits no batch.
+    pub(super) fn between_batches(
+        kept: LogPosition,
+        epoch: Epoch,
+        superblock: &Superblock,
+    ) -> CutPoint {
+        let LogPosition { lsn, segment, offset, .. } = kept;
+        let mut cut = Cut { lsn, segment, offset, epoch, kind: CutKind::Suffix };
+        if segment < superblock.first_segment {
+            // The position is before the first segment, so not even the header of that is kept.
+            cut.segment = superblock.first_segment;
+            cut.offset = 0;
+        }
+        CutPoint { cut, restore: Restore::default() }
+    }
+
+    /// The end of the truncated log.
+    pub(super) fn end_lsn(&self) -> Lsn {
+        self.cut.lsn.max(self.restore.end_lsn)
+    }
+}
+
+impl LogShared {
+    /// The cut for a truncation at `lsn`: the end of the batch with the last kept record. If that
+    /// batch also has removed records, the cut is at its start.
+    pub(crate) fn find_cut_point(&self, lsn: Lsn) -> Result<CutPoint, ReadError> {
+        let epoch = self.epoch();
+        // Without the `maintenance` lock, segments may be dropped meanwhile.
+        let range = self.front().lsn..self.progress.durable_lsn();
+        let trimmed = || ReadError::OutOfRange { lsn, range: range.clone() };
+        let first = self.segments.first().ok_or_else(trimmed)?;
+        let last_kept_lsn = last_kept(lsn, first.header.base_lsn);
+        let segment = self.segments.find(last_kept_lsn).ok_or_else(trimmed)?;
+
+        let start = u64::from(segment.header.block_bytes);
+        let number = segment.number();
+        let mut cut_point = CutPoint {
+            cut: Cut { lsn, segment: number, offset: start, epoch, kind: CutKind::Suffix },
+            restore: Restore::default(),
+        };
+        if lsn == segment.header.base_lsn {
+            return Ok(cut_point);
+        }
+
+        let index = self
+            .segments
+            .index(&segment, &*self.disk)
+            .map_err(|error| ReadError::Io(IoFailure::new("read", &file_name(number), error)))?;
+        let mut cursor = Cursor::near(
+            &*self.disk,
+            &segment,
+            ReadMode::InProcess,
+            index.as_deref(),
+            last_kept_lsn,
+        )?;
+        loop {
+            let batch_offset = cursor.chain.offset;
+            let (header, batch) = cursor.next(&*self.disk)?;
+            if header.end_lsn() == lsn {
+                cut_point.cut.offset = cursor.chain.offset;
+                return Ok(cut_point);
+            }
+            if header.end_lsn() > lsn {
+                if header.lost.is_some() {
+                    return Err(ReadError::Lost { range: header.base_lsn..header.end_lsn() });
+                }
+                cut_point.cut.lsn = header.base_lsn;
+                cut_point.cut.offset = batch_offset;
+                let end_lsn = whole_appends(&header, &batch, lsn);
+                if end_lsn > header.base_lsn {
+                    cut_point.restore = Restore { end_lsn, epoch };
+                }
+                return Ok(cut_point);
+            }
+        }
+    }
+
+    pub(crate) fn find_place(&self, lsn: Lsn) -> Result<CutPoint, ReadError> {
+        self.find_cut_point(lsn)
+    }
+
+    /// Prepares the segment in which a truncation at `lsn` cuts. If the kept part is damaged, the
+    /// segment is repaired with its parity, which the truncation removes. The caller learns from
+    /// `check_kept` whether that has succeeded.
+    pub(super) fn repair_around(&self, lsn: Lsn) -> Result<(), ChangeError> {
+        // After a snapshot was installed, the log has no segment.
+        let Some(first) = self.segments.first() else { return Ok(()) };
+        let first_lsn = first.header.base_lsn;
+        let last_kept_lsn = last_kept(lsn, first_lsn);
+
+        if (first_lsn..=self.progress.durable_lsn()).contains(&lsn)
+            && let Some(segment) = self.segments.find(last_kept_lsn)
+            && segment.is_sealed()
+            && !self.find_cut_point(lsn).is_ok_and(|cut_point| self.check_kept(&cut_point).is_ok())
+        {
+            self.scrub_segment(&segment);
+        }
+
+        // The log will continue in this segment, so it must not be packed. It is unpacked first:
+        // if the disk is full, nothing has changed yet.
+        let packed =
+            self.segments.find(last_kept_lsn).filter(|segment| segment.packed_bytes().is_some());
+        let Some(segment) = packed else { return Ok(()) };
+        let Err(failure) = self.unpack(&segment) else { return Ok(()) };
+        if !failure.is_full() {
+            self.scrub_segment(&segment);
+            if self.scrub.fault_of(segment.number()).is_some() {
+                // The damage may be in the part that is removed. `check_kept` then succeeds,
+                // and recovery then writes only the kept part to a plain file.
+                return Ok(());
+            }
+        }
+        Err(ChangeError::NotTruncated(failure))
+    }
+
+    /// Checks that recovery will find the kept part of the segment: up to the cut, and to the end
+    /// of the batch that the cut splits.
+    pub(super) fn check_kept(&self, cut_point: &CutPoint) -> Result<(), ReadError> {
+        let number = cut_point.cut.segment;
+        if cut_point.cut.offset == 0 {
+            return Ok(());
+        }
+
+        let missing = ReadError::Missing { segment: number, lsn: cut_point.cut.lsn };
+        let segment = self.segments.get(number).ok_or(missing)?;
+        let failed = |error| ReadError::Io(IoFailure::new("read", &file_name(number), error));
+        let file = open_segment(&*self.disk, number, Access::Read).map_err(failed)?;
+        let mut chain = Chain::at_segment(&segment.header, Cut::default());
+        let header = read_header(&*file, chain.block_bytes).map_err(failed)?;
+        let mut window = Window::direct(file);
+        if let Err(fault) = header {
+            return Err(chain.damage(fault).into());
+        }
+
+        while chain.offset < cut_point.cut.offset || chain.lsn < cut_point.end_lsn() {
+            match window.next_batch(&chain).map_err(failed)? {
+                Ok((header, _)) => chain.advance(&header),
+                Err(ScanEnd::Fault(fault)) => return Err(chain.damage(fault).into()),
+                Err(ScanEnd::Full) => return Err(chain.damage(Fault::Short).into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The LSN of the last record that a truncation at `lsn` keeps, or `first_lsn` if it keeps none.
+fn last_kept(lsn: Lsn, first_lsn: Lsn) -> Lsn {
+    Lsn::new(lsn.get().saturating_sub(1)).max(first_lsn)
+}

@@ -1,0 +1,77 @@
+//! Stops appends, checkpoints and background work while the log is truncated.
+
+use crate::log::append::Turn;
+use crate::log::maintenance::Maintenance;
+use crate::log::shared::{LogShared, PoisonOnPanic};
+use crate::sync::{Arc, MutexGuard, thread};
+use crate::{AppendError, ChangeError};
+
+/// While this guard exists, only its thread changes the log. The fields are dropped in this order.
+pub(crate) struct ChangesStopped<'a> {
+    _appends: AppendsPaused<'a>,
+    _turn: Turn<'a>,
+    _checkpoint_turn: MutexGuard<'a, ()>,
+    _poison_on_panic: PoisonOnPanic<'a>,
+}
+
+/// Lets appends continue when it is dropped.
+struct AppendsPaused<'a>(&'a LogShared);
+
+impl Drop for AppendsPaused<'_> {
+    fn drop(&mut self) {
+        self.0.lock_state().paused_by = None;
+        self.0.resumed.notify_all();
+    }
+}
+
+impl LogShared {
+    /// Makes appends, checkpoints and other truncations wait until the returned value is dropped.
+    pub(crate) fn stop_changes(&self) -> Result<ChangesStopped<'_>, ChangeError> {
+        self.check_process().map_err(ChangeError::Poisoned)?;
+        let poison_on_panic = self.poison_on_panic();
+        let checkpoint_turn = self.checkpoints.turn.lock();
+        let turn = self.take_turn();
+        let appends = self.pause_appends()?;
+        Ok(ChangesStopped {
+            _appends: appends,
+            _turn: turn,
+            _checkpoint_turn: checkpoint_turn,
+            _poison_on_panic: poison_on_panic,
+        })
+    }
+
+    /// Locks `maintenance`, and waits until no thread writes batches.
+    pub(crate) fn lock_idle(&self) -> Result<MutexGuard<'_, Maintenance>, ChangeError> {
+        let maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
+        while self.lock_state().has_driver() {
+            thread::yield_now();
+        }
+        self.check_poison()?;
+        Ok(maintenance)
+    }
+
+    /// Makes all appending threads wait, and waits until everything appended is durable or has
+    /// failed.
+    fn pause_appends(&self) -> Result<AppendsPaused<'_>, ChangeError> {
+        let mut state = self.lock_state();
+        while state.has_paused_appends() {
+            state.wait(&self.resumed);
+        }
+        if state.closed {
+            return Err(ChangeError::Closed);
+        }
+
+        state.paused_by = Some(thread::current().id());
+        let paused = AppendsPaused(self);
+        while let Some(commit) = state.writer.last_commit().map(Arc::clone) {
+            // If the disk is full, records of other threads are refused, and those threads get the
+            // error.
+            if let Err(AppendError::Poisoned(failure)) = self.drive_or_wait(state, &commit) {
+                return Err(ChangeError::Poisoned(failure));
+            }
+            state = self.lock_state();
+        }
+        drop(state);
+        Ok(paused)
+    }
+}

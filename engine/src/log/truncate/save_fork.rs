@@ -1,0 +1,108 @@
+//! Copies the records that a truncation removes to a fork, so that an operator can still read them.
+
+use std::cmp::Ordering;
+
+use super::cut_point::CutPoint;
+use crate::directory::files::DirectoryInDoubt;
+use crate::disk::Access;
+use crate::format::fork::ForkHeader;
+use crate::format::{Cut, file_name};
+use crate::log::maintenance::Maintenance;
+use crate::log::shared::LogShared;
+use crate::segment::fork::{self, ForkReader, Part};
+use crate::segment::open_segment;
+use crate::segment::parity::{Parity, rebuilt};
+use crate::{ChangeError, Epoch, IoFailure, Lsn, LsnRange};
+
+impl LogShared {
+    /// The epoch for the name of a fork: the first one, from `epoch` on, that no fork of this LSN
+    /// has. A replica may be cut more than once at the same position and in the same epoch.
+    pub(super) fn free_fork_epoch(&self, lsn: Lsn, mut epoch: Epoch) -> Result<Epoch, ChangeError> {
+        let existing = ForkReader::list_on(&*self.disk).map_err(ChangeError::NotTruncated)?;
+        while existing.contains(&(lsn, epoch)) {
+            epoch = epoch.next();
+        }
+        Ok(epoch)
+    }
+
+    /// Copies the records after a cut to a fork, and returns its name. Returns `None` if there is
+    /// nothing after the cut.
+    pub(crate) fn write_fork(
+        &self,
+        maintenance: &Maintenance,
+        cut_point: &CutPoint,
+        removed: LsnRange,
+    ) -> Result<Option<String>, ChangeError> {
+        let parts = self.parts_after(&cut_point.cut)?;
+        let bytes = parts.iter().map(|part| part.offsets.end - part.offsets.start).sum();
+        if bytes == 0 {
+            return Ok(None);
+        }
+        let bytes_max = self.config.fork_bytes_max;
+        if bytes > bytes_max {
+            return Err(ChangeError::ForkTooLarge { bytes, bytes_max });
+        }
+
+        let superblock = maintenance.superblock.current();
+        let epoch = if cut_point.restore.end_lsn > Lsn::NONE {
+            // The superblock will name the fork by this epoch.
+            cut_point.restore.epoch
+        } else {
+            self.free_fork_epoch(removed.start, cut_point.cut.epoch)?
+        };
+        let header = ForkHeader {
+            log_id: self.log_id,
+            lineage_id: superblock.lineage_id,
+            incarnation: superblock.incarnation,
+            lsn: removed.start,
+            end_lsn: removed.end,
+            epoch,
+            segment: cut_point.cut.segment,
+            offset: cut_point.cut.offset,
+            time_ms: self.now_ms(),
+            content_bytes: 0,
+            content_checksum: 0,
+            block_bytes: superblock.block_bytes,
+        };
+
+        let written = fork::write(&*self.disk, header, &parts, &|| self.note_maintained());
+        let name = written.map_err(|error| {
+            let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
+            let failure = IoFailure::new("write", "a fork", error);
+            if in_doubt { self.poisoned_by(failure) } else { ChangeError::NotTruncated(failure) }
+        })?;
+
+        if cut_point.restore.end_lsn > Lsn::NONE {
+            // Recovery will read the kept records from the fork, so check that it can.
+            fork::first_batch(&*self.disk, self.log_id, cut_point.restore)
+                .map_err(ChangeError::NotTruncated)?;
+        }
+        Ok(Some(name))
+    }
+
+    /// The parts of all segments that are after a cut, in log order.
+    fn parts_after(&self, cut: &Cut) -> Result<Vec<Part>, ChangeError> {
+        let mut parts = Vec::new();
+        for segment in self.segments.all() {
+            let number = segment.number();
+            let start = match number.cmp(&cut.segment) {
+                Ordering::Less => continue,
+                Ordering::Equal => cut.offset,
+                Ordering::Greater => u64::from(segment.header.block_bytes),
+            };
+
+            let name = file_name(number);
+            let file = open_segment(&*self.disk, number, Access::Read);
+            let file = file
+                .map_err(|error| ChangeError::NotTruncated(IoFailure::new("open", &name, error)))?;
+            let bytes = segment.header.segment_bytes;
+            // Use the parity now: it is removed with the segment.
+            let file = match Parity::open(&*self.disk, self.log_id, number, bytes) {
+                Ok(parity) if segment.has_parity() => rebuilt(file, parity),
+                _ => file,
+            };
+            parts.push(Part { file, offsets: start..segment.extent().end_offset });
+        }
+        Ok(parts)
+    }
+}

@@ -1,0 +1,239 @@
+//! Handles writes that find the disk full, although their segment was prepared.
+//!
+//! File systems that always copy on write (ZFS, bcachefs) need new space for each write. The
+//! records of a write that finds none are *refused*: they leave the log again, and their appenders
+//! get an error. If followers may have read the records from the replication buffer, a leader
+//! instead retries the write until there is free space.
+//!
+//! Invariants
+//!  FULL-1. After records were refused, the next batch gets the position of the first refused one.
+//!      Its time differs, and with it its checksum, so no refused batch on the disk continues it.
+//!      Test: `refused_records_do_not_come_back`.
+//!  FULL-2. The header of a segment is written alone. If a batch before it found no space, the log
+//!      would continue in the previous segment, although a started segment follows. If the header
+//!      found no space, refused records after it would come back with the next header. Test:
+//!      `a_header_is_written_alone`.
+//!  FULL-3. If the disk has no space for the next segment, the end of the active one is reserved
+//!      for operations that free space. Test: `a_full_disk_takes_deletions`. The part before it is
+//!      reserved for positions of consumers, which never use the space that a trim needs. Test:
+//!      `a_backlog_is_worked_off_on_a_full_disk`.
+//!
+//! Crash: the disk has at most a part of a write that found no space, so recovery finds a torn
+//! batch there.
+
+use std::sync::Arc;
+
+use super::{AssignedWrite, WriteStatus, Writer};
+use crate::format::stream_runs::SpaceUse;
+use crate::format::{EpochStart, to_u64};
+use crate::wal::steps::{ActiveSegment, Content, Poll, PreparedSegment, Refused, Start};
+use crate::{AppendError, IoFailure};
+
+/// Operations that free space have a 64th of a segment for themselves, and at most 256 KiB.
+const FREEING_RESERVE_DIVISOR: u64 = 64;
+const FREEING_RESERVE_BYTES_MAX: u64 = 256 << 10;
+/// Records leave an eighth of a segment to positions and to operations that free space. No space is
+/// freed before a whole segment is processed, and each position takes a block: an eighth is enough
+/// if a consumer commits once for each 9 blocks of records.
+const POSITION_RESERVE_DIVISOR: u64 = 8;
+
+/// Whether the disk is full, and what the writer needs to roll back to the durable end of the log.
+#[derive(Debug)]
+pub(super) struct DiskFullState {
+    /// The error of the write that found the disk full; `None` while writes succeed.
+    failure: Option<IoFailure>,
+    /// The epoch start of the writer's epoch, which is written again if it is refused.
+    epoch_start: Option<EpochStart>,
+    /// The segment of the durable end. Its offset is not used.
+    durable_segment: Option<ActiveSegment>,
+    /// The writer's clock at the durable end.
+    durable_time_ms: u64,
+    /// The log is being closed, so no write is retried.
+    is_closing: bool,
+}
+
+impl DiskFullState {
+    pub(super) fn new(start: &Start) -> DiskFullState {
+        DiskFullState {
+            failure: None,
+            epoch_start: start.epoch_start,
+            durable_segment: start.segment.clone(),
+            durable_time_ms: start.time_ms,
+            is_closing: false,
+        }
+    }
+
+    pub(super) fn note_failure(&mut self, failure: IoFailure) {
+        self.failure = Some(failure);
+    }
+
+    pub(super) fn note_epoch_start(&mut self, epoch_start: EpochStart) {
+        self.epoch_start = Some(epoch_start);
+    }
+
+    /// Notes that the durable end of the log has passed this write.
+    pub(super) fn note_durable(&mut self, assigned: &AssignedWrite) {
+        self.durable_time_ms = assigned.time_ms;
+        if let Content::Segment(header, file) = &assigned.content {
+            self.durable_segment = Some(ActiveSegment {
+                number: header.segment,
+                file: Arc::clone(file),
+                offset: 0,
+                data_end: header.data_end(),
+            });
+        }
+    }
+
+    pub(super) fn release_segment(&mut self) {
+        self.durable_segment = None;
+    }
+}
+
+impl Writer {
+    /// Whether a write has found the disk full and has not been retried with success. No records
+    /// are accepted meanwhile.
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.disk_full.failure.is_some()
+    }
+
+    /// The error for records that are not accepted because the disk is full.
+    pub(crate) fn disk_full_error(&self) -> Option<AppendError> {
+        self.disk_full.failure.clone().map(AppendError::Full)
+    }
+
+    /// Whether records of this length must wait for the next segment, because they would use the
+    /// reserved end of the active one (FULL-3).
+    pub(crate) fn lacks_segment_for(&self, payload_bytes: usize, space_use: SpaceUse) -> bool {
+        let segment_bytes = self.config.segment_bytes;
+        let reserved_bytes = match space_use {
+            SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,
+            SpaceUse::Positions => {
+                FREEING_RESERVE_BYTES_MAX.min(segment_bytes / FREEING_RESERVE_DIVISOR)
+            }
+            SpaceUse::Frees => return false,
+        };
+        let needed_bytes = to_u64(self.buffer.open_bytes() + payload_bytes) + reserved_bytes;
+        !self.has_next_segment(segment_bytes)
+            && self.segment.as_ref().is_some_and(|active| !active.has_space_for(needed_bytes))
+    }
+
+    /// Retries no write from now on: the log is being closed.
+    pub(crate) fn handle_closing(&mut self) {
+        self.disk_full.is_closing = true;
+    }
+
+    /// Sets the clock to the time of the last durable batch. After a refusal the clock is ahead of
+    /// that time (FULL-1), and the batches of the next leader may be earlier.
+    pub(super) fn rewind_clock(&mut self) {
+        self.time_ms = self.disk_full.durable_time_ms;
+    }
+
+    /// The disk no longer counts as full, unless another write still waits for its retry.
+    pub(super) fn note_successful_write(&mut self) {
+        if !self.in_flight.iter().any(|assigned| assigned.status == WriteStatus::DiskFull) {
+            self.disk_full.failure = None;
+        }
+    }
+
+    /// Returns the first write that found the disk full once more, if no write is pending.
+    pub(super) fn poll_retry(&mut self) -> Poll {
+        if self.writes_in_flight() > 0 {
+            return Poll::Nothing;
+        }
+        for assigned in &mut self.in_flight {
+            if assigned.status == WriteStatus::DiskFull {
+                assigned.status = WriteStatus::Pending;
+                return Poll::Write(assigned.write.clone());
+            }
+        }
+        Poll::Nothing
+    }
+
+    /// If a write has found the disk full and no write is pending, removes the records that are not
+    /// durable from the log. If followers may have some of them, a leader removes only the open
+    /// batch.
+    pub(crate) fn take_refused(&mut self) -> Option<Refused> {
+        let failure = self.disk_full.failure.clone()?;
+        if self.is_poisoned() || self.writes_in_flight() > 0 {
+            return None;
+        }
+
+        let followers_have_read = !self.replication_buffer.restart_if_unread(self.durable);
+        if followers_have_read && self.leads && !self.disk_full.is_closing {
+            let open = self.discard_open()?;
+            return Some(open.refuse(AppendError::Full(failure)));
+        }
+
+        let is_in_doubt = followers_have_read && self.has_own_batch_queued();
+        let error =
+            if is_in_doubt { AppendError::InDoubt(failure) } else { AppendError::Full(failure) };
+        Some(self.roll_back_to_durable(error))
+    }
+
+    /// Whether a batch that this writer has encoded has a position and is not durable.
+    fn has_own_batch_queued(&self) -> bool {
+        let mut writes = self.in_flight.iter().chain(&self.ready);
+        writes.any(|assigned| matches!(assigned.content, Content::Batch(_)))
+    }
+
+    /// Refuses everything after the durable end with `error`. The log continues at the durable end.
+    fn roll_back_to_durable(&mut self, error: AppendError) -> Refused {
+        let open = self.discard_open();
+        self.roll_back_segments();
+
+        let mut refused = Refused { error, commits: Vec::new(), has_buffered_records: false };
+        for assigned in self.in_flight.drain(..).chain(self.ready.drain(..)) {
+            refused.has_buffered_records |= assigned.has_buffered_records;
+            refused.commits.extend(assigned.commit);
+            // The only batch without records that a writer encodes is the epoch start.
+            if let Content::Batch(batch) = assigned.content
+                && batch.base_lsn == batch.end_lsn
+                && self.leads
+            {
+                self.epoch_start = self.disk_full.epoch_start;
+            }
+        }
+        if let Some(open) = open {
+            refused.has_buffered_records |= open.has_buffered_records;
+            refused.commits.push(open.commit);
+        }
+
+        self.end = self.durable;
+        self.in_flight_bytes = 0;
+        self.ready_bytes = 0;
+        if self.leads {
+            // The next batch must differ from the first refused one (FULL-1).
+            self.time_ms += 1;
+        } else {
+            // A follower receives the same batches again, with the same times.
+            self.rewind_clock();
+        }
+        self.disk_full.failure = None;
+        self.replication_buffer.restart(self.durable);
+        refused
+    }
+
+    /// Makes the segment of the durable end the active one. If the header of the following segment
+    /// is queued, that segment becomes the prepared one again.
+    fn roll_back_segments(&mut self) {
+        self.segment = self.disk_full.durable_segment.clone();
+        if let Some(active) = &mut self.segment {
+            // If a part of the next header may be on the disk, a leader must continue after that
+            // header, so it marks this segment as full. A follower continues where its leader does.
+            let wrote_header = self.in_flight.iter().any(AssignedWrite::is_segment_header);
+            active.offset =
+                if wrote_header && self.leads { active.data_end } else { self.durable.offset };
+        }
+
+        for assigned in self.in_flight.iter().chain(&self.ready) {
+            if let Content::Segment(header, file) = &assigned.content {
+                self.next_segment = Some(PreparedSegment {
+                    number: header.segment,
+                    file: Arc::clone(file),
+                    bytes: header.segment_bytes,
+                });
+                break;
+            }
+        }
+    }
+}

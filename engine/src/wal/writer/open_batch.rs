@@ -1,0 +1,216 @@
+//! The open batch: collects records in the writer's buffer, and encodes the batch when it closes.
+
+use std::sync::Arc;
+
+use super::Writer;
+use crate::Lsn;
+use crate::disk::Appendable;
+use crate::format::batch::{HEADER_BYTES, Kind, RECORD_PREFIX_BYTES, batch_bytes, finish_for};
+use crate::format::bytes::to_u32;
+use crate::format::stream_runs::{is_of_streams, placed};
+use crate::format::{BatchHeader, EpochStart, ProducerRun, to_usize};
+use crate::wal::commit::Commit;
+use crate::wal::steps::{ActiveSegment, DiscardedBatch, NoSegment, Push};
+
+/// No batch starts in the last eighth of a buffer. Otherwise the end of the buffer would often
+/// split a group of appends into two writes, and the tail cache would hold mostly unused memory.
+const BUFFER_TAIL_DIVISOR: usize = 8;
+/// The largest payload of a batch with records of streams, unless one append is longer. It is small
+/// because the reader of one stream reads whole batches.
+const STREAM_BATCH_BYTES_MAX: usize = 64 << 10;
+/// A record can be in three runs: those of its producer, of its stream, and of its append. So only
+/// the last three runs of a batch can be continued.
+const RUNS_PER_RECORD_MAX: usize = 3;
+
+/// The batch that accepts records. Their bytes are in the writer's buffer.
+#[derive(Default)]
+pub(super) struct OpenBatch {
+    pub(super) record_count: u32,
+    runs: Vec<ProducerRun>,
+    /// Some records belong to streams.
+    has_streams: bool,
+    /// The batch holds records whose appender does not wait for the commit.
+    has_buffered_records: bool,
+    /// Number of threads that wait for the batch and could write it.
+    pub(super) waiters: u32,
+    pub(super) commit: Arc<Commit>,
+}
+
+impl OpenBatch {
+    /// Adds the runs of the next records, the first of which gets the LSN `first_lsn`. A run that
+    /// continues an earlier one is merged into it.
+    fn add_runs(&mut self, runs: &[ProducerRun], first_lsn: Lsn) {
+        for run in runs {
+            let mut run = placed(*run, first_lsn);
+            run.first_record += self.record_count;
+
+            let mut last_runs = self.runs.iter_mut().rev().take(RUNS_PER_RECORD_MAX);
+            match last_runs.find(|earlier| is_continued_by(earlier, &run)) {
+                Some(earlier) => earlier.record_count += run.record_count,
+                None => self.runs.push(run),
+            }
+        }
+    }
+}
+
+fn is_continued_by(earlier: &ProducerRun, next: &ProducerRun) -> bool {
+    earlier.producer_id == next.producer_id
+        && earlier.end_sequence() == next.first_sequence
+        && earlier.first_record + earlier.record_count == next.first_record
+}
+
+impl Writer {
+    /// Adds records and their runs to the open batch, atomically. The runs count from the first of
+    /// these records. The caller has checked the size limits of records and batches.
+    pub(crate) fn push<R: AsRef<[u8]>>(&mut self, records: &[R], runs: &[ProducerRun]) -> Push {
+        // An upper bound: it assumes that no run is merged into an earlier one.
+        let added_bytes = payload_bytes(records) + runs.len() * ProducerRun::BYTES;
+        let payload = self.open_payload_bytes() + added_bytes;
+        let length = self.batch_bytes(payload);
+        if self.is_backlogged(length) {
+            return Push::Backlogged;
+        }
+
+        let has_streams = runs.iter().any(is_of_streams);
+        if let Some(open) = &self.open {
+            let payload_max = if has_streams || open.has_streams {
+                self.config.batch_bytes_max.min(STREAM_BATCH_BYTES_MAX)
+            } else {
+                self.config.batch_bytes_max
+            };
+            if payload > payload_max || self.buffer.room() < length - self.buffer.open_bytes() {
+                return Push::Full;
+            }
+        } else {
+            self.open_batch(length);
+        }
+
+        let first_lsn = self.end_lsn();
+        let open = self.open.as_mut().expect("a batch is open");
+        for record in records {
+            let record = record.as_ref();
+            self.buffer.push(&to_u32(record.len()).to_le_bytes());
+            self.buffer.push(record);
+        }
+        open.add_runs(runs, first_lsn);
+        open.has_streams |= has_streams;
+        open.record_count += to_u32(records.len());
+        Push::Pushed(first_lsn)
+    }
+
+    /// The commit of the open batch. Call it only right after records were pushed.
+    pub(crate) fn open_commit(&self) -> &Arc<Commit> {
+        &self.open.as_ref().expect("records were just pushed").commit
+    }
+
+    /// Counts another thread that waits for the open batch and could write it.
+    pub(crate) fn add_waiter(&mut self) {
+        self.open.as_mut().expect("records were just pushed").waiters += 1;
+    }
+
+    /// Notes that the open batch has records whose appender does not wait for the commit.
+    pub(crate) fn mark_buffered(&mut self) {
+        if let Some(open) = &mut self.open {
+            open.has_buffered_records = true;
+        }
+    }
+
+    /// Closes the open batch, if there is one, and assigns its position, so that the next batch can
+    /// be opened. After an error the batch is still open.
+    pub(crate) fn close(&mut self, now_ms: u64) -> Result<(), NoSegment> {
+        if self.open.is_none() {
+            return Ok(());
+        }
+        let payload = self.open_payload_bytes();
+        let length = self.batch_bytes(payload);
+        self.queue_epoch_start(now_ms)?;
+        let target = self.assign(length, now_ms)?;
+
+        let open = self.open.take().expect("a batch is open");
+        for run in &open.runs {
+            self.buffer.push(&run.encode());
+        }
+        self.buffer.pad_to(length);
+        let mut header = self.batch_header(Kind::Records, &target);
+        header.record_count = open.record_count;
+        header.producer_run_count = to_u32(open.runs.len());
+        finish_for(self.level, self.buffer.open_mut(), payload, &mut header);
+        let bytes = self.buffer.freeze();
+        open.commit.set_time_ms(header.time_ms);
+
+        let assigned = self.queue_batch(&target, &header, bytes);
+        assigned.commit = Some(open.commit);
+        assigned.waiters = open.waiters;
+        assigned.has_buffered_records = open.has_buffered_records;
+        Ok(())
+    }
+
+    /// Drops the open batch, if there is one. Its records were not written, and their LSNs are
+    /// assigned again.
+    pub(crate) fn discard_open(&mut self) -> Option<DiscardedBatch> {
+        let OpenBatch { commit, has_buffered_records, .. } = self.open.take()?;
+        self.buffer.discard();
+        Some(DiscardedBatch { commit, has_buffered_records })
+    }
+
+    /// Queues the epoch start, unless this epoch already has one. It precedes the first batch of
+    /// records of the epoch.
+    pub(super) fn queue_epoch_start(&mut self, now_ms: u64) -> Result<(), NoSegment> {
+        let Some(epoch_start) = self.epoch_start else { return Ok(()) };
+        let length = self.batch_bytes(EpochStart::BYTES);
+        let target = self.assign(length, now_ms)?;
+
+        let mut buffer = Appendable::alone(length);
+        buffer.pad_to(HEADER_BYTES);
+        buffer.push(&epoch_start.encode());
+        buffer.pad_to(length);
+        let mut header = self.batch_header(Kind::EpochStart, &target);
+        finish_for(self.level, buffer.open_mut(), EpochStart::BYTES, &mut header);
+
+        self.queue_batch(&target, &header, buffer.freeze());
+        self.epoch_start = None;
+        Ok(())
+    }
+
+    /// Opens a batch in a buffer that has at least `length` free bytes.
+    fn open_batch(&mut self, length: usize) {
+        assert_eq!(self.buffer.open_bytes(), 0, "no batch is open");
+        if self.buffer.room() < length.max(self.pool.buffer_bytes() / BUFFER_TAIL_DIVISOR) {
+            self.buffer = self.pool.appendable(length);
+        }
+        self.buffer.pad_to(HEADER_BYTES);
+        self.open = Some(OpenBatch::default());
+    }
+
+    /// Length of the records and runs of the open batch; 0 if no batch is open.
+    fn open_payload_bytes(&self) -> usize {
+        let Some(open) = &self.open else { return 0 };
+        self.buffer.open_bytes() - HEADER_BYTES + open.runs.len() * ProducerRun::BYTES
+    }
+
+    /// Length of a batch with this payload, including its header and padding.
+    fn batch_bytes(&self, payload: usize) -> usize {
+        batch_bytes(payload, to_usize(self.config.block_bytes.into()))
+    }
+
+    /// The header of the next batch, without its counts, lengths and checksums.
+    fn batch_header(&self, kind: Kind, target: &ActiveSegment) -> BatchHeader {
+        let commit_lsn = match self.commit_lsn {
+            Some(commit_lsn) => commit_lsn.min(self.end.lsn),
+            None => self.durable.lsn,
+        };
+        BatchHeader {
+            segment: target.number,
+            offset: target.offset,
+            epoch: self.epoch,
+            durable_lsn: self.durable.lsn,
+            commit_lsn,
+            ..self.chain().batch_header(kind)
+        }
+    }
+}
+
+/// Length of the records as the payload of a batch.
+pub(crate) fn payload_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
+    records.iter().map(|record| RECORD_PREFIX_BYTES + record.as_ref().len()).sum()
+}
