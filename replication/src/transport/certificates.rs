@@ -1,15 +1,14 @@
 //! Makes certificates for development, and for users without a certificate authority of their own.
 //!
 //! Invariants
-//!  C1. A folder `ca` is always complete. Neither it nor certificates made with it are overwritten.
-//!                                                                   test
-//!                                                                   `an_authority_is_not_replaced`
-//!  C2. Only the owner can read a key, at any time.                  test `keys_are_private`
+//!  DEV-CERTIFICATES-1. A folder `ca` is always complete. Neither it nor certificates made with it
+//!      are overwritten. Test: `an_authority_is_not_replaced`.
+//!  DEV-CERTIFICATES-2. Only the owner can read a key, at any time. Test: `keys_are_private`.
 //!
 //! Bounds: certificates are valid for ten years; at most [`NODES_MAX`] nodes.
 //!
-//! Crash: every file is whole or absent. The authority's folder gets its name last, so an
-//! interrupted run can be repeated.
+//! Crash: every file is complete or absent. The authority's folder gets its name last, so an
+//! interrupted run can be retried.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
@@ -22,18 +21,19 @@ use rcgen::{
     KeyUsagePurpose, date_time_ymd,
 };
 
-use super::error::{TransportError, making, wrong};
+use super::error::{TransportError, crypto_error, file_error};
 use super::security::{CA_FILE, CERTIFICATE_FILE, CLIENT_NAME, KEY_FILE, node_name};
 use crate::protocol::node_id::NodeId;
 
 const NODES_MAX: u64 = 1024;
-const VALID: Duration = Duration::from_secs(3652 * 24 * 3600);
+/// Ten years.
+const VALIDITY: Duration = Duration::from_secs(3652 * 24 * 3600);
 /// Certificates start to be valid this long ago, because the clocks of machines differ.
 const BACKDATED: Duration = Duration::from_secs(3600);
 /// Hosts in the certificate of each node.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
-const SECRET: u32 = 0o600;
-const PUBLIC: u32 = 0o644;
+const SECRET_MODE: u32 = 0o600;
+const PUBLIC_MODE: u32 = 0o644;
 
 /// A local certificate authority, in memory.
 pub struct Authority {
@@ -55,8 +55,8 @@ impl Authority {
     /// The system has no random numbers.
     pub fn new() -> Result<Authority, TransportError> {
         let params = Authority::params()?;
-        let key = KeyPair::generate().map_err(making)?;
-        let certificate = params.self_signed(&key).map_err(making)?.pem();
+        let key = KeyPair::generate().map_err(crypto_error)?;
+        let certificate = params.self_signed(&key).map_err(crypto_error)?.pem();
         Ok(Authority { issuer: Issuer::new(params, key), certificate })
     }
 
@@ -64,11 +64,11 @@ impl Authority {
     fn from_folder(folder: &Path) -> Result<Authority, TransportError> {
         let read = |name| {
             let file = folder.join(name);
-            fs::read_to_string(&file).map_err(|error| wrong(&file, error))
+            fs::read_to_string(&file).map_err(|error| file_error(&file, error))
         };
         let certificate = read(CA_FILE)?;
         let key = read(KEY_FILE)?;
-        let key = KeyPair::from_pem(&key).map_err(making)?;
+        let key = KeyPair::from_pem(&key).map_err(crypto_error)?;
         Ok(Authority { issuer: Issuer::new(Authority::params()?, key), certificate })
     }
 
@@ -96,8 +96,8 @@ impl Authority {
         hosts: &[String],
     ) -> Result<(), TransportError> {
         let usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let own = LOCAL_HOSTS.iter().map(|host| (*host).to_owned());
-        let hosts = own.chain(hosts.iter().cloned()).collect();
+        let local_hosts = LOCAL_HOSTS.iter().map(|host| (*host).to_owned());
+        let hosts = local_hosts.chain(hosts.iter().cloned()).collect();
         self.issue(folder, node_name(node), hosts, usages)
     }
 
@@ -121,8 +121,8 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
-        let key = KeyPair::generate().map_err(making)?;
-        let certificate = params.signed_by(&key, &self.issuer).map_err(making)?;
+        let key = KeyPair::generate().map_err(crypto_error)?;
+        let certificate = params.signed_by(&key, &self.issuer).map_err(crypto_error)?;
         self.write(folder, Some(certificate.pem()), &key)
     }
 
@@ -133,12 +133,12 @@ impl Authority {
         certificate: Option<String>,
         key: &KeyPair,
     ) -> Result<(), TransportError> {
-        fs::create_dir_all(folder).map_err(|error| wrong(folder, error))?;
-        write_file(&folder.join(CA_FILE), &self.certificate, PUBLIC)?;
+        fs::create_dir_all(folder).map_err(|error| file_error(folder, error))?;
+        write_file(&folder.join(CA_FILE), &self.certificate, PUBLIC_MODE)?;
         if let Some(certificate) = certificate {
-            write_file(&folder.join(CERTIFICATE_FILE), &certificate, PUBLIC)?;
+            write_file(&folder.join(CERTIFICATE_FILE), &certificate, PUBLIC_MODE)?;
         }
-        write_file(&folder.join(KEY_FILE), &key.serialize_pem(), SECRET)
+        write_file(&folder.join(KEY_FILE), &key.serialize_pem(), SECRET_MODE)
     }
 }
 
@@ -163,27 +163,31 @@ pub fn make_development_certificates(
 /// certificate.
 ///
 /// # Errors
-/// The same; also if a name is none.
+/// As for [`make_development_certificates`]; also if a host is not a valid name.
 pub fn make_development_certificates_for(
     out: &Path,
     nodes: u64,
     hosts: &[String],
 ) -> Result<Vec<NodeId>, TransportError> {
-    let refuse = |file: &Path, reason: String| Err(wrong(file, reason));
     if nodes > NODES_MAX {
-        return refuse(out, format!("at most {NODES_MAX} nodes"));
+        return Err(file_error(out, format!("at most {NODES_MAX} nodes")));
     }
-    let own = out.join("ca");
-    let is_there = own.symlink_metadata().is_ok();
+    let ca_folder = out.join("ca");
+    let has_authority = ca_folder.symlink_metadata().is_ok();
+
     let folder_of = |node: NodeId| out.join(format!("node-{node}"));
-    let all = (1..=nodes).filter_map(NodeId::new);
     // The key is written last, so a folder with a key is complete.
-    let missing = all.filter(|node| !is_there || !folder_of(*node).join(KEY_FILE).exists());
-    let missing: Vec<NodeId> = missing.collect();
+    let missing: Vec<NodeId> = (1..=nodes)
+        .filter_map(NodeId::new)
+        .filter(|node| !has_authority || !folder_of(*node).join(KEY_FILE).exists())
+        .collect();
     if missing.is_empty() {
-        return refuse(&own, format!("{nodes} nodes have certificates already: none is replaced"));
+        let reason = format!("{nodes} nodes have certificates already: none is replaced");
+        return Err(file_error(&ca_folder, reason));
     }
-    let authority = if is_there { Authority::from_folder(&own)? } else { Authority::new()? };
+
+    let authority =
+        if has_authority { Authority::from_folder(&ca_folder)? } else { Authority::new()? };
     let unfinished = out.join("ca.unfinished");
     for node in &missing {
         let folder = folder_of(*node);
@@ -191,15 +195,16 @@ pub fn make_development_certificates_for(
             authority.write_node_for(&folder, *node, &development_hosts(out, *node)?)?;
         } else {
             authority.write_node_for(&folder, *node, hosts)?;
-            save_hosts(if is_there { &own } else { &unfinished }, *node, hosts)?;
+            save_hosts(if has_authority { &ca_folder } else { &unfinished }, *node, hosts)?;
         }
     }
-    if is_there {
+    if has_authority {
         return Ok(missing);
     }
+
     authority.write_client(&out.join("client"))?;
     authority.write(&unfinished, None, authority.issuer.key())?;
-    fs::rename(&unfinished, &own).map_err(|error| wrong(&own, error))?;
+    fs::rename(&unfinished, &ca_folder).map_err(|error| file_error(&ca_folder, error))?;
     sync_folder(out)?;
     Ok(missing)
 }
@@ -213,14 +218,14 @@ pub fn development_hosts(out: &Path, node: NodeId) -> Result<Vec<String>, Transp
     match fs::read_to_string(&file) {
         Ok(text) => Ok(text.split_whitespace().map(str::to_owned).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(wrong(&file, error)),
+        Err(error) => Err(file_error(&file, error)),
     }
 }
 
 /// Keeps the hosts of a node beside the authority, because a renewal deletes the node's folder.
 fn save_hosts(authority: &Path, node: NodeId, hosts: &[String]) -> Result<(), TransportError> {
-    fs::create_dir_all(authority).map_err(|error| wrong(authority, error))?;
-    write_file(&hosts_file(authority, node), &(hosts.join("\n") + "\n"), PUBLIC)
+    fs::create_dir_all(authority).map_err(|error| file_error(authority, error))?;
+    write_file(&hosts_file(authority, node), &(hosts.join("\n") + "\n"), PUBLIC_MODE)
 }
 
 fn hosts_file(authority: &Path, node: NodeId) -> PathBuf {
@@ -228,14 +233,14 @@ fn hosts_file(authority: &Path, node: NodeId) -> PathBuf {
 }
 
 fn params(common_name: &str, names: Vec<String>) -> Result<CertificateParams, TransportError> {
-    let mut params = CertificateParams::new(names).map_err(making)?;
+    let mut params = CertificateParams::new(names).map_err(crypto_error)?;
     params.distinguished_name.push(DnType::CommonName, common_name);
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .map_err(|_| TransportError::Making("the clock stands before 1970".to_owned()))?;
     let epoch = date_time_ymd(1970, 1, 1);
     params.not_before = epoch + now.saturating_sub(BACKDATED);
-    params.not_after = epoch + now + VALID;
+    params.not_after = epoch + now + VALIDITY;
     Ok(params)
 }
 
@@ -244,9 +249,10 @@ fn write_file(file: &Path, text: &str, mode: u32) -> Result<(), TransportError> 
     let unfinished = file.with_extension("pem.unfinished");
     let write = || {
         // A file of an interrupted run may have another mode.
-        match fs::remove_file(&unfinished) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+        if let Err(error) = fs::remove_file(&unfinished)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error);
         }
         let mut options = OpenOptions::new();
         let mut opened = options.write(true).create_new(true).mode(mode).open(&unfinished)?;
@@ -254,12 +260,14 @@ fn write_file(file: &Path, text: &str, mode: u32) -> Result<(), TransportError> 
         opened.sync_all()?;
         fs::rename(&unfinished, file)
     };
-    write().map_err(|error| wrong(file, error))?;
+    write().map_err(|error| file_error(file, error))?;
     file.parent().map_or(Ok(()), sync_folder)
 }
 
 fn sync_folder(folder: &Path) -> Result<(), TransportError> {
-    File::open(folder).and_then(|opened| opened.sync_all()).map_err(|error| wrong(folder, error))
+    File::open(folder)
+        .and_then(|opened| opened.sync_all())
+        .map_err(|error| file_error(folder, error))
 }
 
 #[cfg(test)]
@@ -317,7 +325,7 @@ mod tests {
         for folder in ["ca", "node-1", "client"] {
             let key = out.path().join(folder).join(KEY_FILE);
             let mode = fs::metadata(key).unwrap().permissions().mode();
-            assert_eq!(mode & 0o777, SECRET, "{folder}");
+            assert_eq!(mode & 0o777, SECRET_MODE, "{folder}");
         }
         let names = |folder: &str| fs::read_dir(out.path().join(folder)).unwrap().count();
         assert_eq!((names("ca"), names("node-1"), names("client")), (2, 3, 3), "nothing is left");

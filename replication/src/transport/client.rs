@@ -1,4 +1,4 @@
-//! The connection of a client and a node, with lanes: streams in both directions that carry frames
+//! The connection of a client and a node, with lanes: bidirectional QUIC streams that carry frames
 //! of `wire::request`. The client opens lanes, the node accepts them.
 //!
 //! Bounds: `Limits::lanes_max` lanes, and frames of at most `FRAME_BYTES_MAX`.
@@ -12,15 +12,22 @@ use quinn::{Connection, SendStream, VarInt};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::error::TransportError;
-use super::frames::{FrameReader, Step, now};
+use super::frames::{FrameReader, Step, poll_once};
 use super::greeting;
 use super::writer::GIVEN_UP;
 
 /// Frames that are sent together are joined up to this length.
 const JOINED_BYTES: usize = 8 << 10;
 
-/// Counts the connection until it and all its lanes are dropped.
-type Permit = Arc<Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>>;
+/// Counts the connection of a client against the limits of the endpoint that accepted it.
+#[derive(Debug)]
+pub(super) struct ClientPermits {
+    pub(super) _connection: OwnedSemaphorePermit,
+    pub(super) _client: OwnedSemaphorePermit,
+}
+
+/// Held by a connection and all its lanes. `None` on the side of the client.
+type Permit = Arc<Option<ClientPermits>>;
 
 /// The connection of a client and a node, for either side. It ends when it is closed, or when it
 /// and all its lanes are dropped.
@@ -36,7 +43,7 @@ impl ClientConnection {
     pub(super) fn new(
         connection: Connection,
         version: u8,
-        permit: Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)>,
+        permit: Option<ClientPermits>,
     ) -> ClientConnection {
         ClientConnection { connection, version, permit: Arc::new(permit) }
     }
@@ -49,7 +56,7 @@ impl ClientConnection {
 
     /// The number of the log that the connection is for.
     pub(crate) fn log(&self) -> u32 {
-        greeting::protocol_of(&self.connection).map_or(1, |(_, log)| log)
+        greeting::log_of(&self.connection)
     }
 
     /// The address of the other side.
@@ -117,7 +124,7 @@ impl ClientConnection {
     }
 }
 
-/// A stream in both directions that carries frames.
+/// A bidirectional QUIC stream that carries frames.
 #[derive(Debug)]
 pub struct Lane {
     sender: LaneSender,
@@ -206,12 +213,12 @@ impl Drop for LaneSender {
     fn drop(&mut self) {
         if self.is_sending {
             // Fails only if the stream has already ended.
-            let _over = self.stream.reset(GIVEN_UP);
+            let _ = self.stream.reset(GIVEN_UP);
         }
     }
 }
 
-/// The receiving half of a lane. Dropping it tells the other side to stop.
+/// The receiving half of a lane. Dropping it stops the sender on the other side.
 #[derive(Debug)]
 pub struct LaneReceiver {
     frames: FrameReader,
@@ -243,7 +250,7 @@ impl LaneReceiver {
     /// # Errors
     /// As for [`LaneReceiver::receive`].
     pub fn come_length(&mut self) -> Result<Option<usize>, TransportError> {
-        Ok(now(self.frames.next_length()).transpose()?.flatten())
+        poll_once(self.frames.next_length()).unwrap_or(Ok(None))
     }
 
     /// Receives up to `bytes` more bytes of the current frame. Returns the frame when it is
@@ -274,6 +281,6 @@ impl LaneReceiver {
     /// # Errors
     /// As for [`LaneReceiver::receive`].
     pub fn take_come(&mut self) -> Result<Option<Vec<u8>>, TransportError> {
-        Ok(self.frames.take_come()?.map(|frame| frame.body))
+        Ok(self.frames.try_next()?.map(|frame| frame.body))
     }
 }

@@ -2,22 +2,17 @@
 //! who is accepted.
 //!
 //! Invariants
-//!  E1. A slow or failed handshake delays no other: each runs in its own task.
-//!  E2. At most `Limits::connections_max` clients are connected, and there is room for nodes
-//!      besides them.
-//!                                                  test `too_many_connections_are_refused` in
-//!                                                  tests/quic.rs
-//!  E3. A throw-away certificate works on loopback addresses only.
-//!                                                  test
-//!                                                  `throw_away_certificates_work_only_on_loopback`
-//!                                                  in tests/quic.rs
-//!  E4. Certificates can be renewed while the endpoint runs.
-//!      test `certificates_are_renewed` in tests/quic.rs
+//!  ENDPOINT-1. A slow or failed handshake delays no other: each runs in its own task.
+//!  ENDPOINT-2. At most `Limits::connections_max` clients are connected, and nodes can connect
+//!      besides them. Test: `too_many_connections_are_refused` in `tests/quic.rs`.
+//!  ENDPOINT-3. A throw-away certificate works on loopback addresses only.
+//!      Test: `throw_away_certificates_work_only_on_loopback` in `tests/quic.rs`.
+//!  ENDPOINT-4. Certificates can be renewed while the endpoint runs.
+//!      Test: `certificates_are_renewed` in `tests/quic.rs`.
 //!
 //! Bounds: `Limits::handshake_max` for a handshake with its greeting, on either side;
 //! [`ACCEPTED_MAX`] connections wait to be accepted.
 
-use parking_lot::Mutex as SyncMutex;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
@@ -25,6 +20,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use parking_lot::Mutex as SyncMutex;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, ConnectionId, ConnectionIdGenerator, EndpointConfig, ServerConfig, TokioRuntime,
@@ -36,19 +32,21 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use super::client::ClientConnection;
-use super::error::{TransportError, making, unreached, wrong};
-use super::greeting;
+use super::error::{TransportError, connect_error, crypto_error, file_error};
+use super::greeting::{self, Acceptor};
 use super::limits::{Limits, PACKET_BYTES_MAX};
 use super::names::{NameError, Names};
 use super::peer::PeerConnection;
-use super::security::{CERTIFICATE_FILE, CLIENT_PROTOCOL, PEER_PROTOCOL, Security, protocol_of};
+use super::security::{
+    CERTIFICATE_FILE, CLIENT_PROTOCOL, PEER_PROTOCOL, Security, Verification, protocol_of,
+};
 use super::udp::{self, QuicSocket};
 use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
 /// Connections besides those of clients: two for each other node while one replaces the other, and
 /// callers that are about to be refused.
-const NODES_ROOM: usize = 64;
+const NODE_CONNECTIONS_MAX: usize = 64;
 /// Time for the other sides to notice that this endpoint closes.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
 const ACCEPTED_MAX: usize = 64;
@@ -78,11 +76,11 @@ pub struct Endpoint {
 #[derive(Debug)]
 struct Inner {
     quinn: quinn::Endpoint,
-    is_throw_away: bool,
+    verification: Verification,
     local_addr: SocketAddr,
     warnings: Vec<String>,
     limits: Limits,
-    calling: SyncMutex<Calling>,
+    outgoing: SyncMutex<OutgoingSettings>,
     names: Names,
     /// The number of this node.
     own: OnceLock<NodeId>,
@@ -98,7 +96,7 @@ struct Inner {
 
 /// The TLS settings for outgoing connections.
 #[derive(Clone, Debug)]
-struct Calling {
+struct OutgoingSettings {
     security: Security,
     peers: ClientConfig,
     servers: ClientConfig,
@@ -127,7 +125,7 @@ impl Endpoint {
         if security.is_throw_away() && !is_loopback(listen) {
             return Err(TransportError::NotLoopback(listen));
         }
-        Endpoint::open(listen, security, limits, Some(being_called(security, limits)?))
+        Endpoint::open(listen, security, limits, Some(incoming_settings(security, limits)?))
     }
 
     /// An endpoint for outgoing connections only, on a free port. Requires a tokio runtime.
@@ -149,49 +147,54 @@ impl Endpoint {
         limits: &Limits,
         server: Option<ServerConfig>,
     ) -> Result<Endpoint, TransportError> {
-        let bind = |source| TransportError::Bind { address, source };
-        Handle::try_current().map_err(|error| bind(io::Error::other(error)))?;
-        let is_called = server.is_some();
-        let (socket, warnings) = udp::open(address, limits.udp_buffer_bytes).map_err(bind)?;
-        let runtime = Arc::new(TokioRuntime);
+        let bind_error = |source| TransportError::Bind { address, source };
+        Handle::try_current().map_err(|error| bind_error(io::Error::other(error)))?;
+        let (socket, warnings) = udp::open(address, limits.udp_buffer_bytes).map_err(bind_error)?;
+
+        let accepts_connections = server.is_some();
         let mut config = EndpointConfig::default();
-        if is_called {
+        if accepts_connections {
             // Lets the other side of a connection from before a restart learn at once that it is
             // over (RFC 9000, 10.3).
             config.reset_key(Arc::new(security.reset_key()));
-            config.cid_generator(|| Box::new(AnyId));
+            config.cid_generator(|| Box::new(RandomIds));
         }
-        let taken = config.max_udp_payload_size(PACKET_BYTES_MAX);
-        taken.expect("it is above the least that QUIC allows");
-        let socket = Arc::new(QuicSocket::new(socket).map_err(bind)?);
-        let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime);
-        let quinn = quinn.map_err(bind)?;
+        config
+            .max_udp_payload_size(PACKET_BYTES_MAX)
+            .expect("it is above the least that QUIC allows");
+
+        let socket = Arc::new(QuicSocket::new(socket).map_err(bind_error)?);
+        let runtime = Arc::new(TokioRuntime);
+        let quinn = quinn::Endpoint::new_with_abstract_socket(config, server, socket, runtime)
+            .map_err(bind_error)?;
+
         let (sender, receiver) = mpsc::channel(ACCEPTED_MAX);
         let inner = Arc::new(Inner {
-            is_throw_away: security.is_throw_away(),
-            local_addr: quinn.local_addr().map_err(bind)?,
+            verification: security.verification(),
+            local_addr: quinn.local_addr().map_err(bind_error)?,
             warnings,
             limits: limits.clone(),
-            calling: SyncMutex::new(calling(security, limits, 1)?),
+            outgoing: SyncMutex::new(outgoing_settings(security, limits, 1)?),
             names: Names::default(),
             own: security.node().map_or_else(OnceLock::new, OnceLock::from),
             accepted: Mutex::new(receiver),
-            permits: semaphore(limits.connections_max.saturating_add(NODES_ROOM)),
+            permits: semaphore(limits.connections_max.saturating_add(NODE_CONNECTIONS_MAX)),
             clients: semaphore(limits.connections_max),
             lets_in: AtomicBool::new(true),
             acceptor: OnceLock::new(),
             quinn,
         });
-        if is_called {
+        if accepts_connections {
             let accepting = accept(inner.quinn.clone(), Arc::downgrade(&inner), sender);
             inner.acceptor.get_or_init(|| tokio::spawn(accepting).abort_handle());
         }
         Ok(Endpoint { inner, log: 1 })
     }
 
-    /// The same socket for another log of these nodes, with room for its connections.
+    /// A handle to this socket for another log of these nodes. Raises the limit of connections for
+    /// those of that log.
     pub(crate) fn for_log(&self, log: u32) -> Endpoint {
-        self.inner.permits.add_permits(NODES_ROOM);
+        self.inner.permits.add_permits(NODE_CONNECTIONS_MAX);
         Endpoint { inner: Arc::clone(&self.inner), log }
     }
 
@@ -209,36 +212,41 @@ impl Endpoint {
     pub async fn renew(&self, folder: PathBuf) -> Result<bool, TransportError> {
         let certificate = folder.join(CERTIFICATE_FILE);
         let read = tokio::task::spawn_blocking(move || Security::from_folder(&folder)).await;
-        let security = read.map_err(making)??;
-        let mut held = self.inner.calling.lock();
-        if held.security.is_same_as(&security) {
+        let security = read.map_err(crypto_error)??;
+
+        let mut outgoing = self.inner.outgoing.lock();
+        if outgoing.security.is_same_as(&security) {
             return Ok(false);
         }
-        let refused = |reason: String| Err(wrong(&certificate, reason));
         let certificates = security.certificates();
         let invalid = certificates.iter().find(|found| found.is_own() && !found.is_valid());
         if let Some(warning) = invalid.and_then(CertificateStatus::warning) {
-            return refused(warning);
+            return Err(file_error(&certificate, warning));
         }
-        if security.node() != held.security.node() {
-            return refused("it is another one's".to_owned());
+        if security.node() != outgoing.security.node() {
+            return Err(file_error(&certificate, "it is another one's"));
         }
+
         let limits = &self.inner.limits;
-        *held = calling(&security, limits, 1)?;
+        *outgoing = outgoing_settings(&security, limits, 1)?;
         if self.inner.acceptor.get().is_some() {
-            self.inner.quinn.set_server_config(Some(being_called(&security, limits)?));
+            self.inner.quinn.set_server_config(Some(incoming_settings(&security, limits)?));
         }
         Ok(true)
     }
 
-    fn calling(&self) -> Result<Calling, TransportError> {
-        let held = self.inner.calling.lock().clone();
-        if self.log == 1 { Ok(held) } else { calling(&held.security, &self.inner.limits, self.log) }
+    /// The settings for connections of this handle's log. Only those of log 1 are stored.
+    fn outgoing(&self) -> Result<OutgoingSettings, TransportError> {
+        let of_first_log = self.inner.outgoing.lock().clone();
+        if self.log == 1 {
+            return Ok(of_first_log);
+        }
+        outgoing_settings(&of_first_log.security, &self.inner.limits, self.log)
     }
 
     /// When the certificates in use are valid. Empty for a throw-away certificate.
     pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
-        self.inner.calling.lock().security.certificates()
+        self.inner.outgoing.lock().security.certificates()
     }
 
     /// Sets whether new connections are accepted, which is the default. Otherwise every caller is
@@ -250,7 +258,7 @@ impl Endpoint {
     /// Sets the node number that is sent with a throw-away certificate, so that a caller notices a
     /// wrong node. Ignored with real certificates, which contain the number, and for a second call.
     pub fn answer_as(&self, own: NodeId) {
-        let _known = self.inner.own.set(own);
+        let _ = self.inner.own.set(own);
     }
 
     /// The local address.
@@ -283,21 +291,17 @@ impl Endpoint {
         peer: NodeId,
         addresses: &[String],
     ) -> Result<PeerConnection, TransportError> {
-        let mut failure = unreached(format!("node {peer}"), "it has no address");
+        let mut failure = connect_error(format!("node {peer}"), "it has no address");
         for address in addresses {
             let targets = self.resolve(address).await.unwrap_or_else(|error| vec![Err(error)]);
             for target in targets {
-                let called = async {
-                    let target = target?;
-                    within(self.inner.limits.handshake_max(), target, async {
-                        let connection = self.call(self.calling()?.peers, target).await?;
-                        greeting::call_peer(connection, self.inner.is_throw_away, own, peer).await
-                    })
-                    .await
+                let result = match target {
+                    Ok(target) => self.connect_peer_at(target, own, peer).await,
+                    Err(error) => Err(error),
                 };
-                match called.await {
+                match result {
                     Ok(connection) => return Ok(connection),
-                    // Tells more than that the other addresses did not answer.
+                    // A wrong node explains more than that the other addresses did not respond.
                     Err(_) if matches!(failure, TransportError::NotThatNode { .. }) => {}
                     Err(error) => failure = error,
                 }
@@ -306,18 +310,32 @@ impl Endpoint {
         Err(failure)
     }
 
+    async fn connect_peer_at(
+        &self,
+        target: SocketAddr,
+        own: NodeId,
+        peer: NodeId,
+    ) -> Result<PeerConnection, TransportError> {
+        within(self.inner.limits.handshake_max(), target, async {
+            let connection = self.call(self.outgoing()?.peers, target).await?;
+            greeting::call_peer(connection, self.inner.verification, own, peer).await
+        })
+        .await
+    }
+
     /// Connects to a node as a client, by `host:port`. If the name has several addresses, starts
     /// after the one that answered last.
     ///
     /// # Errors
     /// [`TransportError::Connect`] if no node answers, or if it does not accept this client.
     pub async fn connect_server(&self, address: &str) -> Result<ClientConnection, TransportError> {
-        let mut failure = None;
         let targets = self.resolve(address).await?;
         // All addresses together get 1.4 times the time of one handshake.
         let count = u32::try_from(targets.len()).unwrap_or(u32::MAX).max(1);
         let handshake_max = self.inner.limits.handshake_max();
-        let each = handshake_max.min(handshake_max * 7 / 5 / count);
+        let time_per_target = handshake_max.min(handshake_max * 7 / 5 / count);
+
+        let mut failure = None;
         for target in targets {
             let target = match target {
                 Ok(target) => target,
@@ -327,21 +345,21 @@ impl Endpoint {
                     continue;
                 }
             };
-            let called = within(each, target, async {
-                let connection = self.call(self.calling()?.servers, target).await?;
+            let handshake = within(time_per_target, target, async {
+                let connection = self.call(self.outgoing()?.servers, target).await?;
                 greeting::call_server(connection).await
             });
-            // The caller may stop waiting before this returns.
-            self.inner.names.note_called(address, target, false);
-            match called.await {
+            // The address counts as silent until it responds, because the caller may stop waiting.
+            self.inner.names.note_silent(address, target);
+            match handshake.await {
                 Ok(connection) => {
-                    self.inner.names.note_called(address, target, true);
+                    self.inner.names.note_responded(address, target);
                     return Ok(connection);
                 }
                 Err(error) => failure = Some(error),
             }
         }
-        Err(failure.unwrap_or_else(|| unreached(address, "it has no address")))
+        Err(failure.unwrap_or_else(|| connect_error(address, "it has no address")))
     }
 
     /// Whether `host:port` had several addresses at the last connection.
@@ -357,14 +375,18 @@ impl Endpoint {
         let found = self.inner.names.find(address, self.inner.limits.handshake_max()).await;
         let mut targets = found.map_err(|failure| match failure {
             NameError::Unknown => TransportError::UnknownName(address.to_owned()),
-            NameError::Failed(reason) => unreached(address, reason),
+            NameError::Failed(reason) => connect_error(address, reason),
         })?;
         targets.dedup();
-        let check = |target| match self.inner.is_throw_away && !is_loopback(target) {
-            true => Err(TransportError::NotLoopback(target)),
-            false => Ok(target),
-        };
-        Ok(targets.into_iter().map(check).collect())
+        Ok(targets.into_iter().map(|target| self.check_target(target)).collect())
+    }
+
+    /// ENDPOINT-3.
+    fn check_target(&self, target: SocketAddr) -> Result<SocketAddr, TransportError> {
+        if self.inner.verification == Verification::None && !is_loopback(target) {
+            return Err(TransportError::NotLoopback(target));
+        }
+        Ok(target)
     }
 
     async fn call(
@@ -373,7 +395,7 @@ impl Endpoint {
         target: SocketAddr,
     ) -> Result<quinn::Connection, TransportError> {
         let connecting = self.inner.quinn.connect_with(config, target, CALLED_NAME);
-        let connecting = connecting.map_err(|error| unreached(target, error))?;
+        let connecting = connecting.map_err(|error| connect_error(target, error))?;
         connecting.await.map_err(TransportError::of_connection)
     }
 
@@ -381,7 +403,7 @@ impl Endpoint {
     pub async fn close(&self) {
         self.inner.quinn.close(CLOSED, b"the endpoint is closed");
         // Those that do not notice run into their idle time-out.
-        let _not_all = timeout(CLOSE_MAX, self.inner.quinn.wait_idle()).await;
+        let _ = timeout(CLOSE_MAX, self.inner.quinn.wait_idle()).await;
     }
 }
 
@@ -389,8 +411,8 @@ fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
-fn being_called(security: &Security, limits: &Limits) -> Result<ServerConfig, TransportError> {
-    let crypto = QuicServerConfig::try_from(security.for_being_called()?).map_err(making)?;
+fn incoming_settings(security: &Security, limits: &Limits) -> Result<ServerConfig, TransportError> {
+    let crypto = QuicServerConfig::try_from(security.for_being_called()?).map_err(crypto_error)?;
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(limits.for_being_called());
     // Handshakes start at once, so this only covers the moment in between.
@@ -398,28 +420,33 @@ fn being_called(security: &Security, limits: &Limits) -> Result<ServerConfig, Tr
     Ok(config)
 }
 
-fn calling(security: &Security, limits: &Limits, log: u32) -> Result<Calling, TransportError> {
-    let speaking = |protocol, transport| {
+fn outgoing_settings(
+    security: &Security,
+    limits: &Limits,
+    log: u32,
+) -> Result<OutgoingSettings, TransportError> {
+    let client_config = |protocol, transport| {
         let crypto = security.for_calling(&protocol_of(protocol, log))?;
-        let crypto = QuicClientConfig::try_from(crypto).map_err(making)?;
+        let crypto = QuicClientConfig::try_from(crypto).map_err(crypto_error)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(transport);
         Ok::<_, TransportError>(config)
     };
-    let peers = speaking(PEER_PROTOCOL, limits.for_calling_peers())?;
-    let servers = speaking(CLIENT_PROTOCOL, limits.for_calling_servers())?;
-    Ok(Calling { security: security.clone(), peers, servers })
+    let peers = client_config(PEER_PROTOCOL, limits.for_calling_peers())?;
+    let servers = client_config(CLIENT_PROTOCOL, limits.for_calling_servers())?;
+    Ok(OutgoingSettings { security: security.clone(), peers, servers })
 }
 
+/// Runs a handshake with a time limit. A connection that ends meanwhile counts as not made.
 async fn within<T>(
     time_max: Duration,
     target: SocketAddr,
     call: impl Future<Output = Result<T, TransportError>>,
 ) -> Result<T, TransportError> {
     match timeout(time_max, call).await {
-        Ok(Err(TransportError::Closed(reason))) => Err(unreached(target, reason)),
+        Ok(Err(TransportError::Closed(reason))) => Err(connect_error(target, reason)),
         Ok(result) => result,
-        Err(_) => Err(unreached(target, "it did not answer in time")),
+        Err(_) => Err(connect_error(target, "it did not answer in time")),
     }
 }
 
@@ -429,9 +456,9 @@ fn semaphore(permits: usize) -> Arc<Semaphore> {
 
 /// Random connection ids. quinn's default ids identify the process, and packets with unknown ids
 /// would get no answer.
-struct AnyId;
+struct RandomIds;
 
-impl ConnectionIdGenerator for AnyId {
+impl ConnectionIdGenerator for RandomIds {
     fn generate_cid(&mut self) -> ConnectionId {
         let number = getrandom::u64().expect("the system has random numbers");
         ConnectionId::new(&number.to_le_bytes())
@@ -450,33 +477,41 @@ impl ConnectionIdGenerator for AnyId {
 async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::Sender<Accepted>) {
     while let Some(incoming) = quinn.accept().await {
         let Some(endpoint) = endpoint.upgrade() else { return };
-        let permit = endpoint.permits.clone().try_acquire_owned().ok();
-        let Some(permit) = permit.filter(|_| endpoint.lets_in.load(Ordering::Relaxed)) else {
-            incoming.refuse();
-            continue;
+        let permit = match endpoint.permits.clone().try_acquire_owned() {
+            Ok(permit) if endpoint.lets_in.load(Ordering::Relaxed) => permit,
+            _ => {
+                incoming.refuse();
+                continue;
+            }
         };
+
         // If many connections are open, callers have to prove their address.
-        let limits = endpoint.limits.clone();
+        let limits = &endpoint.limits;
         let is_crowded = endpoint.permits.available_permits() < limits.connections_max / 2;
         if is_crowded && incoming.may_retry() && !incoming.remote_address_validated() {
             // Fails only if a retry is not allowed.
-            let _checked = incoming.retry();
+            let _ = incoming.retry();
             continue;
         }
-        let is_throw_away = endpoint.is_throw_away;
-        let own = endpoint.own.get().copied();
-        let permits = (permit, endpoint.clients.clone());
+
+        let acceptor = Acceptor {
+            verification: endpoint.verification,
+            own: endpoint.own.get().copied(),
+            peer_window_bytes: limits.connection_window_bytes(),
+            permit,
+            clients: endpoint.clients.clone(),
+        };
+        let handshake_max = limits.handshake_max();
         let accepted = accepted.clone();
         tokio::spawn(async move {
-            let answer = async {
+            let handshake = async {
                 let connection = incoming.await.map_err(TransportError::of_connection)?;
-                let window_bytes = limits.connection_window_bytes();
-                greeting::answer(connection, is_throw_away, own, window_bytes, permits).await
+                greeting::accept(connection, acceptor).await
             };
-            // A rejected caller was told the reason.
-            if let Ok(Ok(connection)) = timeout(limits.handshake_max(), answer).await {
+            // A rejected caller has received the reason.
+            if let Ok(Ok(connection)) = timeout(handshake_max, handshake).await {
                 // Fails only if the endpoint was dropped.
-                let _nobody = accepted.send(connection).await;
+                let _ = accepted.send(connection).await;
             }
         });
     }

@@ -11,12 +11,12 @@ use crate::wire::frame::Fault;
 
 /// The QUIC code `CONNECTION_REFUSED`.
 const REFUSED: u64 = 2;
-/// QUIC reports a TLS alert as this code and the alert's number.
-const ALERTS: u64 = 0x100;
+/// QUIC reports a TLS alert as the sum of this code and the alert's number.
+const FIRST_ALERT_CODE: u64 = 0x100;
 /// From `bad_certificate` to `certificate_unknown`, `unknown_ca`, `access_denied`, `decrypt_error`
 /// and `certificate_required`. Other alerts are faults of another kind, for example an unknown
 /// protocol.
-const ALERTS_OF_CERTIFICATES: [u64; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
+const CERTIFICATE_ALERTS: [u64; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 
 /// Why a connection failed or could not be made.
 #[derive(Debug, thiserror::Error)]
@@ -81,17 +81,17 @@ pub enum TransportError {
 }
 
 /// A certificate could not be made or used.
-pub(super) fn making(error: impl ToString) -> TransportError {
+pub(super) fn crypto_error(error: impl ToString) -> TransportError {
     TransportError::Making(error.to_string())
 }
 
-/// This file is the problem.
-pub(super) fn wrong(file: &Path, reason: impl ToString) -> TransportError {
+/// A file with a certificate or key cannot be used.
+pub(super) fn file_error(file: &Path, reason: impl ToString) -> TransportError {
     TransportError::Certificate { file: file.to_path_buf(), reason: reason.to_string() }
 }
 
 /// No connection could be made to this address.
-pub(super) fn unreached(address: impl ToString, reason: impl ToString) -> TransportError {
+pub(super) fn connect_error(address: impl ToString, reason: impl ToString) -> TransportError {
     TransportError::Connect { address: address.to_string(), reason: reason.to_string() }
 }
 
@@ -102,7 +102,9 @@ impl TransportError {
             ConnectionError::TransportError(error) => u64::from(error.code),
             _ => 0,
         };
-        if code.checked_sub(ALERTS).is_some_and(|alert| ALERTS_OF_CERTIFICATES.contains(&alert)) {
+        if let Some(alert) = code.checked_sub(FIRST_ALERT_CODE)
+            && CERTIFICATE_ALERTS.contains(&alert)
+        {
             return TransportError::Untrusted(error.to_string());
         }
         if code == REFUSED {

@@ -1,11 +1,11 @@
-//! Reads frames from a stream piece by piece. Partial frames are kept, so that a dropped future
-//! loses nothing.
+//! Reads frames from a QUIC stream piece by piece. Partial frames are kept, so that a dropped
+//! future loses nothing.
 //!
 //! Invariants
-//!  F1. The buffer of a frame is allocated once: growing buffers would fragment memory. A reader of
-//!      client streams reserves the length first.
-//!      test `a_frame_has_one_buffer`
-//!  F2. Every future is cancel-safe.
+//!  FRAME-READER-1. The buffer of a frame is allocated once: growing buffers would fragment memory.
+//!      A node reserves memory for the length of a client's frame before it reads the frame.
+//!      Test: `a_frame_has_one_buffer`.
+//!  FRAME-READER-2. Every future is cancel-safe.
 //!
 //! Bounds: `FRAME_BYTES_MAX` per frame, and [`STEP_BYTES`] taken from quinn at once: many short
 //! frames then need the connection's lock only once, and no more is copied before other tasks run.
@@ -23,7 +23,7 @@ use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 /// Bytes read at once.
 pub(super) const STEP_BYTES: usize = 64 << 10;
 
-/// A frame without its length: the first bytes, as many as the reader was told, and the rest.
+/// A frame without its length prefix, split after the `head_bytes` of its reader.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Frame {
     pub(super) head: Vec<u8>,
@@ -41,11 +41,11 @@ pub(super) enum Step {
     End,
 }
 
-/// The result of a future, if it need not wait. A caller that wants to wait polls again, so no
-/// wake-up is needed.
-pub(super) fn now<T>(future: impl Future<Output = T>) -> Option<T> {
+/// Polls a future once, and returns its result if it is ready. A caller that wants to wait polls
+/// again, so no wake-up is needed.
+pub(super) fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(done) => Some(done),
+        Poll::Ready(result) => Some(result),
         Poll::Pending => None,
     }
 }
@@ -58,16 +58,16 @@ pub(crate) async fn result_of<T>(future: Option<impl Future<Output = T>>) -> T {
     }
 }
 
-/// Reads a stream frame by frame.
+/// Reads a QUIC stream frame by frame.
 #[derive(Debug)]
 pub(super) struct FrameReader {
     stream: RecvStream,
     /// Received bytes that were not processed yet.
-    rest: Bytes,
+    unprocessed: Bytes,
     head_bytes: usize,
     /// The length prefix, as far as it has arrived.
-    front: [u8; LENGTH_BYTES],
-    front_filled: usize,
+    prefix: [u8; LENGTH_BYTES],
+    prefix_filled: usize,
     frame: Frame,
 }
 
@@ -76,10 +76,10 @@ impl FrameReader {
     pub(super) fn new(stream: RecvStream, head_bytes: usize) -> FrameReader {
         FrameReader {
             stream,
-            rest: Bytes::new(),
+            unprocessed: Bytes::new(),
             head_bytes,
-            front: [0; LENGTH_BYTES],
-            front_filled: 0,
+            prefix: [0; LENGTH_BYTES],
+            prefix_filled: 0,
             frame: Frame::default(),
         }
     }
@@ -110,11 +110,11 @@ impl FrameReader {
 
     /// Reads until a frame is complete or [`STEP_BYTES`] were read.
     pub(super) async fn read_some(&mut self) -> Result<Step, TransportError> {
-        if self.front_filled == LENGTH_BYTES {
+        if self.prefix_filled == LENGTH_BYTES {
             // Check again: an invalid length stays invalid.
             self.length()?;
         }
-        if self.rest.is_empty() && !self.read_chunk().await? {
+        if self.unprocessed.is_empty() && !self.read_chunk().await? {
             return Ok(Step::End);
         }
         self.take_some()
@@ -124,8 +124,8 @@ impl FrameReader {
     async fn read_chunk(&mut self) -> Result<bool, TransportError> {
         let read = self.stream.read_chunk(STEP_BYTES, true).await;
         match read.map_err(TransportError::of_read)? {
-            Some(chunk) => self.rest = chunk.bytes,
-            None if self.front_filled == 0 => return Ok(false),
+            Some(chunk) => self.unprocessed = chunk.bytes,
+            None if self.prefix_filled == 0 => return Ok(false),
             None => return Err(TransportError::Frame(Fault::Short)),
         }
         Ok(true)
@@ -134,7 +134,7 @@ impl FrameReader {
     /// The length of the next frame, without reading the frame; `None` if the other side has
     /// finished.
     pub(super) async fn next_length(&mut self) -> Result<Option<usize>, TransportError> {
-        while !self.take_front() {
+        while !self.fill_prefix() {
             if !self.read_chunk().await? {
                 return Ok(None);
             }
@@ -144,65 +144,69 @@ impl FrameReader {
 
     /// Returns true if the whole length prefix has arrived. Otherwise all received bytes are
     /// consumed.
-    fn take_front(&mut self) -> bool {
-        let front = self.rest.split_to(self.rest.len().min(LENGTH_BYTES - self.front_filled));
-        self.front[self.front_filled..][..front.len()].copy_from_slice(&front);
-        self.front_filled += front.len();
-        self.front_filled == LENGTH_BYTES
+    fn fill_prefix(&mut self) -> bool {
+        let prefix = self
+            .unprocessed
+            .split_to(self.unprocessed.len().min(LENGTH_BYTES - self.prefix_filled));
+        self.prefix[self.prefix_filled..][..prefix.len()].copy_from_slice(&prefix);
+        self.prefix_filled += prefix.len();
+        self.prefix_filled == LENGTH_BYTES
     }
 
     /// The next frame, if it has arrived completely and is short.
-    pub(super) fn take_come(&mut self) -> Result<Option<Frame>, TransportError> {
+    pub(super) fn try_next(&mut self) -> Result<Option<Frame>, TransportError> {
         loop {
-            match now(self.read_some()).transpose()? {
-                Some(Step::Frame(frame)) => return Ok(Some(frame)),
-                Some(Step::More) if self.frame.body.len() <= STEP_BYTES => {}
-                _ => return Ok(None),
+            let Some(step) = poll_once(self.read_some()) else { return Ok(None) };
+            match step? {
+                Step::Frame(frame) => return Ok(Some(frame)),
+                Step::More if self.frame.body.len() <= STEP_BYTES => {}
+                Step::More | Step::End => return Ok(None),
             }
         }
     }
 
-    /// A step with the bytes that were received, which it consumes.
+    /// Moves the received bytes into the current frame, without reading from the QUIC stream.
     pub(super) fn take_some(&mut self) -> Result<Step, TransportError> {
-        if !self.take_front() {
+        if !self.fill_prefix() {
             return Ok(Step::More);
         }
         let length = self.length()?;
         let head_length = length.min(self.head_bytes);
         let Frame { head, body } = &mut self.frame;
-        fill(head, head_length, &mut self.rest);
-        fill(body, length - head_length, &mut self.rest);
+        fill(head, head_length, &mut self.unprocessed);
+        fill(body, length - head_length, &mut self.unprocessed);
         if head.len() + body.len() < length {
             return Ok(Step::More);
         }
-        self.front_filled = 0;
+        self.prefix_filled = 0;
         Ok(Step::Frame(std::mem::take(&mut self.frame)))
     }
 
     /// The length of the current frame.
     fn length(&mut self) -> Result<usize, TransportError> {
-        frame::length(self.front).map_err(|fault| {
-            // Tells the sender to stop, because the frame is rejected.
-            let _already_over = self.stream.stop(VarInt::from_u32(0));
+        frame::length(self.prefix).map_err(|fault| {
+            // Stops the sender, because the frame is rejected. Fails only if the stream has ended.
+            let _ = self.stream.stop(VarInt::from_u32(0));
             TransportError::Frame(fault)
         })
     }
 }
 
-/// Moves bytes to `bytes`, up to a total of `length`.
-fn fill(bytes: &mut Vec<u8>, length: usize, rest: &mut Bytes) {
-    let more = rest.split_to(rest.len().min(length - bytes.len()));
+/// Moves bytes from `source` to `buffer`, until `buffer` has `length` bytes or `source` is empty.
+fn fill(buffer: &mut Vec<u8>, length: usize, source: &mut Bytes) {
+    let missing = length - buffer.len();
+    let chunk = source.split_to(source.len().min(missing));
     // The whole length is reserved at once. The system provides memory only for pages that are
     // written.
-    bytes.reserve_exact(length - bytes.len());
-    bytes.extend_from_slice(&more);
+    buffer.reserve_exact(missing);
+    buffer.extend_from_slice(&chunk);
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// F1.
+    /// FRAME-READER-1.
     #[test]
     fn a_frame_has_one_buffer() {
         let mut bytes = Vec::new();

@@ -1,17 +1,14 @@
 //! The first bytes of a connection, by which both sides identify each other.
 //!
 //! After the TLS handshake, a calling node opens the control stream and sends its number and
-//! version; the other node answers with the same. A client gets the number on a stream of its own.
-//! The caller waits for this answer, which shows that it was accepted.
+//! version; the other node responds with its own. A client gets the number on a QUIC stream of its
+//! own. The caller waits for this response, which shows that it was accepted.
 //!
 //! Invariants
-//!  R1. With certificates, the number in the certificate counts. A different number in the greeting
-//!      is refused.
-//!                                                    test `a_node_cannot_impersonate_another` in
-//!                                                    tests/quic.rs
-//!  R2. Only the holder of a node's certificate can connect as a node.
-//!                                          test `a_client_cannot_connect_as_a_node` in
-//!                                          tests/quic.rs
+//!  GREETING-1. With certificates, the number in the certificate counts. A different number in the
+//!      greeting is refused. Test: `a_node_cannot_impersonate_another` in `tests/quic.rs`.
+//!  GREETING-2. Only the holder of a node's certificate can connect as a node.
+//!      Test: `a_client_cannot_connect_as_a_node` in `tests/quic.rs`.
 //!
 //! Bounds: [`GREETING_BYTES`] are read. Without certificates, only the greeting identifies a node.
 
@@ -22,11 +19,11 @@ use quinn::{Connection, ReadExactError, RecvStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::client::ClientConnection;
+use super::client::{ClientConnection, ClientPermits};
 use super::endpoint::Accepted;
 use super::error::TransportError;
 use super::peer::PeerConnection;
-use super::security::{CLIENT_PROTOCOL, PEER_PROTOCOL, node_of, split_protocol};
+use super::security::{CLIENT_PROTOCOL, PEER_PROTOCOL, Verification, node_of, split_protocol};
 use crate::layout::{Decoder, encode};
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::Fault;
@@ -41,19 +38,41 @@ const VERSION: u8 = 9;
 const VERSION_MIN: u8 = 4;
 const GREETING_BYTES: usize = 16;
 
-/// The greeting: number (8 bytes, 0 for none), magic, version.
+/// What one side of a connection reports about itself.
+#[derive(Debug, PartialEq, Eq)]
+struct Greeting {
+    /// `None` if the sender does not know its own number.
+    node: Option<NodeId>,
+    version: u8,
+}
+
+/// What the accepting side needs for a new connection.
+pub(super) struct Acceptor {
+    pub(super) verification: Verification,
+    /// The number of this node, if it is known.
+    pub(super) own: Option<NodeId>,
+    /// The receive window if the caller is a node.
+    pub(super) peer_window_bytes: u64,
+    /// Counts the new connection.
+    pub(super) permit: OwnedSemaphorePermit,
+    /// Limits the connections of clients.
+    pub(super) clients: Arc<Semaphore>,
+}
+
+/// Encodes the greeting of this build: number (8 bytes, 0 for none), magic, version.
 fn greeting(node: Option<NodeId>) -> [u8; GREETING_BYTES] {
     encode(&(node.map_or(0, NodeId::get), MAGIC, VERSION))
 }
 
-/// Parses a greeting into number and version.
-fn parse(bytes: [u8; GREETING_BYTES]) -> Result<(Option<NodeId>, u8), Fault> {
+fn parse(bytes: [u8; GREETING_BYTES]) -> Result<Greeting, Fault> {
     let (number, magic, version): (_, [u8; 7], u8) = Decoder::new(&bytes).take()?;
-    let is_known = magic == MAGIC && version >= VERSION_MIN;
-    if is_known { Ok((NodeId::new(number), version)) } else { Err(Fault::Field) }
+    if magic != MAGIC || version < VERSION_MIN {
+        return Err(Fault::Field);
+    }
+    Ok(Greeting { node: NodeId::new(number), version })
 }
 
-async fn read_greeting(stream: &mut RecvStream) -> Result<(Option<NodeId>, u8), TransportError> {
+async fn read_greeting(stream: &mut RecvStream) -> Result<Greeting, TransportError> {
     let mut bytes = [0; GREETING_BYTES];
     stream.read_exact(&mut bytes).await.map_err(|error| match error {
         ReadExactError::FinishedEarly(_) => TransportError::Frame(Fault::Short),
@@ -64,18 +83,23 @@ async fn read_greeting(stream: &mut RecvStream) -> Result<(Option<NodeId>, u8), 
 
 /// The other side's certificate.
 pub(super) fn certificate_of(connection: &Connection) -> Option<CertificateDer<'static>> {
-    let shown = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
-    shown.into_iter().next()
+    let chain = connection.peer_identity()?.downcast::<Vec<CertificateDer<'static>>>().ok()?;
+    chain.into_iter().next()
 }
 
 /// The protocol of a connection, and the number of its log.
-pub(super) fn protocol_of(connection: &Connection) -> Option<(Vec<u8>, u32)> {
+fn protocol_of(connection: &Connection) -> Option<(Vec<u8>, u32)> {
     let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     split_protocol(&data.protocol?)
 }
 
+/// The number of the log that a connection is for.
+pub(super) fn log_of(connection: &Connection) -> u32 {
+    protocol_of(connection).map_or(1, |(_, log)| log)
+}
+
 /// The node named in the other side's certificate.
-fn certified(connection: &Connection) -> Option<NodeId> {
+fn certified_node(connection: &Connection) -> Option<NodeId> {
     certificate_of(connection).as_ref().and_then(node_of)
 }
 
@@ -84,106 +108,118 @@ fn refuse(connection: &Connection, why: &str) -> TransportError {
     TransportError::Closed(why.to_owned())
 }
 
-/// The calling side, between nodes.
+/// Exchanges greetings on a connection that this node has made to the node `wanted`.
 pub(super) async fn call_peer(
     connection: Connection,
-    is_throw_away: bool,
+    verification: Verification,
     own: NodeId,
     wanted: NodeId,
 ) -> Result<PeerConnection, TransportError> {
-    let not_that = |found| {
+    let refuse_other_node = |found| {
         connection.close(REFUSED, b"another node was called");
         TransportError::NotThatNode { wanted, found }
     };
-    if !is_throw_away {
-        let found = certified(&connection);
+    if verification == Verification::Certificates {
+        let found = certified_node(&connection);
         if found != Some(wanted) {
-            return Err(not_that(found));
+            return Err(refuse_other_node(found));
         }
     }
+
     let streams = connection.open_bi().await.map_err(TransportError::of_connection);
     let (mut send, mut receive) = streams?;
     send.write_all(&greeting(Some(own))).await.map_err(TransportError::of_write)?;
-    let (found, version) = read_greeting(&mut receive).await?;
-    match found {
+    let Greeting { node, version } = read_greeting(&mut receive).await?;
+    match node {
         // A node with a throw-away certificate may not know its own number, and then sends none.
-        None if is_throw_away => {}
+        None if verification == Verification::None => {}
         Some(found) if found == wanted => {}
-        found => return Err(not_that(found)),
+        found => return Err(refuse_other_node(found)),
     }
-    Ok(PeerConnection::new(connection, (wanted, version), send, receive, None))
+    Ok(PeerConnection::new(connection, wanted, version, send, receive, None))
 }
 
-/// The calling side of a client.
+/// Waits for the greeting on a connection that this client has made.
 pub(super) async fn call_server(
     connection: Connection,
 ) -> Result<ClientConnection, TransportError> {
     let mut stream = connection.accept_uni().await.map_err(TransportError::of_connection)?;
-    let (_, version) = read_greeting(&mut stream).await?;
+    let Greeting { version, .. } = read_greeting(&mut stream).await?;
     Ok(ClientConnection::new(connection, version, None))
 }
 
-/// The accepting side. `own` is its number, if known. A peer gets windows of this many bytes.
-pub(super) async fn answer(
+/// Exchanges greetings on a connection that a node or a client has made to this node.
+pub(super) async fn accept(
     connection: Connection,
-    is_throw_away: bool,
-    own: Option<NodeId>,
-    peer_window_bytes: u64,
-    (permit, clients): (OwnedSemaphorePermit, Arc<Semaphore>),
+    acceptor: Acceptor,
 ) -> Result<Accepted, TransportError> {
+    let Acceptor { verification, own, peer_window_bytes, permit, clients } = acceptor;
     let protocol = protocol_of(&connection).map(|(protocol, _)| protocol);
     match protocol.as_deref() {
         Some(PEER_PROTOCOL) => {
             let window = VarInt::from_u64(peer_window_bytes).unwrap_or(VarInt::MAX);
             connection.set_receive_window(window);
-            answer_peer(connection, is_throw_away, own, permit).await
+            accept_peer(connection, verification, own, permit).await
         }
         Some(CLIENT_PROTOCOL) => match clients.try_acquire_owned() {
-            Ok(client) => answer_client(connection, own, (permit, client)).await,
+            Ok(client) => {
+                let permits = ClientPermits { _connection: permit, _client: client };
+                accept_client(connection, own, permits).await
+            }
             Err(_) => Err(refuse(&connection, "there are too many clients")),
         },
         _ => Err(refuse(&connection, "neither a node nor a client calls")),
     }
 }
 
-async fn answer_peer(
+async fn accept_peer(
     connection: Connection,
-    is_throw_away: bool,
+    verification: Verification,
     own: Option<NodeId>,
     permit: OwnedSemaphorePermit,
 ) -> Result<Accepted, TransportError> {
-    let certified = certified(&connection);
-    if !is_throw_away && certified.is_none() {
+    let certified = certified_node(&connection);
+    if verification == Verification::Certificates && certified.is_none() {
         return Err(refuse(&connection, "this is not the certificate of a node"));
     }
+
     let streams = connection.accept_bi().await.map_err(TransportError::of_connection);
     let (mut send, mut receive) = streams?;
-    let caller = match read_greeting(&mut receive).await {
-        Ok((Some(caller), version)) if is_throw_away || Some(caller) == certified => {
-            (caller, version)
-        }
-        Ok(_) => return Err(refuse(&connection, "the certificate is of another node")),
+    let Greeting { node, version } = match read_greeting(&mut receive).await {
+        Ok(greeting) => greeting,
         Err(error) => {
             refuse(&connection, "this is no greeting");
             return Err(error);
         }
     };
+    let caller = match node {
+        Some(caller) if verification == Verification::None || node == certified => caller,
+        _ => return Err(refuse(&connection, "the certificate is of another node")),
+    };
+
     send.write_all(&greeting(own)).await.map_err(TransportError::of_write)?;
     // The control stream is the only bidirectional one.
     connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
-    Ok(Accepted::Peer(PeerConnection::new(connection, caller, send, receive, Some(permit))))
+    Ok(Accepted::Peer(PeerConnection::new(
+        connection,
+        caller,
+        version,
+        send,
+        receive,
+        Some(permit),
+    )))
 }
 
-async fn answer_client(
+async fn accept_client(
     connection: Connection,
     own: Option<NodeId>,
-    permits: (OwnedSemaphorePermit, OwnedSemaphorePermit),
+    permits: ClientPermits,
 ) -> Result<Accepted, TransportError> {
     let mut stream = connection.open_uni().await.map_err(TransportError::of_connection)?;
     let written = stream.write_all(&greeting(own)).await;
     written.map_err(TransportError::of_write)?;
     // Fails only if the client does not read it.
-    let _not_heard = stream.finish();
+    let _ = stream.finish();
     Ok(Accepted::Client(ClientConnection::new(connection, 0, Some(permits))))
 }
 
@@ -194,7 +230,7 @@ mod tests {
     #[test]
     fn greetings_come_back() {
         for node in [None, NodeId::new(1), NodeId::new(u64::MAX)] {
-            assert_eq!(parse(greeting(node)), Ok((node, VERSION)));
+            assert_eq!(parse(greeting(node)), Ok(Greeting { node, version: VERSION }));
         }
         // All but the version.
         let front = greeting(NodeId::new(0x0102_0304_0506_0708))[..15].to_vec();
@@ -213,7 +249,8 @@ mod tests {
             bytes[15] = version;
             parse(bytes)
         };
-        assert_eq!(of_version(VERSION + 1), Ok((NodeId::new(7), VERSION + 1)));
+        let newer = Greeting { node: NodeId::new(7), version: VERSION + 1 };
+        assert_eq!(of_version(VERSION + 1), Ok(newer));
         assert_eq!(of_version(VERSION_MIN - 1), Err(Fault::Field));
     }
 }

@@ -1,15 +1,16 @@
 //! Limits for the memory and time of connections, and their translation to quinn's settings.
 //!
 //! Invariants
-//!  M1. Between nodes, a stream that is not read never blocks another stream of the connection: the
-//!      connection's window is the sum of the streams' windows. The same holds for lanes from a
-//!      node to a client; lanes to a node share a window.
-//!                                                                   test
-//!                                                                   `streams_do_not_share_windows`
+//!  QUIC-LIMITS-1. Between nodes, a QUIC stream that is not read never blocks another one of the
+//!      connection: the connection's window is the sum of their windows. The same holds for lanes
+//!      from a node to a client; lanes to a node share a window.
+//!      Test: `streams_do_not_share_windows`.
 //!
 //! Bounds: a connection between nodes buffers at most ([`DATA_STREAMS_MAX`] + 1) windows of
 //! received bytes and one more of sent bytes. The server sets the limit of a client's connection;
-//! the client buffers one window for each lane. Units: bytes, milliseconds.
+//! the client buffers one window for each lane.
+//!
+//! Units: bytes, milliseconds.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use std::time::Duration;
 use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
-/// Open data streams of one side: one in use, and those being reset.
+/// Open QUIC streams for batches of one side: one in use, and those being reset.
 pub(super) const DATA_STREAMS_MAX: u32 = 3;
 const WINDOW_BYTES_MIN: u64 = 4 << 20;
 /// The window of a client's connection, and of a caller that has not identified itself as a node.
@@ -29,13 +30,17 @@ const WINDOW_BYTES_MAX: u64 = 1 << 32;
 /// to the system at once, which accepts 65,507 bytes: a larger payload would be lost without an
 /// error.
 pub(super) const PACKET_BYTES_MAX: u16 = 6550;
-/// The called side acknowledges so many packets at once, or those of this time. quinn's default is
-/// every second packet.
+/// The accepting side acknowledges after this many packets, or after [`ACK_DELAY`]. quinn's default
+/// is every second packet.
 const PACKETS_PER_ACK: u32 = 10;
 const ACK_DELAY: Duration = Duration::from_millis(4);
 /// quinn's default for the bytes that a new connection sends without an acknowledgement: less than
 /// two long packets.
-const FIRST_BYTES_MIN: u64 = 12_000;
+const INITIAL_WINDOW_BYTES_MIN: u64 = 12_000;
+/// Range for the round trip that a connection assumes before it has measured one. The upper end is
+/// quinn's default, which is meant for the internet.
+const INITIAL_ROUND_TRIP_MS_MIN: u64 = 10;
+const INITIAL_ROUND_TRIP_MS_MAX: u64 = 333;
 const IDLE_MS_MAX: u64 = 3_600_000;
 const HANDSHAKE_MS_MIN: u64 = 2000;
 const LANES_MAX: u32 = 1 << 16;
@@ -45,18 +50,18 @@ const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 /// Limits of connections. The defaults suit nodes in one building on a gigabit network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Target throughput of a stream.
+    /// Target throughput of a QUIC stream.
     pub bandwidth_bytes_per_second: u64,
-    /// Expected round trip. A stream's window is the product of both, and at least 4 MiB. Time
-    /// limits follow from it too.
+    /// Expected round trip. The window of a QUIC stream is the product of bandwidth and round trip,
+    /// and at least 4 MiB. Time limits follow from the round trip, too.
     pub round_trip_ms: u64,
     /// A node that has connected to another node sends a keep-alive after this much silence.
     pub keep_alive_ms: u64,
-    /// The same for a client. A node may have a thousand idle clients.
+    /// A client sends a keep-alive after this much silence. A node may have a thousand idle clients.
     pub client_keep_alive_ms: u64,
     /// A connection ends after this long without any packet.
     pub idle_ms: u64,
-    /// Most clients connected at once. There is room for other nodes besides them.
+    /// Most clients connected at once. Connections of other nodes do not count.
     pub connections_max: usize,
     /// Most lanes open at once on a client's connection.
     pub lanes_max: u32,
@@ -83,18 +88,20 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// The window of one stream in bytes.
+    /// The window of one QUIC stream in bytes.
     #[must_use]
     pub fn window_bytes(&self) -> u64 {
-        let product = self.bandwidth_bytes_per_second.saturating_mul(self.round_trip_ms) / 1000;
-        product.clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX)
+        self.bandwidth_delay_bytes().clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX)
     }
 
-    /// What a new connection sends without an acknowledgement: two fifths of what the network
-    /// holds.
-    fn first_bytes(&self) -> u64 {
-        let product = self.bandwidth_bytes_per_second.saturating_mul(self.round_trip_ms) / 1000;
-        (product / 5 * 2).clamp(FIRST_BYTES_MIN, self.window_bytes())
+    fn bandwidth_delay_bytes(&self) -> u64 {
+        self.bandwidth_bytes_per_second.saturating_mul(self.round_trip_ms) / 1000
+    }
+
+    /// What a new connection sends without an acknowledgement: two fifths of the bandwidth-delay
+    /// product.
+    fn initial_window_bytes(&self) -> u64 {
+        (self.bandwidth_delay_bytes() / 5 * 2).clamp(INITIAL_WINDOW_BYTES_MIN, self.window_bytes())
     }
 
     /// Time limit for a handshake with its greeting, on either side. It takes three round trips if
@@ -116,7 +123,7 @@ impl Limits {
 
     /// quinn's settings for connecting to a node as a client.
     pub(super) fn for_calling_servers(&self) -> Arc<TransportConfig> {
-        // A slow reader must not block answers on other lanes.
+        // A slow reader must not block responses on other lanes.
         let window_bytes = self.window_bytes() * u64::from(self.lanes_max.clamp(1, LANES_MAX));
         self.for_calling(self.client_keep_alive_ms, window_bytes)
     }
@@ -124,8 +131,9 @@ impl Limits {
     fn for_calling(&self, keep_alive_ms: u64, window_bytes: u64) -> Arc<TransportConfig> {
         // The node opens no bidirectional streams.
         let mut config = self.transport(0, window_bytes);
-        // Not for connections that are accepted: a client with a small window would have to wait
-        // for each acknowledgement.
+
+        // Only the connecting side requests fewer acknowledgements. If a node requested that from a
+        // client with a small window, it would have to wait for each acknowledgement.
         let mut acknowledging = AckFrequencyConfig::default();
         acknowledging
             .ack_eliciting_threshold(VarInt::from_u32(PACKETS_PER_ACK))
@@ -145,32 +153,38 @@ impl Limits {
     /// The other side may open `streams_max` bidirectional streams, and send `receive_window` bytes
     /// on all of them.
     fn transport(&self, streams_max: u32, receive_window: u64) -> TransportConfig {
-        let number = |value| VarInt::from_u64(value).expect("limits are clamped below 2^62");
         let idle_ms = self.idle_ms.max(self.round_trip_ms.saturating_mul(3));
-        let idle = number(idle_ms.clamp(1, IDLE_MS_MAX));
+        let idle = var_int(idle_ms.clamp(1, IDLE_MS_MAX));
+        let initial_round_trip_ms =
+            self.round_trip_ms.clamp(INITIAL_ROUND_TRIP_MS_MIN, INITIAL_ROUND_TRIP_MS_MAX);
+
         let mut discovery = MtuDiscoveryConfig::default();
         discovery.upper_bound(PACKET_BYTES_MAX);
         let mut congestion = CubicConfig::default();
-        congestion.initial_window(self.first_bytes());
+        congestion.initial_window(self.initial_window_bytes());
+
         let mut config = TransportConfig::default();
         config
             .congestion_controller_factory(Arc::new(congestion))
             .mtu_discovery_config(Some(discovery))
             .max_concurrent_bidi_streams(VarInt::from_u32(streams_max))
             .max_concurrent_uni_streams(VarInt::from_u32(DATA_STREAMS_MAX))
-            .stream_receive_window(number(self.window_bytes()))
-            .receive_window(number(receive_window))
+            .stream_receive_window(var_int(self.window_bytes()))
+            .receive_window(var_int(receive_window))
             // One more window: acknowledged bytes count until their whole buffer is acknowledged.
             .send_window(self.connection_window_bytes() + self.window_bytes())
             .max_idle_timeout(Some(IdleTimeout::from(idle)))
-            // Determines when the first lost packet is sent again. quinn's default of a third of a
-            // second is for the internet.
-            .initial_rtt(Duration::from_millis(self.round_trip_ms.clamp(10, 333)))
+            // Determines when the first lost packet is sent again.
+            .initial_rtt(Duration::from_millis(initial_round_trip_ms))
             .datagram_receive_buffer_size(Some(DATAGRAM_BUFFER_BYTES))
             .datagram_send_buffer_size(DATAGRAM_BUFFER_BYTES)
             .enable_segmentation_offload(self.gso);
         config
     }
+}
+
+fn var_int(value: u64) -> VarInt {
+    VarInt::from_u64(value).expect("limits are clamped below 2^62")
 }
 
 #[cfg(test)]
@@ -183,7 +197,7 @@ mod tests {
         assert_eq!(limits.window_bytes(), 4 << 20, "2.5 MB are raised");
         limits.bandwidth_bytes_per_second = 1_250_000_000;
         assert_eq!(limits.window_bytes(), 25_000_000);
-        assert_eq!(limits.first_bytes(), 10_000_000);
+        assert_eq!(limits.initial_window_bytes(), 10_000_000);
         let data = limits.window_bytes() * u64::from(DATA_STREAMS_MAX);
         assert_eq!(limits.connection_window_bytes() - data, limits.window_bytes());
     }

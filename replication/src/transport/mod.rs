@@ -4,7 +4,7 @@
 //! - [`PeerConnection`] carries messages between two nodes.
 //! - [`ClientConnection`] connects a client and a node; each [`Lane`] on it carries frames.
 //! - [`Security`] holds the certificates, and [`make_development_certificates`] writes them.
-//! - [`certificates_in`] tells when certificates end.
+//! - [`certificates_in`] reports when certificates end.
 //! - [`Limits`] bounds memory and time.
 //!
 //! Early data (0-RTT) and resumed sessions are never used, because a third party could replay them.

@@ -1,19 +1,17 @@
 //! Resolves names for callers that connect often and have little time for each attempt.
 //!
-//! Keeps the last answer for each name. If a name server is down, a lookup takes seconds; it
-//! continues when the caller stops waiting, and its answer is used next time.
+//! Keeps the last result for each name. If a name server is down, a lookup takes seconds; it
+//! continues when the caller stops waiting, and its result is used next time.
 //!
 //! Invariants
-//!  A1. A caller waits for a lookup only if no answer is known.
-//!      test `an_answer_that_came_late_is_had_next_time`
-//!  A2. Every address of a name gets its turn.
-//!      test `each_address_has_its_turn`
-//!  A3. A failure of the resolver is not taken for a name that does not exist. test
-//!      `only_the_resolver_knows_a_name`
+//!  RESOLVER-1. A caller waits for a lookup only if no address is known.
+//!      Test: `an_answer_that_came_late_is_had_next_time`.
+//!  RESOLVER-2. Every address of a name gets its turn. Test: `each_address_has_its_turn`.
+//!  RESOLVER-3. A failure of the resolver is not taken for a name that does not exist.
+//!      Test: `only_the_resolver_knows_a_name`.
 //!
 //! Bounds: one lookup at a time for each name, and one name for each configured node or server.
 
-use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -21,13 +19,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dns_lookup::{AddrInfoHints, LookupError, LookupErrorKind, SockType, getaddrinfo};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
-/// Time to wait for a new answer if there is an older one.
+/// Time to wait for a new lookup if an older one has found addresses.
 const FRESH_MAX: Duration = Duration::from_millis(100);
-/// An address that did not answer is tried after the others for this long.
+/// An address that did not respond is tried after the others for this long.
 const SILENT_MAX: Duration = Duration::from_secs(10);
 
 /// Why no address was found.
@@ -41,7 +40,7 @@ pub(crate) enum NameError {
     Failed(String),
 }
 
-/// See the module documentation.
+/// A cache of resolved names, which also remembers which addresses respond.
 #[derive(Debug, Default)]
 pub(crate) struct Names {
     known: Mutex<HashMap<String, Arc<Name>>>,
@@ -49,7 +48,7 @@ pub(crate) struct Names {
 
 #[derive(Debug, Default)]
 struct Name {
-    is_looked_up: AtomicBool,
+    is_lookup_running: AtomicBool,
     found: watch::Sender<Found>,
 }
 
@@ -58,22 +57,23 @@ struct Found {
     addresses: Vec<SocketAddr>,
     /// Why the last lookup failed.
     failure: Option<NameError>,
-    /// The address that answered last.
-    last: Option<SocketAddr>,
-    /// Addresses that did not answer, and when.
-    silent: Vec<(SocketAddr, Instant)>,
+    last_responder: Option<SocketAddr>,
+    /// When each address that did not respond was tried.
+    silent_since: HashMap<SocketAddr, Instant>,
 }
 
 impl Found {
     /// The addresses in the order to try: first those without a recent failure, and of these IPv4
-    /// before IPv6. Otherwise it starts after the one that answered last.
+    /// before IPv6. Otherwise the order starts after the address that responded last.
     fn in_turn(&self) -> Vec<SocketAddr> {
         let mut addresses = self.addresses.clone();
-        if let Some(at) = addresses.iter().position(|address| Some(*address) == self.last) {
-            addresses.rotate_left(at + 1);
+        if let Some(index) =
+            addresses.iter().position(|address| Some(*address) == self.last_responder)
+        {
+            addresses.rotate_left(index + 1);
         }
         let is_silent = |address: &SocketAddr| {
-            self.silent.iter().any(|(silent, at)| silent == address && at.elapsed() < SILENT_MAX)
+            self.silent_since.get(address).is_some_and(|since| since.elapsed() < SILENT_MAX)
         };
         // IPv4 first: many servers listen on IPv4 only, and a closed IPv6 port may give no answer.
         addresses.sort_by_key(|address| (is_silent(address), address.is_ipv6()));
@@ -102,16 +102,25 @@ impl Names {
         self.find_by(address, wait, lookup).await
     }
 
-    /// Records whether an address of `host:port` answered.
-    pub(crate) fn note_called(&self, address: &str, target: SocketAddr, has_answered: bool) {
-        // No task waits for this change.
+    /// Records that an address of `host:port` has not responded, so far.
+    pub(crate) fn note_silent(&self, address: &str, target: SocketAddr) {
+        self.update_quietly(address, |found| {
+            found.silent_since.insert(target, Instant::now());
+        });
+    }
+
+    /// Records that an address of `host:port` has responded.
+    pub(crate) fn note_responded(&self, address: &str, target: SocketAddr) {
+        self.update_quietly(address, |found| {
+            found.silent_since.remove(&target);
+            found.last_responder = Some(target);
+        });
+    }
+
+    /// Changes what is known of a name, without waking the callers that wait for a lookup.
+    fn update_quietly(&self, address: &str, update: impl FnOnce(&mut Found)) {
         self.name(address).found.send_if_modified(|found| {
-            found.silent.retain(|(silent, _)| *silent != target);
-            if has_answered {
-                found.last = Some(target);
-            } else {
-                found.silent.push((target, Instant::now()));
-            }
+            update(found);
             false
         });
     }
@@ -134,27 +143,33 @@ impl Names {
     ) -> Result<Vec<SocketAddr>, NameError> {
         let name = self.name(address);
         let mut found = name.found.subscribe();
-        if !name.is_looked_up.swap(true, Ordering::SeqCst) {
+        if !name.is_lookup_running.swap(true, Ordering::SeqCst) {
             tokio::spawn(async move {
-                let looked_up = lookup.await;
-                // In this order, so that a caller that finds the lookup in progress gets its
-                // answer.
-                name.is_looked_up.store(false, Ordering::SeqCst);
-                name.found.send_modify(|found| match looked_up {
-                    Ok(addresses) => (found.addresses, found.failure) = (addresses, None),
+                let result = lookup.await;
+                // The flag is cleared first, so that a caller that finds the lookup running is sure
+                // to get its result.
+                name.is_lookup_running.store(false, Ordering::SeqCst);
+                name.found.send_modify(|found| match result {
+                    Ok(addresses) => {
+                        found.addresses = addresses;
+                        found.failure = None;
+                    }
                     Err(error) => found.failure = Some(error),
                 });
             });
         }
-        let is_known = !found.borrow().addresses.is_empty();
-        let is_late =
-            timeout(if is_known { FRESH_MAX } else { wait }, found.changed()).await.is_err();
+
+        let has_addresses = !found.borrow().addresses.is_empty();
+        let wait = if has_addresses { FRESH_MAX } else { wait };
+        let has_timed_out = timeout(wait, found.changed()).await.is_err();
+
         let found = found.borrow();
-        match &found.failure {
-            _ if !found.addresses.is_empty() => Ok(found.in_turn()),
-            Some(failure) if !is_late => Err(failure.clone()),
-            _ if is_late => Err(NameError::Failed("its name was not found in time".to_owned())),
-            _ => Err(NameError::Unknown),
+        if !found.addresses.is_empty() {
+            Ok(found.in_turn())
+        } else if has_timed_out {
+            Err(NameError::Failed("its name was not found in time".to_owned()))
+        } else {
+            Err(found.failure.clone().unwrap_or(NameError::Unknown))
         }
     }
 }
@@ -173,13 +188,14 @@ fn look_up(address: &str) -> Result<Vec<SocketAddr>, NameError> {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let port = port.parse().map_err(|_| NameError::Failed("it has no port".to_owned()))?;
     let hints = AddrInfoHints { socktype: SockType::DGram.into(), ..AddrInfoHints::default() };
-    let found = getaddrinfo(Some(host), None, Some(hints))?;
-    let with_port = |mut address: SocketAddr| {
+
+    let mut addresses = Vec::new();
+    for info in getaddrinfo(Some(host), None, Some(hints))? {
+        let mut address = info.map_err(|error| NameError::Failed(error.to_string()))?.sockaddr;
         address.set_port(port);
-        address
-    };
-    let found: Result<Vec<_>, _> = found.map(|info| Ok(with_port(info?.sockaddr))).collect();
-    found.map_err(|error: std::io::Error| NameError::Failed(error.to_string()))
+        addresses.push(address);
+    }
+    Ok(addresses)
 }
 
 #[cfg(test)]
@@ -234,9 +250,9 @@ mod tests {
             let found = names.find_by("nodes:7", WAIT, async move { Ok(all.to_vec()) }).await;
             let next = found.expect("it has addresses")[0];
             assert_eq!(next, all[first]);
-            names.note_called("nodes:7", next, true);
+            names.note_responded("nodes:7", next);
         }
-        names.note_called("nodes:7", all[1], false);
+        names.note_silent("nodes:7", all[1]);
         let found = names.find_by("nodes:7", WAIT, async move { Ok(all.to_vec()) }).await;
         assert_eq!(found, Ok(vec![all[2], all[0], all[1]]), "one was called in vain");
         assert!(names.has_several("nodes:7"));

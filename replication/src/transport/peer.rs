@@ -1,15 +1,15 @@
 //! The connection of two nodes.
 //!
-//! Heartbeats and their answers are datagrams. Pieces of the log use a unidirectional stream for
-//! each stream number. All other messages use the control stream.
+//! Heartbeats and their responses are datagrams. Pieces of the log use a unidirectional QUIC stream
+//! for each replication flow: a *data stream*. All other messages use the *control stream*.
 //!
 //! Invariants
-//!  P1. Heartbeats and control messages never wait behind pieces of the log: they have a higher
-//!      priority and separate windows, and are read first.
-//!      test `heartbeats_overtake_a_large_batch` in tests/quic.rs
-//!  P2. Control messages arrive in order, and so do the pieces of one stream number.
-//!                                               test `messages_keep_their_order` in tests/quic.rs
-//!  P3. The connection is closed after a malformed message.
+//!  PEER-CONNECTION-1. Heartbeats and control messages never wait for pieces of the log: they have
+//!      a higher priority and separate windows, and are read first.
+//!      Test: `heartbeats_overtake_a_large_batch` in `tests/quic.rs`.
+//!  PEER-CONNECTION-2. Control messages arrive in order, and so do the pieces of one flow.
+//!      Test: `messages_keep_their_order` in `tests/quic.rs`.
+//!  PEER-CONNECTION-3. The connection is closed after a malformed message.
 //!
 //! Bounds: one frame of at most `FRAME_BYTES_MAX` is assembled per stream. The rest stays in
 //! quinn's windows until it is received, which slows the sender. The layer above limits what is
@@ -27,25 +27,28 @@ use super::frames::{Frame, FrameReader, Step, result_of};
 use super::greeting;
 use super::security::node_of;
 use super::validity::CertificateStatus;
-use super::writer::Writer;
+use super::writer::{ONLY_FLOW, Writer};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 
-/// Bytes of a batches frame before the batches.
+/// Bytes of a [`Message::Batches`] before the batches: its kind, and the fields `stream`, `after`,
+/// `end` and `commit_lsn`.
 const BATCHES_HEAD_BYTES: usize = 4 + 8 + 2 * 8 + 36 + 8;
 /// The priority of the control stream; others have 0.
 const CONTROL_PRIORITY: i32 = 1;
-/// The first version that knows [`Message::HandOver`].
+/// The first version that supports [`Message::HandOver`].
 const HAND_OVER_VERSION: u8 = 5;
-/// The first version that knows [`Message::About`] and [`Message::Clock`].
+/// The first version that supports [`Message::About`] and [`Message::Clock`].
 const ABOUT_VERSION: u8 = 6;
-/// The first version that knows [`Message::Lineages`], and the request of that name.
+/// The first version that supports [`Message::Lineages`], and the request of that name.
 pub(crate) const LINEAGES_VERSION: u8 = 6;
-/// The first version that knows streams.
+/// The first version that supports streams.
 pub(crate) const STREAMS_VERSION: u8 = 7;
-/// The first version that knows several logs.
+/// The first version that supports several logs.
 pub(crate) const LOGS_VERSION: u8 = 8;
+
+/// Error code for closing a connection without a fault.
 const CLOSED: VarInt = VarInt::from_u32(0);
 /// Error code for closing a connection after a malformed message.
 const FAULT: VarInt = VarInt::from_u32(2);
@@ -89,13 +92,14 @@ struct Receiving {
 impl PeerConnection {
     pub(super) fn new(
         connection: Connection,
-        (peer, version): (NodeId, u8),
+        peer: NodeId,
+        version: u8,
         send: SendStream,
         receive: RecvStream,
         permit: Option<OwnedSemaphorePermit>,
     ) -> PeerConnection {
         // Fails only if the connection has ended.
-        let _over = send.set_priority(CONTROL_PRIORITY);
+        let _ = send.set_priority(CONTROL_PRIORITY);
         let inner = Inner {
             control: Writer::start(connection.clone(), Some(send)),
             data: Writer::start(connection.clone(), None),
@@ -110,7 +114,7 @@ impl PeerConnection {
 
     /// The number of the log that the connection is for.
     pub(crate) fn log(&self) -> u32 {
-        greeting::protocol_of(&self.inner.connection).map_or(1, |(_, log)| log)
+        greeting::log_of(&self.inner.connection)
     }
 
     /// The protocol version of the other node.
@@ -126,21 +130,24 @@ impl PeerConnection {
 
     /// When the other node's certificate is valid. `None` for a throw-away certificate.
     pub(crate) fn certificate(&self) -> Option<CertificateStatus> {
-        let shown = greeting::certificate_of(&self.inner.connection)?;
-        CertificateStatus::of(format!("node-{}", node_of(&shown)?), &shown)
+        let certificate = greeting::certificate_of(&self.inner.connection)?;
+        let node = node_of(&certificate)?;
+        CertificateStatus::of(format!("node-{node}"), &certificate)
     }
 
     /// Queues a message without blocking. After the connection has ended, messages are dropped.
-    /// Pieces of the log with a greater stream number end the previous stream.
+    /// Pieces of the log in a newer flow end the previous flow.
     pub fn send(&self, message: Message) {
         match message {
-            Message::Batches { stream, .. } => self.inner.data.send(stream, batches(message)),
+            Message::Batches { stream, .. } => {
+                self.inner.data.send(stream, encode_batches(message))
+            }
             Message::Heartbeat { .. } | Message::Heard { .. } => self.send_datagram(&message),
             // An older node would close the connection.
             Message::HandOver if self.inner.version < HAND_OVER_VERSION => {}
             Message::About(_) | Message::Clock { .. } if self.inner.version < ABOUT_VERSION => {}
             Message::Lineages { .. } if self.inner.version < LINEAGES_VERSION => {}
-            _ => self.inner.control.send(0, vec![frame::encode(&message)]),
+            _ => self.inner.control.send(ONLY_FLOW, vec![frame::encode(&message)]),
         }
     }
 
@@ -149,7 +156,7 @@ impl PeerConnection {
         // A datagram has its own length.
         match self.inner.connection.send_datagram(frame[LENGTH_BYTES..].to_vec().into()) {
             Ok(()) | Err(SendDatagramError::ConnectionLost(_)) => {}
-            Err(_) => self.inner.control.send(0, vec![frame]),
+            Err(_) => self.inner.control.send(ONLY_FLOW, vec![frame]),
         }
     }
 
@@ -262,8 +269,8 @@ impl Receiving {
     }
 }
 
-/// Splits a batches frame in two, so that the batches are not copied.
-fn batches(mut message: Message) -> Vec<Vec<u8>> {
+/// Encodes a [`Message::Batches`] in two pieces, so that the batches are not copied.
+fn encode_batches(mut message: Message) -> Vec<Vec<u8>> {
     let Message::Batches { bytes, .. } = &mut message else {
         unreachable!("only batches go this way")
     };
@@ -321,7 +328,7 @@ mod tests {
     fn batches_in_pieces_are_the_same_frame() {
         for message in [pieces(vec![1, 2, 3]), pieces(Vec::new())] {
             let whole = frame::encode(&message);
-            assert_eq!(batches(message.clone()).concat(), whole);
+            assert_eq!(encode_batches(message.clone()).concat(), whole);
             let (head, body) = whole[LENGTH_BYTES..].split_at(BATCHES_HEAD_BYTES);
             let frame = Frame { head: head.to_vec(), body: body.to_vec() };
             assert_eq!(decode_data(frame).unwrap(), message);

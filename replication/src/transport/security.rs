@@ -3,11 +3,11 @@
 //! is installed.
 //!
 //! Invariants
-//!  S1. With certificates, a server must have one of the same authority for `node-N.cairnlog`,
-//!      valid for servers, and a caller must have one of that authority, valid for clients.
-//!                              tests `certificates_of_another_authority_are_refused`,
-//!                              `connections_without_a_certificate_are_refused` in tests/quic.rs
-//!  S2. Debug output and errors never contain a key.
+//!  SECURITY-1. With certificates, a server must have one of the same authority for
+//!      `node-N.cairnlog`, valid for servers, and a caller must have one of that authority, valid
+//!      for clients. Tests: `certificates_of_another_authority_are_refused`,
+//!      `connections_without_a_certificate_are_refused` in `tests/quic.rs`.
+//!  SECURITY-2. Debug output and errors never contain a key.
 //!
 //! Bounds: a file has at most [`FILE_BYTES_MAX`].
 
@@ -29,7 +29,7 @@ use rustls::{
     ServerConfig, SignatureScheme,
 };
 
-use super::error::{TransportError, making, wrong};
+use super::error::{TransportError, crypto_error, file_error};
 use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
@@ -42,8 +42,8 @@ pub(super) const CLIENT_NAME: &str = "client.cairnlog";
 pub(super) const PEER_PROTOCOL: &[u8] = b"cairnlog-peer/1";
 /// Protocol between a client and a node.
 pub(super) const CLIENT_PROTOCOL: &[u8] = b"cairnlog-client/1";
-/// Behind the name of a protocol, in front of the number of the log. The names of log 1 are
-/// without.
+/// Stands between the name of a protocol and the number of the log. The names for log 1 have
+/// neither the separator nor a number.
 const LOG_SEPARATOR: &str = "/log-";
 /// The greatest number of a log.
 pub(crate) const LOG_MAX: u32 = 24;
@@ -85,6 +85,15 @@ pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     nodes.all(|other| other == first).then_some(first)
 }
 
+/// How the other side of a connection is verified.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verification {
+    /// Its certificate must be signed by the authority.
+    Certificates,
+    /// Not at all, because this side has a throw-away certificate or none.
+    None,
+}
+
 /// The certificate of a node or client, and the authority that it trusts.
 #[derive(Clone)]
 pub struct Security {
@@ -107,8 +116,8 @@ impl fmt::Debug for Security {
 }
 
 impl Security {
-    /// A key that stays the same across restarts of a node. With it, the node can tell others that
-    /// a connection from before a restart is over.
+    /// A key that stays the same across restarts of a node. With it, the node can notify others
+    /// that a connection from before a restart is over.
     pub(super) fn reset_key(&self) -> hmac::Key {
         let own = hmac::Key::new(hmac::HMAC_SHA256, self.key.secret_der());
         hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&own, b"cairnlog reset").as_ref())
@@ -123,15 +132,17 @@ impl Security {
         let ca = folder.join(CA_FILE);
         let certificate = folder.join(CERTIFICATE_FILE);
         let key_file = folder.join(KEY_FILE);
+
         let mut roots = RootCertStore::empty();
-        let mut authority = None;
+        let mut authorities = Vec::new();
         for root in read_chain(&ca)? {
-            let next = CertificateStatus::of("authority", &root);
-            authority = authority.into_iter().chain(next).max_by_key(|last| last.ends_ms);
-            roots.add(root).map_err(|error| wrong(&ca, error))?;
+            authorities.extend(CertificateStatus::of("authority", &root));
+            roots.add(root).map_err(|error| file_error(&ca, error))?;
         }
+        let authority = authorities.into_iter().max_by_key(|authority| authority.ends_ms);
+
         let key = PrivateKeyDer::from_pem_slice(&read_file(&key_file)?)
-            .map_err(|error| wrong(&key_file, error))?;
+            .map_err(|error| file_error(&key_file, error))?;
         let security = Security {
             provider: provider(),
             chain: read_chain(&certificate)?,
@@ -139,6 +150,7 @@ impl Security {
             roots: Some(Arc::new(roots)),
             authority,
         };
+
         // Detects a key that does not belong to the certificate now, not at the first connection.
         security.for_calling(PEER_PROTOCOL).map_err(|error| match error {
             TransportError::Making(reason) => {
@@ -171,10 +183,11 @@ impl Security {
     /// The system has no random numbers.
     #[cfg(feature = "server")]
     pub fn throw_away() -> Result<Security, TransportError> {
-        let made = rcgen::generate_simple_self_signed(vec!["throw-away.cairnlog".to_owned()])
-            .map_err(making)?;
-        let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).map_err(making)?;
-        let chain = vec![made.cert.der().clone()];
+        let generated = rcgen::generate_simple_self_signed(vec!["throw-away.cairnlog".to_owned()])
+            .map_err(crypto_error)?;
+        let key =
+            PrivateKeyDer::try_from(generated.signing_key.serialize_der()).map_err(crypto_error)?;
+        let chain = vec![generated.cert.der().clone()];
         Ok(Security { chain, key: Arc::new(key), ..Security::without_certificate() })
     }
 
@@ -182,6 +195,10 @@ impl Security {
     #[must_use]
     pub fn is_throw_away(&self) -> bool {
         self.roots.is_none()
+    }
+
+    pub(super) fn verification(&self) -> Verification {
+        if self.is_throw_away() { Verification::None } else { Verification::Certificates }
     }
 
     /// Whether both have the same certificate and authority.
@@ -202,27 +219,33 @@ impl Security {
         if self.is_throw_away() {
             return Vec::new();
         }
-        let own = self.chain.iter().filter_map(|own| CertificateStatus::of("own", own));
-        own.reduce(CertificateStatus::and).into_iter().chain(self.authority.clone()).collect()
+        // The chain is valid only while each of its certificates is.
+        let own = self
+            .chain
+            .iter()
+            .filter_map(|certificate| CertificateStatus::of("own", certificate))
+            .reduce(CertificateStatus::intersect);
+        own.into_iter().chain(self.authority.clone()).collect()
     }
 
     /// TLS settings for accepting connections.
     pub(super) fn for_being_called(&self) -> Result<ServerConfig, TransportError> {
         let builder = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(making)?;
+            .map_err(crypto_error)?;
         let builder = match &self.roots {
             None => builder.with_no_client_auth(),
             Some(roots) => {
                 let provider = self.provider.clone();
-                let checks =
-                    WebPkiClientVerifier::builder_with_provider(roots.clone(), provider).build();
-                let checks = checks.map_err(making)?;
-                builder.with_client_cert_verifier(checks)
+                let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider)
+                    .build()
+                    .map_err(crypto_error)?;
+                builder.with_client_cert_verifier(verifier)
             }
         };
-        let mut config =
-            builder.with_single_cert(self.chain.clone(), self.key.clone_key()).map_err(making)?;
+        let mut config = builder
+            .with_single_cert(self.chain.clone(), self.key.clone_key())
+            .map_err(crypto_error)?;
         let of_log = |log| [PEER_PROTOCOL, CLIENT_PROTOCOL].map(|name| protocol_of(name, log));
         config.alpn_protocols = (1..=LOG_MAX).flat_map(of_log).collect();
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -236,28 +259,29 @@ impl Security {
     fn for_https(&self) -> Result<ServerConfig, TransportError> {
         let builder = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-            .map_err(making)?;
+            .map_err(crypto_error)?;
         let builder = builder.with_no_client_auth();
-        let mut config =
-            builder.with_single_cert(self.chain.clone(), self.key.clone_key()).map_err(making)?;
+        let mut config = builder
+            .with_single_cert(self.chain.clone(), self.key.clone_key())
+            .map_err(crypto_error)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(config)
     }
 
     /// TLS settings for connecting to a node.
     pub(super) fn for_calling(&self, protocol: &[u8]) -> Result<ClientConfig, TransportError> {
-        let checks = NodeCheck { provider: self.provider.clone(), roots: self.roots.clone() };
+        let verifier = NodeVerifier { provider: self.provider.clone(), roots: self.roots.clone() };
         let builder = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(making)?
+            .map_err(crypto_error)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(checks));
+            .with_custom_certificate_verifier(Arc::new(verifier));
         let mut config = if self.is_throw_away() {
             builder.with_no_client_auth()
         } else {
             let chain = self.chain.clone();
             let key = self.key.clone_key();
-            builder.with_client_auth_cert(chain, key).map_err(making)?
+            builder.with_client_auth_cert(chain, key).map_err(crypto_error)?
         };
         config.alpn_protocols = vec![protocol.to_vec()];
         config.resumption = Resumption::disabled();
@@ -275,10 +299,10 @@ impl Security {
         })?;
         let mut config = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
-            .map_err(making)?
+            .map_err(crypto_error)?
             .with_root_certificates(roots)
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
-            .map_err(making)?;
+            .map_err(crypto_error)?;
         config.resumption = Resumption::disabled();
         Ok(config)
     }
@@ -297,12 +321,12 @@ pub fn https_settings(folder: &Path) -> Result<Arc<ServerConfig>, TransportError
 /// Verifies that the other side is a node. A calling node compares the number after the handshake,
 /// before it sends anything. A client accepts every node.
 #[derive(Debug)]
-struct NodeCheck {
+struct NodeVerifier {
     provider: Arc<CryptoProvider>,
     roots: Option<Arc<RootCertStore>>,
 }
 
-impl ServerCertVerifier for NodeCheck {
+impl ServerCertVerifier for NodeVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -352,7 +376,7 @@ impl ServerCertVerifier for NodeCheck {
     }
 }
 
-/// rustls 0.23.49 warns of it, because it has no key exchange against quantum computers.
+/// rustls 0.23.49 deprecates the provider of ring, because it has no post-quantum key exchange.
 #[allow(deprecated, reason = "the workspace has ring alone")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
@@ -363,19 +387,24 @@ fn read_file(file: &Path) -> Result<Vec<u8>, TransportError> {
     let read =
         File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     match read {
-        Ok(length) if length as u64 > FILE_BYTES_MAX => {
-            Err(wrong(file, format!("the file is too large: the limit is {FILE_BYTES_MAX} bytes")))
-        }
+        Ok(length) if length as u64 > FILE_BYTES_MAX => Err(file_error(
+            file,
+            format!("the file is too large: the limit is {FILE_BYTES_MAX} bytes"),
+        )),
         Ok(_) => Ok(bytes),
-        Err(error) => Err(wrong(file, error)),
+        Err(error) => Err(file_error(file, error)),
     }
 }
 
 fn read_chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, TransportError> {
     let bytes = read_file(file)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let chain = chain.map_err(|error| wrong(file, error))?;
-    if chain.is_empty() { Err(wrong(file, "there is no certificate in it")) } else { Ok(chain) }
+    let chain = chain.map_err(|error| file_error(file, error))?;
+    if chain.is_empty() {
+        Err(file_error(file, "there is no certificate in it"))
+    } else {
+        Ok(chain)
+    }
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
-//! The UDP socket behind quinn. quinn's own one makes more system calls, which take 6 % of the time
-//! of a lone append.
+//! The UDP socket under quinn. quinn's own socket makes more system calls, which take 6 % of the
+//! time of a lone append.
 //!
-//! - This one waits only for packets. quinn's also waits for room to send, so each packet that has
-//!   left wakes the thread.
-//! - A read that returns fewer packets than there are buffers has emptied the socket. quinn's reads
-//!   once more to find out.
-//! - Its buffers are large. If the system grants smaller ones, transfers are slower, and the server
+//! - This socket waits only for packets. quinn's also waits until it is writable, so each packet
+//!   that has left wakes the thread.
+//! - A read that returns fewer packets than there are buffers has emptied the socket. quinn's socket
+//!   reads once more to find out.
+//! - The buffers are large. If the system grants smaller ones, transfers are slower, and the server
 //!   warns.
 
 use std::future::Future;
@@ -22,15 +22,15 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// See the module documentation.
+/// A UDP socket for quinn that is registered for writability only after a send has blocked.
 #[derive(Debug)]
 pub(super) struct QuicSocket {
-    /// Reports packets.
+    /// Registered for readability.
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// Reports room to send, from the first time on that there was none.
-    room: OnceLock<AsyncFd<UdpSocket>>,
-    /// The descriptor for `room`. It is opened at the start, because later none may be free.
+    /// Registered for writability, from the first send that would block on.
+    writer: OnceLock<AsyncFd<UdpSocket>>,
+    /// The descriptor for `writer`. It is opened at the start, because later none may be free.
     spare: Mutex<Option<UdpSocket>>,
 }
 
@@ -40,13 +40,13 @@ impl QuicSocket {
         let state = UdpSocketState::new((&socket).into())?;
         let spare = Mutex::new(Some(socket.try_clone()?));
         let socket = watch(socket, Interest::READABLE)?;
-        Ok(QuicSocket { socket, state, room: OnceLock::new(), spare })
+        Ok(QuicSocket { socket, state, writer: OnceLock::new(), spare })
     }
 
-    /// From now on, sending waits for room.
-    fn watch_room(&self) -> io::Result<()> {
+    /// From now on, sending waits until the socket is writable.
+    fn register_writer(&self) -> io::Result<()> {
         if let Some(spare) = self.spare.lock().take() {
-            let _ = self.room.set(watch(spare, Interest::WRITABLE)?);
+            let _ = self.writer.set(watch(spare, Interest::WRITABLE)?);
         }
         Ok(())
     }
@@ -90,17 +90,17 @@ fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>
 
 impl AsyncUdpSocket for QuicSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(RoomPoller { socket: self, waiting: None })
+        Box::pin(WritablePoller { socket: self, waiting: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let send = |socket: &UdpSocket| self.state.send(socket.into(), transmit);
-        if let Some(room) = self.room.get() {
-            return room.try_io(Interest::WRITABLE, send);
+        if let Some(writer) = self.writer.get() {
+            return writer.try_io(Interest::WRITABLE, send);
         }
         let sent = send(self.socket.get_ref());
         if sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
-            self.watch_room()?;
+            self.register_writer()?;
         }
         sent
     }
@@ -121,7 +121,7 @@ impl AsyncUdpSocket for QuicSocket {
                     return Poll::Ready(Ok(packets));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
-                // It concerns one packet. quinn would end all connections.
+                // The error concerns one packet. If it were returned, quinn would end all connections.
                 Err(_) => {}
             }
         }
@@ -144,28 +144,28 @@ impl AsyncUdpSocket for QuicSocket {
     }
 }
 
-/// Waits for room to send, for one connection.
-struct RoomPoller {
+/// Waits until the socket is writable, for one connection.
+struct WritablePoller {
     socket: Arc<QuicSocket>,
     waiting: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
-impl std::fmt::Debug for RoomPoller {
+impl std::fmt::Debug for WritablePoller {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RoomPoller").finish_non_exhaustive()
+        f.debug_struct("WritablePoller").finish_non_exhaustive()
     }
 }
 
-impl UdpPoller for RoomPoller {
+impl UdpPoller for WritablePoller {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.socket.room.get().is_none() {
+        if self.socket.writer.get().is_none() {
             return Poll::Ready(Ok(()));
         }
         let socket = Arc::clone(&self.socket);
         let waiting = self.waiting.get_or_insert_with(|| {
             Box::pin(async move {
-                let room = socket.room.get().expect("it stays");
-                room.writable().await.map(drop)
+                let writer = socket.writer.get().expect("it is never unset");
+                writer.writable().await.map(drop)
             })
         });
         let waited = ready!(waiting.as_mut().poll(context));
@@ -213,9 +213,9 @@ mod tests {
             poll_fn(|context| poller.as_mut().poll_writable(context)).await.unwrap();
             socket.try_send(&transmit).unwrap();
             assert_eq!(receiver.recv(&mut [0; 10]).unwrap(), 3);
-            // As after a packet that found no room.
-            socket.watch_room().unwrap();
+            // As after a send that would block.
+            socket.register_writer().unwrap();
         }
-        assert!(socket.room.get().is_some());
+        assert!(socket.writer.get().is_some());
     }
 }

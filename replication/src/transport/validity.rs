@@ -11,7 +11,8 @@ use webpki::{EndEntityCert, Error, KeyUsage};
 use super::error::TransportError;
 use super::security::Security;
 
-const HOUR_MS: u64 = 3_600_000;
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 /// Warnings begin this long before the end.
 const WARNING_MS: u64 = 30 * DAY_MS;
@@ -37,21 +38,21 @@ impl CertificateStatus {
     ) -> Option<CertificateStatus> {
         let parsed = EndEntityCert::try_from(certificate).ok()?;
         // webpki has no access to the dates, but its errors name them, and it checks them first.
-        let refused = |seconds| {
+        let error_at = |seconds| {
             let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             parsed.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err()
         };
-        let starts_ms = match refused(0)? {
+        let starts_ms = match error_at(0)? {
             Error::CertNotValidYet { not_before, .. } => in_ms(not_before),
             // Valid since 1970 or before.
             _ => 0,
         };
-        let Error::CertExpired { not_after, .. } = refused(u64::MAX)? else { return None };
+        let Error::CertExpired { not_after, .. } = error_at(u64::MAX)? else { return None };
         Some(CertificateStatus { certificate: name.into(), starts_ms, ends_ms: in_ms(not_after) })
     }
 
     /// When both certificates are valid.
-    pub(super) fn and(self, other: CertificateStatus) -> CertificateStatus {
+    pub(super) fn intersect(self, other: CertificateStatus) -> CertificateStatus {
         let starts_ms = self.starts_ms.max(other.starts_ms);
         CertificateStatus { starts_ms, ends_ms: self.ends_ms.min(other.ends_ms), ..self }
     }
@@ -85,9 +86,10 @@ impl CertificateStatus {
             format!("is not valid yet: it starts in {wait}. Check the clock of this machine")
         } else if now_ms > self.ends_ms {
             format!("ended {} ago: replace it", in_words(now_ms - self.ends_ms))
-        } else {
-            self.ends_in_days()?;
+        } else if self.ends_in_days().is_some() {
             format!("ends in {}: replace it", in_words(self.ends_ms - now_ms))
+        } else {
+            return None;
         };
         let whose = match &self.certificate[..] {
             "own" => "the certificate in cert.pem".to_owned(),
@@ -107,10 +109,12 @@ pub fn certificates_in(folder: &Path) -> Result<Vec<CertificateStatus>, Transpor
 }
 
 fn in_words(ms: u64) -> String {
-    match (ms / DAY_MS, ms / HOUR_MS) {
-        (days @ 2.., _) => format!("{days} days"),
-        (_, hours @ 2..) => format!("{hours} hours"),
-        _ => format!("{} minutes", ms / 60_000),
+    if ms >= 2 * DAY_MS {
+        format!("{} days", ms / DAY_MS)
+    } else if ms >= 2 * HOUR_MS {
+        format!("{} hours", ms / HOUR_MS)
+    } else {
+        format!("{} minutes", ms / MINUTE_MS)
     }
 }
 

@@ -1,193 +1,202 @@
 //! The sending half of a connection between nodes.
 //!
-//! If nothing waits and the windows have room, the queueing task writes to the stream directly: the
-//! data then passes only one other task, quinn's. Otherwise a task of the writer writes it when
-//! there is room.
+//! Data belongs to a *flow*, and each flow has a QUIC stream of its own. If nothing waits and the
+//! windows have free space, the queueing task writes to the stream directly: the data then passes
+//! only one other task, quinn's. Otherwise a task of the writer writes it when there is space.
 //!
 //! Invariants
-//!  Q1. Bytes of one stream number leave in order.
-//!      test `messages_keep_their_order` in tests/quic.rs
-//!  Q2. Either the state or the writer's task owns the stream. While the task owns it, or data
-//!      waits, no other task writes.
-//!                                                                                          asserted
-//!                                                                                          in
-//!                                                                                          `take`
-//!  Q3. Queueing a greater number resets the previous stream and drops its waiting data.
-//!                                                test `a_newer_stream_ends_the_older_one` in
-//!                                                tests/quic.rs
+//!  QUIC-WRITER-1. The bytes of one flow leave in order.
+//!      Test: `messages_keep_their_order` in `tests/quic.rs`.
+//!  QUIC-WRITER-2. Either the state or the writer's task owns the stream. While the task owns it,
+//!      or data waits, no other task writes. Asserted in `next_piece`.
+//!  QUIC-WRITER-3. Queueing data of a newer flow resets the stream of the previous flow and drops
+//!      its waiting data. Test: `a_newer_stream_ends_the_older_one` in `tests/quic.rs`.
 //!
 //! Bounds: none of its own. The layer above limits the unacknowledged bytes of a leader.
 //!
 //! Threads: any may queue. The lock is held only while quinn stores the data.
 
-use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quinn::{Connection, SendStream, VarInt, WriteError};
 use tokio::sync::Notify;
 
-use super::frames::now;
+use super::frames::poll_once;
 
 /// Error code for resetting a stream that is no longer needed.
 pub(super) const GIVEN_UP: VarInt = VarInt::from_u32(1);
 
-/// See the module documentation.
+/// The only flow of a writer that was started with an open stream.
+pub(super) const ONLY_FLOW: u64 = 0;
+
+/// Queues data for the QUIC streams of one connection, without ever waiting.
 #[derive(Debug)]
 pub(super) struct Writer {
     connection: Connection,
     state: Mutex<WriterState>,
-    /// Data waits, or the stream number has changed.
+    /// Notified when data waits, or the flow has changed.
     work: Notify,
 }
 
 #[derive(Debug, Default)]
 struct WriterState {
-    /// The current stream number.
-    number: Option<u64>,
-    /// The stream, while the task does not own it.
-    idle: Option<SendStream>,
+    /// The number of the current flow.
+    flow: Option<u64>,
+    /// The stream of the current flow, while the task does not own it.
+    idle_stream: Option<SendStream>,
     waiting: VecDeque<Vec<u8>>,
-    /// The stream number that the other side no longer reads.
-    refused: Option<u64>,
-    /// The connection has ended.
-    is_over: bool,
+    /// The flow that the other side no longer reads.
+    refused_flow: Option<u64>,
+    has_connection_ended: bool,
+}
+
+/// A stream that the writer's task owns.
+struct OwnedStream {
+    flow: u64,
+    stream: SendStream,
 }
 
 /// Result of an attempt to write without waiting.
 enum Attempt {
     Done,
-    Rest(Vec<Vec<u8>>),
+    /// These pieces did not fit.
+    Partial(Vec<Vec<u8>>),
     Failed,
 }
 
 impl Writer {
-    /// Writes to an open stream, whose number is 0. Without one, opens a unidirectional stream for
-    /// each number.
+    /// Writes [`ONLY_FLOW`] to an open stream. Without a stream, opens a unidirectional one for
+    /// each flow.
     pub(super) fn start(connection: Connection, stream: Option<SendStream>) -> Arc<Writer> {
-        let number = stream.is_some().then_some(0);
-        let state = WriterState { number, idle: stream, ..WriterState::default() };
-        let work = Notify::new();
-        let writer = Arc::new(Writer { connection, state: Mutex::new(state), work });
-        // Ends with the connection.
+        let flow = stream.is_some().then_some(ONLY_FLOW);
+        let state = WriterState { flow, idle_stream: stream, ..WriterState::default() };
+        let writer = Arc::new(Writer { connection, state: Mutex::new(state), work: Notify::new() });
+        // The task ends with the connection.
         tokio::spawn(writer.clone().run());
         writer
     }
 
-    /// Queues consecutive pieces. Drops them if their number is smaller than the last one, if the
-    /// other side no longer reads this stream, or if the connection has ended.
-    pub(super) fn send(&self, number: u64, mut pieces: Vec<Vec<u8>>) {
+    /// Queues consecutive pieces. Drops them if their flow is older than the current one, if the
+    /// other side no longer reads the flow, or if the connection has ended.
+    pub(super) fn send(&self, flow: u64, mut pieces: Vec<Vec<u8>>) {
         let mut guard = self.state.lock();
         let state = &mut *guard;
-        if state.is_over || state.refused == Some(number) || Some(number) < state.number {
+        let is_outdated = state.flow.is_some_and(|current| flow < current);
+        if state.has_connection_ended || state.refused_flow == Some(flow) || is_outdated {
             return;
         }
-        if Some(number) > state.number {
-            state.number = Some(number);
+
+        if state.flow != Some(flow) {
+            state.flow = Some(flow);
             state.waiting.clear();
-            if let Some(mut stream) = state.idle.take() {
+            if let Some(mut stream) = state.idle_stream.take() {
                 // Fails only if the stream has already ended.
-                let _over = stream.reset(GIVEN_UP);
+                let _ = stream.reset(GIVEN_UP);
             }
         }
+
         if state.waiting.is_empty()
-            && let Some(stream) = &mut state.idle
+            && let Some(stream) = &mut state.idle_stream
         {
-            match write_now(stream, pieces) {
+            match try_write(stream, pieces) {
                 Attempt::Done => return,
-                Attempt::Rest(rest) => pieces = rest,
+                Attempt::Partial(rest) => pieces = rest,
                 Attempt::Failed => {
                     // The stream was stopped or the connection has ended. The task finds out when
                     // it has data.
-                    state.idle = None;
-                    state.refused = Some(number);
+                    state.idle_stream = None;
+                    state.refused_flow = Some(flow);
                     return;
                 }
             }
         }
+
         state.waiting.extend(pieces);
         drop(guard);
         self.work.notify_one();
     }
 
     async fn run(self: Arc<Self>) {
-        let mut held: Option<(u64, SendStream)> = None;
+        let mut owned = None;
         loop {
-            let Some((number, piece)) = self.take(&mut held) else {
+            let Some((flow, piece)) = self.next_piece(&mut owned) else {
                 tokio::select! {
                     () = self.work.notified() => continue,
                     _ = self.connection.closed() => break,
                 }
             };
             let result = tokio::select! {
-                result = self.write(number, &mut held, piece) => result,
-                () = self.superseded(number) => Ok(()),
+                result = self.write(flow, &mut owned, piece) => result,
+                () = self.wait_for_newer_flow(flow) => Ok(()),
             };
             match result {
                 Ok(()) => {}
                 Err(WriteError::ConnectionLost(_)) => break,
                 Err(_) => {
-                    held = None;
-                    self.state.lock().refused = Some(number);
+                    owned = None;
+                    self.state.lock().refused_flow = Some(flow);
                 }
             }
         }
+
         let mut state = self.state.lock();
-        state.is_over = true;
+        state.has_connection_ended = true;
         state.waiting.clear();
-        state.idle = None;
+        state.idle_stream = None;
     }
 
-    /// Takes the next piece, with the stream if it was idle. If there is none, the stream becomes
-    /// idle.
-    fn take(&self, held: &mut Option<(u64, SendStream)>) -> Option<(u64, Vec<u8>)> {
+    /// Takes the next piece and its flow, and moves the stream to `owned` if it was idle. If no
+    /// piece waits, the stream becomes idle.
+    fn next_piece(&self, owned: &mut Option<OwnedStream>) -> Option<(u64, Vec<u8>)> {
         let mut state = self.state.lock();
-        if let Some((number, stream)) = held
-            && Some(*number) != state.number
+        if let Some(outdated) = owned
+            && Some(outdated.flow) != state.flow
         {
-            let _over = stream.reset(GIVEN_UP);
-            *held = None;
+            // Fails only if the stream has already ended.
+            let _ = outdated.stream.reset(GIVEN_UP);
+            *owned = None;
         }
-        let number = state.number?;
-        if state.refused == Some(number) {
+        let flow = state.flow?;
+        if state.refused_flow == Some(flow) {
             state.waiting.clear();
         }
-        let piece = state.waiting.pop_front();
-        match piece {
-            Some(piece) => {
-                if held.is_none() {
-                    *held = state.idle.take().map(|stream| (number, stream));
-                }
-                Some((number, piece))
+
+        let Some(piece) = state.waiting.pop_front() else {
+            if let Some(OwnedStream { stream, .. }) = owned.take() {
+                assert!(state.idle_stream.is_none(), "QUIC-WRITER-2");
+                state.idle_stream = Some(stream);
             }
-            None => {
-                if let Some((_, stream)) = held.take() {
-                    assert!(state.idle.is_none(), "Q2");
-                    state.idle = Some(stream);
-                }
-                None
-            }
+            return None;
+        };
+        if owned.is_none() {
+            *owned = state.idle_stream.take().map(|stream| OwnedStream { flow, stream });
         }
+        Some((flow, piece))
     }
 
     async fn write(
         &self,
-        number: u64,
-        held: &mut Option<(u64, SendStream)>,
+        flow: u64,
+        owned: &mut Option<OwnedStream>,
         piece: Vec<u8>,
     ) -> Result<(), WriteError> {
-        if held.is_none() {
-            let stream = self.connection.open_uni().await.map_err(WriteError::ConnectionLost)?;
-            *held = Some((number, stream));
-        }
-        let (_, stream) = held.as_mut().expect("it was opened above");
-        stream.write_chunk(piece.into()).await
+        let owned = match owned {
+            Some(owned) => owned,
+            None => {
+                let stream =
+                    self.connection.open_uni().await.map_err(WriteError::ConnectionLost)?;
+                owned.insert(OwnedStream { flow, stream })
+            }
+        };
+        owned.stream.write_chunk(piece.into()).await
     }
 
-    async fn superseded(&self, number: u64) {
+    async fn wait_for_newer_flow(&self, flow: u64) {
         loop {
             self.work.notified().await;
-            if self.state.lock().number != Some(number) {
+            if self.state.lock().flow != Some(flow) {
                 return;
             }
         }
@@ -195,19 +204,14 @@ impl Writer {
 }
 
 /// Writes what fits without waiting.
-fn write_now(stream: &mut SendStream, pieces: Vec<Vec<u8>>) -> Attempt {
+fn try_write(stream: &mut SendStream, pieces: Vec<Vec<u8>>) -> Attempt {
     let mut chunks: Vec<_> = pieces.into_iter().map(Into::into).collect();
-    loop {
-        let written = match now(stream.write_chunks(chunks.as_mut_slice())) {
-            // The task waits for room.
-            None => break,
-            Some(Err(_)) => return Attempt::Failed,
-            Some(Ok(written)) => written.chunks,
-        };
-        chunks.drain(..written);
+    while let Some(result) = poll_once(stream.write_chunks(chunks.as_mut_slice())) {
+        let Ok(written) = result else { return Attempt::Failed };
+        chunks.drain(..written.chunks);
         if chunks.is_empty() {
             return Attempt::Done;
         }
     }
-    Attempt::Rest(chunks.into_iter().map(Vec::from).collect())
+    Attempt::Partial(chunks.into_iter().map(Vec::from).collect())
 }
