@@ -7,24 +7,23 @@
 //! leaders, and the nodes detect the loss of a leader themselves.
 //!
 //! If etcd has authentication on, [`EtcdStore::with_user`] sets the user. The gateway gives no
-//! rights to certificates, and refuses those with a CommonName then.
+//! permissions to certificates, and refuses those with a CommonName then.
 //!
 //! Invariants
+//!  ETCD-1. Reads are linearizable, and only one of two changes to the same version succeeds.
+//!      Test: `a_key_in_etcd_holds_the_register`.
+//!  ETCD-2. A change is sent to one endpoint only. A second copy would conflict with the first, and
+//!      look like a change by another node. Test: `one_working_endpoint_is_enough`.
+//!  ETCD-3. An unreachable endpoint delays the next read briefly, and later reads not at all.
+//!      Test: `one_working_endpoint_is_enough`.
+//!  ETCD-4. If an endpoint's name has several addresses, one that responds is enough.
+//!      Test: `a_dead_address_causes_a_short_delay`.
+//!  ETCD-5. Renewed certificates are used from the next request on.
+//!      Test: `etcd_and_nodes_show_certificates`.
+//!  ETCD-6. A request that etcd refuses because the user's token has ended is retried with a new
+//!      token. Test: `a_user_has_a_password`.
 //!
-//! - T1. Reads are linearizable, and only one of two changes to the same version succeeds. Test:
-//!   `a_key_in_etcd_holds_the_register`.
-//! - T2. A change is sent to one endpoint only. A second copy would conflict with the first, and
-//!   look like a change by another node. Test: `one_working_endpoint_is_enough`.
-//! - T3. An unreachable endpoint delays the next read briefly, and later reads not at all. Test:
-//!   `one_working_endpoint_is_enough`.
-//! - T4. If an endpoint's name has several addresses, one that answers is enough. Test:
-//!   `a_dead_address_causes_a_short_delay`.
-//! - T5. Renewed certificates are used from the next request on. Test:
-//!   `etcd_and_nodes_show_certificates`.
-//! - T6. A request that etcd refuses because the user's token has ended is repeated with a new one.
-//!   Test: `a_user_has_a_password`.
-//!
-//! Limits: [`ENDPOINTS_MAX`] endpoints, one connection for each request, [`REQUEST_MAX`] for a
+//! Bounds: [`ENDPOINTS_MAX`] endpoints, one connection for each request, [`REQUEST_MAX`] for a
 //! request, and [`RESPONSE_BYTES_MAX`] for a response.
 
 use std::error::Error;
@@ -58,7 +57,7 @@ use crate::transport::{Names, Security, TransportError};
 /// More than the members of any etcd.
 const ENDPOINTS_MAX: usize = 16;
 /// The port if the URL has none.
-const PORT: u16 = 2379;
+const DEFAULT_PORT: u16 = 2379;
 /// Delay before the next endpoint or address is tried too.
 const HEAD_START: Duration = Duration::from_millis(100);
 /// Time limit of a request to one endpoint. Less than the 2 s that nodes wait for the register, so
@@ -115,18 +114,22 @@ impl EtcdStore {
         if key.is_empty() {
             return Err(EtcdError("the key in etcd is empty".to_owned()));
         }
-        let certificates = certificates.map(Certificates::read).transpose();
-        let certificates =
-            certificates.map_err(|error| EtcdError(error.to_string()))?.map(Arc::new);
-        let endpoint = |url: &String| match Endpoint::new(url, certificates.as_ref()) {
-            Ok(endpoint) => Ok(Arc::new(endpoint)),
-            // The URL may contain a password. Don't show it.
-            Err(reason) => {
-                let shown = url.rsplit('@').next().unwrap_or_default();
-                Err(EtcdError(format!("{shown}: {reason}")))
-            }
+
+        let certificates = match certificates.map(Certificates::read) {
+            Some(Ok(certificates)) => Some(Arc::new(certificates)),
+            Some(Err(error)) => return Err(EtcdError(error.to_string())),
+            None => None,
         };
-        let endpoints = urls.iter().map(endpoint).collect::<Result<_, _>>()?;
+        let mut endpoints = Vec::new();
+        for url in urls {
+            let endpoint = Endpoint::new(url, certificates.as_ref()).map_err(|reason| {
+                // The URL may contain a password. Don't show it.
+                let shown = url.rsplit('@').next().unwrap_or_default();
+                EtcdError(format!("{shown}: {reason}"))
+            })?;
+            endpoints.push(Arc::new(endpoint));
+        }
+
         let key = STANDARD.encode(key);
         let preferred = AtomicUsize::new(0);
         Ok(EtcdStore { endpoints, key, preferred, user: None })
@@ -149,33 +152,38 @@ impl EtcdStore {
         Ok(self)
     }
 
-    /// Asks the endpoints with a short delay between them, until one answers. Only for requests
-    /// that may be repeated.
-    async fn ask_any<T>(&self, path: &'static str, question: &Value) -> Result<T, StoreError>
+    /// Sends an idempotent request to the endpoints, with a short delay between them, until one
+    /// responds.
+    async fn request_from_any<T>(
+        &self,
+        path: &'static str,
+        payload: &Value,
+    ) -> Result<T, StoreError>
     where
         T: DeserializeOwned + Send + 'static,
     {
         let first = self.preferred.load(Ordering::Relaxed);
         let count = self.endpoints.len();
         // Dropping the set cancels the remaining requests.
-        let mut asked = JoinSet::new();
+        let mut requests = JoinSet::new();
         let mut wait = Duration::ZERO;
         for index in (first..first + count).map(|index| index % count) {
             let endpoint = Arc::clone(&self.endpoints[index]);
-            let question = question.clone();
+            let payload = payload.clone();
             let user = self.user.clone();
-            asked.spawn(async move {
+            requests.spawn(async move {
                 tokio::time::sleep(wait).await;
-                (index, endpoint.ask(path, &question, user.as_deref()).await)
+                (index, endpoint.request(path, &payload, user.as_deref()).await)
             });
             wait += HEAD_START;
         }
+
         let mut reasons = Vec::new();
-        while let Some(answered) = asked.join_next().await {
-            match answered {
-                Ok((index, Ok(answer))) => {
+        while let Some(result) = requests.join_next().await {
+            match result {
+                Ok((index, Ok(response))) => {
                     self.preferred.store(index, Ordering::Relaxed);
-                    return Ok(answer);
+                    return Ok(response);
                 }
                 Ok((_, Err(StoreError(reason)))) => reasons.push(reason),
                 Err(error) => reasons.push(error.to_string()),
@@ -189,8 +197,12 @@ impl ConfigStore for EtcdStore {
     fn read(&self) -> Answer<'_, Versioned> {
         Box::pin(async {
             // etcd's reads are linearizable by default.
-            let found: Found = self.ask_any("/v3/kv/range", &json!({ "key": self.key })).await?;
-            found.kvs.first().map_or_else(|| Ok(Versioned::default()), Held::versioned)
+            let found: RangeResponse =
+                self.request_from_any("/v3/kv/range", &json!({ "key": self.key })).await?;
+            match found.kvs.first() {
+                Some(entry) => entry.versioned(),
+                None => Ok(Versioned::default()),
+            }
         })
     }
 
@@ -198,20 +210,21 @@ impl ConfigStore for EtcdStore {
         Box::pin(async move {
             let key = &self.key;
             let value = STANDARD.encode(register.to_json());
-            let question = json!({
+            let payload = json!({
                 "compare": [{ "key": key, "target": "MOD", "mod_revision": version.to_string() }],
                 "success": [{ "request_put": { "key": key, "value": value } }],
             });
             let endpoint = &self.endpoints[self.preferred.load(Ordering::Relaxed)];
             let user = self.user.as_deref();
-            let compared: Compared = endpoint.ask("/v3/kv/txn", &question, user).await?;
+            let compared: TransactionResponse =
+                endpoint.request("/v3/kv/txn", &payload, user).await?;
             Ok(if compared.succeeded { Outcome::Set } else { Outcome::Changed })
         })
     }
 
     fn check(&self) -> Answer<'_, Versioned> {
         Box::pin(async {
-            // Read first, because that finds an endpoint that answers.
+            // Read first, because that finds an endpoint that responds.
             let held = self.read().await?;
             // A full etcd answers reads and refuses transactions with a write, even if their
             // condition is false.
@@ -224,30 +237,31 @@ impl ConfigStore for EtcdStore {
 /// The response to a read. The gateway omits values that are 0, empty or false, and encodes 64-bit
 /// numbers as strings.
 #[derive(Debug, Deserialize)]
-struct Found {
+struct RangeResponse {
     #[serde(default)]
-    kvs: Vec<Held>,
+    kvs: Vec<KeyValue>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Held {
+struct KeyValue {
     mod_revision: String,
     #[serde(default)]
     value: String,
 }
 
 #[derive(Debug, Deserialize)]
-struct Compared {
+struct TransactionResponse {
     #[serde(default)]
     succeeded: bool,
 }
 
-impl Held {
+impl KeyValue {
     fn versioned(&self) -> Result<Versioned, StoreError> {
-        let wrong = || StoreError("etcd returned an invalid version or value".to_owned());
-        let version = self.mod_revision.parse().map_err(|_| wrong())?;
-        let text = STANDARD.decode(&self.value).ok().and_then(|text| String::from_utf8(text).ok());
-        Ok(Versioned { version, register: Register::from_json(&text.ok_or_else(wrong)?)? })
+        let invalid = || StoreError("etcd returned an invalid version or value".to_owned());
+        let version = self.mod_revision.parse().map_err(|_| invalid())?;
+        let bytes = STANDARD.decode(&self.value).map_err(|_| invalid())?;
+        let text = String::from_utf8(bytes).map_err(|_| invalid())?;
+        Ok(Versioned { version, register: Register::from_json(&text)? })
     }
 }
 
@@ -264,7 +278,7 @@ struct User {
     token: Mutex<Option<String>>,
 }
 
-// A panic under the lock leaves the data whole.
+// A panic under the lock leaves the data intact.
 impl std::panic::RefUnwindSafe for User {}
 
 fn read_password(file: &Path) -> io::Result<String> {
@@ -310,42 +324,48 @@ struct Endpoint {
     /// `host:port`.
     authority: String,
     names: Names,
-    tls: Option<(Arc<Certificates>, ServerName<'static>)>,
+    /// `None` for `http`.
+    tls: Option<Tls>,
 }
 
-// A panic under the lock leaves the data whole.
+struct Tls {
+    certificates: Arc<Certificates>,
+    server_name: ServerName<'static>,
+}
+
+// A panic under the lock leaves the data intact.
 impl std::panic::RefUnwindSafe for Endpoint {}
 
 impl Endpoint {
     fn new(url: &str, certificates: Option<&Arc<Certificates>>) -> Result<Endpoint, String> {
-        let form = || {
+        let invalid_url = || {
             "invalid URL of an etcd: expected one like http://10.0.0.1:2379, without a user name"
                 .to_owned()
         };
-        let uri: Uri = url.parse().map_err(|_| form())?;
-        let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(form)?;
+        let uri: Uri = url.parse().map_err(|_| invalid_url())?;
+        let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(invalid_url)?;
         let has_user = uri.authority().is_some_and(|authority| authority.as_str().contains('@'));
         if has_user || !matches!(uri.path(), "" | "/") || uri.query().is_some() {
-            return Err(form());
+            return Err(invalid_url());
         }
         let tls = match (uri.scheme_str(), certificates) {
             (Some("http"), _) => None,
             (Some("https"), Some(certificates)) => {
                 let name = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-                let name = ServerName::try_from(name).map_err(|error| error.to_string())?;
-                Some((Arc::clone(certificates), name))
+                let server_name = ServerName::try_from(name).map_err(|error| error.to_string())?;
+                Some(Tls { certificates: Arc::clone(certificates), server_name })
             }
             (Some("https"), None) => return Err("https needs certificates".to_owned()),
-            _ => return Err(form()),
+            _ => return Err(invalid_url()),
         };
-        let authority = format!("{host}:{}", uri.port_u16().unwrap_or(PORT));
+        let authority = format!("{host}:{}", uri.port_u16().unwrap_or(DEFAULT_PORT));
         Ok(Endpoint { authority, names: Names::default(), tls })
     }
 
-    async fn ask<T>(
+    async fn request<T>(
         &self,
         path: &str,
-        question: &Value,
+        payload: &Value,
         user: Option<&User>,
     ) -> Result<T, StoreError>
     where
@@ -353,10 +373,13 @@ impl Endpoint {
     {
         let failed =
             |reason: &dyn fmt::Display| StoreError(format!("{}: {reason}", self.authority));
-        let exchange = self.exchange_as(user, path, question);
-        let answered = tokio::time::timeout(REQUEST_MAX, exchange).await;
-        let answer = answered.map_err(|late| failed(&late))?.map_err(|e| failed(&e))?;
-        serde_json::from_slice(&answer).map_err(|error| failed(&error))
+        let exchange = self.exchange_as(user, path, payload);
+        let body = match tokio::time::timeout(REQUEST_MAX, exchange).await {
+            Ok(Ok(body)) => body,
+            Ok(Err(error)) => return Err(failed(&error)),
+            Err(elapsed) => return Err(failed(&elapsed)),
+        };
+        serde_json::from_slice(&body).map_err(|error| failed(&error))
     }
 
     /// Sends a request as this user, if there is one.
@@ -364,94 +387,107 @@ impl Endpoint {
         &self,
         user: Option<&User>,
         path: &str,
-        question: &Value,
-    ) -> Result<Bytes, Reason> {
-        let Some(user) = user else { return accepted(self.exchange(path, question, None).await?) };
+        payload: &Value,
+    ) -> Result<Bytes, BoxError> {
+        let Some(user) = user else { return self.exchange(path, payload, None).await?.into_body() };
         let token = user.token.lock().clone();
         if let Some(token) = token {
-            let answered = self.exchange(path, question, Some(&token)).await?;
-            let is_outdated = answered.0 == StatusCode::UNAUTHORIZED
-                || text_of(&answered.1).contains("auth store is old");
-            if !is_outdated {
-                return accepted(answered);
+            let response = self.exchange(path, payload, Some(&token)).await?;
+            let is_token_outdated = response.status == StatusCode::UNAUTHORIZED
+                || response.excerpt().contains("auth store is old");
+            if !is_token_outdated {
+                return response.into_body();
             }
         }
+
         let token = self.authenticate(user).await?;
         user.token.lock().clone_from(&token);
-        accepted(self.exchange(path, question, token.as_deref()).await?)
+        self.exchange(path, payload, token.as_deref()).await?.into_body()
     }
 
     /// Gets a token for this user; `None` while authentication is off.
-    async fn authenticate(&self, user: &User) -> Result<Option<String>, Reason> {
+    async fn authenticate(&self, user: &User) -> Result<Option<String>, BoxError> {
         let file = user.password_file.clone();
         let password = tokio::task::spawn_blocking(move || read_password(&file)).await??;
-        let question = json!({ "name": user.name, "password": password });
-        let answered = self.exchange("/v3/auth/authenticate", &question, None).await?;
-        if text_of(&answered.1).contains("authentication is not enabled") {
+        let payload = json!({ "name": user.name, "password": password });
+        let response = self.exchange("/v3/auth/authenticate", &payload, None).await?;
+        if response.excerpt().contains("authentication is not enabled") {
             return Ok(None);
         }
-        let answer: Authenticated = serde_json::from_slice(&accepted(answered)?)?;
-        Ok(Some(answer.token))
+        let authenticated: Authenticated = serde_json::from_slice(&response.into_body()?)?;
+        Ok(Some(authenticated.token))
     }
 
     async fn exchange(
         &self,
         path: &str,
-        question: &Value,
+        payload: &Value,
         token: Option<&str>,
-    ) -> Result<(StatusCode, Bytes), Reason> {
+    ) -> Result<HttpResponse, BoxError> {
         let mut request = Request::post(path)
             .header(HOST, &self.authority)
             .header(CONTENT_TYPE, "application/json");
         if let Some(token) = token {
             request = request.header(AUTHORIZATION, token);
         }
-        let request = request.body(Full::from(question.to_string()))?;
-        let stream = connect(self.names.find(&self.authority, REQUEST_MAX).await?).await?;
+        let request = request.body(Full::from(payload.to_string()))?;
+
+        let addresses = self.names.find(&self.authority, REQUEST_MAX).await?;
+        let stream = connect(addresses).await?;
         match &self.tls {
             None => exchange_over(stream, request).await,
-            Some((certificates, name)) => {
-                let tls = certificates.connector().await;
-                exchange_over(tls.connect(name.clone(), stream).await?, request).await
+            Some(tls) => {
+                let connector = tls.certificates.connector().await;
+                exchange_over(connector.connect(tls.server_name.clone(), stream).await?, request)
+                    .await
             }
         }
     }
 }
 
-type Reason = Box<dyn Error + Send + Sync>;
+type BoxError = Box<dyn Error + Send + Sync>;
 
-fn text_of(answer: &Bytes) -> String {
-    String::from_utf8_lossy(&answer[..answer.len().min(ERROR_BYTES_MAX)]).trim().to_owned()
+struct HttpResponse {
+    status: StatusCode,
+    body: Bytes,
 }
 
-/// The answer, or why etcd refused the request and what to do.
-fn accepted((status, answer): (StatusCode, Bytes)) -> Result<Bytes, Reason> {
-    if status == StatusCode::OK {
-        return Ok(answer);
+impl HttpResponse {
+    /// The start of the body, for an error message.
+    fn excerpt(&self) -> String {
+        let start = &self.body[..self.body.len().min(ERROR_BYTES_MAX)];
+        String::from_utf8_lossy(start).trim().to_owned()
     }
-    let text = text_of(&answer);
-    let hints = [
-        ("user name is empty", " (authentication is on: set `etcd_user` and `etcd_password_file`)"),
-        ("permission denied", " (grant this user of etcd read and write access to the key)"),
-        (
-            "CommonName",
-            " (authentication is on: use a client certificate without a CommonName, and a password)",
-        ),
-    ];
-    let hint = hints.iter().find(|(reason, _)| text.contains(reason)).map(|(_, hint)| *hint);
-    let hint = match status {
-        StatusCode::NOT_FOUND => " (start etcd with --enable-grpc-gateway)",
-        _ => hint.unwrap_or_default(),
-    };
-    Err(format!("{status}{hint}: {text}").into())
+
+    /// The body, or why etcd refused the request and what to do.
+    fn into_body(self) -> Result<Bytes, BoxError> {
+        let status = self.status;
+        if status == StatusCode::OK {
+            return Ok(self.body);
+        }
+
+        let text = self.excerpt();
+        let hint = if status == StatusCode::NOT_FOUND {
+            " (start etcd with --enable-grpc-gateway)"
+        } else if text.contains("user name is empty") {
+            " (authentication is on: set `etcd_user` and `etcd_password_file`)"
+        } else if text.contains("permission denied") {
+            " (grant this user of etcd read and write access to the key)"
+        } else if text.contains("CommonName") {
+            " (authentication is on: use a client certificate without a CommonName, and a password)"
+        } else {
+            ""
+        };
+        Err(format!("{status}{hint}: {text}").into())
+    }
 }
 
-/// Tries the addresses with a short delay between them, until one answers.
+/// Tries the addresses with a short delay between them, until one responds.
 async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let mut connecting = JoinSet::new();
-    for (address, before) in addresses.into_iter().zip(0..) {
+    for (index, address) in (0..).zip(addresses) {
         connecting.spawn(async move {
-            tokio::time::sleep(HEAD_START * before).await;
+            tokio::time::sleep(HEAD_START * index).await;
             TcpStream::connect(address).await
         });
     }
@@ -469,7 +505,7 @@ async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 async fn exchange_over<S>(
     stream: S,
     request: Request<Full<Bytes>>,
-) -> Result<(StatusCode, Bytes), Reason>
+) -> Result<HttpResponse, BoxError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {
@@ -478,12 +514,12 @@ where
     let exchange = async {
         let response = sender.send_request(request).await?;
         let status = response.status();
-        let answer = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?;
-        Ok((status, answer.to_bytes()))
+        let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?;
+        Ok(HttpResponse { status, body: body.to_bytes() })
     };
     tokio::pin!(exchange);
     tokio::select! {
-        answered = &mut exchange => answered,
+        result = &mut exchange => result,
         // The connection has ended. The response may have arrived before that.
         _ = connection => exchange.await,
     }

@@ -3,19 +3,22 @@
 //! [`ConfigStore`] stores one versioned [`Register`]. With `manual` coordination there is none, and
 //! only the promises of the replicas count.
 //!
-//! The register grants each epoch to one node. So nodes that miss the leader at the same time do
-//! not compete. The promises, not the register, keep records safe: even if a register granted an
-//! epoch twice, no record would be lost. Exception: with two data nodes, either may continue alone,
-//! and only the register knows which one did. Such a register must never be restored from an older
-//! copy.
+//! The register grants each epoch to one node. So nodes whose election timeouts end at the same
+//! time do not compete. The promises, not the register, keep records safe: even if a register
+//! granted an epoch twice, no record would be lost. Exception: with two data nodes, either may
+//! continue alone, and only the register knows which one did. Such a register must never be
+//! restored from an older copy.
 
+mod epochs;
 #[cfg(feature = "etcd")]
 mod etcd;
+mod memory;
 #[doc(hidden)]
 pub mod quorum;
 mod register;
 
+pub(crate) use epochs::{acquire, activate, check_register};
 #[cfg(feature = "etcd")]
 pub use etcd::{EtcdError, EtcdStore};
-pub use register::{Answer, ConfigStore, MemoryStore, Outcome, Register, StoreError, Versioned};
-pub(crate) use register::{acquire, activate, check_register};
+pub use memory::MemoryStore;
+pub use register::{Answer, ConfigStore, Outcome, Register, StoreError, Versioned};

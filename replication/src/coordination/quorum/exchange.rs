@@ -1,38 +1,26 @@
 //! Sends requests to other nodes over the existing connections, and matches the responses to them.
 //! The caller sets the time limit, because a node may never respond. `types` defines the messages.
 //! Late responses are measured, also those that arrive after their time limit.
-//!
-//! # Messages of openraft
-//!
-//! Sends the messages of openraft to other voters, and translates the responses and errors.
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::error::{
-    InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
-};
-use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
-    VoteRequest, VoteResponse,
-};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::types::{Answer, Question, Types};
+use super::types::{VoterRequest, VoterResponse};
 use super::voter_config::HEARTBEAT_MIN;
 use crate::protocol::delays::Delays;
-use crate::protocol::{Message, NodeId};
+use crate::protocol::message::Message;
+use crate::protocol::node_id::NodeId;
 
 /// The number of unanswered requests whose late responses are recognized.
 const UNANSWERED_MAX: usize = 256;
 
 /// Sends a message to a node. False if it is not connected.
-type Send = Box<dyn Fn(NodeId, Message) -> bool + std::marker::Send + Sync>;
+type SendMessage = Box<dyn Fn(NodeId, Message) -> bool + Send + Sync>;
 
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,7 +41,7 @@ pub(super) enum RequestError {
 
 /// Sends requests to other nodes, and waits for the responses.
 pub struct Exchange {
-    send: Send,
+    send: SendMessage,
     waiting: Mutex<Waiting>,
     /// Time 0 of `Waiting::delays`.
     started: Instant,
@@ -62,10 +50,17 @@ pub struct Exchange {
 #[derive(Default)]
 struct Waiting {
     last_number: u64,
-    answers: BTreeMap<u64, (NodeId, oneshot::Sender<Vec<u8>>)>,
+    /// The requests whose callers still wait, by their number.
+    waiters: BTreeMap<u64, Waiter>,
     /// When each unanswered request was sent, by its number.
     sent_ms: BTreeMap<u64, u64>,
     delays: Delays,
+}
+
+struct Waiter {
+    /// The node whose response counts.
+    node: NodeId,
+    sender: oneshot::Sender<Vec<u8>>,
 }
 
 impl fmt::Debug for Exchange {
@@ -75,11 +70,14 @@ impl fmt::Debug for Exchange {
 }
 
 /// Removes the entry of a request when its future completes or is dropped.
-struct PendingRequest<'a>(&'a Exchange, u64);
+struct PendingRequest<'a> {
+    exchange: &'a Exchange,
+    number: u64,
+}
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.0.waiting.lock().answers.remove(&self.1);
+        self.exchange.waiting.lock().waiters.remove(&self.number);
     }
 }
 
@@ -87,9 +85,7 @@ impl Exchange {
     /// Creates an exchange. `send` sends a message to a node, and returns whether the node was
     /// connected.
     #[must_use]
-    pub fn new(
-        send: impl Fn(NodeId, Message) -> bool + std::marker::Send + Sync + 'static,
-    ) -> Exchange {
+    pub fn new(send: impl Fn(NodeId, Message) -> bool + Send + Sync + 'static) -> Exchange {
         // Random, so that a response to an earlier process of this node matches no request of this
         // one.
         let first = getrandom::u64().expect("the system has random numbers") >> 1;
@@ -108,36 +104,42 @@ impl Exchange {
         Duration::from_millis(waiting.delays.estimate_ms())
     }
 
-    pub(super) async fn ask(
+    /// Sends a request to a node, and waits for the response for at most `time_limit`.
+    pub(super) async fn request(
         &self,
         node: NodeId,
-        question: &Question,
-        within: Duration,
-    ) -> Result<Answer, RequestError> {
-        let bytes = serde_json::to_vec(question).expect("questions can be written");
-        let (sender, answer) = oneshot::channel();
-        let number = {
-            let mut waiting = self.waiting.lock();
-            waiting.last_number += 1;
-            let number = waiting.last_number;
-            waiting.answers.insert(number, (node, sender));
-            waiting.sent_ms.insert(number, self.now_ms());
-            if waiting.sent_ms.len() > UNANSWERED_MAX {
-                waiting.sent_ms.pop_first();
-            }
-            number
-        };
-        let _pending = PendingRequest(self, number);
+        request: &VoterRequest,
+        time_limit: Duration,
+    ) -> Result<VoterResponse, RequestError> {
+        let bytes = serde_json::to_vec(request).expect("questions can be written");
+        let (sender, receiver) = oneshot::channel();
+        let number = self.register(Waiter { node, sender });
+        let _pending = PendingRequest { exchange: self, number };
+
         if !(self.send)(node, Message::ControlRequest { number, bytes }) {
             return Err(RequestError::Disconnected);
         }
-        let answer = tokio::time::timeout(within, answer).await;
-        let bytes = answer.map_err(|_| RequestError::Late)?.map_err(|_| RequestError::Late)?;
+        let Ok(Ok(bytes)) = tokio::time::timeout(time_limit, receiver).await else {
+            return Err(RequestError::Late);
+        };
         serde_json::from_slice(&bytes).map_err(|_| RequestError::Malformed)
     }
 
+    /// Assigns a number to a new request.
+    fn register(&self, waiter: Waiter) -> u64 {
+        let mut waiting = self.waiting.lock();
+        waiting.last_number += 1;
+        let number = waiting.last_number;
+        waiting.waiters.insert(number, waiter);
+        waiting.sent_ms.insert(number, self.now_ms());
+        if waiting.sent_ms.len() > UNANSWERED_MAX {
+            waiting.sent_ms.pop_first();
+        }
+        number
+    }
+
     /// Handles a response. Ignores it if no request waits for it.
-    pub(super) fn handle_answer(&self, from: NodeId, number: u64, bytes: Vec<u8>) {
+    pub(super) fn handle_response(&self, from: NodeId, number: u64, bytes: Vec<u8>) {
         let mut waiting = self.waiting.lock();
         let now_ms = self.now_ms();
         if let Some(sent_ms) = waiting.sent_ms.remove(&number)
@@ -145,110 +147,18 @@ impl Exchange {
         {
             waiting.delays.note_late(sent_ms, now_ms);
         }
-        if waiting.answers.get(&number).is_some_and(|(asked, _)| *asked == from)
-            && let Some((_, sender)) = waiting.answers.remove(&number)
+
+        if waiting.waiters.get(&number).is_some_and(|waiter| waiter.node == from)
+            && let Some(waiter) = waiting.waiters.remove(&number)
         {
             // The send fails only if the caller no longer waits.
-            let _ = sender.send(bytes);
+            let _ = waiter.sender.send(bytes);
         }
     }
 
-    pub(super) fn answer(&self, to: NodeId, number: u64, answer: &Answer) {
-        let bytes = serde_json::to_vec(answer).expect("answers can be written");
+    pub(super) fn respond(&self, to: NodeId, number: u64, response: &VoterResponse) {
+        let bytes = serde_json::to_vec(response).expect("answers can be written");
         // If the node is no longer connected, it no longer waits for the response.
         let _ = (self.send)(to, Message::ControlResponse { number, bytes });
-    }
-}
-
-/// Pause before the next attempt to reach a disconnected voter.
-const UNREACHABLE: Duration = Duration::from_millis(100);
-
-/// Creates the connections to the other voters.
-pub(super) struct Voters(pub(super) Arc<Exchange>);
-
-/// The connection to one voter.
-pub(super) struct Voter {
-    exchange: Arc<Exchange>,
-    voter_id: u64,
-    /// `None` if the stored node number is invalid.
-    node: Option<NodeId>,
-}
-
-impl RaftNetworkFactory<Types> for Voters {
-    type Network = Voter;
-
-    async fn new_client(&mut self, target: u64, node: &u64) -> Voter {
-        Voter { exchange: Arc::clone(&self.0), voter_id: target, node: NodeId::new(*node) }
-    }
-}
-
-type Failed<E = openraft::error::Infallible> = RPCError<u64, u64, RaftError<u64, E>>;
-
-impl Voter {
-    async fn ask<E: std::error::Error>(
-        &self,
-        question: Question,
-        option: &RPCOption,
-    ) -> Result<Answer, Failed<E>> {
-        let unreachable = |error| RPCError::Unreachable(Unreachable::new(&error));
-        let node = self.node.ok_or_else(|| unreachable(RequestError::Disconnected))?;
-        let answer = match self.exchange.ask(node, &question, option.hard_ttl()).await {
-            Ok(Answer::NotNow) => Err(RequestError::NotNow),
-            answer => answer,
-        };
-        answer.map_err(|error| match error {
-            RequestError::Disconnected | RequestError::NotNow => unreachable(error),
-            RequestError::Late | RequestError::Malformed => {
-                RPCError::Network(NetworkError::new(&error))
-            }
-        })
-    }
-
-    fn remote<E: std::error::Error>(&self, error: RaftError<u64, E>) -> Failed<E> {
-        RPCError::RemoteError(RemoteError::new(self.voter_id, error))
-    }
-}
-
-/// The error if the type of the response does not match the request.
-fn malformed<E: std::error::Error>() -> Failed<E> {
-    RPCError::Network(NetworkError::new(&RequestError::Malformed))
-}
-
-impl RaftNetwork<Types> for Voter {
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<Types>,
-        option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Failed> {
-        match self.ask(Question::Append(self.voter_id, rpc), &option).await? {
-            Answer::Append(answer) => answer.map_err(|error| self.remote(error)),
-            _ => Err(malformed()),
-        }
-    }
-
-    async fn install_snapshot(
-        &mut self,
-        rpc: InstallSnapshotRequest<Types>,
-        option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failed<InstallSnapshotError>> {
-        match self.ask(Question::Snapshot(self.voter_id, rpc), &option).await? {
-            Answer::Snapshot(answer) => answer.map_err(|error| self.remote(error)),
-            _ => Err(malformed()),
-        }
-    }
-
-    async fn vote(
-        &mut self,
-        rpc: VoteRequest<u64>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<u64>, Failed> {
-        match self.ask(Question::Vote(self.voter_id, rpc), &option).await? {
-            Answer::Vote(answer) => answer.map_err(|error| self.remote(error)),
-            _ => Err(malformed()),
-        }
-    }
-
-    fn backoff(&self) -> Backoff {
-        Backoff::new(std::iter::repeat(UNREACHABLE))
     }
 }

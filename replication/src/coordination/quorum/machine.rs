@@ -6,9 +6,10 @@
 //!
 //! openraft builds a snapshot while it installs another one.
 //!
-//! - M1. Snapshots are written one after the other, and an older one never replaces a newer one.
-//!   openraft removes the log up to the newest. Test:
-//!   `an_older_snapshot_never_replaces_a_newer_one`.
+//! Invariants
+//!  REGISTER-MACHINE-1. Snapshots are written one after the other, and an older one never replaces
+//!      a newer one. openraft removes the log up to the newest.
+//!      Test: `an_older_snapshot_never_replaces_a_newer_one`.
 
 use std::fs::File;
 use std::io::{self, Cursor, Write};
@@ -23,7 +24,7 @@ use openraft::{
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::types::{Held, Types};
+use super::types::{RegisterValue, Types};
 
 const FILE_NAME: &str = "register.json";
 const TEMPORARY_NAME: &str = "register.json.tmp";
@@ -32,17 +33,17 @@ type Meta = SnapshotMeta<u64, u64>;
 
 /// The content of the snapshot file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Saved {
+struct SnapshotFile {
     meta: Meta,
-    held: Held,
+    held: RegisterValue,
 }
 
 #[derive(Debug, Default)]
 struct MachineState {
     applied: Option<LogId<u64>>,
     membership: StoredMembership<u64, u64>,
-    held: Held,
-    saved: Option<Saved>,
+    held: RegisterValue,
+    saved: Option<SnapshotFile>,
 }
 
 /// The state machine. Clones share its state.
@@ -60,7 +61,7 @@ impl Machine {
     /// # Errors
     /// The file cannot be read, or is not a snapshot.
     pub(super) fn open(folder: &Path) -> io::Result<Machine> {
-        let saved: Option<Saved> = match std::fs::read(folder.join(FILE_NAME)) {
+        let saved: Option<SnapshotFile> = match std::fs::read(folder.join(FILE_NAME)) {
             Ok(bytes) => {
                 let saved = serde_json::from_slice(&bytes);
                 Some(saved.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?)
@@ -76,7 +77,7 @@ impl Machine {
         Ok(Machine { folder: folder.to_owned(), state, writing: Arc::default() })
     }
 
-    /// Whether the folder still exists. True if the system does not tell.
+    /// Whether the folder still exists. True if the system cannot determine that.
     pub(super) async fn has_folder(&self) -> bool {
         let folder = self.folder.clone();
         let found = tokio::task::spawn_blocking(move || folder.try_exists()).await;
@@ -89,20 +90,21 @@ impl Machine {
     }
 
     /// The content of the register, as far as this node has applied the log.
-    pub(super) fn held(&self) -> Held {
+    pub(super) fn held(&self) -> RegisterValue {
         self.state.lock().held.clone()
     }
 
-    /// Writes a snapshot durably, in a thread that may block. Returns the newest one, which may be
-    /// another (M1).
-    async fn save(&self, saved: Saved) -> io::Result<Saved> {
+    /// Writes a snapshot durably, in a thread that may block. Returns the newest snapshot, which
+    /// may be another one (REGISTER-MACHINE-1).
+    async fn save(&self, saved: SnapshotFile) -> io::Result<SnapshotFile> {
         let _writing = self.writing.lock().await;
         let newest = self.state.lock().saved.clone();
-        if let Some(newest) =
-            newest.filter(|newest| newest.meta.last_log_id > saved.meta.last_log_id)
+        if let Some(newest) = newest
+            && newest.meta.last_log_id > saved.meta.last_log_id
         {
             return Ok(newest);
         }
+
         let folder = self.folder.clone();
         let written = tokio::task::spawn_blocking(move || write(&folder, &saved).map(|()| saved));
         let saved = written.await.map_err(io::Error::other)??;
@@ -111,7 +113,7 @@ impl Machine {
     }
 }
 
-fn write(folder: &Path, saved: &Saved) -> io::Result<()> {
+fn write(folder: &Path, saved: &SnapshotFile) -> io::Result<()> {
     let mut file = File::create(folder.join(TEMPORARY_NAME))?;
     file.write_all(&serde_json::to_vec(saved)?)?;
     file.sync_all()?;
@@ -120,13 +122,14 @@ fn write(folder: &Path, saved: &Saved) -> io::Result<()> {
 }
 
 impl MachineState {
-    fn restore(&mut self, saved: Saved) {
+    fn restore(&mut self, saved: SnapshotFile) {
         self.applied = saved.meta.last_log_id;
         self.membership = saved.meta.last_membership.clone();
         self.held = saved.held.clone();
         self.saved = Some(saved);
     }
 
+    /// Applies an entry, and returns whether it has changed the register.
     fn apply(&mut self, entry: Entry<Types>) -> bool {
         self.applied = Some(entry.log_id);
         match entry.payload {
@@ -136,7 +139,7 @@ impl MachineState {
                 false
             }
             EntryPayload::Normal(change) if change.version == self.held.version => {
-                self.held = Held { version: change.version + 1, ..change };
+                self.held = RegisterValue { version: change.version + 1, ..change };
                 true
             }
             EntryPayload::Normal(_) => false,
@@ -144,12 +147,12 @@ impl MachineState {
     }
 }
 
-fn snapshot_of(saved: &Saved) -> io::Result<Snapshot<Types>> {
+fn snapshot_of(saved: &SnapshotFile) -> io::Result<Snapshot<Types>> {
     let bytes = serde_json::to_vec(&saved.held)?;
     Ok(Snapshot { meta: saved.meta.clone(), snapshot: Box::new(Cursor::new(bytes)) })
 }
 
-fn failed(error: &io::Error) -> StorageError<u64> {
+fn snapshot_error(error: &io::Error) -> StorageError<u64> {
     StorageIOError::write_snapshot(None, AnyError::new(error)).into()
 }
 
@@ -162,10 +165,10 @@ impl RaftSnapshotBuilder<Types> for Machine {
                 last_membership: state.membership.clone(),
                 snapshot_id: format!("{:?}", state.applied),
             };
-            Saved { meta, held: state.held.clone() }
+            SnapshotFile { meta, held: state.held.clone() }
         };
-        let saved = self.save(saved).await.map_err(|error| failed(&error))?;
-        snapshot_of(&saved).map_err(|error| failed(&error))
+        let saved = self.save(saved).await.map_err(|error| snapshot_error(&error))?;
+        snapshot_of(&saved).map_err(|error| snapshot_error(&error))
     }
 }
 
@@ -204,15 +207,17 @@ impl RaftStateMachine<Types> for Machine {
         snapshot: Box<Cursor<Vec<u8>>>,
     ) -> Result<(), StorageError<u64>> {
         let held = serde_json::from_slice(&snapshot.into_inner());
-        let held = held.map_err(|error| failed(&error.into()))?;
-        let saved = self.save(Saved { meta: meta.clone(), held }).await;
-        self.state.lock().restore(saved.map_err(|error| failed(&error))?);
+        let held = held.map_err(|error| snapshot_error(&error.into()))?;
+        let saved = self.save(SnapshotFile { meta: meta.clone(), held }).await;
+        self.state.lock().restore(saved.map_err(|error| snapshot_error(&error))?);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, StorageError<u64>> {
         let saved = self.state.lock().saved.clone();
-        saved.as_ref().map(snapshot_of).transpose().map_err(|error| failed(&error))
+        let Some(saved) = saved else { return Ok(None) };
+        let snapshot = snapshot_of(&saved).map_err(|error| snapshot_error(&error))?;
+        Ok(Some(snapshot))
     }
 }
 
@@ -221,10 +226,10 @@ mod tests {
     use super::*;
     use openraft::CommittedLeaderId;
 
-    fn snapshot(index: u64) -> Saved {
+    fn snapshot(index: u64) -> SnapshotFile {
         let last_log_id = Some(LogId::new(CommittedLeaderId::new(1, 1), index));
         let meta = Meta { last_log_id, ..Meta::default() };
-        Saved { meta, held: Held { version: index, ..Held::default() } }
+        SnapshotFile { meta, held: RegisterValue { version: index, ..RegisterValue::default() } }
     }
 
     #[test]
@@ -233,7 +238,7 @@ mod tests {
         crate::golden_tests::assert_kept("register-snapshot", [("Saved", saved)]);
     }
 
-    /// M1.
+    /// REGISTER-MACHINE-1.
     #[tokio::test]
     async fn an_older_snapshot_never_replaces_a_newer_one() {
         let folder = tempfile::tempdir().expect("a folder");

@@ -7,17 +7,20 @@
 //! stop both.
 //!
 //! - `store`: the voter of this node, and access to the register.
-//! - `voter_config`: the participating nodes, and time limits that depend on their distance. Also
-//!   the identity of this node's voter and its files, with their damage.
+//! - `voter_config`: the participating nodes, and time limits that depend on their distance.
+//! - `voter_files`: the identity of this node's voter and its files, with their damage.
 //! - `machine`: the state machine with the register and its snapshots.
-//! - `exchange`: requests and responses between nodes, also those of openraft.
+//! - `exchange`: requests and responses between nodes.
+//! - `network`: the messages of openraft, sent through the exchange.
 //! - `types`: the types for openraft, and the messages.
 
 mod exchange;
 mod machine;
+mod network;
 mod store;
 mod types;
 mod voter_config;
+mod voter_files;
 
 pub use exchange::Exchange;
 pub use store::QuorumStore;

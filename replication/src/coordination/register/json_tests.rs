@@ -1,7 +1,11 @@
 //! Tests the JSON form of the register.
 
+use cairnlog_engine::{Epoch, LeaderId};
+
 use super::*;
 use crate::protocol::failover::EpochRequest;
+use crate::protocol::members::Sets;
+use crate::protocol::node_id::NodeId;
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

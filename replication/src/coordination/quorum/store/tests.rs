@@ -1,13 +1,15 @@
 //! Tests the voter of a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
 use openraft::Vote;
 use openraft::raft::VoteRequest;
 
+use super::maintenance::{MAINTENANCE_INTERVAL, READ_FAILURES_MAX, REOPEN_PAUSE};
 use super::*;
+use crate::coordination::quorum::voter_files::open;
 use crate::protocol::members::Sets;
 
 fn voter_config(folder: PathBuf) -> VoterConfig {
@@ -26,11 +28,11 @@ async fn a_voter_ignores_requests_to_others() {
     let second = NodeId::new(2).unwrap();
     let ask = |voter_id| {
         let rpc = VoteRequest::new(Vote::new(1, 7), None);
-        store.shared.answer(second, Question::Vote(voter_id, rpc))
+        store.shared.handle_request(second, VoterRequest::Vote(voter_id, rpc))
     };
-    assert!(matches!(ask(6).await, Answer::NotNow), "this is another voter");
-    let Answer::Vote(Ok(answer)) = ask(5).await else { panic!("it has a vote") };
-    assert!(answer.vote_granted);
+    assert!(matches!(ask(6).await, VoterResponse::NotNow), "this is another voter");
+    let VoterResponse::Vote(Ok(response)) = ask(5).await else { panic!("it has a vote") };
+    assert!(response.vote_granted);
     store.close().await;
 }
 
@@ -82,18 +84,20 @@ impl Links {
     }
 }
 
+/// Voters that run in one process.
+struct Started {
+    links: Arc<Links>,
+    members: Members,
+    stores: BTreeMap<NodeId, Arc<QuorumStore>>,
+}
+
 /// Starts three voters, each in its own folder of `scratch`.
-fn start_three(
-    scratch: &tempfile::TempDir,
-) -> (Arc<Links>, Members, BTreeMap<NodeId, Arc<QuorumStore>>) {
+fn start_three(scratch: &tempfile::TempDir) -> Started {
     start_some(scratch, 3)
 }
 
 /// Starts the first `count` of three voters.
-fn start_some(
-    scratch: &tempfile::TempDir,
-    count: usize,
-) -> (Arc<Links>, Members, BTreeMap<NodeId, Arc<QuorumStore>>) {
+fn start_some(scratch: &tempfile::TempDir, count: usize) -> Started {
     let nodes = [1, 2, 3].map(|number| NodeId::new(number).unwrap());
     let members: Members = nodes.iter().map(|node| (*node, u128::from(node.get()))).collect();
     let links = Arc::new(Links::default());
@@ -109,14 +113,14 @@ fn start_some(
         links.stores.lock().unwrap().insert(node, store);
     }
     let stores = links.stores.lock().unwrap().clone();
-    (links, members, stores)
+    Started { links, members, stores }
 }
 
-/// E1 of `voter`: one voter cannot reach the leader, but the third can, and votes for no other.
+/// CANDIDACY-1: one voter cannot reach the leader, but the third can, and votes for no other.
 #[tokio::test]
 async fn a_voter_behind_a_cut_link_stops_campaigning() {
     let scratch = tempfile::tempdir().unwrap();
-    let (links, members, stores) = start_three(&scratch);
+    let Started { links, members, stores } = start_three(&scratch);
     let nodes: Vec<NodeId> = members.directories.keys().copied().collect();
     let stops = async {
         loop {
@@ -142,11 +146,11 @@ async fn a_voter_behind_a_cut_link_stops_campaigning() {
     }
 }
 
-/// Q8 of `timing`: each response takes four heartbeat intervals.
+/// VOTER-TIMING-1: each response takes four heartbeat intervals.
 #[tokio::test]
 async fn slow_voters_back_off_and_return() {
     let scratch = tempfile::tempdir().unwrap();
-    let (links, members, stores) = start_three(&scratch);
+    let Started { links, members, stores } = start_three(&scratch);
     *links.delay.lock().unwrap() = Duration::from_millis(300);
     let register = Register { sets: Sets { members, ..Sets::default() }, ..Register::default() };
     let first = &stores[&NodeId::FIRST];
@@ -176,11 +180,11 @@ async fn slow_voters_back_off_and_return() {
     }
 }
 
-/// Q9 of `timing`.
+/// VOTER-TIMING-2.
 #[tokio::test]
 async fn a_long_delay_does_not_cause_longer_elections() {
     let scratch = tempfile::tempdir().unwrap();
-    let (links, _, stores) = start_three(&scratch);
+    let Started { links, stores, .. } = start_three(&scratch);
     *links.delay.lock().unwrap() = Duration::from_secs(1);
     let mut opened = stores[&NodeId::FIRST].shared.voter.subscribe();
     let is_slow =
@@ -195,11 +199,11 @@ async fn a_long_delay_does_not_cause_longer_elections() {
     }
 }
 
-/// Q6: the new voter has another number, so that it cannot vote a second time for the old one.
+/// QUORUM-STORE-6: the new voter has another number, so that it cannot vote a second time for the old one.
 #[tokio::test]
 async fn a_voter_without_its_folder_is_replaced() {
     let scratch = tempfile::tempdir().unwrap();
-    let (_links, members, stores) = start_three(&scratch);
+    let Started { links: _links, members, stores } = start_three(&scratch);
     let all_settled = async || {
         while !stores.values().all(|store| store.is_settled()) {
             sleep(MAINTENANCE_INTERVAL).await;
@@ -225,7 +229,7 @@ async fn a_voter_without_its_folder_is_replaced() {
     }
 }
 
-/// Q7: voters 1 and 2 are restored from older copies, and elect a leader that never had what voter
+/// QUORUM-STORE-7: voters 1 and 2 are restored from older copies, and elect a leader that never had what voter
 /// 3 has committed.
 #[tokio::test]
 async fn a_voter_with_an_abandoned_history_is_replaced() {
@@ -238,7 +242,7 @@ async fn a_voter_with_an_abandoned_history_is_replaced() {
         }
     };
     let replaced = async {
-        let (_links, members, stores) = start_three(&scratch);
+        let Started { links: _links, members, stores } = start_three(&scratch);
         let sets = Sets { members, ..Sets::default() };
         let register = Register { sets, ..Register::default() };
         stores[&NodeId::FIRST].compare_and_set(0, register.clone()).await.unwrap();
@@ -246,7 +250,7 @@ async fn a_voter_with_an_abandoned_history_is_replaced() {
         for name in ["1", "2"] {
             copy_folder(&folder(name), &folder(&format!("copy-{name}")));
         }
-        let (_links, _, stores) = start_three(&scratch);
+        let Started { links: _links, stores, .. } = start_three(&scratch);
         for version in 1..9 {
             stores[&third].compare_and_set(version, register.clone()).await.unwrap();
         }
@@ -266,15 +270,15 @@ async fn a_voter_with_an_abandoned_history_is_replaced() {
         // Each start elects a leader.
         let mut newest = 0;
         while newest <= last_term {
-            let (_links, _, stores) = start_some(&scratch, 2);
+            let Started { links: _links, stores, .. } = start_some(&scratch, 2);
             stores[&NodeId::FIRST].read().await.unwrap();
             newest = term(&stores[&NodeId::FIRST]);
             close(stores).await;
         }
-        let (_links, _, stores) = start_some(&scratch, 2);
+        let Started { links: _links, stores, .. } = start_some(&scratch, 2);
         stores[&NodeId::FIRST].read().await.unwrap();
         close(stores).await;
-        let (_links, _, stores) = start_three(&scratch);
+        let Started { links: _links, stores, .. } = start_three(&scratch);
         let is_new =
             |voter: &Option<Voter>| voter.as_ref().is_some_and(|voter| voter.voter_id != 3);
         stores[&third].shared.voter.subscribe().wait_for(is_new).await.unwrap();

@@ -5,11 +5,11 @@
 //! without a leader restarts with an interval that fits the measured delays. It restarts again
 //! when the delays have ended, or have fallen to a quarter.
 //!
-//! Invariant Q8: the voters elect a leader although every response is later than the configured
-//! timeouts. Test: `slow_voters_back_off_and_return` in `store_tests`.
-//!
-//! Invariant Q9: the backoff keeps the voters without a leader for at most 11 s after the delays
-//! have ended. Test: `a_long_delay_does_not_cause_longer_elections`.
+//! Invariants
+//!  VOTER-TIMING-1. The voters elect a leader although every response is later than the configured
+//!      timeouts. Test: `slow_voters_back_off_and_return`.
+//!  VOTER-TIMING-2. The backoff keeps the voters without a leader for at most 11 s after the delays
+//!      have ended. Test: `a_long_delay_does_not_cause_longer_elections`.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 /// The timeouts grow only after the voter has had no leader for this time. An ordinary election is
 /// over sooner, and one slow voter does not slow down the others.
-const UNLED_MAX: Duration = Duration::from_millis(1500);
+const LEADERLESS_MAX: Duration = Duration::from_millis(1500);
 
 /// The longest delay that the timeouts follow. Responses may take twice as long.
 pub(super) const DELAY_MAX: Duration = Duration::from_secs(1);
@@ -55,21 +55,21 @@ pub(super) struct Timing {
     checked_at: Instant,
     /// The time without a leader, less the time with one. A leader that lasts only for a moment
     /// does not reset it.
-    unled: Duration,
+    leaderless: Duration,
 }
 
 impl Timing {
     pub(super) fn new(now: Instant) -> Timing {
-        Timing { checked_at: now, unled: Duration::ZERO }
+        Timing { checked_at: now, leaderless: Duration::ZERO }
     }
 
-    pub(super) fn note_led(&mut self, now: Instant) {
-        self.unled = self.unled.saturating_sub(now - self.checked_at);
+    pub(super) fn note_leader(&mut self, now: Instant) {
+        self.leaderless = self.leaderless.saturating_sub(now - self.checked_at);
         self.checked_at = now;
     }
 
-    pub(super) fn note_unled(&mut self, now: Instant) {
-        self.unled = UNLED_MAX.min(self.unled + (now - self.checked_at));
+    pub(super) fn note_no_leader(&mut self, now: Instant) {
+        self.leaderless = LEADERLESS_MAX.min(self.leaderless + (now - self.checked_at));
         self.checked_at = now;
     }
 
@@ -78,7 +78,7 @@ impl Timing {
         let Intervals { current_ms, configured_ms, measured_ms } = intervals;
         // The measured interval is two delays, so responses take most of the current one, or more.
         let is_too_short =
-            self.unled >= UNLED_MAX && measured_ms > current_ms.saturating_mul(3) / 2;
+            self.leaderless >= LEADERLESS_MAX && measured_ms > current_ms.saturating_mul(3) / 2;
         let is_too_long =
             intervals.is_backed_off() && measured_ms <= configured_ms.max(current_ms / 4);
         is_too_short || is_too_long
@@ -97,9 +97,9 @@ mod tests {
     fn only_a_voter_without_a_leader_backs_off() {
         let start = Instant::now();
         let mut timing = Timing::new(start);
-        timing.note_led(start + UNLED_MAX);
+        timing.note_leader(start + LEADERLESS_MAX);
         assert!(!timing.needs_restart(intervals(400, 3000)));
-        timing.note_unled(start + 2 * UNLED_MAX);
+        timing.note_no_leader(start + 2 * LEADERLESS_MAX);
         assert!(timing.needs_restart(intervals(400, 3000)));
         assert!(!timing.needs_restart(intervals(400, 550)), "responses still arrive in time");
     }

@@ -1,0 +1,294 @@
+//! The task that opens this node's voter, keeps the set of voters equal to the members, and retires
+//! the voter if it may have forgotten votes. `store` lists the invariants.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use cairnlog_engine::raft_log::RaftLog;
+use openraft::{Raft, SnapshotPolicy};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Shared;
+use super::candidacy::Candidacy;
+use super::timing::{self, Intervals, Timing};
+use super::voter::{Handover, Voter};
+use crate::coordination::Register;
+use crate::coordination::quorum::network::VoterNetwork;
+use crate::coordination::quorum::types::{Types, VoterRequest, VoterResponse};
+use crate::coordination::quorum::voter_config::VoterConfig;
+use crate::coordination::quorum::voter_files::{
+    self, OpenFailure, VoterFiles, VoterId, first_voter_id,
+};
+use crate::protocol::members::Members;
+use crate::protocol::node_id::NodeId;
+
+/// Interval of the maintenance of this node's voter.
+pub(super) const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after a failed handover.
+const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
+/// Pause before the voter is reopened after an error.
+pub(super) const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+/// Pause before a voter whose folder is gone is retired. If the whole directory of the log is gone,
+/// the server ends meanwhile.
+const LOST_PAUSE: Duration = Duration::from_secs(3);
+/// Number of read errors in a row after which the voter is retired.
+pub(super) const READ_FAILURES_MAX: u32 = 10;
+/// Number of log entries after which a snapshot is taken, and number of entries kept before it.
+const ENTRIES_KEPT: u64 = 1000;
+/// Maximum number of entries in a message. An entry has a few hundred bytes.
+const PAYLOAD_ENTRIES: u64 = 16;
+
+/// Why the maintenance of a voter ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum VoterEnd {
+    /// The voter could not write, has lost its folder, or was abandoned.
+    Failed,
+    /// The node is a witness whose voter belongs to another lineage.
+    OtherLineage,
+    /// The voter needs other timeouts.
+    NeedsOtherTimeouts,
+}
+
+/// The result of [`Shared::join_voters`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Joining {
+    /// The voter has joined, or the next maintenance tries again.
+    NotRefused,
+    /// The leader of the voters reports that the voter belongs to another lineage.
+    OtherLineage,
+}
+
+impl Shared {
+    /// Opens and maintains the voter. Reopens it after errors.
+    pub(super) async fn run_voter(self: Arc<Shared>) {
+        let mut read_failures = 0;
+        loop {
+            let opened = self.open().await;
+            let is_unreadable = matches!(opened, Err(OpenFailure::Unreadable));
+            read_failures = if is_unreadable { read_failures + 1 } else { 0 };
+
+            let must_retire = match opened {
+                Ok((voter, log)) => match self.run_until_end(&voter, log).await {
+                    VoterEnd::NeedsOtherTimeouts => continue,
+                    VoterEnd::OtherLineage => true,
+                    VoterEnd::Failed => voter.is_abandoned() || self.is_lost(&voter).await,
+                },
+                // QUORUM-STORE-4. Only a leader of the other voters can accept a new voter.
+                Err(OpenFailure::Unreadable) => {
+                    read_failures >= READ_FAILURES_MAX && self.others_have_a_leader().await
+                }
+                Err(OpenFailure::Other) => false,
+            };
+
+            if must_retire {
+                self.retire_voter().await;
+                read_failures = 0;
+            } else {
+                sleep(REOPEN_PAUSE).await;
+            }
+        }
+    }
+
+    /// Makes the voter available, maintains it until it has to end, and closes it.
+    async fn run_until_end(&self, voter: &Voter, log: RaftLog<Types>) -> VoterEnd {
+        self.voter.send_replace(Some(voter.clone()));
+        let end = self.maintain(voter).await;
+        self.voter.send_replace(None);
+
+        let _ = voter.raft.shutdown().await;
+        // Closing the log waits for the disk, and the event loop shares this thread.
+        let _ = tokio::task::spawn_blocking(move || drop(log)).await;
+        end
+    }
+
+    async fn retire_voter(&self) {
+        let voter_config = self.voter_config.clone();
+        let retire =
+            move || VoterId::find(&voter_config.folder, voter_config.incarnation)?.retire();
+        // After an error, the next round tries again.
+        let _ = tokio::task::spawn_blocking(retire).await;
+    }
+
+    /// Whether the folder of the voter is gone. If so, waits until the others can accept a new
+    /// voter. A single node has no others, and no votes to forget.
+    async fn is_lost(&self, voter: &Voter) -> bool {
+        if voter.machine.has_folder().await || self.voter_config.nodes.len() == 1 {
+            return false;
+        }
+        sleep(LOST_PAUSE).await;
+        while !self.others_have_a_leader().await {
+            sleep(REOPEN_PAUSE).await;
+        }
+        true
+    }
+
+    /// Maintains the voter until it has to end.
+    async fn maintain(&self, voter: &Voter) -> VoterEnd {
+        let mut timing = Timing::new(Instant::now());
+        let mut members = self.members.subscribe();
+        let mut hand_over_at = Instant::now();
+        let mut candidacy = Candidacy::default();
+        while voter.raft.metrics().borrow().running_state.is_ok()
+            && !voter.is_abandoned()
+            && voter.machine.has_folder().await
+        {
+            // React to new members at once, and check everything else periodically.
+            let _ = timeout(MAINTENANCE_INTERVAL, members.changed()).await;
+
+            if voter.has_leader() {
+                timing.note_leader(Instant::now());
+            } else {
+                timing.note_no_leader(Instant::now());
+            }
+            let intervals = Intervals {
+                current_ms: voter.heartbeat_ms(),
+                configured_ms: self.voter_config.heartbeat_ms(),
+                measured_ms: self.measured_config().heartbeat_ms(),
+            };
+            if timing.needs_restart(intervals) {
+                return VoterEnd::NeedsOtherTimeouts;
+            }
+            if intervals.is_backed_off() && voter.leads() {
+                // The other voters may run with shorter timeouts. An error ends the loop.
+                let _ = voter.raft.trigger().heartbeat().await;
+            }
+
+            let known = members.borrow_and_update().clone();
+            let VoterConfig { node, incarnation, .. } = self.voter_config;
+            let may_vote = self.voter_config.witness.is_some() || known.counts(node, incarnation);
+            if may_vote {
+                candidacy.update_as_elector(self, voter, &known).await;
+                let joining = self.join_voters(voter, &known).await;
+                if joining == Joining::OtherLineage && self.voter_config.is_witness() {
+                    return VoterEnd::OtherLineage;
+                }
+            } else {
+                candidacy.update_as_outsider(self, voter, &known).await;
+            }
+            if voter.leads() {
+                voter.finish_change().await;
+                self.remove_voters(voter, &known).await;
+            }
+
+            let leads_both = self.leads_log.load(Ordering::Relaxed) && voter.leads();
+            // While the voters are slow, the election after a handover would take too long.
+            if leads_both && !intervals.is_backed_off() && Instant::now() >= hand_over_at {
+                let handover = voter.hand_over(self.voter_config.handover_max()).await;
+                if handover == Handover::TimedOut {
+                    hand_over_at = Instant::now() + HANDOVER_PAUSE;
+                }
+            }
+        }
+        VoterEnd::Failed
+    }
+
+    /// Whether the node with this number should keep its voter.
+    fn should_keep_vote(&self, node: u64, members: &Members) -> bool {
+        let Some(node) = NodeId::new(node) else { return false };
+        // Keep members even if the witness was configured without them.
+        let counts = self.voter_config.is_witness() && members.directories.contains_key(&node);
+        counts || self.voter_config.electors(members).contains(&node)
+    }
+
+    /// Removes voters of nodes that should no longer vote.
+    async fn remove_voters(&self, voter: &Voter, known: &Members) {
+        let voters = voter.voters();
+        // A witness does not learn the members. With a witness, the configured nodes vote.
+        let is_unknown = known.is_empty() && self.voter_config.witness.is_none();
+        if is_unknown || voters.values().all(|node| self.should_keep_vote(*node, known)) {
+            return;
+        }
+
+        // This node's view of the members may be outdated, so read the register.
+        let VoterResponse::Held(held) = voter.read().await else { return };
+        let Ok(register) = Register::from_json(&held.register) else { return };
+        let members = &register.sets.members;
+        let remaining: BTreeSet<u64> = voters
+            .iter()
+            .filter(|(_, node)| self.should_keep_vote(**node, members))
+            .map(|(voter_id, _)| *voter_id)
+            .collect();
+        if register.is_active && !remaining.is_empty() && remaining.len() < voters.len() {
+            // The next maintenance tries again.
+            let _ = voter.raft.change_membership(remaining, false).await;
+        }
+    }
+
+    /// Starts the voter. Also returns its log, which stays open as long as a clone exists.
+    async fn open(&self) -> Result<(Voter, RaftLog<Types>), OpenFailure> {
+        let voter_config = self.voter_config.clone();
+        let opened = tokio::task::spawn_blocking(move || voter_files::open(&voter_config)).await;
+        let VoterFiles { voter_id, log, machine } = opened.map_err(|_| OpenFailure::Other)??;
+
+        let measured = self.measured_config();
+        let heartbeat_ms = measured.heartbeat_ms();
+        let configured_ms = self.voter_config.heartbeat_ms();
+        let election_ms = timing::election_timeouts_ms(heartbeat_ms, configured_ms);
+        let config = openraft::Config {
+            heartbeat_interval: heartbeat_ms,
+            election_timeout_min: election_ms.start,
+            election_timeout_max: election_ms.end,
+            cluster_name: "cairnlog".to_owned(),
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(ENTRIES_KEPT),
+            max_in_snapshot_log_to_keep: ENTRIES_KEPT,
+            // Long enough for distant nodes and slow connections.
+            install_snapshot_timeout: measured.snapshot_ms(),
+            max_payload_entries: PAYLOAD_ENTRIES,
+            ..openraft::Config::default()
+        };
+        let config = config.validate().map_err(|_| OpenFailure::Other)?;
+
+        let network = VoterNetwork(Arc::clone(&self.exchange));
+        let raft =
+            Raft::new(voter_id, Arc::new(config), network, log.clone(), machine.clone()).await;
+        // This fails, for example, if power failed during the installation of a snapshot, after the
+        // log entries before it were purged.
+        let raft = raft.map_err(|_| OpenFailure::Unreadable)?;
+        Ok((Voter::new(raft, machine, voter_id), log))
+    }
+
+    /// Makes this node's voter one of the voters, if it is not.
+    async fn join_voters(&self, voter: &Voter, members: &Members) -> Joining {
+        let voters = voter.voters();
+        // A removed voter is not notified of its removal. It only notices that it has no leader.
+        if voters.contains_key(&voter.voter_id) && voter.has_leader() {
+            return Joining::NotRefused;
+        }
+
+        let VoterConfig { node, incarnation, .. } = self.voter_config;
+        let is_new = voters.is_empty() && voter.voter_id == first_voter_id(incarnation);
+        let may_initialize = is_new && members.counts(node, incarnation);
+        if may_initialize && members.since.get() == 0 {
+            // All nodes of a new cluster initialize it with the same members.
+            voter.initialize(members).await;
+            return Joining::NotRefused;
+        }
+
+        let request = VoterRequest::Sit {
+            seat: voter.voter_id,
+            incarnation: format!("{incarnation:x}"),
+            lineage: voter.lineage(),
+        };
+        let electors = self.voter_config.electors(members);
+        // The count includes this node.
+        let mut nodes_without_voters = 1;
+        for other in electors.iter().filter(|other| **other != node) {
+            match self.exchange.request(*other, &request, self.slow_request_max()).await {
+                Ok(VoterResponse::Changed(true)) => return Joining::NotRefused,
+                Ok(VoterResponse::Strange) => return Joining::OtherLineage,
+                Ok(VoterResponse::Voteless) => nodes_without_voters += 1,
+                _ => {}
+            }
+        }
+
+        // QUORUM-STORE-5. If no node has voters, the cluster used `manual` or etcd until now. Only
+        // the first member initializes the voters, because the others may know other members.
+        let is_lowest = members.directories.keys().next() == Some(&node);
+        if may_initialize && is_lowest && nodes_without_voters == electors.len() {
+            voter.initialize(members).await;
+        }
+        Joining::NotRefused
+    }
+}
