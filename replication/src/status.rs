@@ -6,4 +6,5 @@
 pub(crate) mod report;
 
 pub use self::report::Role;
-pub use crate::compat::status::*;
+#[allow(deprecated, reason = "they are released")]
+pub use crate::compat::status::{AtRisk, FollowerStatus, MismatchStatus, Status};

@@ -50,4 +50,8 @@ mod window;
 
 pub use self::error::{ClientError, Why};
 pub use self::options::Numbering;
-pub use crate::compat::client::*;
+#[allow(deprecated, reason = "they are released")]
+pub use crate::compat::client::{
+    AppendAnswers, AppendOptions, AppendSubmitter, Appended, Appender, Client, ClientConfig,
+    ReadOptions, Reader,
+};

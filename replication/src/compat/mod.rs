@@ -6,8 +6,8 @@
 #![allow(deprecated, reason = "they use each other")]
 
 /// Defines a struct with public fields, and the conversions to and from the struct at the crate
-/// root that has the same name and fields. Fields behind `lists` are vectors whose items are
-/// converted. `rest` gives the new fields.
+/// root that has the same name and fields. The fields in `lists` are vectors whose items are
+/// converted. `rest` provides the fields that only the new struct has.
 macro_rules! old_struct {
     (
         $(#[$attribute:meta])*

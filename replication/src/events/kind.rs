@@ -4,8 +4,8 @@
 //! its meaning.
 //!
 //! Invariants
-//!  E1. Every kind has one name, and the places of the kinds have no gap.
-//!      test `every_kind_is_there_once`
+//!  EVENT-KIND-1. Every kind has one name, and the discriminants of the kinds have no gap.
+//!      Test: `every_kind_is_there_once`.
 //!
 //! Units: the last word of a field, `_ms` or `_bytes`. LSNs, epochs and segments are numbers.
 
@@ -41,9 +41,17 @@ impl Level {
     }
 }
 
-/// Declares the kinds in the order of the manual: the place of each one in the order of
-/// [`EventKind`], its level, name and text. Names, levels and places of released kinds stay. A new
-/// kind gets the next place.
+/// What [`kinds!`] declares about one kind.
+struct KindRow {
+    kind: EventKind,
+    name: &'static str,
+    level: Level,
+    text: &'static str,
+}
+
+/// Declares the kinds in the order of the manual: the discriminant of each one in [`EventKind`],
+/// its level, name and text. Names, levels and discriminants of released kinds never change. A new
+/// kind gets the next discriminant.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $at:literal => $kind:ident: $level:ident, $name:literal, $text:literal;)*) => {
         /// The kind of an event. Each variant lists its fields.
@@ -53,8 +61,9 @@ macro_rules! kinds {
             $($(#[$doc])* $kind = $at,)*
         }
 
-        const TABLE: &[(EventKind, &str, Level, &str)] =
-            &[$((EventKind::$kind, $name, Level::$level, $text),)*];
+        const TABLE: &[KindRow] = &[$(
+            KindRow { kind: EventKind::$kind, name: $name, level: Level::$level, text: $text },
+        )*];
     };
 }
 
@@ -108,8 +117,7 @@ kinds! {
     /// The heartbeats of the leader arrive again. `node`.
     17 => LeaderHeard: Info, "leader_heard", "heartbeats from the leader arrive again";
     /// This node voted for another one: it accepts no other leader in this epoch, and no lower
-    /// epoch.
-    /// `node`, `epoch`.
+    /// epoch. `node`, `epoch`.
     18 => Promised: Info, "promised", "this node promised an epoch to another node";
     /// The leader acknowledges `quorum` and `all` at `local`. `reason`; `changes` if the state
     /// changed several times since the last event.
@@ -140,7 +148,7 @@ kinds! {
     /// A peer has another log, or another lineage of this one. They exchange no records. `node`.
     27 => PeerIsStrange: Error, "peer_is_strange",
         "the peer has another log or lineage: see `serve --adopt`";
-    /// A node was refused: the log has streams, which its version does not know. `node`.
+    /// A node was refused: the log has streams, which its version does not support. `node`.
     67 => PeerTooOld: Error, "peer_too_old",
         "the log has streams, which the version of the peer does not know: upgrade it";
     /// Two servers have the same number. The one whose directory counts stays connected, the other
@@ -236,7 +244,7 @@ kinds! {
     /// with it fail. Repeated once a day. `certificate`, `reason`.
     64 => CertificateInvalid: Error, "certificate_invalid",
         "a certificate is not valid today: replace its files";
-    /// The server was asked to stop. It answers the requests in flight, and syncs the log.
+    /// The server was asked to stop. It finishes the requests in flight, and syncs the log.
     65 => Stopping: Info, "stopping", "finishing requests and syncing the log";
     /// The log is synced and closed, and the server ends. `end_lsn`, if the log was open.
     66 => Stopped: Info, "stopped", "the log is closed, and the server ends";
@@ -271,29 +279,29 @@ pub(super) const KINDS: usize = TABLE.len();
 impl EventKind {
     /// Every kind.
     pub fn all() -> impl Iterator<Item = EventKind> {
-        TABLE.iter().map(|(kind, ..)| *kind)
+        TABLE.iter().map(|row| row.kind)
     }
 
-    fn row(self) -> &'static (EventKind, &'static str, Level, &'static str) {
-        TABLE.iter().find(|(kind, ..)| *kind == self).expect("every kind has a row")
+    fn row(self) -> &'static KindRow {
+        TABLE.iter().find(|row| row.kind == self).expect("every kind has a row")
     }
 
     /// The name, as in logs and metrics.
     #[must_use]
     pub fn name(self) -> &'static str {
-        self.row().1
+        self.row().name
     }
 
     /// The severity.
     #[must_use]
     pub fn level(self) -> Level {
-        self.row().2
+        self.row().level
     }
 
     /// A short text for people.
     #[must_use]
     pub fn text(self) -> &'static str {
-        self.row().3
+        self.row().text
     }
 }
 
@@ -397,7 +405,7 @@ mod tests {
     use super::EventKind as K;
     use super::*;
 
-    /// E1.
+    /// EVENT-KIND-1.
     #[test]
     fn every_kind_is_there_once() {
         let numbers: BTreeSet<usize> = EventKind::all().map(|kind| kind as usize).collect();

@@ -21,25 +21,48 @@ pub fn now_ms() -> u64 {
 /// Formats milliseconds since 1970 as RFC 3339 does, in UTC.
 #[must_use]
 pub fn utc(time_ms: u64) -> String {
-    let seconds = time_ms / 1000;
     let ms = time_ms % 1000;
-    let days = seconds / 86400;
-    let of_day = seconds % 86400;
-    let hour = of_day / 3600;
-    let minute = of_day / 60 % 60;
-    let second = of_day % 60;
-    // Count years from March, so that a leap day is the last day of its year. 400 years have
-    // 146,097 days.
-    let days = days + 719_468;
-    let era = days / 146_097;
-    let of_era = days % 146_097;
-    let year_of_era = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
+    let seconds = time_ms / 1000;
+    let second_of_day = seconds % SECONDS_PER_DAY;
+    let hour = second_of_day / 3600;
+    let minute = second_of_day / 60 % 60;
+    let second = second_of_day % 60;
+    let Date { year, month, day } = Date::from_days_since_1970(seconds / SECONDS_PER_DAY);
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z")
+}
+
+const SECONDS_PER_DAY: u64 = 86_400;
+
+/// A day of the Gregorian calendar.
+struct Date {
+    year: u64,
+    month: u64,
+    day: u64,
+}
+
+impl Date {
+    /// Howard Hinnant's algorithm `civil_from_days`. It counts years from March, so that a leap day
+    /// is the last day of its year, and in eras of 400 years, after which the calendar repeats.
+    fn from_days_since_1970(days: u64) -> Date {
+        const DAYS_PER_ERA: u64 = 146_097;
+        const DAYS_FROM_MARCH_OF_YEAR_0_TO_1970: u64 = 719_468;
+
+        let days = days + DAYS_FROM_MARCH_OF_YEAR_0_TO_1970;
+        let era = days / DAYS_PER_ERA;
+        let day_of_era = days % DAYS_PER_ERA;
+
+        // Every 4th year has a leap day, except every 100th, except every 400th.
+        let leap_days = day_of_era / 1460 - day_of_era / 36_524 + day_of_era / 146_096;
+        let year_of_era = (day_of_era - leap_days) / 365;
+        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+
+        // From March on, every five months have 153 days.
+        let month_from_march = (5 * day_of_year + 2) / 153;
+        let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
+        let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
+        let year = era * 400 + year_of_era + u64::from(month <= 2);
+        Date { year, month, day }
+    }
 }
 
 #[cfg(test)]

@@ -5,18 +5,19 @@
 //! event takes their place.
 //!
 //! Invariants
-//!  Q1. Events keep their order. Where events are missing, their number is reported.
-//!                                                               test
-//!                                                               `a_slow_reader_learns_how_many_it_missed`
-//!  Q2. Every event is counted, even if no thread reads it.      test `everything_is_counted`
+//!  EVENT-QUEUE-1. Events keep their order. Where events are missing, their number is reported.
+//!      Test: `a_slow_reader_learns_how_many_it_missed`.
+//!  EVENT-QUEUE-2. Every event is counted, even if no thread reads it.
+//!      Test: `everything_is_counted`.
 //!
 //! Bounds: the maximum number of events is set when the queue is made.
 //! Units: milliseconds since 1970, UTC.
 
-use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::{Condvar, Mutex};
 
 use super::kind::{Event, EventKind, KINDS, Level};
 use super::now_ms;
@@ -42,15 +43,31 @@ struct QueueState {
     is_closed: bool,
 }
 
+impl QueueState {
+    fn pop(&mut self) -> Option<Entry> {
+        self.entries.pop_front().or_else(|| self.take_lost())
+    }
+
+    /// The event that stands for lost ones, if there are any.
+    fn take_lost(&mut self) -> Option<Entry> {
+        if self.lost == 0 {
+            return None;
+        }
+        let event = Event::new(EventKind::EventsLost).number("events", self.lost);
+        self.lost = 0;
+        Some(Entry { time_ms: now_ms(), event })
+    }
+}
+
 #[derive(Debug)]
 struct Queue {
     state: Mutex<QueueState>,
     changed: Condvar,
     events_max: usize,
-    least: Level,
+    least_severe: Level,
 }
 
-// A panic under the lock leaves the data whole.
+// A panic under the lock leaves the data intact.
 impl std::panic::RefUnwindSafe for Queue {}
 
 impl Queue {
@@ -60,28 +77,35 @@ impl Queue {
     }
 }
 
-/// Makes a queue for up to `events_max` events (at least 2) of the level `least` or a more severe
-/// one.
+/// Creates a queue for up to `events_max` events (at least 2) of the level `least_severe` or a more
+/// severe one.
 #[must_use]
-pub fn queue(events_max: usize, least: Level) -> (EventSender, EventReceiver) {
-    let state = Mutex::default();
-    let changed = Condvar::new();
-    let queue = Arc::new(Queue { state, changed, events_max: events_max.max(2), least });
-    (EventSender(Arc::new(Sending(Arc::clone(&queue)))), EventReceiver(queue))
+pub fn queue(events_max: usize, least_severe: Level) -> (EventSender, EventReceiver) {
+    let queue = Arc::new(Queue {
+        state: Mutex::default(),
+        changed: Condvar::new(),
+        events_max: events_max.max(2),
+        least_severe,
+    });
+    let shared = Arc::new(SharedSender { queue: Arc::clone(&queue) });
+    (EventSender { shared }, EventReceiver(queue))
 }
 
-/// The sending end, for a server; see
-/// [`ServerConfig::events`](crate::server::ServerConfig::events).
+/// The sending end, for a server; see [`ServerConfig::events`](crate::ServerConfig::events).
 #[derive(Clone, Debug)]
-pub struct EventSender(Arc<Sending>);
+pub struct EventSender {
+    shared: Arc<SharedSender>,
+}
 
 /// What all clones of a sender share: the last one closes the queue.
 #[derive(Debug)]
-struct Sending(Arc<Queue>);
+struct SharedSender {
+    queue: Arc<Queue>,
+}
 
-impl Drop for Sending {
+impl Drop for SharedSender {
     fn drop(&mut self) {
-        self.0.close();
+        self.queue.close();
     }
 }
 
@@ -89,20 +113,23 @@ impl EventSender {
     /// Adds an event to the queue. Drops it if the queue is full or closed, or if the event is less
     /// severe than the queue's level. Never waits.
     pub fn send(&self, event: Event) {
-        let queue = &self.0.0;
-        if event.kind.level() > queue.least {
+        let queue = &self.shared.queue;
+        if event.kind.level() > queue.least_severe {
             return;
         }
         let mut state = queue.state.lock();
         if state.is_closed {
             return;
         }
-        let room = queue.events_max.saturating_sub(state.entries.len());
-        if room < 1 + usize::from(state.lost > 0) {
+
+        // After a loss, the event `events_lost` needs an entry, too.
+        let entries_needed = if state.lost > 0 { 2 } else { 1 };
+        if state.entries.len() + entries_needed > queue.events_max {
             state.lost += 1;
             return;
         }
-        let lost = take_lost(&mut state.lost);
+
+        let lost = state.take_lost();
         state.entries.extend(lost);
         state.entries.push_back(Entry { time_ms: now_ms(), event });
         drop(state);
@@ -111,7 +138,7 @@ impl EventSender {
 
     /// Closes the queue: the receiver gets the remaining events, and then `None`.
     pub fn close(&self) {
-        self.0.0.close();
+        self.shared.queue.close();
     }
 }
 
@@ -127,7 +154,7 @@ impl EventReceiver {
     pub fn recv(&self) -> Option<Entry> {
         let mut state = self.0.state.lock();
         loop {
-            if let Some(entry) = take(&mut state) {
+            if let Some(entry) = state.pop() {
                 return Some(entry);
             }
             if state.is_closed {
@@ -140,19 +167,8 @@ impl EventReceiver {
     /// The next event, if there is one. Does not wait.
     #[must_use]
     pub fn try_recv(&self) -> Option<Entry> {
-        take(&mut self.0.state.lock())
+        self.0.state.lock().pop()
     }
-}
-
-fn take(state: &mut QueueState) -> Option<Entry> {
-    state.entries.pop_front().or_else(|| take_lost(&mut state.lost))
-}
-
-/// The event that stands for lost ones, if there are any.
-fn take_lost(lost: &mut u64) -> Option<Entry> {
-    let events = std::mem::take(lost);
-    let event = || Event::new(EventKind::EventsLost).number("events", events);
-    (events > 0).then(|| Entry { time_ms: now_ms(), event: event() })
 }
 
 /// Receives all events of a server: counts them, and sends them to the queue if there is one.
@@ -160,18 +176,18 @@ fn take_lost(lost: &mut u64) -> Option<Entry> {
 pub struct EventSink {
     counts: [AtomicU64; KINDS],
     sender: Option<EventSender>,
-    /// Named in each event, if it is not log 1.
+    /// The log that each event names. `None` for log 1.
     log: Option<u32>,
 }
 
 impl EventSink {
-    /// Makes one with all counts at 0.
+    /// Creates a sink with all counts at 0.
     #[must_use]
     pub fn new(sender: Option<EventSender>) -> EventSink {
         EventSink { counts: std::array::from_fn(|_| AtomicU64::new(0)), sender, log: None }
     }
 
-    /// One for the events of another log.
+    /// Creates a sink for the events of a log besides log 1.
     pub(crate) fn of_log(sender: Option<EventSender>, log: u32) -> EventSink {
         EventSink { log: Some(log), ..EventSink::new(sender) }
     }
@@ -225,7 +241,7 @@ mod tests {
         receiver.try_recv().map(|entry| entry.event.to_string()).unwrap_or_default()
     }
 
-    /// Q1.
+    /// EVENT-QUEUE-1.
     #[test]
     fn a_slow_reader_learns_how_many_it_missed() {
         let (sender, receiver) = queue(3, Level::Info);
@@ -259,7 +275,7 @@ mod tests {
         assert_eq!(receiver.try_recv(), None);
     }
 
-    /// Q2.
+    /// EVENT-QUEUE-2.
     #[test]
     fn everything_is_counted() {
         let (sender, receiver) = queue(2, Level::Error);

@@ -44,14 +44,14 @@ pub struct AtRisk {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct BackupStatus {
-    /// Its address.
+    /// The address of the backup.
     pub url: String,
-    /// It has the records below this LSN.
+    /// The backup has the records below this LSN.
     pub end_lsn: u64,
     /// When its newest record was appended, in milliseconds since 1970. `None` without records.
     pub last_record_ms: Option<u64>,
-    /// Milliseconds since it had every committed record. If it never had, since the server began to
-    /// write it.
+    /// Milliseconds since the backup had every committed record. If it never had them, since the
+    /// server began to write it.
     pub age_ms: u64,
     /// Why it cannot be written or read.
     pub error: Option<String>,
@@ -61,7 +61,7 @@ pub struct BackupStatus {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LogStatus {
-    /// Its number, its folder and its limits. A witness knows only the number.
+    /// Its number, its prefix and its limits. A witness knows only the number.
     pub entry: LogEntry,
     /// Its status on this node.
     pub status: Status,
@@ -102,19 +102,19 @@ pub struct Status {
     pub end_lsn: u64,
     /// Whether records are stored on fewer nodes than usual.
     pub degraded: bool,
-    /// Why.
+    /// Why the node is degraded.
     pub degraded_because: Option<String>,
     /// Why the log last refused records, for example because the disk is full. `None` if it has
-    /// taken records since.
+    /// accepted records since.
     pub refuses_because: Option<String>,
     /// Whether the cluster is still being created.
     pub is_forming: bool,
     /// Whether this process works, whatever the other nodes do.
     pub is_live: bool,
-    /// Whether the node does what its role promises: a leader commits, a follower hears from its
-    /// leader.
+    /// Whether the node does what its role promises: a leader commits, a follower receives
+    /// heartbeats from its leader.
     pub is_ready: bool,
-    /// Why not.
+    /// Why the node is not ready.
     pub not_ready_because: Option<String>,
     /// How far the clock of this node is ahead of that of most nodes, in milliseconds; negative if
     /// it is behind. Records are dated by the clock of most nodes.
@@ -124,12 +124,12 @@ pub struct Status {
     pub dates_ahead_ms: u64,
     /// Bytes of the log's segments.
     pub log_bytes: u64,
-    /// The longest record that the log takes, in bytes. `None` on a witness.
+    /// The longest record that the log accepts, in bytes. `None` on a witness.
     pub record_bytes_max: Option<usize>,
-    /// Milliseconds from the arrival of an append to its answer, as this leader saw it in the last
-    /// 10 s: the median. `None` without appends.
+    /// The median latency of appends on this leader in the last 10 s, from arrival to response, in
+    /// milliseconds. `None` without appends.
     pub append_p50_ms: Option<f64>,
-    /// The same, for 99 of 100 appends.
+    /// The 99th percentile of the latency of these appends, in milliseconds.
     pub append_p99_ms: Option<f64>,
     /// Sealed segments with damage that this node cannot repair itself. It fetches them from a
     /// peer.
@@ -166,19 +166,21 @@ impl Status {
             return None;
         }
         let records = self.end_lsn.saturating_sub(self.commit_lsn);
-        let mut behind: Vec<(u64, u64)> =
-            self.followers.iter().map(|f| (f.behind_bytes, f.behind_ms)).collect();
-        behind.sort_unstable();
-        // This many followers and the leader are a quorum.
-        let last = commit_quorum(behind.len() + 1) - 1;
-        let at_risk = behind[..last].last().filter(|_| records > 0);
-        Some(at_risk.map_or_else(AtRisk::default, |&(bytes, ms)| AtRisk { records, bytes, ms }))
+        // The commit quorum is the leader and its fastest followers. The slowest of those counts.
+        let followers_needed = commit_quorum(self.followers.len() + 1) - 1;
+        if records == 0 || followers_needed == 0 {
+            return Some(AtRisk::default());
+        }
+
+        let mut followers: Vec<&FollowerStatus> = self.followers.iter().collect();
+        followers.sort_unstable_by_key(|follower| (follower.behind_bytes, follower.behind_ms));
+        let slowest = followers[followers_needed - 1];
+        Some(AtRisk { records, bytes: slowest.behind_bytes, ms: slowest.behind_ms })
     }
 
     /// The status as one JSON object.
     #[must_use]
     pub fn to_json(&self) -> Value {
-        let certificate = |c: &CertificateStatus| json!({"certificate": c.certificate, "ends_ms": c.ends_ms, "warning": c.warning()});
         let at_risk = self.at_risk();
         let mut status = json!({
             "node_id": self.node_id,
@@ -217,7 +219,7 @@ impl Status {
             "backup": self.backup,
             "streams": self.streams.as_ref().map(streams_to_json),
             "followers": self.followers,
-            "certificates": self.certificates.iter().map(certificate).collect::<Vec<_>>(),
+            "certificates": self.certificates.iter().map(certificate_to_json).collect::<Vec<_>>(),
         });
         status["build_commit"] = json!(self.build_commit);
         if !self.logs.is_empty() {
@@ -239,11 +241,23 @@ impl LogStatus {
 }
 
 /// The value of `streams.expiry_paused_because`.
-const EXPIRY_PAUSED: &str = "the log was restored, rolled back, or continued in a new cluster. `cairnlog stream resume-expiry` \
-                             lets streams and their records expire again";
+const EXPIRY_PAUSED: &str = "the log was restored, rolled back, or continued in a new cluster. \
+                             `cairnlog stream resume-expiry` lets streams and their records expire \
+                             again";
+
+fn certificate_to_json(status: &CertificateStatus) -> Value {
+    json!({
+        "certificate": status.certificate,
+        "ends_ms": status.ends_ms,
+        "warning": status.warning(),
+    })
+}
 
 fn streams_to_json(streams: &StreamsSummary) -> Value {
-    let slow = |(stream, consumer, lag): &(Option<String>, String, u64)| json!({"stream": stream, "consumer": consumer, "lag": lag});
+    let mut slowest_consumers = Vec::new();
+    for (stream, consumer, lag) in &streams.slowest {
+        slowest_consumers.push(json!({"stream": stream, "consumer": consumer, "lag": lag}));
+    }
     json!({
         "streams": streams.streams,
         "bytes": streams.bytes,
@@ -252,7 +266,7 @@ fn streams_to_json(streams: &StreamsSummary) -> Value {
         "held_back_because": streams.held_back,
         "consumers": streams.consumers,
         "lag": streams.lag,
-        "slowest_consumers": streams.slowest.iter().map(slow).collect::<Vec<_>>(),
+        "slowest_consumers": slowest_consumers,
         "overruled": streams.overruled,
         "expiry_paused_because": streams.expiry_paused.then_some(EXPIRY_PAUSED),
     })
