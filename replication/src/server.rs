@@ -3,8 +3,8 @@
 //! The crate root re-exports what programs use; this module's own public names are deprecated,
 //! except for [`Coordination`] and [`ServerError`].
 //!
-//! `handle` starts and ends a server, `session` serves a client, `logs` has the logs besides log 1,
-//! and `node` has one log. Two servers in one process share nothing.
+//! `handle` starts a server and `shutdown` ends it, `session` serves a client, `logs` has the logs
+//! besides log 1, and `node` has one log. Two servers in one process share nothing.
 
 mod appending;
 mod changing_logs;
@@ -18,6 +18,7 @@ mod peers;
 mod reading;
 mod renewal;
 mod session;
+mod shutdown;
 mod spreading;
 
 use std::sync::Arc;
@@ -29,7 +30,8 @@ use crate::status::report::{LogStatus, Role, Status};
 use logs::Logs;
 use memory::ClientMemory;
 
-pub use crate::compat::server::*;
+#[allow(deprecated, reason = "they are released")]
+pub use crate::compat::server::{Server, ServerConfig};
 pub use crate::node::ServerError;
 pub use crate::node::config::Coordination;
 
@@ -55,7 +57,7 @@ impl Process {
                 _ => self.log_statuses(),
             };
             if status.is_ready {
-                status.not_ready_because = self.late_log(&status);
+                status.not_ready_because = self.why_other_log_is_not_ready(&status);
                 status.is_ready = status.not_ready_because.is_none();
             }
         }
@@ -63,9 +65,9 @@ impl Process {
     }
 
     /// Why a node that is ready in log 1 still waits for another log after its start.
-    fn late_log(&self, status: &Status) -> Option<String> {
-        let late = *self.logs.late.lock().first()?;
-        // Until the list of logs is known, a status without them would say that all is well.
+    fn why_other_log_is_not_ready(&self, status: &Status) -> Option<String> {
+        let late = self.logs.first_late_log()?;
+        // Until the list of logs is known, a status without them would report that all is well.
         if status.streams.is_some() && status.logs.is_empty() {
             return Some("the node still reads the list of logs".to_owned());
         }
@@ -74,17 +76,18 @@ impl Process {
         if status.role == Role::Leader || !has_streams {
             return None;
         }
+
         let of_log = status.logs.iter().find(|log| log.entry.number == late);
         let reason = of_log.and_then(|log| log.status.not_ready_because.as_deref());
         let reason = reason.unwrap_or("it catches up");
         Some(format!("log {late} has not been ready on this node since its start: {reason}"))
     }
 
-    /// The logs for which other nodes have called this witness. It has no list of logs, and so it
-    /// knows their numbers only.
+    /// The logs for which other nodes have connected to this witness. A witness has no list of
+    /// logs, and so it knows only their numbers.
     fn witnessed_logs(&self) -> Vec<LogStatus> {
         let mut logs = Vec::new();
-        for (node, _) in self.logs.nodes() {
+        for node in self.logs.nodes() {
             if node.site.quorum_store().is_none() && !node.is_closed() {
                 continue;
             }

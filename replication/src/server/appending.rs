@@ -24,7 +24,7 @@ use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::group::Group;
 use super::memory::{Client, Holds, RequestBudget};
-use super::session::receive;
+use super::session::{NextFrame, receive};
 use crate::admission::{Append, Content};
 use crate::node::append::{SubmittedAppend, TimedResponse, no_response};
 use crate::node::{Log, failure};
@@ -87,7 +87,7 @@ pub(super) async fn serve(
                 budget.keep_records(group.record_count());
                 next = extend_group(&mut group, &mut budget, client, limits, &mut receiver)?;
                 let responses = lane.submit(group).await;
-                budget.keep_for_answers();
+                budget.keep_for_responses();
                 responses
             }
             None => {
@@ -110,13 +110,13 @@ pub(super) async fn serve(
 
         if next.is_none() {
             let received = tokio::select! {
-                _ = ending.wait_for(|ending| *ending) => Ok(None),
+                _ = ending.wait_for(|ending| *ending) => NextFrame::Finished,
                 received = receive(client, &mut receiver) => received?,
             };
             match received {
-                Ok(Some((frame, budget))) => next = Some(decode(&frame, budget, limits)?),
-                Ok(None) => {}
-                Err(out_of_memory) => {
+                NextFrame::Frame { frame, budget } => next = Some(decode(&frame, budget, limits)?),
+                NextFrame::Finished => {}
+                NextFrame::OutOfMemory(out_of_memory) => {
                     let pending = PendingResponse::Refused(out_of_memory);
                     let _budget = RequestBudget::default();
                     // This fails only if the client has disconnected.

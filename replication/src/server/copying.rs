@@ -1,21 +1,21 @@
-//! Answers clients that copy the log to a backup.
+//! Serves clients that copy the log to a backup.
 //!
-//! Bounds: an answer has the memory of long answers; see `memory`.
+//! Bounds: a response takes memory as a long response to a read does; see `memory`.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::memory::Client;
-use super::session::answer_once;
+use super::session::send_last_response;
 use crate::backup::part_of;
 use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::request::{CopyPart, Outcome, Reason, Response};
 
-/// Memory for an answer. Most are 1 MiB long, and one with a long record is read for one client at
+/// Memory for a response. Most are 1 MiB long, and one with a long record is read for one client at
 /// a time.
-const ANSWER_BYTES: usize = 2 << 20;
+const RESPONSE_BYTES: usize = 2 << 20;
 
 /// Sends a part of the log.
 pub(super) async fn serve(
@@ -24,7 +24,7 @@ pub(super) async fn serve(
     part: CopyPart,
     sender: &mut LaneSender,
 ) -> Result<(), TransportError> {
-    let space = client.long_response_budget(ANSWER_BYTES).await;
+    let budget = client.long_response_budget(RESPONSE_BYTES).await;
     let now_ms = log.site.peers.clocks.now_ms();
     let response = match log.in_thread(move |log| part_of(log.storage(), part, now_ms)).await {
         Ok(Ok(part)) => Response::Copied(part.map(Bytes::from)),
@@ -33,5 +33,5 @@ pub(super) async fn serve(
         }
         Err(failure) => Response::Failed(failure),
     };
-    client.unless_idle(space.holds, answer_once(sender, &response)).await
+    client.unless_idle(budget.holds, send_last_response(sender, &response)).await
 }

@@ -1,34 +1,35 @@
 //! Limits the memory of all clients together.
 //!
 //! Owns the limit and its division. Each connection has a part of its own, so that it can always
-//! make progress.
-//! The rest is given out in order of requests. The server does not read from a client that waits
-//! for memory, or does not answer it, so its stream fills up. Other nodes do not use this memory.
+//! make progress. The rest is given out in the order of requests. The server neither reads from nor
+//! responds to a client that waits for memory, so the client's lane fills up. Connections to other
+//! nodes do not use this memory.
 //!
-//! Clients hold these shares of the limit for as long as they like. In parts of 32:
+//! The limit is divided into [`PARTS`] parts. Clients hold all but the last share for as long as
+//! they like. Reading from the disk waits for no client.
 //!
 //! | parts | for |
 //! | --- | --- |
 //! | 12 | connections: [`CONNECTION_BYTES`] each |
 //! | 5 | larger windows and further lanes |
-//! | 4 | requests: frames and unanswered appends, and an eighth of it for the records of frames that have arrived |
-//! | 4 | answers that were not sent |
-//!
-//! The other 7 parts are for reading from the disk, which waits for no client.
+//! | 4 | requests: frames and pending appends; an eighth is for the records of complete frames |
+//! | 4 | responses that were not sent |
+//! | 7 | reading from the disk |
 //!
 //! Invariants
-//!  M1. There is no deadlock: a task that waits for a share holds nothing of that share. A request
-//!      takes memory for its frame, then for its records, then the room of the log. The share of
-//!      its log comes before the common one. Reading and answers are independent of these. (By the
-//!      callers; test `a_storm_stays_below_the_bound` of the command line.)
-//!  M2. Appends that wait for a quorum do not block reads, and reads do not block appends: they
-//!      have separate shares.
-//!  M3. A client is disconnected if it holds memory that others need, and sends or reads less than
-//!      128 KiB in [`IDLE_CHECKS_MAX`] s (same test).
-//!  M4. If there are several logs, the requests to one of them hold at most half of their share, or
-//!      one longer frame (test `one_log_leaves_memory_for_the_others`).
+//!  CLIENT-MEMORY-1. There is no deadlock: a task that waits for a share holds nothing of that
+//!      share. A request takes memory for its frame, then for its records, then the log's capacity
+//!      for appends. The share of its log comes before the common one. Reading and responses are
+//!      independent of these. The callers ensure this.
+//!      Test: `a_storm_stays_below_the_bound` of the command line.
+//!  CLIENT-MEMORY-2. Appends that wait for a quorum do not block reads, and reads do not block
+//!      appends: they have separate shares.
+//!  CLIENT-MEMORY-3. A client is disconnected if it holds memory that others need, and sends or
+//!      reads less than 128 KiB in [`IDLE_CHECKS_MAX`] s. Test: `a_storm_stays_below_the_bound`.
+//!  CLIENT-MEMORY-4. If there are several logs, the requests to one of them hold at most half of
+//!      their share, or one longer frame. Test: `one_log_leaves_memory_for_the_others`.
 //!
-//! Bounds: this is one. A frame longer than its share uses all of it.
+//! Bounds: a frame longer than its share uses all of it.
 //! Units: bytes.
 
 use std::collections::BTreeMap;
@@ -48,10 +49,19 @@ use crate::node::config::ServerConfig;
 use crate::transport::{CLIENT_WINDOW_BYTES_MIN, ClientConnection, LOG_MAX, TransportError};
 use crate::wire::request::RECORDS_MAX;
 
-/// Memory of each connection for frames and appends, and the same again for answers.
+// The division of the limit, as in the table above.
+const PARTS: usize = 32;
+const CONNECTION_PARTS: usize = 12;
+const EXTRA_PARTS: usize = 5;
+const REQUEST_PARTS: usize = 4;
+const RESPONSE_PARTS: usize = 4;
+const READ_PARTS: usize = 7;
+
+/// Memory that each connection has of its own for requests, and as much again for responses.
 const OWN_BYTES: usize = 16 << 10;
 /// Memory of an idle lane: its tasks, and the bytes of an incomplete frame.
 const LANE_BYTES: usize = 16 << 10;
+/// Number of lanes for which each connection has memory of its own.
 const LANES_OWN: usize = 2;
 /// Memory of a connection, in windows: one for sent bytes, and two for received ones, whose packets
 /// may be twice as large.
@@ -64,25 +74,27 @@ const CONNECTION_BYTES: usize =
 /// The window of a new connection is at most the free window memory divided by this, but never
 /// below the minimum.
 const WINDOWS_DIVISOR: usize = 6;
-/// Memory of an append until it is answered.
+/// Memory of an append until its response is sent.
 const PENDING_APPEND_BYTES: usize = 256;
-/// Fewest bytes of a record in a frame, and its overhead outside of the frame.
+/// Fewest bytes of a record in a frame.
 const RECORD_BYTES_MIN: usize = 8;
-const RECORD_BYTES: usize = 48;
+/// Memory of a decoded record besides its content.
+const RECORD_OVERHEAD_BYTES: usize = 48;
 /// A batch of short records, and the overhead of one long record.
 const USUAL_BATCH_BYTES: usize = 1 << 20;
 /// Interval between two checks of a client that holds memory which others need, and the number of
 /// checks before it is disconnected.
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_CHECKS_MAX: u32 = 5;
-/// A client that transfers less than this between two checks counts as idle. Frames and answers are
-/// transferred in parts of this size.
+/// A client that transfers less than this between two checks counts as idle. Frames and responses
+/// are transferred in parts of this size.
 pub(super) const PART_BYTES: usize = 128 << 10;
-/// The same, in packets.
+/// About as many packets as carry [`PART_BYTES`].
 const PART_PIECES: u64 = 100;
-/// Usual size of long answers, and the memory for reading one while another one is sent.
-const ANSWER_BYTES: usize = 512 << 10;
-const AHEAD_BYTES: usize = 4 * ANSWER_BYTES + USUAL_BATCH_BYTES;
+/// Usual size of a long response.
+const RESPONSE_BYTES: usize = 512 << 10;
+/// Memory for reading one long response while another one is sent.
+const READ_AHEAD_BYTES: usize = 4 * RESPONSE_BYTES + USUAL_BATCH_BYTES;
 
 /// A share of the memory. Tasks get it in the order of their requests.
 #[derive(Debug)]
@@ -109,16 +121,20 @@ impl Share {
 
     async fn take(&self, bytes: usize) -> Permit {
         let _waiting = Arc::clone(&self.waiting);
-        let taken = Arc::clone(&self.free).acquire_many_owned(self.permits(bytes)).await;
-        taken.expect("the semaphore is never closed")
+        let permit = Arc::clone(&self.free).acquire_many_owned(self.permits(bytes)).await;
+        permit.expect("the semaphore is never closed")
     }
 
-    fn is_wanted(&self) -> bool {
+    fn used_bytes(&self) -> usize {
+        self.bytes - self.free.available_permits()
+    }
+
+    fn has_waiters(&self) -> bool {
         Arc::strong_count(&self.waiting) > 1
     }
 }
 
-/// Memory to read an answer: the batch and the answer, each of which may be one long record.
+/// Memory to read a response: the batch and the response, each of which may be one long record.
 fn read_bytes(record_bytes_max: usize) -> usize {
     2 * (record_bytes_max + USUAL_BATCH_BYTES)
 }
@@ -137,23 +153,23 @@ impl Requests {
     }
 }
 
-/// Releases what is over this size.
-fn keep(permits: &mut [Permit], bytes: usize) {
+/// Releases what each permit has beyond `bytes`.
+fn shrink_each(permits: &mut [Permit], bytes: usize) {
     for permit in permits {
         drop(permit.split(permit.num_permits().saturating_sub(bytes)));
     }
 }
 
-/// See the module.
+/// The memory for all clients of a server, divided into shares.
 pub(super) struct ClientMemory {
     bytes_max: u64,
     connections: Share,
     /// Larger windows, and the third and later lanes of connections.
-    further: Share,
+    extra: Share,
     requests: Requests,
-    /// Half of the requests for each log, if there are several.
-    requests_of: BTreeMap<u32, Requests>,
-    answers: Share,
+    /// If there are several logs, limits each of them to half of `requests`.
+    requests_by_log: BTreeMap<u32, Requests>,
+    responses: Share,
     reads: Share,
     read_bytes: usize,
     /// Maximum window of a connection.
@@ -164,17 +180,19 @@ pub(super) struct ClientMemory {
 impl ClientMemory {
     pub(super) fn new(config: &ServerConfig, logs: Receiver<KnownLogs>) -> ClientMemory {
         let bytes_max = config.client_memory_bytes;
-        let part = usize::try_from(bytes_max / 32).unwrap_or(usize::MAX / 32);
-        let read_bytes = read_bytes(config.engine.record_bytes_max);
+        let part = usize::try_from(bytes_max / PARTS as u64).unwrap_or(usize::MAX / PARTS);
+        let request_bytes = REQUEST_PARTS * part;
         ClientMemory {
             bytes_max,
-            connections: Share::new(12 * part),
-            further: Share::new(5 * part),
-            requests: Requests::new(4 * part),
-            requests_of: (1..=LOG_MAX).map(|log| (log, Requests::new(2 * part))).collect(),
-            answers: Share::new(4 * part),
-            reads: Share::new(7 * part),
-            read_bytes,
+            connections: Share::new(CONNECTION_PARTS * part),
+            extra: Share::new(EXTRA_PARTS * part),
+            requests: Requests::new(request_bytes),
+            requests_by_log: (1..=LOG_MAX)
+                .map(|log| (log, Requests::new(request_bytes / 2)))
+                .collect(),
+            responses: Share::new(RESPONSE_PARTS * part),
+            reads: Share::new(READ_PARTS * part),
+            read_bytes: read_bytes(config.engine.record_bytes_max),
             window_bytes: usize::try_from(config.limits().window_bytes()).unwrap_or(usize::MAX),
             logs,
         }
@@ -182,17 +200,17 @@ impl ClientMemory {
 
     /// The smallest limit that allows to append and read records of this length.
     pub(super) fn bytes_min(record_bytes_max: usize) -> u64 {
-        // The other shares have room for such a record then. Rounded up to a multiple of 32.
-        (32 * read_bytes(record_bytes_max) as u64 / 7).next_multiple_of(32)
+        // The share for reads needs the most. The other shares then hold such a record, too.
+        let parts = PARTS as u64;
+        (parts * read_bytes(record_bytes_max) as u64 / READ_PARTS as u64).next_multiple_of(parts)
     }
 
-    /// For the status. The reserved memory is at least the used memory.
+    /// The metrics for the status: name, help, value. Reserved memory is at least the used memory.
     pub(super) fn counters(&self) -> [(&'static str, &'static str, f64); 2] {
-        let ClientMemory { connections, further, answers, reads, .. } = self;
+        let ClientMemory { connections, extra, responses, reads, .. } = self;
         let Requests { frames, records } = &self.requests;
-        let shares = [connections, further, frames, records, answers, reads];
-        let used: usize =
-            shares.iter().map(|share| share.bytes - share.free.available_permits()).sum();
+        let shares = [connections, extra, frames, records, responses, reads];
+        let used: usize = shares.into_iter().map(Share::used_bytes).sum();
         #[expect(clippy::cast_precision_loss, reason = "it does not matter for metrics")]
         let number = |bytes| bytes as f64;
         [
@@ -201,10 +219,12 @@ impl ClientMemory {
         ]
     }
 
-    /// The common shares for requests to a log, in the order in which they are taken. `is_alone`:
-    /// there is no other log.
-    fn for_requests(&self, log: u32, is_alone: bool) -> impl Iterator<Item = &Requests> {
-        let of_log = self.requests_of.get(&log).filter(|_| !is_alone);
+    /// The common shares for requests to a log, in the order in which they are taken.
+    fn request_shares(&self, log: u32, logs: LogCount) -> impl Iterator<Item = &Requests> {
+        let of_log = match logs {
+            LogCount::One => None,
+            LogCount::Several => self.requests_by_log.get(&log),
+        };
         of_log.into_iter().chain([&self.requests])
     }
 
@@ -214,48 +234,69 @@ impl ClientMemory {
         connection: ClientConnection,
         event_sink: &Arc<EventSink>,
     ) -> Option<Arc<Client>> {
-        let (window, held) = self.connect()?;
-        connection.set_windows(window as u64);
+        let reservation = self.reserve_connection()?;
+        connection.set_windows(reservation.window_bytes as u64);
         Some(Arc::new(Client {
             memory: Arc::clone(self),
             log: connection.log(),
             connection,
             event_sink: Arc::clone(event_sink),
             requests: Share::new(OWN_BYTES),
-            answers: Share::new(OWN_BYTES),
+            responses: Share::new(OWN_BYTES),
             lanes: Share::new(LANES_OWN * LANE_BYTES),
             receiving: Arc::default(),
-            _held: held,
+            _reservation: reservation,
         }))
     }
 
-    /// The window of a new connection, and its memory.
-    fn connect(&self) -> Option<(usize, (Permit, Option<Permit>))> {
-        let own = self.connections.try_take(CONNECTION_BYTES)?;
-        // One part is for lanes.
-        let free = self.further.free.available_permits().saturating_sub(self.further.bytes / 5);
-        let window = self.window_bytes.min(free / WINDOWS_DIVISOR).max(WINDOW_BYTES_MIN);
-        let more = self.further.try_take(WINDOW_SHARES * (window - WINDOW_BYTES_MIN));
-        Some((if more.is_some() { window } else { WINDOW_BYTES_MIN }, (own, more)))
+    fn reserve_connection(&self) -> Option<ConnectionReservation> {
+        let base = self.connections.try_take(CONNECTION_BYTES)?;
+
+        // Windows leave one part of their share to lanes.
+        let bytes_for_lanes = self.extra.bytes / EXTRA_PARTS;
+        let free = self.extra.free.available_permits().saturating_sub(bytes_for_lanes);
+        let wanted = self.window_bytes.min(free / WINDOWS_DIVISOR).max(WINDOW_BYTES_MIN);
+        let larger_window = self.extra.try_take(WINDOW_SHARES * (wanted - WINDOW_BYTES_MIN));
+        let window_bytes = if larger_window.is_some() { wanted } else { WINDOW_BYTES_MIN };
+        Some(ConnectionReservation { window_bytes, _base: base, _larger_window: larger_window })
     }
+}
+
+/// Whether the server has other logs than log 1.
+#[derive(Clone, Copy)]
+enum LogCount {
+    One,
+    Several,
+}
+
+/// The memory that a connection holds for as long as it lives.
+struct ConnectionReservation {
+    window_bytes: usize,
+    _base: Permit,
+    _larger_window: Option<Permit>,
 }
 
 /// An admitted client.
 pub(super) struct Client {
     memory: Arc<ClientMemory>,
-    /// The log that it uses.
+    /// The log that the client uses.
     log: u32,
     pub(super) connection: ClientConnection,
     event_sink: Arc<EventSink>,
     requests: Share,
-    answers: Share,
+    responses: Share,
     lanes: Share,
     /// Has a clone for each incomplete frame that has memory.
-    pub(super) receiving: Arc<()>,
-    _held: (Permit, Option<Permit>),
+    receiving: Arc<()>,
+    _reservation: ConnectionReservation,
 }
 
-/// Memory of received appends until they are answered.
+/// Marks a frame that has memory but has not arrived completely.
+pub(super) struct IncompleteFrame {
+    _receiving: Arc<()>,
+}
+
+/// Memory of received appends until their responses are sent.
 #[derive(Debug, Default)]
 pub(super) struct RequestBudget {
     frames: Vec<Permit>,
@@ -268,26 +309,26 @@ impl RequestBudget {
         self.frames.extend(other.frames);
     }
 
-    /// Releases what so many records do not need.
+    /// Releases the memory for records beyond `count`.
     pub(super) fn keep_records(&mut self, count: usize) {
-        keep(&mut self.records, count * RECORD_BYTES);
+        shrink_each(&mut self.records, count * RECORD_OVERHEAD_BYTES);
     }
 
     /// Releases the frames of appends whose records are in the log. Little memory remains until
-    /// they are answered.
-    pub(super) fn keep_for_answers(&mut self) {
+    /// their responses are sent.
+    pub(super) fn keep_for_responses(&mut self) {
         self.records.clear();
-        keep(&mut self.frames, PENDING_APPEND_BYTES);
+        shrink_each(&mut self.frames, PENDING_APPEND_BYTES);
     }
 }
 
-/// Memory and limits for an answer.
+/// Memory and limits for a response.
 #[derive(Debug)]
 pub(super) struct ResponseBudget {
-    _held: Permit,
-    /// Records are added until the answer has this size. It has at most twice as many bytes: a
+    _permit: Permit,
+    /// Records are added until the response has this size. It has at most twice as many bytes: a
     /// longer record needs [`Client::long_response_budget`].
-    pub(super) answer_bytes: usize,
+    pub(super) response_bytes: usize,
     pub(super) holds: Holds,
 }
 
@@ -298,12 +339,12 @@ pub(super) enum Holds {
     Nothing,
     /// The memory of an incomplete frame. The client is not idle if it sends on other lanes.
     Frame,
-    /// The memory of appends whose answers it has not read.
+    /// The memory of appends whose responses the client has not read.
     Appends,
-    /// The memory of an answer.
-    Answer,
-    /// The memory of two answers: the next one may be read while the first one is sent.
-    Answers,
+    /// The memory of a response.
+    Response,
+    /// The memory of two responses: the next one may be read while the first one is sent.
+    TwoResponses,
 }
 
 impl Client {
@@ -312,44 +353,68 @@ impl Client {
         tokio::select! {
             biased;
             own = self.lanes.take(LANE_BYTES) => own,
-            further = self.memory.further.take(LANE_BYTES) => further,
+            extra = self.memory.extra.take(LANE_BYTES) => extra,
         }
     }
 
-    fn shared(&self) -> impl Iterator<Item = &Requests> {
-        let is_alone = self.memory.logs.borrow().0.logs.is_empty();
-        self.memory.for_requests(self.log, is_alone)
+    /// Marks a frame as incomplete, until the result is dropped.
+    pub(super) fn begin_frame(&self) -> IncompleteFrame {
+        IncompleteFrame { _receiving: Arc::clone(&self.receiving) }
+    }
+
+    /// Whether some lane of the connection holds memory for a frame that has not arrived yet.
+    pub(super) fn has_incomplete_frame(&self) -> bool {
+        Arc::strong_count(&self.receiving) > 1
+    }
+
+    fn common_shares(&self) -> impl Iterator<Item = &Requests> {
+        let is_only_log = self.memory.logs.borrow().0.logs.is_empty();
+        let logs = if is_only_log { LogCount::One } else { LogCount::Several };
+        self.memory.request_shares(self.log, logs)
     }
 
     /// Memory for a frame of this length; waits until there is some.
     pub(super) async fn request_budget(&self, length: usize) -> RequestBudget {
-        if let Some(held) = self.try_request_budget(length) {
-            return held;
+        if let Some(budget) = self.try_request_budget(length) {
+            return budget;
         }
+
         let bytes = length + PENDING_APPEND_BYTES;
         let mut frames = Vec::new();
-        let own = Some(&self.requests).filter(|_| bytes <= OWN_BYTES);
-        let shared = self.shared().filter(|_| own.is_none()).map(|shared| &shared.frames);
-        for share in own.into_iter().chain(shared) {
-            frames.push(share.take(bytes).await);
+        if is_short(length) {
+            frames.push(self.requests.take(bytes).await);
+        } else {
+            for share in self.common_shares() {
+                frames.push(share.frames.take(bytes).await);
+            }
         }
         RequestBudget { frames, records: Vec::new() }
     }
 
     /// Adds memory for the records of a long frame that has arrived; waits until there is some.
-    pub(super) async fn add_records(&self, held: &mut RequestBudget, length: usize) {
-        let records = (length / RECORD_BYTES_MIN).min(RECORDS_MAX);
-        for shared in self.shared().filter(|_| length + PENDING_APPEND_BYTES > OWN_BYTES) {
-            held.records.push(shared.records.take(records * RECORD_BYTES).await);
+    pub(super) async fn add_records(&self, budget: &mut RequestBudget, length: usize) {
+        if is_short(length) {
+            return;
+        }
+        let records_max = (length / RECORD_BYTES_MIN).min(RECORDS_MAX);
+        for share in self.common_shares() {
+            budget.records.push(share.records.take(records_max * RECORD_OVERHEAD_BYTES).await);
         }
     }
 
     /// Memory for a short frame, if it is available at once.
     pub(super) fn try_request_budget(&self, length: usize) -> Option<RequestBudget> {
-        let bytes = Some(length + PENDING_APPEND_BYTES).filter(|bytes| *bytes <= OWN_BYTES)?;
-        let own = self.requests.try_take(bytes).map(|held| vec![held]);
-        let shared = || self.shared().map(|shared| shared.frames.try_take(bytes)).collect();
-        let frames = own.or_else(shared)?;
+        if !is_short(length) {
+            return None;
+        }
+        let bytes = length + PENDING_APPEND_BYTES;
+        let frames = match self.requests.try_take(bytes) {
+            Some(permit) => vec![permit],
+            None => {
+                let permits = self.common_shares().map(|share| share.frames.try_take(bytes));
+                permits.collect::<Option<_>>()?
+            }
+        };
         Some(RequestBudget { frames, records: Vec::new() })
     }
 
@@ -358,51 +423,69 @@ impl Client {
         self.memory.reads.take(self.memory.read_bytes).await
     }
 
-    /// Memory for usual answers: long ones with reading ahead, or short ones if many clients read.
+    /// Memory for usual responses: long ones with reading ahead, or short ones if many clients read.
     pub(super) async fn response_budget(&self) -> ResponseBudget {
-        let (held, answer_bytes, holds) = match self.memory.answers.try_take(AHEAD_BYTES) {
-            Some(held) => (held, ANSWER_BYTES, Holds::Answers),
-            None => (self.answers.take(OWN_BYTES).await, OWN_BYTES / 2, Holds::Nothing),
-        };
-        ResponseBudget { _held: held, answer_bytes, holds }
+        if let Some(permit) = self.memory.responses.try_take(READ_AHEAD_BYTES) {
+            let holds = Holds::TwoResponses;
+            return ResponseBudget { _permit: permit, response_bytes: RESPONSE_BYTES, holds };
+        }
+        let permit = self.responses.take(OWN_BYTES).await;
+        ResponseBudget { _permit: permit, response_bytes: OWN_BYTES / 2, holds: Holds::Nothing }
     }
 
-    /// Memory for a long answer; waits until there is some.
-    pub(super) async fn long_response_budget(&self, answer_bytes: usize) -> ResponseBudget {
-        let held = self.memory.answers.take(answer_bytes).await;
-        ResponseBudget { _held: held, answer_bytes, holds: Holds::Answer }
+    /// Memory for a long response; waits until there is some.
+    pub(super) async fn long_response_budget(&self, response_bytes: usize) -> ResponseBudget {
+        let permit = self.memory.responses.take(response_bytes).await;
+        ResponseBudget { _permit: permit, response_bytes, holds: Holds::Response }
     }
 
-    /// Waits for a client that sends or reads, and disconnects it if it is idle while others wait
-    /// for what it holds.
+    /// Whether other tasks wait for the memory that this client holds.
+    fn is_needed_by_others(&self, holds: Holds) -> bool {
+        match holds {
+            Holds::Nothing => false,
+            Holds::Frame | Holds::Appends => {
+                self.common_shares().any(|share| share.frames.has_waiters())
+            }
+            Holds::Response | Holds::TwoResponses => self.memory.responses.has_waiters(),
+        }
+    }
+
+    /// Runs a transfer from or to the client. Disconnects the client if it is idle while others
+    /// wait for what it holds.
     pub(super) async fn unless_idle<T>(
         &self,
         holds: Holds,
-        doing: impl Future<Output = Result<T, TransportError>>,
+        transfer: impl Future<Output = Result<T, TransportError>>,
     ) -> Result<T, TransportError> {
-        let came = || if holds == Holds::Frame { self.connection.received_pieces() } else { 0 };
-        let mut doing = pin!(doing);
-        let mut checks = 0;
-        let mut before = came();
-        while checks < IDLE_CHECKS_MAX {
-            if let Ok(done) = timeout(IDLE_CHECK_INTERVAL, &mut doing).await {
-                return done;
+        // Data on other lanes counts as activity only while a frame is incomplete.
+        let received_pieces =
+            || if holds == Holds::Frame { self.connection.received_pieces() } else { 0 };
+        let mut transfer = pin!(transfer);
+        let mut idle_checks = 0;
+        let mut pieces_before = received_pieces();
+        while idle_checks < IDLE_CHECKS_MAX {
+            if let Ok(result) = timeout(IDLE_CHECK_INTERVAL, &mut transfer).await {
+                return result;
             }
-            let is_wanted = match holds {
-                Holds::Nothing => false,
-                Holds::Frame | Holds::Appends => self.shared().any(|of| of.frames.is_wanted()),
-                Holds::Answer | Holds::Answers => self.memory.answers.is_wanted(),
-            };
-            let is_busy = came() >= before + PART_PIECES;
-            before = if is_busy { came() } else { before };
-            checks = if is_wanted && !is_busy { checks + 1 } else { 0 };
+            let is_needed = self.is_needed_by_others(holds);
+            let is_active = received_pieces() >= pieces_before + PART_PIECES;
+            if is_active {
+                pieces_before = received_pieces();
+            }
+            idle_checks = if is_needed && !is_active { idle_checks + 1 } else { 0 };
         }
-        let why = "idle while it held memory that other clients needed: try again";
+
+        let why = "idle while it budget memory that other clients needed: try again";
         let address = self.connection.remote_addr().to_string();
         self.event_sink.emit(Event::new(EventKind::ClientCutOff).text("address", address));
         self.connection.close(why);
         Err(TransportError::Closed(why.to_owned()))
     }
+}
+
+/// Whether a frame of this length fits into the memory that each connection has of its own.
+fn is_short(length: usize) -> bool {
+    length + PENDING_APPEND_BYTES <= OWN_BYTES
 }
 
 #[cfg(test)]
@@ -418,21 +501,21 @@ mod tests {
     }
 
     fn used(share: &Share) -> usize {
-        share.bytes - share.free.available_permits()
+        share.used_bytes()
     }
 
     #[test]
     fn the_shares_add_up_to_the_limit() {
         for bytes_max in [ClientMemory::bytes_min(RECORD), 320 << 20, 1 << 30] {
             let memory = memory(bytes_max);
-            let ClientMemory { connections, further, answers, reads, .. } = &memory;
+            let ClientMemory { connections, extra, responses, reads, .. } = &memory;
             let Requests { frames, records } = &memory.requests;
-            let shares = [connections, further, frames, records, answers, reads];
+            let shares = [connections, extra, frames, records, responses, reads];
             let all: usize = shares.iter().map(|share| share.bytes).sum();
             assert!(all as u64 <= bytes_max, "{all} of {bytes_max}");
             assert!(reads.bytes >= memory.read_bytes);
-            assert!(frames.bytes > RECORD + (1 << 19) && answers.bytes > RECORD);
-            assert!(answers.bytes >= AHEAD_BYTES, "one client can read ahead");
+            assert!(frames.bytes > RECORD + (1 << 19) && responses.bytes > RECORD);
+            assert!(responses.bytes >= READ_AHEAD_BYTES, "one client can read ahead");
             let shown = memory.counters().map(|(.., value)| value.to_string());
             assert_eq!(shown, ["0".to_owned(), bytes_max.to_string()]);
         }
@@ -444,8 +527,8 @@ mod tests {
     #[test]
     fn many_clients_get_further_lanes() {
         let memory = memory(320 << 20);
-        let clients: Vec<_> = (0..200).map_while(|_| memory.connect()).collect();
-        let lane = |_| memory.further.try_take(LANE_BYTES);
+        let clients: Vec<_> = (0..200).map_while(|_| memory.reserve_connection()).collect();
+        let lane = |_| memory.extra.try_take(LANE_BYTES);
         let lanes: Vec<_> = clients.iter().map_while(lane).collect();
         assert_eq!((clients.len(), lanes.len()), (200, 200));
     }
@@ -457,46 +540,47 @@ mod tests {
         assert_eq!((0..50).map_while(take).count(), 50);
     }
 
-    /// M4.
+    /// CLIENT-MEMORY-4.
     #[test]
     fn one_log_leaves_memory_for_the_others() {
         let memory = memory(320 << 20);
-        let take_of = |log, is_alone, bytes| -> Option<Vec<Permit>> {
-            memory.for_requests(log, is_alone).map(|of| of.frames.try_take(bytes)).collect()
+        let take_of = |log, logs, bytes| -> Option<Vec<Permit>> {
+            memory.request_shares(log, logs).map(|of| of.frames.try_take(bytes)).collect()
         };
         let all = memory.requests.frames.bytes;
         let half = all / 2;
-        drop(take_of(1, true, all).expect("the only log gets everything"));
-        let take = |log, bytes| take_of(log, false, bytes);
-        let held = take(2, half - 100).expect("half of the memory");
+        drop(take_of(1, LogCount::One, all).expect("the only log gets everything"));
+        let take = |log, bytes| take_of(log, LogCount::Several, bytes);
+        let budget = take(2, half - 100).expect("half of the memory");
         assert!(take(2, 200).is_none());
         let other = take(1, half).expect("the other half");
         assert!(take(2, 200).is_none() && take(1, 200).is_none());
-        drop((held, other));
+        drop((budget, other));
         assert_eq!(used(&memory.requests.frames), 0);
     }
 
     #[tokio::test]
     async fn pending_appends_keep_little_memory() {
         let share = Share::new(100_000);
-        let mut held = RequestBudget::default();
+        let mut budget = RequestBudget::default();
         for bytes in [10_000, 700, 20_000] {
-            held.join(RequestBudget { frames: vec![share.take(bytes).await], records: Vec::new() });
+            budget
+                .join(RequestBudget { frames: vec![share.take(bytes).await], records: Vec::new() });
         }
-        held.records.push(share.take(4000).await);
-        held.keep_records(10);
-        assert_eq!(used(&share), 30_700 + 10 * RECORD_BYTES);
-        held.keep_for_answers();
+        budget.records.push(share.take(4000).await);
+        budget.keep_records(10);
+        assert_eq!(used(&share), 30_700 + 10 * RECORD_OVERHEAD_BYTES);
+        budget.keep_for_responses();
         assert_eq!(used(&share), 3 * PENDING_APPEND_BYTES);
-        drop(held);
+        drop(budget);
         assert_eq!(used(&share), 0);
     }
 
     #[tokio::test]
     async fn waiting_tasks_are_noticed() {
         let share = Share::new(1000);
-        let held = share.take(80).await;
-        assert!(share.try_take(1000).is_none() && !share.is_wanted());
+        let budget = share.take(80).await;
+        assert!(share.try_take(1000).is_none() && !share.has_waiters());
         {
             // A request for more than the share gets all of it.
             let mut waiting = pin!(share.take(5000));
@@ -505,10 +589,10 @@ mod tests {
                 _ = &mut waiting => panic!("there is not so much"),
                 () = tokio::task::yield_now() => {}
             }
-            assert!(share.is_wanted());
-            drop(held);
+            assert!(share.has_waiters());
+            drop(budget);
             assert_eq!(waiting.await.num_permits(), 1000);
         }
-        assert!(!share.is_wanted());
+        assert!(!share.has_waiters());
     }
 }

@@ -34,13 +34,13 @@ impl LocalNode {
     /// The other members, the witness, and the learners that are connected.
     fn known_peers(&self) -> BTreeSet<NodeId> {
         let config = &self.site.config;
-        let seen = self.log().map(|log| log.protocol_status()).unwrap_or_default();
-        let mut nodes: BTreeSet<NodeId> = seen.members.into_iter().collect();
+        let status = self.log().map(|log| log.protocol_status()).unwrap_or_default();
+        let mut nodes: BTreeSet<NodeId> = status.members.into_iter().collect();
         // `peers` may still have nodes that were removed, so it counts only without members.
         if nodes.is_empty() {
             nodes.extend(config.peers.keys());
         }
-        nodes.extend(seen.connected);
+        nodes.extend(status.connected);
         nodes.extend(config.witness);
         nodes.remove(&config.node);
         nodes
@@ -53,8 +53,11 @@ async fn status_of(
     time_limit: Duration,
 ) -> Result<Value, String> {
     // A request to a dead node would take the whole time limit.
-    let address = node.site.address_of(peer).filter(|_| node.site.is_connected(peer));
-    let address = address.ok_or("it is not connected to this node")?;
+    let address = match node.site.address_of(peer) {
+        Some(address) if node.site.is_connected(peer) => address,
+        _ => return Err("it is not connected to this node".to_owned()),
+    };
+
     let response = timeout(time_limit, node.client().status_of(&address)).await;
     let response =
         response.map_err(|_| format!("no status within {} ms", time_limit.as_millis()))?;

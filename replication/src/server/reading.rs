@@ -1,15 +1,14 @@
 //! Sends records of the log and of streams to clients.
 //!
-//! `node::read` says which records a client may see here, and reads them in threads that may wait
-//! for the disk.
+//! `node::read` decides which records a client may see here, and reads them in threads that may
+//! wait for the disk.
 //!
-//! Invariant L1. The records of an answer are those of one stream, or of the log, in order and
-//! without a gap.
-//!                                                    test `a_reader_survives_failover` in
-//!                                                    tests/streams.rs
+//! Invariants
+//!  SERVER-READ-1. The records of a response are those of one stream, or of the log, in order and
+//!      without a gap. Test: `a_reader_survives_failover` in `tests/streams.rs`.
 //!
-//! Bounds: `memory` limits the size of answers. At most one answer is read ahead, which keeps its
-//! segment open.
+//! Bounds: `memory` limits the size of responses. At most one response is read ahead, which keeps
+//! its segment open.
 
 use std::sync::Arc;
 
@@ -18,7 +17,7 @@ use cairnlog_engine::streams::{StreamError, StreamUse};
 use cairnlog_engine::{Lsn, RecordRef};
 
 use super::memory::{Client, Holds, PART_BYTES, ResponseBudget};
-use super::session::{answer, while_connected};
+use super::session::{send_response, while_connected};
 use crate::node::error::RequestError;
 use crate::node::read::cursor::{ReadEnd, ReadStep, RecordCursor, Visit};
 use crate::node::read::visibility::{StallDetector, out_of_range};
@@ -29,10 +28,10 @@ use crate::wire::request::{Failure, Outcome, Reason, Response, Visibility};
 use crate::wire::request_codec::RecordsFrame;
 use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
 
-/// Maximum number of records in one answer.
-const ANSWER_RECORDS: usize = 16384;
-/// Most bytes before a record in an answer.
-const RECORD_OVERHEAD: usize = 64;
+/// Maximum number of records in one response.
+const RESPONSE_RECORDS_MAX: usize = 16384;
+/// Most bytes before a record in a response.
+const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// The requested records of the log.
 #[derive(Clone, Copy, Debug)]
@@ -45,100 +44,111 @@ pub(super) struct ReadRequest {
     pub(super) follows: bool,
 }
 
-/// Why a read ends before its end.
-pub(super) enum End {
+/// Why a read ends early.
+pub(super) enum ReadError {
+    /// The node cannot continue, and reports the reason to the client.
     Stopped(RequestError),
-    Gone(TransportError),
+    /// The client is gone.
+    Transport(TransportError),
 }
 
-impl From<RequestError> for End {
-    fn from(stopped: RequestError) -> End {
-        End::Stopped(stopped)
+impl From<RequestError> for ReadError {
+    fn from(stopped: RequestError) -> ReadError {
+        ReadError::Stopped(stopped)
     }
 }
 
-impl From<Failure> for End {
-    fn from(failure: Failure) -> End {
-        End::Stopped(failure.into())
+impl From<Failure> for ReadError {
+    fn from(failure: Failure) -> ReadError {
+        ReadError::Stopped(failure.into())
     }
 }
 
-impl From<TransportError> for End {
-    fn from(error: TransportError) -> End {
-        End::Gone(error)
+impl From<TransportError> for ReadError {
+    fn from(error: TransportError) -> ReadError {
+        ReadError::Transport(error)
     }
 }
 
-/// The last answer to a read.
-pub(super) fn response(ended: Result<Lsn, End>) -> Result<Response, TransportError> {
-    match ended {
+/// The last response to a read.
+pub(super) fn response(result: Result<Lsn, ReadError>) -> Result<Response, TransportError> {
+    match result {
         Ok(next) => Ok(Response::End(next)),
-        Err(End::Stopped(stopped)) => Ok(stopped.into()),
-        Err(End::Gone(error)) => Err(error),
+        Err(ReadError::Stopped(stopped)) => Ok(stopped.into()),
+        Err(ReadError::Transport(error)) => Err(error),
     }
 }
 
-/// Sends records of the log until the read is complete.
+/// Sends records of the log until the read is complete. Returns the LSN of the next record.
 pub(super) async fn read(
     log: &Arc<Log>,
     client: &Client,
     wanted: ReadRequest,
     sender: &mut LaneSender,
-) -> Result<Lsn, End> {
+) -> Result<Lsn, ReadError> {
     let ReadRequest { from, to, visibility, follows, .. } = wanted;
     match visibility {
         Visibility::Linearizable => log.confirm_leadership().await?,
-        // A read that follows does not end.
+        // A read that follows the log gets the missing records when they arrive.
         Visibility::Committed if !follows => log.catch_up(to).await?,
         _ => {}
     }
-    // A start behind the end is an error, unless this node only lags.
+
+    // A start after the end is an error, unless this node only lags: then the read waits for it.
     let may_lag = follows && visibility != Visibility::Durable;
-    let min_lsn = wanted.min_lsn.max(from.filter(|_| may_lag));
-    let own = log.engine();
+    let min_lsn = if may_lag { wanted.min_lsn.max(from) } else { wanted.min_lsn };
+    let stop_lsn = to.unwrap_or(Lsn::MAX);
+    let count_max = wanted.count.unwrap_or(u64::MAX);
+
+    let engine = log.engine();
     let mut next = from;
-    let mut left = wanted.count.unwrap_or(u64::MAX);
-    let last = to.unwrap_or(Lsn::MAX);
+    let mut records_left = count_max;
     let mut stall = StallDetector::new();
     loop {
-        // The progress is read first, so `seen` covers everything that was committed by then.
+        // The progress is read first, so `visible_lsn` covers all that was committed by then.
         let has_committed = log.has_committed();
-        let seen = stall.check(log, visibility, min_lsn)?;
-        if let Some(min_lsn) = min_lsn.filter(|min_lsn| *min_lsn > seen) {
+        let visible_lsn = stall.check(log, visibility, min_lsn)?;
+        if let Some(min_lsn) = min_lsn
+            && min_lsn > visible_lsn
+        {
             log.check_not_lost(from, min_lsn, visibility).await?;
             wait(log, min_lsn, visibility, sender).await?;
             continue;
         }
-        let range = own.first_lsn()..seen.max(own.first_lsn());
+
+        let range = engine.first_lsn()..visible_lsn.max(engine.first_lsn());
         // Without a start the read begins with the oldest record that is left now.
         let start = next.unwrap_or(range.start);
         if start > range.end && !follows && !has_committed {
             // Only a leader that has committed a batch knows whether the record exists.
             return Err(log.not_leading().into());
         }
-        let is_behind_end = start > own.end_lsn() && log.leads();
-        if start < range.start || (start > range.end && (!follows || is_behind_end)) {
+        let is_after_leaders_end = start > engine.end_lsn() && log.leads();
+        if start < range.start || (start > range.end && (!follows || is_after_leaders_end)) {
             return Err(out_of_range(start, range, "").into());
         }
-        let end = seen.min(last);
-        if left == 0 || start >= last || (start >= end && !follows) {
+
+        let end = visible_lsn.min(stop_lsn);
+        if records_left == 0 || start >= stop_lsn || (start >= end && !follows) {
             return Ok(start);
         }
         if start >= end {
             wait(log, start.next(), visibility, sender).await?;
             continue;
         }
-        match send_all((log, client), RecordCursor::of_log(start..end), &mut left, sender).await {
+
+        let cursor = RecordCursor::of_log(start..end);
+        match send_records(log, client, cursor, &mut records_left, sender).await {
             Ok((cursor, _)) if cursor.next_lsn() > Some(start) => next = cursor.next_lsn(),
             Ok(_) => {
                 let text = "the log was truncated meanwhile";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text).into());
             }
-            // The oldest record was deleted meanwhile.
-            Err(End::Stopped(RequestError::Failed(Failure {
+            // The read wants the oldest record, which was deleted meanwhile: try the new oldest.
+            Err(ReadError::Stopped(RequestError::Failed(Failure {
                 reason: Reason::OutOfRange(_),
                 ..
-            }))) if next.is_none() && left == wanted.count.unwrap_or(u64::MAX) => {}
+            }))) if next.is_none() && records_left == count_max => {}
             Err(ended) => return Err(ended),
         }
         // Sending may have taken long.
@@ -146,65 +156,80 @@ pub(super) async fn read(
     }
 }
 
-/// Sends records of a stream until the read is complete.
+/// Sends records of a stream until the read is complete. Returns the LSN up to which the log was
+/// searched.
 pub(super) async fn read_stream(
     log: &Arc<Log>,
     client: &Client,
     wanted: StreamRead,
     sender: &mut LaneSender,
-) -> Result<Lsn, End> {
+) -> Result<Lsn, ReadError> {
     let follows = wanted.follows;
-    // What a node lacks is not new.
+    // Without catching up, records that this node merely lacks would count as new or as absent.
     if !follows || matches!(wanted.from, StreamStart::End | StreamStart::TimeMs(_)) {
         log.catch_up(None).await?;
     }
-    // A leader that lacks these records will never get them.
+    // A leader that lacks the records before `min_lsn` will never get them, so it does not wait.
     let may_get = |lsn: &Lsn| !log.leads() || *lsn <= log.engine().end_lsn();
     let min_lsn = wanted.min_lsn.filter(may_get);
+
     let mut stall = StallDetector::new();
-    let mut left = wanted.count.unwrap_or(u64::MAX);
+    let mut records_left = wanted.count.unwrap_or(u64::MAX);
     // Once everything below this LSN is committed, the stream is closed for good.
-    let mut ended_lsn = None;
-    let mut open = None;
+    let mut closed_lsn = None;
+    let mut open_cursor = None;
     loop {
-        let seen = stall.check(log, Visibility::Committed, min_lsn)?;
-        if let Some(min_lsn) = min_lsn.filter(|min_lsn| *min_lsn > seen) {
+        let visible_lsn = stall.check(log, Visibility::Committed, min_lsn)?;
+        if let Some(min_lsn) = min_lsn
+            && min_lsn > visible_lsn
+        {
             wait(log, min_lsn, Visibility::Committed, sender).await?;
             continue;
         }
-        let Some(cursor) = open.take() else {
-            let begins = find(log, wanted.clone()).await?;
-            answer(sender, &Response::Json(json(&begins))).await?;
-            open = Some(RecordCursor::of_stream(&wanted.stream, begins.id, begins.first_sequence));
+        let Some(cursor) = open_cursor.take() else {
+            let begins = find_first_record(log, wanted.clone()).await?;
+            send_response(sender, &Response::Json(json(&begins))).await?;
+            open_cursor =
+                Some(RecordCursor::of_stream(&wanted.stream, begins.id, begins.first_sequence));
             continue;
         };
-        if left == 0 {
-            return Ok(seen);
+        if records_left == 0 {
+            return Ok(visible_lsn);
         }
-        let before = left;
-        let (cursor, reached) = match send_all((log, client), cursor, &mut left, sender).await {
-            Err(End::Stopped(RequestError::Refused(error))) => {
-                return Err(log.committed_refusal(error).await.into());
-            }
-            sent => sent?,
-        };
-        open = Some(cursor);
-        if left < before {
+
+        let records_left_before = records_left;
+        let (cursor, read_end) =
+            match send_records(log, client, cursor, &mut records_left, sender).await {
+                Err(ReadError::Stopped(RequestError::Refused(error))) => {
+                    return Err(log.committed_refusal(error).await.into());
+                }
+                sent => sent?,
+            };
+        open_cursor = Some(cursor);
+        if records_left < records_left_before {
             // Sending may have taken long.
             stall.renew();
         }
-        let ReadEnd::Exhausted { closed_at: ended } = reached else { continue };
-        ended_lsn = ended.map(|lsn| ended_lsn.unwrap_or(lsn));
-        if !follows || left == 0 || ended_lsn.is_some_and(|lsn| log.committed_lsn() >= lsn) {
-            return Ok(seen);
+
+        let ReadEnd::Exhausted { closed_at } = read_end else { continue };
+        // While the stream stays closed, keep the LSN at which that was first seen.
+        if closed_at.is_none() || closed_lsn.is_none() {
+            closed_lsn = closed_at;
         }
-        let next_lsn = ended_lsn.unwrap_or_else(|| seen.next());
+        if !follows || records_left == 0 || closed_lsn.is_some_and(|lsn| log.committed_lsn() >= lsn)
+        {
+            return Ok(visible_lsn);
+        }
+        let next_lsn = closed_lsn.unwrap_or_else(|| visible_lsn.next());
         wait(log, next_lsn, Visibility::Committed, sender).await?;
     }
 }
 
-/// Finds the first record of a stream.
-async fn find(log: &Arc<Log>, wanted: StreamRead) -> Result<StreamReadBegins, RequestError> {
+/// Finds the record at which a read of a stream begins.
+async fn find_first_record(
+    log: &Arc<Log>,
+    wanted: StreamRead,
+) -> Result<StreamReadBegins, RequestError> {
     let StreamRead { stream, id, mut from, .. } = wanted;
     if !log.has_streams() {
         return Err(log.committed_refusal(StreamError::Unknown(stream)).await);
@@ -218,7 +243,7 @@ async fn find(log: &Arc<Log>, wanted: StreamRead) -> Result<StreamReadBegins, Re
         streams.follow()?;
         let info = streams.info(&stream).0?;
         if id.is_some_and(|id| id != info.id) {
-            // Another one has its name.
+            // Another stream has the name now.
             return Err(StreamError::Deleted(stream));
         }
         let first_sequence = match from {
@@ -227,7 +252,7 @@ async fn find(log: &Arc<Log>, wanted: StreamRead) -> Result<StreamReadBegins, Re
             StreamStart::TimeMs(time_ms) => streams.sequence_at_time(&stream, time_ms)?,
             StreamStart::End => info.sequences.end,
         };
-        // Checks whether the record is there.
+        // Fails if the stream does not have the record.
         streams.read(&stream, first_sequence)?;
         Ok(StreamReadBegins { id: info.id, first_sequence })
     });
@@ -238,105 +263,120 @@ async fn find(log: &Arc<Log>, wanted: StreamRead) -> Result<StreamReadBegins, Re
 }
 
 /// Waits until everything below an LSN is visible, unless the client disconnects.
-async fn wait(log: &Log, lsn: Lsn, visibility: Visibility, sender: &LaneSender) -> Result<(), End> {
-    // The caller checks the result.
+async fn wait(
+    log: &Log,
+    lsn: Lsn,
+    visibility: Visibility,
+    sender: &LaneSender,
+) -> Result<(), ReadError> {
+    // The caller checks again what is visible.
     while_connected(sender, log.wait_until_visible(lsn, visibility)).await?;
     Ok(())
 }
 
-/// Sends records, `left` at most. While one answer is sent, the next one is read, if there is
-/// memory for both; otherwise this returns after one answer.
-async fn send_all(
-    (log, client): (&Arc<Log>, &Client),
+/// Sends at most `records_left` records, and counts them down. While one response is sent, the next
+/// one is read, if there is memory for both. Otherwise this returns after one response.
+async fn send_records(
+    log: &Arc<Log>,
+    client: &Client,
     cursor: RecordCursor,
-    left: &mut u64,
+    records_left: &mut u64,
     sender: &mut LaneSender,
-) -> Result<(RecordCursor, ReadEnd), End> {
-    let mut space = while_connected(sender, client.response_budget()).await?;
-    let mut read = read_some((log, client), cursor, *left, &space).await?;
+) -> Result<(RecordCursor, ReadEnd), ReadError> {
+    let mut budget = while_connected(sender, client.response_budget()).await?;
+    let mut read = read_response(log, client, cursor, *records_left, &budget).await?;
     loop {
-        let ReadStep { mut cursor, state: answer, end: reached } = read;
-        let frame = match answer {
-            Answer::Empty => return Ok((cursor, reached)),
-            Answer::TooLong(bytes) => {
+        let ReadStep { mut cursor, state: content, end: read_end } = read;
+        let frame = match content {
+            Content::Empty => return Ok((cursor, read_end)),
+            Content::TooLong { record_bytes } => {
                 // Released first: a read that waits for memory must not hold any.
-                drop(space);
-                space = while_connected(sender, client.long_response_budget(bytes)).await?;
-                read = read_some((log, client), cursor, *left, &space).await?;
+                drop(budget);
+                budget = while_connected(sender, client.long_response_budget(record_bytes)).await?;
+                read = read_response(log, client, cursor, *records_left, &budget).await?;
                 continue;
             }
-            Answer::Records(frame) => frame,
+            Content::Records(frame) => frame,
         };
-        *left -= (frame.count() as u64).min(*left);
-        let sending = send(client, &space, frame.finish(), sender);
-        let is_over = reached != ReadEnd::Paused || *left == 0 || log.site.is_ending();
-        let reads_ahead = space.holds == Holds::Answers;
-        if is_over || !reads_ahead {
-            if !reads_ahead {
-                // This memory has no room for a batch, and the client may take long to read.
-                cursor.close();
-            }
-            sending.await?;
-            return Ok((cursor, reached));
+        *records_left = records_left.saturating_sub(frame.count() as u64);
+
+        let sending = send_frame(client, &budget, frame.finish(), sender);
+        let is_last = read_end != ReadEnd::Paused || *records_left == 0 || log.site.is_ending();
+        let reads_ahead = budget.holds == Holds::TwoResponses;
+        if !reads_ahead {
+            // The budget does not cover the cursor's batch, and the client may take long to read.
+            cursor.close();
         }
-        let reading = read_some((log, client), cursor, *left, &space);
+        if is_last || !reads_ahead {
+            sending.await?;
+            return Ok((cursor, read_end));
+        }
+
+        let reading = read_response(log, client, cursor, *records_left, &budget);
         let (sent, next) = tokio::join!(sending, reading);
         sent?;
         read = next?;
     }
 }
 
-async fn send(
+/// Sends a frame in parts, so that a client that stops reading is noticed.
+async fn send_frame(
     client: &Client,
-    space: &ResponseBudget,
+    budget: &ResponseBudget,
     frame: Vec<u8>,
     sender: &mut LaneSender,
 ) -> Result<(), TransportError> {
-    let mut left = Bytes::from(frame);
-    while !left.is_empty() {
-        let part = left.split_to(left.len().min(PART_BYTES));
-        client.unless_idle(space.holds, sender.send_part(part)).await?;
+    let mut rest = Bytes::from(frame);
+    while !rest.is_empty() {
+        let part = rest.split_to(rest.len().min(PART_BYTES));
+        client.unless_idle(budget.holds, sender.send_part(part)).await?;
     }
     Ok(())
 }
 
-/// The records of one answer.
-enum Answer {
+/// The records of one response.
+enum Content {
     Empty,
     Records(RecordsFrame),
-    /// The next record needs an answer of this size.
-    TooLong(usize),
+    /// The next record does not fit into the budget.
+    TooLong {
+        record_bytes: usize,
+    },
 }
 
-/// Reads the records of one answer.
-async fn read_some(
-    (log, client): (&Arc<Log>, &Client),
+/// Reads the records of one response.
+async fn read_response(
+    log: &Arc<Log>,
+    client: &Client,
     cursor: RecordCursor,
     count_max: u64,
-    space: &ResponseBudget,
-) -> Result<ReadStep<Answer>, RequestError> {
-    let records_max = usize::try_from(count_max).unwrap_or(usize::MAX).min(ANSWER_RECORDS);
-    let answer_bytes = space.answer_bytes;
-    let bytes_max = 2 * space.answer_bytes;
+    budget: &ResponseBudget,
+) -> Result<ReadStep<Content>, RequestError> {
+    let records_max = usize::try_from(count_max).unwrap_or(usize::MAX).min(RESPONSE_RECORDS_MAX);
+    let target_bytes = budget.response_bytes;
+    let bytes_max = 2 * target_bytes;
     let read_budget = client.read_budget().await;
-    let take = move |answer: &mut Answer, _, record: RecordRef<'_>| {
+
+    let add_record = move |content: &mut Content, _, record: RecordRef<'_>| {
         // Held until the read ends, even if the client disconnects.
         let _read_budget = &read_budget;
-        if matches!(answer, Answer::Empty) {
-            if RECORD_OVERHEAD + record.len() > bytes_max {
-                *answer = Answer::TooLong(record.len());
+        if matches!(content, Content::Empty) {
+            if RECORD_OVERHEAD_BYTES + record.len() > bytes_max {
+                *content = Content::TooLong { record_bytes: record.len() };
                 return Visit::Decline;
             }
-            let capacity = answer_bytes + answer_bytes / 8;
-            *answer = Answer::Records(RecordsFrame::with_capacity(capacity));
+            // The last record usually ends a little after the target.
+            let capacity = target_bytes + target_bytes / 8;
+            *content = Content::Records(RecordsFrame::with_capacity(capacity));
         }
-        let Answer::Records(frame) = answer else { return Visit::Decline };
-        if frame.bytes() + RECORD_OVERHEAD + record.len() > bytes_max {
+
+        let Content::Records(frame) = content else { return Visit::Decline };
+        if frame.bytes() + RECORD_OVERHEAD_BYTES + record.len() > bytes_max {
             return Visit::Decline;
         }
         frame.push(record.lsn, record.epoch, record.time_ms, record.bytes());
-        let is_full = frame.count() >= records_max || frame.bytes() >= answer_bytes;
+        let is_full = frame.count() >= records_max || frame.bytes() >= target_bytes;
         if is_full { Visit::Stop } else { Visit::Continue }
     };
-    log.read(cursor, Answer::Empty, take).await
+    log.read(cursor, Content::Empty, add_record).await
 }

@@ -3,10 +3,12 @@
 //! Owns the task that checks the folder, and its events. Connections end after a time, so that
 //! callers must show a valid certificate again.
 //!
-//! Bounds: new files are loaded within [`LOOK`]. While the files do not match, the server uses the
-//! old ones.
+//! Bounds: new files are loaded within [`CHECK_INTERVAL`]. While the files do not match, the server
+//! uses the old ones.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -14,63 +16,74 @@ use crate::events::{Event, EventKind};
 use crate::node::Site;
 use crate::transport::CertificateStatus;
 
-const LOOK: Duration = Duration::from_secs(30);
-/// Time between two warnings of the same certificate.
-const REPEAT: Duration = Duration::from_secs(24 * 3600);
+const CHECK_INTERVAL: Duration = Duration::from_secs(30);
+/// Time between two warnings about the same certificate.
+const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// Starts the task.
+/// Starts the task, if the server has certificates.
 pub(super) fn spawn(site: &Arc<Site>) {
-    let Some(folder) = site.config.tls_folder.clone() else { return };
-    let site = Arc::clone(site);
-    tokio::spawn(async move {
-        let mut ending = site.ending.subscribe();
-        let mut told = String::new();
-        let mut warnings = Warnings::default();
-        loop {
-            let reason = match site.endpoint.renew(folder.clone()).await {
-                Ok(true) => {
-                    site.event_sink.emit(Event::new(EventKind::CertificatesRenewed));
-                    String::new()
-                }
-                Ok(false) => String::new(),
-                Err(error) => error.to_string(),
-            };
-            if !reason.is_empty() && reason != told {
-                let event = Event::new(EventKind::CertificatesUnusable);
-                site.event_sink.emit(event.text("reason", reason.clone()));
-            }
-            told = reason;
-            for event in warnings.due(&site.certificates(), Instant::now()) {
-                site.event_sink.emit(event);
-            }
-            if tokio::time::timeout(LOOK, ending.wait_for(|ending| *ending)).await.is_ok() {
-                break;
-            }
-        }
-    });
+    if let Some(folder) = site.config.tls_folder.clone() {
+        tokio::spawn(check_until_shutdown(Arc::clone(site), folder));
+    }
 }
 
-/// The last warnings of certificates that end.
+async fn check_until_shutdown(site: Arc<Site>, folder: PathBuf) {
+    let mut ending = site.ending.subscribe();
+    let mut last_failure = None;
+    let mut warnings = Warnings::default();
+    loop {
+        match site.endpoint.renew(folder.clone()).await {
+            Ok(has_changed) => {
+                if has_changed {
+                    site.event_sink.emit(Event::new(EventKind::CertificatesRenewed));
+                }
+                last_failure = None;
+            }
+            Err(error) => {
+                let reason = error.to_string();
+                if last_failure.as_ref() != Some(&reason) {
+                    let event = Event::new(EventKind::CertificatesUnusable);
+                    site.event_sink.emit(event.text("reason", reason.clone()));
+                }
+                last_failure = Some(reason);
+            }
+        }
+
+        for event in warnings.due(&site.certificates(), Instant::now()) {
+            site.event_sink.emit(event);
+        }
+        if tokio::time::timeout(CHECK_INTERVAL, ending.wait_for(|ending| *ending)).await.is_ok() {
+            return;
+        }
+    }
+}
+
+/// Limits how often the server warns of certificates that end.
 #[derive(Default)]
-struct Warnings(BTreeMap<(String, EventKind), Instant>);
+struct Warnings {
+    /// When each kind of warning was last emitted, by the name of the certificate.
+    emitted_at: BTreeMap<(String, EventKind), Instant>,
+}
 
 impl Warnings {
-    /// The warnings to emit now: each once in [`REPEAT`].
+    /// The warnings to emit now: each once in [`WARNING_INTERVAL`].
     fn due(&mut self, certificates: &[CertificateStatus], now: Instant) -> Vec<Event> {
-        self.0.retain(|_, at| now.duration_since(*at) < REPEAT);
-        let warned = certificates.iter().filter_map(|one| {
-            let event = match (one.warning()?, one.ends_in_days()) {
-                (_, Some(days)) => Event::new(EventKind::CertificateEnds).number("days", days),
-                (reason, None) => Event::new(EventKind::CertificateInvalid).text("reason", reason),
+        self.emitted_at.retain(|_, at| now.duration_since(*at) < WARNING_INTERVAL);
+
+        let mut events = Vec::new();
+        for status in certificates {
+            let Some(reason) = status.warning() else { continue };
+            let event = match status.ends_in_days() {
+                Some(days) => Event::new(EventKind::CertificateEnds).number("days", days),
+                None => Event::new(EventKind::CertificateInvalid).text("reason", reason),
             };
-            let told = (one.certificate.clone(), event.kind);
-            if self.0.contains_key(&told) {
-                return None;
+            let key = (status.certificate.clone(), event.kind);
+            if let Entry::Vacant(entry) = self.emitted_at.entry(key) {
+                entry.insert(now);
+                events.push(event.text("certificate", &status.certificate));
             }
-            self.0.insert(told, now);
-            Some(event.text("certificate", &one.certificate))
-        });
-        warned.collect()
+        }
+        events
     }
 }
 

@@ -1,10 +1,10 @@
 //! Serves the lanes of one client.
 //!
-//! Owns the dispatch of requests. Any bytes from a client lead to an answer or to the end of the
+//! Owns the dispatch of requests. Any bytes from a client lead to a response or to the end of the
 //! connection, never to a panic.
 //!
-//! Bounds: the transport limits the lanes of a connection, the log pending appends, and `memory`
-//! the memory of all clients.
+//! Bounds: the transport limits the lanes of a connection, the log limits pending appends, and
+//! `memory` limits the memory of all clients.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::wire::request_codec::{decode_request, encode_response};
 use crate::wire::streams::{Committed, LogChange, StreamRequest};
 use crate::wire::timed::take_response_format;
 
-/// Maximum wait of a new lane for memory. Later lanes of the same connection wait behind it.
+/// Maximum wait of a new lane for memory. Later lanes of the same connection wait after it.
 const LANE_WAIT: Duration = Duration::from_secs(2);
 /// A connection that receives nothing for this time, or three round trips, makes no progress.
-const STUCK: Duration = Duration::from_millis(200);
+const STALL_MIN: Duration = Duration::from_millis(200);
 /// The first request must arrive within this time.
 const FIRST_REQUEST_MAX: Duration = Duration::from_secs(10);
 
@@ -57,49 +57,58 @@ pub(super) async fn accept(process: Arc<Process>) {
 async fn serve(process: Arc<Process>, connection: ClientConnection) {
     let site = &process.node.site;
     let address = connection.remote_addr().to_string();
-    let tell = |kind| site.event_sink.emit(Event::new(kind).text("address", address.clone()));
+    let emit = |kind| site.event_sink.emit(Event::new(kind).text("address", address.clone()));
+
     let Some(client) = process.memory.admit(connection.clone(), &site.event_sink) else {
-        tell(EventKind::ClientRefused);
+        emit(EventKind::ClientRefused);
         connection.close("too many clients: try again later");
         return;
     };
-    tell(EventKind::ClientConnected);
+    emit(EventKind::ClientConnected);
+
     let lifetime = lifetime(site.config.connection_lifetime);
     if timeout(lifetime, serve_lanes(&process, &client, &connection)).await.is_err() {
         connection.close("the connection has reached its maximum age: connect again");
     }
-    tell(EventKind::ClientGone);
+    emit(EventKind::ClientGone);
 }
 
+/// Starts a task for each lane that the client opens, if there is memory for the lane.
 async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &ClientConnection) {
     let mut ending = process.node.site.ending.subscribe();
     let log = connection.log();
     let mut wait = LANE_WAIT;
     loop {
         let lane = tokio::select! {
-            // Open lanes still get their answers. The connection ends with the endpoint.
+            // Open lanes still get their responses. The connection ends with the endpoint.
             _ = ending.wait_for(|ending| *ending) => return,
             lane = connection.accept() => lane,
         };
         let Ok(lane) = lane else { return };
+
         let memory = tokio::select! {
             _ = ending.wait_for(|ending| *ending) => return,
             memory = timeout(wait, client.lane()) => memory,
         };
-        // Lanes that arrived meanwhile have waited too.
-        wait = if memory.is_ok() { LANE_WAIT } else { Duration::ZERO };
         let Ok(memory) = memory else {
+            // Lanes that arrived meanwhile have waited as long as this one.
+            wait = Duration::ZERO;
             let (mut sender, _) = lane.split();
-            let _gone =
-                timeout(LANE_WAIT, answer_once(&mut sender, &Response::Failed(busy()))).await;
+            // The client may be gone.
+            let _ = timeout(LANE_WAIT, send_last_response(&mut sender, &Response::Failed(busy())))
+                .await;
             continue;
         };
+        wait = LANE_WAIT;
+
         let process = process.of_log(log);
         let client = Arc::clone(client);
         let connection = connection.clone();
         tokio::spawn(async move {
             let _memory = memory;
-            let Ok(_lane) = process.node.site.request_permits.acquire().await else { return };
+            let Ok(_lane_permit) = process.node.site.request_permits.acquire().await else {
+                return;
+            };
             if let Err(TransportError::Frame(fault)) = serve_lane(&process, &client, lane).await {
                 connection.close(&format!("malformed frame: {fault}"));
             }
@@ -107,42 +116,66 @@ async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &
     }
 }
 
-/// Waits for the next frame and for its memory. `None` if the client has finished.
+/// The result of [`receive`].
+pub(super) enum NextFrame {
+    Frame {
+        frame: Vec<u8>,
+        budget: RequestBudget,
+    },
+    /// The client has finished the lane.
+    Finished,
+    /// There is no memory for the frame. The client gets this failure.
+    OutOfMemory(Failure),
+}
+
+/// Waits for the next frame and for its memory.
 ///
 /// The lane must end if there is no memory: its bytes fill the window of the connection, which
 /// another lane may need to complete a frame for which it holds memory.
 pub(super) async fn receive(
     client: &Client,
     receiver: &mut LaneReceiver,
-) -> Result<Result<Option<(Vec<u8>, RequestBudget)>, Failure>, TransportError> {
-    let Some(length) = receiver.next_length().await? else { return Ok(Ok(None)) };
-    let mut held = pin!(client.request_budget(length));
-    let mut held = loop {
-        let received = client.connection.received_pieces();
-        if let Ok(held) = timeout(STUCK.max(3 * client.connection.round_trip()), &mut held).await {
-            break held;
-        }
-        let is_stuck = client.connection.received_pieces() == received;
-        if is_stuck && Arc::strong_count(&client.receiving) > 1 {
-            return Ok(Err(busy()));
-        }
+) -> Result<NextFrame, TransportError> {
+    let Some(length) = receiver.next_length().await? else { return Ok(NextFrame::Finished) };
+    let Some(mut budget) = wait_for_budget(client, length).await else {
+        return Ok(NextFrame::OutOfMemory(busy()));
     };
-    let receiving = Arc::clone(&client.receiving);
+
+    let incomplete_frame = client.begin_frame();
     loop {
         let part = receiver.receive_part(PART_BYTES);
         if let Some(frame) = client.unless_idle(Holds::Frame, part).await? {
-            drop(receiving);
-            client.add_records(&mut held, frame.len()).await;
-            return Ok(Ok(Some((frame, held))));
+            drop(incomplete_frame);
+            client.add_records(&mut budget, frame.len()).await;
+            return Ok(NextFrame::Frame { frame, budget });
         }
     }
 }
 
-/// Retryable, because another node may have room.
+/// Waits for the memory for a frame. Returns `None` if the connection stalls while another of its
+/// lanes is in the middle of a frame, because the waiting lane may be what blocks it.
+async fn wait_for_budget(client: &Client, frame_bytes: usize) -> Option<RequestBudget> {
+    let mut budget = pin!(client.request_budget(frame_bytes));
+    loop {
+        let pieces_before = client.connection.received_pieces();
+        let stall = STALL_MIN.max(3 * client.connection.round_trip());
+        if let Ok(budget) = timeout(stall, &mut budget).await {
+            return Some(budget);
+        }
+
+        let is_stalled = client.connection.received_pieces() == pieces_before;
+        if is_stalled && client.has_incomplete_frame() {
+            return None;
+        }
+    }
+}
+
+/// The failure is retryable, because another node may have free memory.
 fn busy() -> Failure {
     failure(Outcome::Retryable, Reason::Busy, "too many requests at once: try again")
 }
 
+/// Receives the first request of a lane, and passes the lane to the handler of that request.
 async fn serve_lane(
     process: &Arc<Process>,
     client: &Arc<Client>,
@@ -152,32 +185,36 @@ async fn serve_lane(
     if timeout(FIRST_REQUEST_MAX, receiver.next_length()).await.is_err() {
         return Ok(());
     }
-    let (mut frame, held) = match receive(client, &mut receiver).await? {
-        Ok(Some(first)) => first,
-        Ok(None) => return Ok(()),
-        Err(busy) => return answer_once(&mut sender, &Response::Failed(busy)).await,
+    let (mut frame, budget) = match receive(client, &mut receiver).await? {
+        NextFrame::Frame { frame, budget } => (frame, budget),
+        NextFrame::Finished => return Ok(()),
+        NextFrame::OutOfMemory(busy) => {
+            return send_last_response(&mut sender, &Response::Failed(busy)).await;
+        }
     };
     let format = take_response_format(&mut frame);
     let request = decode_request(&frame).map_err(TransportError::Frame)?;
     drop(frame);
+
     let Some(log) = process.node.log() else {
         return match without_log(process, &request) {
-            Some(response) => answer_once(&mut sender, &response).await,
+            Some(response) => send_last_response(&mut sender, &response).await,
             None => sender.finish().await,
         };
     };
+
     let response = match request {
         request @ (Request::Append { .. } | Request::AppendToStreams { .. }) => {
-            return appending::serve(log, client, request, held, format, sender, receiver).await;
+            return appending::serve(log, client, request, budget, format, sender, receiver).await;
         }
         Request::Read { from, to, count, min_lsn, visibility, follows } => {
             let wanted = reading::ReadRequest { from, to, count, min_lsn, visibility, follows };
-            drop(held);
+            drop(budget);
             reading::response(reading::read(log, client, wanted, &mut sender).await)?
         }
         Request::Streams(request) => {
-            drop(held);
-            answer_about_streams(process, log, client, &request, &mut sender).await?
+            drop(budget);
+            serve_json_request(process, log, client, &request, &mut sender).await?
         }
         Request::Copy(part) => return copying::serve(log, client, part, &mut sender).await,
         Request::WatchLeader => return watch_leader(log, &mut sender).await,
@@ -186,14 +223,14 @@ async fn serve_lane(
             next.map_or_else(Response::Failed, Response::NextSequence)
         }
         Request::Status => status(process),
-        Request::Lineages(theirs) => lineages(log, theirs).await,
-        Request::ChangeMember(wish) => process.change_member(log, wish).await,
+        Request::Lineages(lineages) => exchange_lineages(log, lineages).await,
+        Request::ChangeMember(change) => process.change_member(log, change).await,
         Request::Promote { dry_run } => log.promote(dry_run).await,
     };
-    answer_once(&mut sender, &response).await
+    send_last_response(&mut sender, &response).await
 }
 
-/// The answer of a node without a log. `None` if it has nothing to tell.
+/// The response of a node without a log. `None` if the lane ends without a response.
 fn without_log(process: &Process, request: &Request) -> Option<Response> {
     if process.is_unknown() {
         let text = format!("there is no log {}", process.node.site.log_number());
@@ -209,16 +246,17 @@ fn without_log(process: &Process, request: &Request) -> Option<Response> {
         }
         _ => false,
     };
-    let node = &process.node;
-    Some(Response::Failed(if needs_leader { node.not_leading() } else { node.no_log() }))
+    let refusal = if needs_leader { process.node.not_leading() } else { process.node.no_log() };
+    Some(Response::Failed(refusal))
 }
 
 fn status(process: &Process) -> Response {
     Response::Json(process.status().to_json().to_string())
 }
 
-/// The last answer to a request about streams.
-async fn answer_about_streams(
+/// Serves a [`Request::Streams`], whose JSON is one of three types. Returns the last response,
+/// which the caller sends.
+async fn serve_json_request(
     process: &Arc<Process>,
     log: &Arc<Log>,
     client: &Client,
@@ -229,50 +267,68 @@ async fn answer_about_streams(
         let located = while_connected(sender, log.locate(scan, client.read_budget())).await?;
         return Ok(located.map_or_else(Response::from, |located| Response::Json(json(&located))));
     }
-    Ok(match serde_json::from_str(request) {
-        Ok(StreamRequest::Read(wanted)) => {
-            reading::response(reading::read_stream(log, client, wanted, sender).await)?
-        }
-        Ok(StreamRequest::WatchCommits) => {
-            tell_commits(log, sender).await?;
-            Response::Failed(log.not_leading())
-        }
-        Ok(StreamRequest::AddLogs(wish)) => changed(process.add_logs(&wish).await),
-        Ok(StreamRequest::SetLog(wish)) => changed(process.set_log(&wish).await),
-        Ok(request) => while_connected(sender, log.respond_about_streams(request))
-            .await?
-            .unwrap_or_else(Response::from),
-        Err(error) => match serde_json::from_str::<ClaimRequest>(request) {
-            Ok(request) => {
-                let asked = log.respond_about_claims(request);
-                while_connected(sender, asked).await?.unwrap_or_else(Response::from)
-            }
-            Err(_) => {
-                let text = format!("this version does not know the request: {error}");
-                Response::Failed(failure(Outcome::Final, Reason::Invalid, text))
-            }
-        },
-    })
+
+    let error = match serde_json::from_str(request) {
+        Ok(request) => return serve_stream_request(process, log, client, request, sender).await,
+        Err(error) => error,
+    };
+
+    if let Ok(request) = serde_json::from_str::<ClaimRequest>(request) {
+        let result = while_connected(sender, log.respond_about_claims(request)).await?;
+        return Ok(result.unwrap_or_else(Response::from));
+    }
+
+    let text = format!("this version does not know the request: {error}");
+    Ok(Response::Failed(failure(Outcome::Final, Reason::Invalid, text)))
 }
 
-fn changed(done: Result<LogChange, Failure>) -> Response {
-    done.map_or_else(Response::Failed, |change| Response::Json(json(&change)))
+async fn serve_stream_request(
+    process: &Arc<Process>,
+    log: &Arc<Log>,
+    client: &Client,
+    request: StreamRequest,
+    sender: &mut LaneSender,
+) -> Result<Response, TransportError> {
+    match request {
+        StreamRequest::Read(read) => {
+            reading::response(reading::read_stream(log, client, read, sender).await)
+        }
+        StreamRequest::WatchCommits => {
+            report_commits(log, sender).await?;
+            Ok(Response::Failed(log.not_leading()))
+        }
+        StreamRequest::AddLogs(logs) => Ok(log_change_response(process.add_logs(&logs).await)),
+        StreamRequest::SetLog(limits) => Ok(log_change_response(process.set_log(&limits).await)),
+        request => {
+            let result = while_connected(sender, log.respond_about_streams(request)).await?;
+            Ok(result.unwrap_or_else(Response::from))
+        }
+    }
 }
 
-/// Tells a follower how far this leader has committed, at once after each commit. The follower has
-/// readers that wait.
-async fn tell_commits(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
+fn log_change_response(result: Result<LogChange, Failure>) -> Response {
+    match result {
+        Ok(change) => Response::Json(json(&change)),
+        Err(failure) => Response::Failed(failure),
+    }
+}
+
+/// Reports each commit at once to a follower that has waiting readers. Returns when this node no
+/// longer leads.
+async fn report_commits(log: &Log, sender: &mut LaneSender) -> Result<(), TransportError> {
     let mut ending = log.site.ending.subscribe();
-    let mut last = None;
+    let mut reported_lsn = None;
     let mut progress = log.ack_progress();
     loop {
         let led = progress.borrow_and_update().led;
         let Some(epoch) = led else { return Ok(()) };
         let lsn = log.committed_lsn();
-        if last.replace(lsn) != Some(lsn) {
-            let news = Committed { node: log.site.config.node.get(), epoch: epoch.get(), lsn };
-            answer(sender, &Response::Json(json(&news))).await?;
+        if reported_lsn != Some(lsn) {
+            reported_lsn = Some(lsn);
+            let committed = Committed { node: log.site.config.node.get(), epoch: epoch.get(), lsn };
+            send_response(sender, &Response::Json(json(&committed))).await?;
         }
+
         tokio::select! {
             changed = progress.changed() => if changed.is_err() { return Ok(()) },
             _ = ending.wait_for(|ending| *ending) => return Ok(()),
@@ -287,10 +343,11 @@ async fn watch_leader(log: &Log, sender: &mut LaneSender) -> Result<(), Transpor
     let mut ending = log.site.ending.subscribe();
     let mut leaders = log.leaders();
     loop {
-        let led = *leaders.borrow_and_update();
-        let address = led.and_then(|(_, node)| log.site.address_of(node));
-        if let Some(((epoch, node), address)) = led.zip(address) {
-            answer(sender, &Response::Leader { epoch, node, address }).await?;
+        let leader = *leaders.borrow_and_update();
+        if let Some((epoch, node)) = leader
+            && let Some(address) = log.site.address_of(node)
+        {
+            send_response(sender, &Response::Leader { epoch, node, address }).await?;
         }
         tokio::select! {
             changed = leaders.changed() => if changed.is_err() { break },
@@ -301,9 +358,9 @@ async fn watch_leader(log: &Log, sender: &mut LaneSender) -> Result<(), Transpor
     sender.finish().await
 }
 
-/// Takes what a client knows of the log's lineages, and answers with what this node knows.
-async fn lineages(log: &Log, theirs: Lineages) -> Response {
-    match log.exchange_lineages(theirs).await {
+/// Accepts what a client knows of the log's lineages, and responds with what this node knows.
+async fn exchange_lineages(log: &Log, lineages: Lineages) -> Response {
+    match log.exchange_lineages(lineages).await {
         Some(known) => Response::Lineages(known),
         None => {
             let text = "this node is shutting down";
@@ -315,26 +372,28 @@ async fn lineages(log: &Log, theirs: Lineages) -> Response {
 /// Waits for a result, unless the client disconnects.
 pub(super) async fn while_connected<T>(
     sender: &LaneSender,
-    doing: impl Future<Output = T>,
+    work: impl Future<Output = T>,
 ) -> Result<T, TransportError> {
     tokio::select! {
         biased;
-        done = doing => Ok(done),
+        result = work => Ok(result),
         error = sender.stopped() => Err(error),
     }
 }
 
-pub(super) async fn answer(
+/// Sends a response, and leaves the lane open.
+pub(super) async fn send_response(
     sender: &mut LaneSender,
     response: &Response,
 ) -> Result<(), TransportError> {
     sender.send(encode_response(response)).await
 }
 
-pub(super) async fn answer_once(
+/// Sends the last response, and finishes the lane.
+pub(super) async fn send_last_response(
     sender: &mut LaneSender,
     response: &Response,
 ) -> Result<(), TransportError> {
-    answer(sender, response).await?;
+    send_response(sender, response).await?;
     sender.finish().await
 }

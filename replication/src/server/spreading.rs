@@ -3,7 +3,7 @@
 //! Log *k* prefers the nodes in the order of their numbers, in a circle that begins with the *k*-th
 //! one. Its leader hands over to the first of them that has had all records for 60 s. If the log
 //! comes back although that node runs, its disk was full or slow: then the next wait is twice as
-//! long, up to [`WAIT_MAX`]. An operator's choice holds for that long, too.
+//! long, up to [`WAIT_MAX`]. A leader that an operator has chosen waits for [`WAIT_MAX`], too.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -16,73 +16,117 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
 const WAIT_MAX: Duration = Duration::from_secs(3600);
-/// A follower with all records had them at most this long ago.
-const BEHIND_MS_MAX: u64 = 1000;
+/// A follower counts as caught up if it had all records less than this long ago.
+const LAG_MS_MAX: u64 = 1000;
 
-/// What the leader of a log knows of those that it prefers.
+/// Decides when the leader of one log hands over to a node that the log prefers.
 #[derive(Debug, Default)]
 pub(super) struct Spreading {
-    led: Option<Epoch>,
+    /// The epoch in which this node led at the last check.
+    led_epoch: Option<Epoch>,
     /// Since when each follower has had all records.
-    complete: BTreeMap<NodeId, Instant>,
+    caught_up_since: BTreeMap<NodeId, Instant>,
     /// The node that got the log from this one, as long as it runs.
     handed_to: Option<NodeId>,
+    /// How long a follower must have had all records before it gets the log.
     wait: Duration,
+}
+
+/// The state of this node in one log, at the time of a check.
+struct Observation<'a> {
+    log: u32,
+    own_node: NodeId,
+    /// `None` if this node does not lead.
+    led_epoch: Option<Epoch>,
+    /// Whether an operator has made this node the leader.
+    is_promoted: bool,
+    status: &'a NodeStatus,
+    now: Instant,
+    wait_min: Duration,
 }
 
 impl LocalNode {
     /// Hands the log over if another node should lead it.
     pub(super) fn spread(&self, spreading: &mut Spreading) {
-        let (Some(log), site) = (self.log(), &self.site) else { return };
-        let own = (site.log_number(), site.config.node);
-        let led = (log.led(), log.is_promoted());
+        let Some(log) = self.log() else { return };
+        let site = &self.site;
+        let led_epoch = log.led();
+        let is_promoted = log.is_promoted();
         log.storage().share();
-        let now = (Instant::now(), site.config.spreads_after);
-        let next = spreading.next_leader(own, led, &log.protocol_status(), now);
-        if let Some(next) = next {
+
+        let next_leader = spreading.next_leader(&Observation {
+            log: site.log_number(),
+            own_node: site.config.node,
+            led_epoch,
+            is_promoted,
+            now: Instant::now(),
+            status: &log.protocol_status(),
+            wait_min: site.config.spreads_after,
+        });
+        if let Some(next) = next_leader {
             site.peers.send(next, Message::HandOver);
         }
     }
 }
 
 impl Spreading {
-    /// The node that should lead this log instead of `own`, if it is time to hand over.
-    fn next_leader(
-        &mut self,
-        (log, own): (u32, NodeId),
-        (led, is_promoted): (Option<Epoch>, bool),
-        seen: &NodeStatus,
-        (now, wait_min): (Instant, Duration),
-    ) -> Option<NodeId> {
-        let has_all = |peer: &FollowerStatus| {
-            peer.connected && peer.in_service && peer.behind_ms < BEHIND_MS_MAX
-        };
-        let complete = seen.followers.iter().filter(|(_, peer)| has_all(peer));
-        let since = |node| self.complete.get(node).copied().unwrap_or(now);
-        self.complete = complete.map(|(node, _)| (*node, since(node))).collect();
-        let is_back = self.handed_to.is_some_and(|node| seen.connected.contains(&node));
-        if std::mem::replace(&mut self.led, led) != led && led.is_some() {
-            self.complete.clear();
+    /// The node that should lead the log instead of this one, if it is time to hand over.
+    fn next_leader(&mut self, observation: &Observation<'_>) -> Option<NodeId> {
+        self.track_followers(observation);
+        self.update_wait(observation);
+        observation.led_epoch?;
+
+        let next = preferred_nodes(observation).find(|node| {
+            let since = self.caught_up_since.get(node);
+            since.is_some_and(|since| observation.now.duration_since(*since) >= self.wait)
+        })?;
+        // If that node does not take over, this one tries again after another wait.
+        self.caught_up_since.clear();
+        self.handed_to = Some(next);
+        Some(next)
+    }
+
+    fn track_followers(&mut self, observation: &Observation<'_>) {
+        let before = std::mem::take(&mut self.caught_up_since);
+        for (node, follower) in &observation.status.followers {
+            if is_caught_up(follower) {
+                let since = before.get(node).copied().unwrap_or(observation.now);
+                self.caught_up_since.insert(*node, since);
+            }
+        }
+    }
+
+    fn update_wait(&mut self, observation: &Observation<'_>) {
+        let Observation { led_epoch, is_promoted, status, wait_min, .. } = *observation;
+
+        let has_become_leader = led_epoch.is_some() && led_epoch != self.led_epoch;
+        self.led_epoch = led_epoch;
+        if has_become_leader {
+            self.caught_up_since.clear();
             self.wait =
                 if is_promoted { WAIT_MAX } else { (2 * self.wait).clamp(wait_min, WAIT_MAX) };
         }
-        if !is_back && !is_promoted {
+
+        // The longer wait is for a successor that runs but gave the log back, not for one that died.
+        let is_successor_running =
+            self.handed_to.is_some_and(|node| status.connected.contains(&node));
+        if !is_successor_running && !is_promoted {
             self.handed_to = None;
             self.wait = wait_min;
         }
-        led?;
-        let first = usize::try_from(log - 1).unwrap_or(0) % seen.members.len().max(1);
-        let (last, begin) = seen.members.split_at(first);
-        let mut preferred = begin.iter().chain(last).take_while(|node| **node != own);
-        let is_due = |since: &Instant| now.duration_since(*since) >= self.wait;
-        let next = preferred.find(|node| self.complete.get(node).is_some_and(is_due)).copied();
-        if next.is_some() {
-            // If that node does not take over, this one asks again after another wait.
-            self.complete.clear();
-            self.handed_to = next;
-        }
-        next
     }
+}
+
+fn is_caught_up(follower: &FollowerStatus) -> bool {
+    follower.connected && follower.in_service && follower.behind_ms < LAG_MS_MAX
+}
+
+/// The members that the log prefers to this node, the most preferred one first.
+fn preferred_nodes(observation: &Observation<'_>) -> impl Iterator<Item = NodeId> {
+    let members = &observation.status.members;
+    let first = usize::try_from(observation.log - 1).unwrap_or(0) % members.len().max(1);
+    let circle = members[first..].iter().chain(&members[..first]);
+    circle.copied().take_while(|node| *node != observation.own_node)
 }
 
 #[cfg(test)]
@@ -114,9 +158,15 @@ mod tests {
         let mut spreading = Spreading::default();
         let start = Instant::now();
         let mut next = |second, epoch: u64, is_promoted, is_there| {
-            let led = Some(Epoch::new(epoch)).filter(|_| epoch > 0);
-            let now = (start + Duration::from_secs(second), Duration::from_secs(60));
-            spreading.next_leader((2, node(3)), (led, is_promoted), &seen(is_there), now)
+            spreading.next_leader(&Observation {
+                log: 2,
+                own_node: node(3),
+                led_epoch: (epoch > 0).then(|| Epoch::new(epoch)),
+                is_promoted,
+                status: &seen(is_there),
+                now: start + Duration::from_secs(second),
+                wait_min: Duration::from_secs(60),
+            })
         };
         // Only node 2 comes before node 3 in the circle of log 2.
         assert_eq!([0, 30, 70].map(|second| next(second, 1, false, false)), [None; 3]);

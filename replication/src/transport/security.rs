@@ -313,7 +313,6 @@ impl Security {
 /// # Errors
 /// As for [`Security::from_folder`].
 #[cfg(feature = "server")]
-#[doc(hidden)]
 pub fn https_settings(folder: &Path) -> Result<Arc<ServerConfig>, TransportError> {
     Security::from_folder(folder)?.for_https().map(Arc::new)
 }

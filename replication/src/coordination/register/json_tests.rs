@@ -4,7 +4,6 @@ use cairnlog_engine::{Epoch, LeaderId};
 
 use super::*;
 use crate::protocol::failover::EpochRequest;
-use crate::protocol::members::Sets;
 use crate::protocol::node_id::NodeId;
 
 fn node(number: u64) -> NodeId {

@@ -1,5 +1,7 @@
 //! A server on a simulated disk that is full at times, or gone.
 
+use std::time::{Duration, Instant};
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 

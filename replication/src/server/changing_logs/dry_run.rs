@@ -1,0 +1,178 @@
+//! Describes what a change of the logs means for users, before an operator confirms it.
+//!
+//! Bounds: at most [`STREAMS_COUNTED_MAX`] streams of each log are examined.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairnlog_engine::disk::LOGS_DIRECTORY;
+use cairnlog_engine::streams::{LogEntry, ReplicaStreams, StreamError};
+
+use crate::node::Log;
+use crate::node::opening::free_bytes;
+use crate::server::Process;
+use crate::status::report::Status;
+use crate::wire::request::Failure;
+use crate::wire::streams::NewLogs;
+
+const STREAMS_COUNTED_MAX: usize = 10_000;
+/// Most consumers that a description names.
+const CONSUMERS_NAMED_MAX: usize = 20;
+const MB: u64 = 1_000_000;
+
+/// A subject and a sentence about it, as `LogChange::effects` has them.
+fn effect(subject: &str, text: impl Into<String>) -> (String, String) {
+    (subject.to_owned(), text.into())
+}
+
+/// What exists below a prefix, in the first [`STREAMS_COUNTED_MAX`] streams of each log.
+#[derive(Default)]
+struct PrefixUsage {
+    streams: usize,
+    /// The first consumers by name: one more than a description names.
+    consumers: BTreeSet<String>,
+}
+
+impl PrefixUsage {
+    fn of(streams: &ReplicaStreams, prefix: &str) -> Result<PrefixUsage, StreamError> {
+        let mut usage = PrefixUsage::default();
+        for stream in streams.list(prefix, None, STREAMS_COUNTED_MAX)?.0 {
+            let consumers = stream.consumers.into_iter().map(|consumer| consumer.name).collect();
+            usage.add(PrefixUsage { streams: 1, consumers });
+        }
+        Ok(usage)
+    }
+
+    fn add(&mut self, other: PrefixUsage) {
+        self.streams += other.streams;
+        self.consumers.extend(other.consumers);
+        while self.consumers.len() > CONSUMERS_NAMED_MAX + 1 {
+            self.consumers.pop_last();
+        }
+    }
+
+    /// What a new log for the prefix means for the workers of these consumers.
+    fn effect_on_workers(&self, prefix: &str) -> Option<String> {
+        if self.consumers.is_empty() {
+            return None;
+        }
+        let names: Vec<&str> =
+            self.consumers.iter().take(CONSUMERS_NAMED_MAX).map(String::as_str).collect();
+        let more = if self.consumers.len() > CONSUMERS_NAMED_MAX { ", and others" } else { "" };
+        Some(format!(
+            "these consumers process streams below {prefix}, and can store the results of a new \
+             stream only in its log: {}{more}",
+            names.join(", ")
+        ))
+    }
+}
+
+impl Process {
+    /// What new logs mean for users. `log` is log 1, and `first` the number of the first new log.
+    pub(super) async fn effects_of_new_logs(
+        &self,
+        log: &Arc<Log>,
+        request: &NewLogs,
+        first: u32,
+    ) -> Result<Vec<(String, String)>, Failure> {
+        let prefix = &request.folder;
+        let (usage, readers) = self.find_users(log, prefix).await?;
+        // A symbolic link at this path may lead to another disk.
+        let directory =
+            self.node.site.config.directory.join(LOGS_DIRECTORY).join(first.to_string());
+        let free_mb = free_bytes(&directory) / MB;
+
+        let mut effects = Vec::new();
+        if let Some(lost) = request.lost {
+            effects.push(effect("backup", self.restore_advice(lost)));
+        }
+        effects
+            .push(effect("directory", format!("{} ({free_mb} MB are free)", directory.display())));
+        if let Some(lost) = request.lost {
+            effects.push(effect("lost", format!("log {lost} and all its streams")));
+        }
+        if usage.streams > 0 {
+            let count = usage.streams;
+            let at_least = if count < STREAMS_COUNTED_MAX { "" } else { "at least " };
+            let text = format!("{at_least}{count} streams below {prefix} stay where they are");
+            effects.push(effect("stay", text));
+        }
+        let text =
+            format!("one append cannot name a new stream below {prefix} and any stream outside");
+        effects.push(effect("appends", text));
+        if let Some(text) = usage.effect_on_workers(prefix) {
+            effects.push(effect("workers", text));
+        }
+        if !readers.is_empty() {
+            let text = format!(
+                "these consumers read the whole log 1, and do not get the new streams: {readers}"
+            );
+            effects.push(effect("readers", text));
+        }
+        effects.push(effect(
+            "programs",
+            "clients of version 0.1 reach the new streams over HTTP only",
+        ));
+        effects.push(effect("going back", "older versions cannot open log 1 afterwards"));
+        Ok(effects)
+    }
+
+    /// What exists below a prefix in all logs, and the names of the consumers of the whole log 1.
+    async fn find_users(
+        &self,
+        first_log: &Arc<Log>,
+        prefix: &str,
+    ) -> Result<(PrefixUsage, String), Failure> {
+        let owned_prefix = prefix.to_owned();
+        let examine = move |streams: &ReplicaStreams| {
+            let usage = PrefixUsage::of(streams, &owned_prefix).unwrap_or_default();
+            let readers = streams.log_consumers().0.into_iter().map(|reader| reader.name);
+            let readers = readers.collect::<Vec<_>>().join(", ");
+            let (_, depends_on_lsn) = streams.expires();
+            ((usage, readers), depends_on_lsn)
+        };
+        let (mut usage, readers) = first_log.leader_view(examine).await?.unwrap_or_default();
+
+        for node in self.logs.nodes() {
+            let Some(log) = node.log().filter(|log| log.has_streams()) else { continue };
+            let prefix = prefix.to_owned();
+            let in_log = log.with_streams(move |streams| PrefixUsage::of(streams, &prefix));
+            usage.add(in_log.await.unwrap_or_default());
+        }
+        Ok((usage, readers))
+    }
+
+    /// How to get a lost log back, instead of replacing it.
+    fn restore_advice(&self, log: u32) -> String {
+        let config = &self.node.site.config;
+        let url = config.backup.as_ref().map_or("URL".to_owned(), ToString::to_string);
+        format!(
+            "if a backup has log {log}, do not replace the log. Stop this node, and run \
+             `cairnlog restore --from {url} --dir {} --log {log} --node-id {}`",
+            config.directory.display(),
+            config.node
+        )
+    }
+}
+
+/// What the retention limits of `entry` remove from a log with this status.
+pub(super) fn effects_of_limits(entry: &LogEntry, status: &Status) -> Vec<(String, String)> {
+    let mut removed = Vec::new();
+    if let Some(age) = entry.retain_seconds {
+        removed.push(format!("records older than {age} s"));
+    }
+    if let Some(limit) = entry.retain_bytes
+        && let Some(excess) = status.log_bytes.checked_sub(limit)
+    {
+        removed.push(format!("the oldest {} of {} MB", excess / MB, status.log_bytes / MB));
+    }
+    let removed = if removed.is_empty() { "nothing".to_owned() } else { removed.join(", and ") };
+    let mut effects = vec![effect("removes", removed)];
+
+    let is_expiry_paused = status.streams.as_ref().is_some_and(|streams| streams.expiry_paused);
+    if entry.retain_seconds.is_some() && is_expiry_paused {
+        let text = "the age limit removes nothing until `cairnlog stream resume-expiry`";
+        effects.push(effect("paused", text));
+    }
+    effects
+}

@@ -1,0 +1,180 @@
+//! Ends a server in order: hands leadership over, finishes the requests in flight, closes the
+//! connections, and syncs and closes the logs.
+//!
+//! Bounds: every wait for clients or for a disk has a time limit, because either may hang.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::Lsn;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{timeout, timeout_at};
+
+use super::ServerError;
+use super::handle::{LANES_MAX, Server};
+use super::logs::NodeSlot;
+use crate::driver::storage::{Storage, StorageError};
+use crate::events::{Event, EventKind};
+
+/// Longest wait for log 1 to close.
+const CLOSE_FIRST_LOG_MAX: Duration = Duration::from_secs(40);
+/// Longest wait for the other logs, after log 1 has closed.
+const CLOSE_OTHER_LOGS_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the requests in flight, for the registers, and for the last users of a log.
+const GRACE_PERIOD: Duration = Duration::from_secs(3);
+
+/// A node whose event loop was told to stop.
+struct StoppingNode {
+    /// `None` if the node has no log.
+    storage: Option<Arc<Storage>>,
+    event_loop: Option<JoinHandle<Result<(), StorageError>>>,
+}
+
+impl Server {
+    /// Hands leadership over if this node leads and the other nodes can continue without it, and
+    /// passes the claims of workers to the next leader. Then finishes the requests in flight, which
+    /// takes 3 s at most, syncs the log and closes it. Drop all clones before: the directory can be
+    /// opened again when the last one is gone.
+    ///
+    /// # Errors
+    /// [`ServerError::Storage`] if the last records could not be made durable.
+    pub async fn shutdown(self) -> Result<(), ServerError> {
+        let site = Arc::clone(&self.process.node.site);
+        let event_sink = Arc::clone(&site.event_sink);
+        event_sink.emit(Event::new(EventKind::Stopping));
+
+        self.hand_over_leadership().await;
+        self.pass_claims().await;
+
+        // From now on, no further log is opened.
+        site.ending.send_replace(true);
+        let slots = self.node_slots();
+        for slot in &slots {
+            slot.node.site.ending.send_replace(true);
+        }
+        // Readers that follow the log, and appends without a quorum, would not end.
+        drop(timeout(GRACE_PERIOD, site.request_permits.acquire_many(LANES_MAX)).await);
+
+        // The loops stop before the connections close: otherwise one of two replicas would try to
+        // continue alone.
+        let mut stopping = Vec::new();
+        for slot in &slots {
+            stopping.push(stop_event_loop(slot));
+        }
+        site.endpoint.close().await;
+        close_registers(&slots).await;
+
+        // A log closes only when nothing refers to it any more.
+        self.process.logs.forget();
+        drop(slots);
+        drop(site);
+        drop(self);
+        let end_lsn = close_logs(stopping).await?;
+
+        let event = Event::new(EventKind::Stopped);
+        event_sink.emit(match end_lsn {
+            Some(end_lsn) => event.number("end_lsn", end_lsn.get()),
+            None => event,
+        });
+        Ok(())
+    }
+
+    /// Waits until each log that this node leads has tried to hand over. Clients are served
+    /// meanwhile.
+    async fn hand_over_leadership(&self) {
+        let mut handovers = Vec::new();
+        for slot in self.node_slots() {
+            let Some(log) = slot.node.log() else { continue };
+            handovers.push(log.begin_handover());
+        }
+        for handover in handovers {
+            // The event loop reports the end of a handover by dropping the sender.
+            let _ = handover.await;
+        }
+    }
+
+    async fn pass_claims(&self) {
+        let mut tasks = JoinSet::new();
+        for slot in self.node_slots() {
+            if let Some(log) = slot.node.log().cloned() {
+                tasks.spawn(async move { log.wait_until_claims_are_passed().await });
+            }
+        }
+        tasks.join_all().await;
+    }
+}
+
+fn stop_event_loop(slot: &NodeSlot) -> StoppingNode {
+    let mut storage = None;
+    if let Some(log) = slot.node.log() {
+        log.stop();
+        storage = Some(Arc::clone(log.storage()));
+    }
+    StoppingNode { storage, event_loop: slot.task.lock().take() }
+}
+
+async fn close_registers(slots: &[NodeSlot]) {
+    let mut tasks = JoinSet::new();
+    for slot in slots {
+        if let Some(register) = slot.node.site.quorum_store().cloned() {
+            tasks.spawn(async move { register.close().await });
+        }
+    }
+    drop(timeout(GRACE_PERIOD, tasks.join_all()).await);
+}
+
+/// Closes all logs at the same time. Returns the end of log 1, which is the first of `nodes`.
+async fn close_logs(nodes: Vec<StoppingNode>) -> Result<Option<Lsn>, ServerError> {
+    let mut tasks = Vec::new();
+    for node in nodes {
+        tasks.push(tokio::spawn(close_after_event_loop(node)));
+    }
+    let mut tasks = tasks.into_iter();
+
+    let first = tasks.next().expect("log 1 is always there");
+    let Ok(joined) = timeout(CLOSE_FIRST_LOG_MAX, first).await else {
+        return Err(io::Error::from(io::ErrorKind::TimedOut).into());
+    };
+    let end_lsn = joined.map_err(io::Error::other)??;
+
+    let deadline = tokio::time::Instant::now() + CLOSE_OTHER_LOGS_MAX;
+    for task in tasks {
+        // The disk of another log may hang for longer. Its next start then reads more.
+        if let Ok(joined) = timeout_at(deadline, task).await {
+            joined.map_err(io::Error::other)??;
+        }
+    }
+    Ok(end_lsn)
+}
+
+/// Waits for the event loop of a node, and closes its log. Returns the end of the log.
+async fn close_after_event_loop(node: StoppingNode) -> Result<Option<Lsn>, ServerError> {
+    let StoppingNode { storage, event_loop } = node;
+    if let Some(event_loop) = event_loop {
+        event_loop.await.map_err(io::Error::other)??;
+    }
+    let closing = tokio::task::spawn_blocking(move || storage.map(close_log).transpose());
+    Ok(closing.await.map_err(io::Error::other)??)
+}
+
+/// Syncs the log, and closes it when no task uses it any more. Returns its end.
+fn close_log(mut storage: Arc<Storage>) -> Result<Lsn, StorageError> {
+    storage.replica().follow();
+    storage.replica().log().sync()?;
+    let end_lsn = storage.replica().log().end_lsn();
+
+    let deadline = Instant::now() + GRACE_PERIOD;
+    loop {
+        match Arc::try_unwrap(storage) {
+            Ok(storage) => {
+                storage.close()?;
+                return Ok(end_lsn);
+            }
+            // The last task that uses the log closes it.
+            Err(_) if Instant::now() > deadline => return Ok(end_lsn),
+            Err(shared) => storage = shared,
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
