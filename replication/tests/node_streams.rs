@@ -58,8 +58,8 @@ fn of(servers: &[Server]) -> Vec<NodeStreams> {
     servers.iter().map(Server::streams).collect()
 }
 
-/// H1: each record is appended through one node, and read at once through the others, while leaders
-/// change.
+/// DESCRIBE-1: each record is appended through one node, and read at once through the others, while
+/// leaders change.
 async fn every_node_has_what_was_acknowledged() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
@@ -102,7 +102,7 @@ async fn every_node_has_what_was_acknowledged() {
     }
 }
 
-/// H1.
+/// DESCRIBE-1.
 async fn a_node_that_is_behind_reads_elsewhere() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
@@ -121,7 +121,7 @@ async fn a_node_that_is_behind_reads_elsewhere() {
     assert_eq!(texts(&back.streams(), &info).await, ["one"], "before it is connected");
 }
 
-/// H3: every append is stored, or refused for certain.
+/// HANDLE-1: every append is stored, or refused for certain.
 async fn a_stopping_node_finishes_appends() {
     let folder = tempfile::tempdir().unwrap();
     let configs = configs(folder.path(), 3);
@@ -165,7 +165,7 @@ async fn a_stopping_node_finishes_appends() {
     }
 }
 
-/// H2.
+/// WATCH-1.
 async fn a_watch_is_woken_by_its_stream() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_all(&configs(folder.path(), 3)).await;
@@ -235,7 +235,7 @@ async fn a_witness_passes_on() {
     assert_eq!(streams.list("", None, 9).await.unwrap()[0].name, "a");
 }
 
-/// K1 of `node_streams::work`: a connection between nodes has 256 lanes, and other requests need
+/// WORKERS-1: a connection between nodes has 256 lanes, and other requests need
 /// some.
 async fn many_workers_wait_at_a_follower() {
     let folder = tempfile::tempdir().unwrap();

@@ -154,8 +154,8 @@ async fn records_before_the_damage_can_be_read() {
     server.shutdown().await.unwrap();
 }
 
-/// R3: a reader that follows the log on a partitioned node would wait, although other nodes may
-/// have new records.
+/// VISIBLE-2: a reader that follows the log on a partitioned node would wait, although other nodes
+/// may have new records.
 async fn a_tail_leaves_a_partitioned_node() {
     let folder = tempfile::tempdir().unwrap();
     let mut servers = start_all(&cluster(folder.path(), 3)).await;
@@ -181,8 +181,8 @@ async fn a_tail_leaves_a_partitioned_node() {
     servers.remove(0).shutdown().await.unwrap();
 }
 
-/// R4: the reader has read records that were lost with other nodes. It would miss the records that
-/// replace them.
+/// VISIBLE-3: the reader has read records that were lost with other nodes. It would miss the
+/// records that replace them.
 async fn a_reader_of_lost_records_gets_an_error() {
     let folder = tempfile::tempdir().unwrap();
     let servers = start_all(&cluster(folder.path(), 3)).await;

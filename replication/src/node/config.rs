@@ -1,6 +1,4 @@
-//! Settings of a server.
-//!
-//! Owns [`ServerConfig`], its defaults, and what contradicts itself.
+//! The settings of a server: [`ServerConfig`], its defaults, and the checks for contradictions.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -23,7 +21,9 @@ const WINDOW_BYTES_MIN: u64 = 64 << 10;
 
 /// How a [`Server`](crate::Server) runs.
 ///
-/// [`ServerConfig::new`] is a complete server: node 1, alone, for clients on this machine.
+/// [`ServerConfig::new`] is a complete server: node 1, alone, for clients on this machine. For a
+/// cluster, also set `node`, `listen`, `peers`, `tls_folder` and `coordination`. With the default
+/// coordination, no other node takes over when the leader fails.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ServerConfig {
@@ -45,7 +45,7 @@ pub struct ServerConfig {
     /// clients show valid certificates again. Default: one day.
     pub connection_lifetime: Duration,
     /// The one of three peers that stores no log and only votes on the leader, so that either of
-    /// the other two can go on alone. Must be the same on all nodes. Default: `None`.
+    /// the other two can continue alone. Must be the same on all nodes. Default: `None`.
     pub witness: Option<NodeId>,
     /// Whether this node follows a cluster that an operator continued without it (see
     /// [`lineage`](crate::lineage)): it then moves its own directory aside and copies everything
@@ -57,7 +57,8 @@ pub struct ServerConfig {
     /// campaigns after 5.6 missed intervals. Default: 40 ms.
     pub heartbeat_interval: Duration,
     /// If no append was committed for this long, the leader acknowledges at
-    /// [`Ack::Local`](crate::Ack::Local) and says so in each answer, until a quorum has caught up.
+    /// [`Ack::Local`](crate::Ack::Local) and reports that in each response, until a quorum has
+    /// caught up.
     /// Default: `None`, to wait for the quorum.
     pub degrade_after: Option<Duration>,
     /// Retention keeps at most this many bytes of segments for followers that still need them.
@@ -65,7 +66,7 @@ pub struct ServerConfig {
     pub retain_for_followers_bytes: u64,
     /// The most bytes in flight to one follower. At least 64 KiB. Default: 16 MiB.
     pub window_bytes: u64,
-    /// The most memory for requests and answers of all clients together; at least 10 times the
+    /// The most memory for requests and responses of all clients together; at least 10 times the
     /// longest record. Beyond it clients wait, and the server refuses more than
     /// `client_memory_bytes` / 298 KiB of them. Default: 320 MiB.
     pub client_memory_bytes: u64,
@@ -76,12 +77,12 @@ pub struct ServerConfig {
     pub round_trip: Duration,
     /// Whether the kernel gets many packets at once (generic segmentation offload). Default: true.
     pub gso: bool,
-    /// Where the leader copies the log all the time. Must be the same on all nodes. Retention waits
+    /// Where the leader copies the log continuously. Must be the same on all nodes. Retention waits
     /// for the copy, as for a follower. Default: `None`.
     pub backup: Option<BackupUrl>,
     /// Pause between two copies of the end of the log. Default: 2 s.
     pub backup_interval: Duration,
-    /// Who decides which node leads. Default: [`Coordination::Manual`].
+    /// Who decides which node leads. Default: [`Coordination::Manual`], without automatic failover.
     pub coordination: Coordination,
     /// Receives the events of this server, made by
     /// [`events::queue::queue`](crate::events::queue::queue). Default: `None`, events are only
@@ -89,8 +90,8 @@ pub struct ServerConfig {
     pub events: Option<EventSender>,
     /// The commit that the program was built from, for the status. Default: `None`.
     pub build_commit: Option<String>,
-    /// With several logs, a node that should lead one gets it when it has had all records for this
-    /// long.
+    /// With several logs, the leaders are spread over the nodes. A node gets the leadership of a
+    /// log when it has had all its records for this long.
     pub(crate) spreads_after: Duration,
 }
 
@@ -161,11 +162,24 @@ impl ServerConfig {
         self.peers.keys().copied().filter(|peer| Some(*peer) != self.witness)
     }
 
+    /// The nodes besides this one that keep the log.
+    pub(crate) fn other_replicas(&self) -> impl Iterator<Item = NodeId> {
+        self.replicas().filter(|replica| *replica != self.node)
+    }
+
+    /// Whether the log is configured with more than one copy.
+    pub(crate) fn has_other_replicas(&self) -> bool {
+        self.replicas().count() > 1
+    }
+
     /// The other one of two replicas, if one of them may continue alone.
     pub(crate) fn other_replica(&self) -> Option<NodeId> {
-        let is_one_of_two =
-            !matches!(self.coordination, Coordination::Manual) && self.replicas().count() == 2;
-        self.replicas().find(|node| is_one_of_two && *node != self.node)
+        let is_automatic = !matches!(self.coordination, Coordination::Manual);
+        if is_automatic && self.replicas().count() == 2 {
+            self.other_replicas().next()
+        } else {
+            None
+        }
     }
 
     pub(crate) fn is_witness(&self) -> bool {
@@ -175,18 +189,17 @@ impl ServerConfig {
     /// Checks the settings against each other, and the certificates, but not the memory for
     /// clients.
     pub(crate) fn check_node(&self) -> Result<(), ServerError> {
-        let refused = |text: String| Err(ServerError::Config(text));
         if self.window_bytes < WINDOW_BYTES_MIN {
-            return refused(format!(
+            return invalid(format!(
                 "the window is below the minimum of {WINDOW_BYTES_MIN} bytes: {}",
                 self.window_bytes
             ));
         }
         if matches!(self.backup, Some(BackupUrl::Bucket(..))) && !cfg!(feature = "s3") {
-            return refused("backups in buckets need the feature `s3`".to_owned());
+            return invalid("backups in buckets need the feature `s3`".to_owned());
         }
         self.engine.check().map_err(OpenError::from)?;
-        self.check_nodes()?;
+        self.check_peers()?;
         self.security().map(drop)
     }
 
@@ -203,30 +216,30 @@ impl ServerConfig {
         Ok(security)
     }
 
-    /// Checks the settings for nodes and the witness.
-    fn check_nodes(&self) -> Result<(), ServerError> {
-        let refused = |text: String| Err(ServerError::Config(text));
+    /// Checks `peers` and `witness`.
+    fn check_peers(&self) -> Result<(), ServerError> {
         if !self.peers.is_empty() && !self.peers.contains_key(&self.node) {
-            return refused(format!("the peers do not include this node: add node {}", self.node));
+            return invalid(format!("the peers do not include this node: add node {}", self.node));
         }
         let Some(witness) = self.witness else { return Ok(()) };
         if !self.peers.contains_key(&witness) || self.replicas().count() != 2 {
-            return refused(format!(
+            return invalid(format!(
                 "the witness, node {witness}, must be one of exactly three peers"
             ));
         }
         if !matches!(self.coordination, Coordination::Quorum) {
-            return refused(format!(
+            return invalid(format!(
                 "a witness needs `quorum` coordination: node {witness} is one"
             ));
         }
         Ok(())
     }
 
+    /// The settings of the transport.
     pub(crate) fn limits(&self) -> Limits {
         Limits {
             bandwidth_bytes_per_second: self.bandwidth_bytes_per_second,
-            round_trip_ms: u64::try_from(self.round_trip.as_millis()).unwrap_or(u64::MAX),
+            round_trip_ms: in_ms(self.round_trip),
             gso: self.gso,
             ..Limits::default()
         }
@@ -237,17 +250,18 @@ impl ServerConfig {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum Coordination {
-    /// An operator, with [`Client::promote`](crate::Client::promote).
+    /// An operator, with [`Client::promote`](crate::Client::promote). If the leader fails, appends
+    /// wait until it returns, or until the operator promotes another node.
     #[default]
     Manual,
-    /// A majority of the nodes. Needs three or more: with two, no majority is left when one is
-    /// gone.
+    /// The nodes elect their leader by a majority. That needs three or more nodes: of two, no
+    /// majority is left when one fails.
     Quorum,
-    /// The nodes, with a register outside of the cluster, such as etcd.
+    /// The nodes elect their leader with a register outside of the cluster, such as etcd.
     Register(Arc<dyn ConfigStore>),
 }
 
-/// Other nodes and clients only accept a server whose certificate names its node.
+/// Checks that the certificate names this node. Other nodes and clients would refuse it otherwise.
 fn check_certificate(
     config: &ServerConfig,
     folder: &Path,
@@ -255,11 +269,20 @@ fn check_certificate(
 ) -> Result<(), ServerError> {
     let own = config.node;
     let folder = folder.display();
-    let whose = match security.node() {
+    let subject = match security.node() {
         Some(node) if node == own => return Ok(()),
         Some(node) => format!("node {node}"),
         None => "another purpose: it has no name like node-N.cairnlog".to_owned(),
     };
-    let text = format!("the certificate in {folder} is for {whose}, but this is node {own}");
+    let text = format!("the certificate in {folder} is for {subject}, but this is node {own}");
     Err(ServerError::Config(text))
+}
+
+fn invalid(text: String) -> Result<(), ServerError> {
+    Err(ServerError::Config(text))
+}
+
+/// A duration in whole milliseconds.
+pub(super) fn in_ms(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

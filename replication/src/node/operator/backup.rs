@@ -1,21 +1,19 @@
-//! Copies the log to a backup all the time.
+//! Copies the log to a backup continuously.
 //!
-//! The leader copies, and the others read the manifest, so that each node knows how old the backup
-//! is, and what it still needs from the log. A node that takes over the lead continues where the
-//! last one stopped.
+//! The leader copies. The other nodes read the manifest, so that each node knows how old the backup
+//! is, and what it still needs from the log. A new leader continues where the last one stopped.
 //!
 //! Invariants
-//!  K1. Retention waits for the backup, also after a restart, as long as that costs at most
-//!      `retain_for_followers_bytes`.
-//!                                                            test `retention_waits_for_the_backup`
-//!                                                            in tests/backup_server.rs
-//!  K2. No append waits for the store.                        same test
-//!  K3. A backup that is gone is reported, and not begun again, whichever node leads: each keeps
-//!      the addresses that had one, and tells the others.
-//!      test `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs
+//!  AUTOBACKUP-1. Retention waits for the backup, also after a restart, as long as that costs at
+//!      most `retain_for_followers_bytes`.
+//!      Test: `retention_waits_for_the_backup` in tests/backup_server.rs.
+//!  AUTOBACKUP-2. No append waits for the store. Test: `retention_waits_for_the_backup`.
+//!  AUTOBACKUP-3. A backup that is gone is reported and not begun again, whichever node leads: each
+//!      node remembers the addresses that had a backup, and reports them to the others.
+//!      Test: `a_backup_that_is_gone_is_not_begun_again` in tests/backup_server.rs.
 //!
 //! Threads: one of its own with a low priority, which may wait for the disk and the store. It ends
-//! with the server.
+//! with the server, and does not keep the log open while it waits for the store.
 
 use std::sync::{Arc, Weak};
 use std::thread::sleep;
@@ -31,157 +29,232 @@ use crate::backup::{
 use crate::driver::storage::Storage;
 use crate::events::{Event, EventKind, now_ms};
 use crate::node::Log;
+use crate::status::report::BackupStatus;
 
-/// A node that does not lead reads the manifest after this many pauses of the leader.
-const LOOK_PAUSES: u32 = 5;
-/// Longest interval between two looks at the state of the server.
-const STEP_MAX: Duration = Duration::from_millis(100);
-/// A request to the store is repeated for this long. Then the error is reported, and the next copy
+/// A node that does not lead pauses this many times as long as the leader.
+const FOLLOWER_PAUSE_FACTOR: u32 = 5;
+/// The longest time between two checks whether a step is due, or the server ends.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(100);
+/// A request to the store is retried for this long. Then the error is reported, and the next step
 /// tries again.
-const PATIENCE: Duration = Duration::from_secs(2);
+const STORE_RETRY_MAX: Duration = Duration::from_secs(2);
 /// The nice value of the thread: other work comes first.
 const NICE: i32 = 10;
 
 /// What this node knows of the backup.
 #[derive(Clone, Debug, Default)]
 pub(in crate::node) struct BackupState {
-    pub(in crate::node) copied: Copied,
-    /// When the server began to back up.
-    pub(in crate::node) since_ms: u64,
-    pub(in crate::node) error: Option<String>,
+    copied: Copied,
+    /// When this server began to back up.
+    started_ms: u64,
+    /// Why the last step has failed.
+    error: Option<String>,
 }
 
 /// Starts the thread, if the server has a backup.
 pub(in crate::node) fn spawn(log: &Arc<Log>) -> std::io::Result<()> {
-    let Some(url) = log.site.config.backup.clone() else { return Ok(()) };
-    log.backup.lock().since_ms = now_ms();
-    let weak = Arc::downgrade(log);
-    let interval = log.site.config.backup_interval;
+    let config = &log.site.config;
+    let Some(url) = config.backup.clone() else { return Ok(()) };
+    log.backup.lock().started_ms = now_ms();
+
+    let weak_log = Arc::downgrade(log);
+    let interval = config.backup_interval;
+    let log_number = log.number();
+    let packs = config.engine.pack;
     let thread = std::thread::Builder::new().name("cairnlog-backup".to_owned());
-    thread.spawn(move || run(&weak, &url, interval)).map(drop)
+    thread.spawn(move || {
+        let source = ServerSource::new(weak_log);
+        BackupThread { url, interval, log_number, packs, source, copier: None }.run();
+    })?;
+    Ok(())
 }
 
-fn run(weak: &Weak<Log>, url: &BackupUrl, interval: Duration) {
-    // Without it the copies take time from appends on a busy machine.
-    let _ = setpriority_process(None, NICE);
-    let mut source = ServerSource { log: Weak::clone(weak), reading: Reading::default() };
-    let mut copier = None::<Copier>;
-    let mut due = Instant::now();
-    let mut led = false;
-    loop {
-        sleep(interval.min(STEP_MAX));
-        let Some(log) = running(weak) else { return };
-        let leads = log.leads();
-        if Instant::now() < due && (leads == led || !leads) {
-            continue;
-        }
-        led = leads;
-        let place = BackupPlace::new(log.storage.identity().lineage_id, url);
-        let directory = log.site.config.directory.clone();
-        let number = log.site.log_number();
-        let packs = log.site.config.engine.pack;
-        let is_told = log.site.peers.know_backup(&place.mark());
-        drop(log);
-        // A file that cannot be read may name the backup.
-        let is_known = is_told || place.is_known_in(&directory).unwrap_or(true);
-        let copied = step(&mut copier, (url, number, packs), is_known, &mut source, leads);
-        let pause = copier.as_ref().map_or(interval, |copier| copier.pause(interval));
-        due = Instant::now() + if leads { pause } else { pause * LOOK_PAUSES };
-        let Some(log) = running(weak) else { return };
-        if is_told || copier.as_ref().is_some_and(Copier::has_backup) {
-            log.site.peers.tell_backup(&place.mark());
-            // If the directory was emptied or its disk unmounted, nothing belongs there any more.
-            if has_log(&directory) {
-                // After an error, the next step tries again.
-                let _ = place.note_in(&directory);
-            }
-        }
-        for note in copier.iter_mut().flat_map(Copier::take_notes) {
-            log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
-        }
-        log.note_backup(copied);
-    }
+struct BackupThread {
+    url: BackupUrl,
+    interval: Duration,
+    log_number: u32,
+    /// Whether the backup has packed segments.
+    packs: bool,
+    source: ServerSource,
+    /// `None` until the store has been opened.
+    copier: Option<Copier>,
 }
 
-/// The log, unless the server ends.
-fn running(log: &Weak<Log>) -> Option<Arc<Log>> {
-    log.upgrade().filter(|log| !log.site.is_ending())
-}
-
-/// Copies or looks. `is_known`: there is or was a backup.
-fn step(
-    copier: &mut Option<Copier>,
-    (url, log, packs): (&BackupUrl, u32, bool),
-    is_known: bool,
-    source: &mut ServerSource,
+/// What a node knows at the start of a step.
+#[derive(Clone, Copy)]
+struct StepInput {
     leads: bool,
-) -> Result<Copied, BackupError> {
-    let is_new = copier.is_none();
-    let copier = match copier {
-        Some(copier) => copier,
-        none => {
-            let store = open_store(url, PATIENCE)?;
-            if log > 1 {
-                // It begins beside that of log 1. Without that, the disk may not be mounted.
-                let mut first = Copier::new(Arc::clone(&store));
-                if is_known {
-                    first.expect_backup();
-                }
-                first.look(&mut source.of_first())?;
+    /// Whether the backup exists or once existed, so that it must not be begun again.
+    expects_backup: bool,
+}
+
+impl BackupThread {
+    fn run(mut self) {
+        // Without this, the copies take time from appends on a busy machine.
+        let _ = setpriority_process(None, NICE);
+        let mut due = Instant::now();
+        let mut led_at_last_step = false;
+        loop {
+            sleep(self.interval.min(CHECK_INTERVAL_MAX));
+            let Some(log) = self.source.running_log() else { return };
+            let leads = log.leads();
+            let is_new_leader = leads && !led_at_last_step;
+            if Instant::now() < due && !is_new_leader {
+                continue;
             }
-            none.insert(Copier::new(Arc::new(LogStore::new(store, log))).with_packing(packs))
+            led_at_last_step = leads;
+
+            let address = BackupPlace::new(log.storage.identity().lineage_id, &self.url);
+            let directory = log.site.config.directory.clone();
+            let is_announced = log.site.peers.knows_backup(&address.mark());
+            drop(log);
+            // A file that cannot be read may name the backup.
+            let expects_backup = is_announced || address.is_known_in(&directory).unwrap_or(true);
+            let result = self.step(StepInput { leads, expects_backup });
+            let pause = self.pause();
+            due = Instant::now() + if leads { pause } else { pause * FOLLOWER_PAUSE_FACTOR };
+
+            let Some(log) = self.source.running_log() else { return };
+            if is_announced || self.copier.as_ref().is_some_and(Copier::has_backup) {
+                log.remember_backup(&address);
+            }
+            for note in self.copier.iter_mut().flat_map(Copier::take_notes) {
+                log.site.event_sink.emit(Event::new(EventKind::Warning).text("reason", note));
+            }
+            log.note_backup_step(result);
         }
-    };
-    // A follower that was just told of the first copy may not see it yet on a network disk.
-    if is_known && (leads || is_new) {
-        copier.expect_backup();
     }
-    if leads { copier.copy(source, false, &mut |_| ()) } else { copier.look(source) }
+
+    /// The pause of a leader after a step.
+    fn pause(&self) -> Duration {
+        match &self.copier {
+            Some(copier) => copier.pause(self.interval),
+            None => self.interval,
+        }
+    }
+
+    /// On the leader, copies the new records. On other nodes, reads the manifest.
+    fn step(&mut self, input: StepInput) -> Result<Copied, BackupError> {
+        let is_first_step = self.copier.is_none();
+        if is_first_step {
+            self.copier = Some(self.open_copier(input)?);
+        }
+        let copier = self.copier.as_mut().expect("the first step has opened it");
+
+        // A follower that has just learned of the first copy may not see it yet on a network disk.
+        if input.expects_backup && (input.leads || is_first_step) {
+            copier.expect_backup();
+        }
+        if input.leads {
+            copier.copy(&mut self.source, false, &mut |_| ())
+        } else {
+            copier.look(&mut self.source)
+        }
+    }
+
+    fn open_copier(&self, input: StepInput) -> Result<Copier, BackupError> {
+        let store = open_store(&self.url, STORE_RETRY_MAX)?;
+        if self.log_number > 1 {
+            // The backup of a further log begins only beside that of log 1. If that is missing, the
+            // disk of the store may not be mounted.
+            let mut first_log = Copier::new(Arc::clone(&store));
+            if input.expects_backup {
+                first_log.expect_backup();
+            }
+            first_log.look(&mut self.source.of_first_log())?;
+        }
+        let store = Arc::new(LogStore::new(store, self.log_number));
+        Ok(Copier::new(store).with_packing(self.packs))
+    }
 }
 
 impl Log {
-    fn note_backup(&self, copied: Result<Copied, BackupError>) {
-        let mut known = self.backup.lock();
-        let before = known.error.take();
-        match copied {
+    /// `None` if the server has no backup.
+    pub(super) fn backup_status(&self) -> Option<BackupStatus> {
+        let url = self.site.config.backup.as_ref()?.to_string();
+        let state = self.backup.lock();
+        let Copied { end_lsn, last_ms, complete_ms, .. } = state.copied;
+        // A backup that was never complete is as old as the attempts of this server.
+        let current_at_ms = if complete_ms > 0 { complete_ms } else { state.started_ms };
+        Some(BackupStatus {
+            url,
+            end_lsn: end_lsn.get(),
+            last_record_ms: (last_ms > 0).then_some(last_ms),
+            age_ms: now_ms().saturating_sub(current_at_ms),
+            error: state.error.clone(),
+        })
+    }
+
+    /// Reports to the other nodes, and notes beside the log, that this address has a backup.
+    fn remember_backup(&self, address: &BackupPlace) {
+        self.site.peers.announce_backup(&address.mark());
+        let directory = &self.site.config.directory;
+        // If the directory was emptied or its disk unmounted, no file belongs there any more.
+        if has_log(directory) {
+            // After an error, the next step tries again.
+            let _ = address.note_in(directory);
+        }
+    }
+
+    /// Updates the status and the retention. Emits an event if the backup has begun to fail, or
+    /// works again.
+    fn note_backup_step(&self, result: Result<Copied, BackupError>) {
+        let mut state = self.backup.lock();
+        let was_failing = state.error.take().is_some();
+        match result {
             Ok(copied) => {
-                known.copied = copied;
+                state.copied = copied;
                 self.storage.set_backup_segment(copied.next_segment);
-                if before.is_some() {
+                if was_failing {
                     self.site.event_sink.emit(Event::new(EventKind::BackupWorks));
                 }
             }
-            // Followers start before the first copy.
+            // A follower may start before the first copy.
             Err(BackupError::Missing) => {}
             Err(error) => {
                 let error = error.to_string();
-                if before.is_none() {
-                    let event = Event::new(EventKind::BackupFails);
-                    self.site.event_sink.emit(event.text("reason", error.clone()));
+                if !was_failing {
+                    let event = Event::new(EventKind::BackupFails).text("reason", error.clone());
+                    self.site.event_sink.emit(event);
                 }
-                known.error = Some(error);
+                state.error = Some(error);
             }
         }
     }
 }
 
-/// The log of this server. It is not kept open for the backup.
+/// The log of this server, as the source of a backup. It does not keep the log open.
 struct ServerSource {
     log: Weak<Log>,
     reading: Reading,
 }
 
 impl ServerSource {
-    /// Log 1 of the same server.
-    fn of_first(&self) -> ServerSource {
-        let first = self.log.upgrade().and_then(|log| log.site.sibling(1));
-        let log = first.and_then(|node| node.log().map(Arc::downgrade)).unwrap_or_default();
+    fn new(log: Weak<Log>) -> ServerSource {
         ServerSource { log, reading: Reading::default() }
     }
 
+    /// The source of log 1 of the same server. Its reads fail if that log is not open.
+    fn of_first_log(&self) -> ServerSource {
+        if let Some(log) = self.log.upgrade()
+            && let Some(first_node) = log.site.sibling(1)
+            && let Some(first_log) = first_node.log()
+        {
+            return ServerSource::new(Arc::downgrade(first_log));
+        }
+        ServerSource::new(Weak::new())
+    }
+
+    /// `None` if the server ends.
+    fn running_log(&self) -> Option<Arc<Log>> {
+        self.log.upgrade().filter(|log| !log.site.is_ending())
+    }
+
     fn storage(&self) -> Result<Arc<Storage>, SourceError> {
-        let storage = running(&self.log).map(|log| Arc::clone(&log.storage));
-        storage.ok_or_else(|| SourceError::Server("the log is closed".to_owned()))
+        match self.running_log() {
+            Some(log) => Ok(Arc::clone(&log.storage)),
+            None => Err(SourceError::Server("the log is closed".to_owned())),
+        }
     }
 }
 

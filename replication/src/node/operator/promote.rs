@@ -1,78 +1,87 @@
-//! The request `promote`.
+//! The request `promote`, with which an operator makes this node the leader.
 //!
-//! Owns the request to the node, and the warning about records that may be lost. The protocol
-//! decides whether the node leads: it needs a vote quorum, so that no committed record is lost.
+//! The protocol decides whether the node leads: it needs a vote quorum, so that no committed record
+//! is lost. This file passes the request on, and warns about the records that may be lost.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_json::json;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-use crate::driver::handle::Event;
+use crate::driver::event::Event;
 use crate::node::{Log, failure};
 use crate::protocol::members::vote_quorum;
+use crate::status::report::{Role, Status};
 use crate::wire::request::{Outcome, Reason, Response};
 
 /// A candidate leads or gives up within this time.
-const ANSWER_MAX: Duration = Duration::from_secs(15);
+const ELECTION_MAX: Duration = Duration::from_secs(15);
 
 impl Log {
-    /// Makes this node campaign, or with `dry_run` only predicts the result.
+    /// Serves the request `promote`.
     pub(crate) async fn promote(&self, dry_run: bool) -> Response {
-        if dry_run {
-            return Response::Json(self.predict().to_string());
-        }
-        let (asked, answered) = oneshot::channel();
-        self.handle.tell(Event::Stand(asked));
-        match tokio::time::timeout(ANSWER_MAX, answered).await {
-            Ok(Ok(Ok(epoch))) => {
-                self.promoted_epoch.store(epoch.get(), Ordering::Relaxed);
-                Response::Json(json!({ "leads": true, "epoch": epoch.get() }).to_string())
-            }
-            Ok(Ok(Err(because))) => {
-                Response::Json(json!({ "leads": false, "because": because }).to_string())
-            }
-            // The event loop has ended, or a later request has replaced this one.
-            Ok(Err(_)) | Err(_) => {
-                let text = "the result is unknown: ask for the status of this node";
-                Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text))
-            }
-        }
+        if dry_run { self.predict_promotion() } else { self.campaign().await }
     }
 
-    /// Whether an operator chose this leader.
+    /// Makes this node campaign, and responds with the result.
+    async fn campaign(&self) -> Response {
+        let (sender, result) = oneshot::channel();
+        self.handle.tell(Event::Stand(sender));
+        let Ok(Ok(result)) = timeout(ELECTION_MAX, result).await else {
+            // The time is over, the event loop has ended, or a later request has replaced this one.
+            let text = "the result is unknown: ask for the status of this node";
+            return Response::Failed(failure(Outcome::Unknown, Reason::TimedOut, text));
+        };
+        let report = match result {
+            Ok(epoch) => {
+                self.promoted_epoch.store(epoch.get(), Ordering::Relaxed);
+                json!({ "leads": true, "epoch": epoch.get() })
+            }
+            Err(because) => json!({ "leads": false, "because": because }),
+        };
+        Response::Json(report.to_string())
+    }
+
+    /// Whether this node leads because an operator has promoted it.
     pub(crate) fn is_promoted(&self) -> bool {
         self.led().is_some_and(|epoch| epoch.get() == self.promoted_epoch.load(Ordering::Relaxed))
     }
 
-    /// The expected result of a promotion, as far as this node knows.
-    fn predict(&self) -> serde_json::Value {
+    /// Responds with the expected result of a promotion, as far as this node knows.
+    fn predict_promotion(&self) -> Response {
         let status = self.status();
-        let seen = self.protocol_status();
-        let connected = seen.connected.iter().filter(|node| seen.members.contains(node)).count();
-        let nodes = seen.members.len().max(1);
-        let needed = vote_quorum(nodes);
-        let would_lead = status.role.name() != "learner" && connected + 1 >= needed;
-        let warning = match status.leader {
-            Some(leader) if leader == status.node_id => "this node leads already".to_owned(),
-            Some(leader) => format!(
-                "records behind LSN {} leave the log if node {leader} acknowledged them at `local` or `buffered` and \
-                 has not sent them yet. Only node {leader} knows how many. It keeps them in a fork when it returns. \
-                 Records acknowledged at `quorum` or `all` are safe",
-                status.durable_lsn
-            ),
-            None => "records leave the log if an earlier leader acknowledged them at `local` or `buffered`, and none of \
-                     the voting replicas has them. Records acknowledged at `quorum` or `all` are safe"
-                .to_owned(),
-        };
-        json!({
-            "would_lead": would_lead,
-            "replicas_reachable": connected + 1,
+        let protocol = self.protocol_status();
+        let connected_members =
+            protocol.connected.iter().filter(|node| protocol.members.contains(node));
+        let reachable = connected_members.count() + 1;
+        let needed = vote_quorum(protocol.members.len().max(1));
+        let report = json!({
+            "would_lead": status.role != Role::Learner && reachable >= needed,
+            "replicas_reachable": reachable,
             "replicas_needed": needed,
             "durable_lsn": status.durable_lsn,
             "commit_lsn": status.commit_lsn,
-            "warning": warning,
-        })
+            "warning": loss_warning(&status),
+        });
+        Response::Json(report.to_string())
+    }
+}
+
+/// Which records a promotion of this node may remove from the log.
+fn loss_warning(status: &Status) -> String {
+    match status.leader {
+        Some(leader) if leader == status.node_id => "this node leads already".to_owned(),
+        Some(leader) => format!(
+            "records behind LSN {} leave the log if node {leader} acknowledged them at `local` or \
+             `buffered` and has not sent them yet. Only node {leader} knows how many. It keeps them \
+             in a fork when it returns. Records acknowledged at `quorum` or `all` are safe",
+            status.durable_lsn
+        ),
+        None => "records leave the log if an earlier leader acknowledged them at `local` or \
+                 `buffered`, and none of the voting replicas has them. Records acknowledged at \
+                 `quorum` or `all` are safe"
+            .to_owned(),
     }
 }

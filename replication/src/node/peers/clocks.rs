@@ -1,23 +1,21 @@
-//! The clocks of the nodes, and the date of records.
+//! Compares the clocks of the nodes, and decides which clock dates the records.
 //!
-//! Each node tells its wall clock to the others when they connect, and every [`TELL_INTERVAL`].
-//! Records are dated by the system's clock, unless it differs from most clocks by more than
-//! [`DIFFERENCE_MAX_MS`]. Then the others' time counts. If one half of the clocks differs from the
-//! other half, the half counts that is nearer to the time on which all nodes last agreed, or to the
-//! newest record.
+//! Each node sends its wall clock to the others when they connect, and every [`SEND_INTERVAL`].
+//! Records are dated by the clock of the system, unless that differs from most clocks by more than
+//! [`DIFFERENCE_MAX_MS`]. Then the time of the other nodes counts. If one half of the clocks
+//! differs from the other half, the half counts that is nearer to the time on which all nodes last
+//! agreed, or else to the newest record.
 //!
 //! Invariants
-//!  K1. A clock that differs from most clocks dates no records.
-//!      test `most_clocks_date_records`
-//!  K2. If all clocks agree, they count, whatever they did before.
-//!      test `clocks_that_jump_together_count`
-//!  K3. The clock of a single node counts [`JUMP_MS`] after a jump, so that a short jump dates no
-//!      records.
-//!                                                                          test
-//!                                                                          `a_short_jump_dates_no_records`
+//!  CLOCKS-1. A clock that differs from most clocks dates no records.
+//!      Test: `most_clocks_date_records`.
+//!  CLOCKS-2. If all clocks agree, they count, whatever they showed before.
+//!      Test: `clocks_that_jump_together_count`.
+//!  CLOCKS-3. The clock of a single node counts only [`JUMP_MS`] after a jump, so that a short jump
+//!      dates no records. Test: `a_short_jump_dates_no_records`.
 //!
-//! Units: milliseconds. A clock is stored as its distance from the running clock of this node,
-//! which never jumps.
+//! Units: a wall clock is stored as its *offset*: its time minus that of the monotonic clock of
+//! this node, in milliseconds. An offset stays the same until its clock jumps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,177 +23,194 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::timeout;
 
-use crate::driver::event_loop::Clock;
+use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind, now_ms as system_ms};
-use crate::node::{LocalNode, Log};
+use crate::node::{LocalNode, Log, Site};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
-const TELL_INTERVAL: Duration = Duration::from_secs(5);
+const SEND_INTERVAL: Duration = Duration::from_secs(5);
+/// Two clocks agree if they differ by no more than this.
 const DIFFERENCE_MAX_MS: u64 = 10_000;
+/// A single node follows a jump of its clock after this time.
 const JUMP_MS: u64 = 10_000;
 
-/// See the module documentation.
+/// The clocks of all nodes, as this node knows them.
 pub(crate) struct Clocks {
-    running: Clock,
-    /// The clock that dates records.
+    monotonic: Clock,
+    /// A copy of [`ClockOffsets::agreed`], which each batch reads without the lock.
     agreed: AtomicI64,
-    known: Mutex<Known>,
+    offsets: Mutex<ClockOffsets>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ClockOffsets {
+    /// The clock of this system.
     own: i64,
     others: BTreeMap<NodeId, i64>,
-    /// The clock that all nodes had last, or the date of the newest record when the log was opened.
+    /// The last clock on which all nodes agreed. At first, that of the newest record.
     trusted: Option<i64>,
     /// The clock that dates records.
     agreed: i64,
-    /// When the clock of a single node jumped.
+    /// The monotonic time at which the clock of a single node jumped, until the node follows.
     jumped_ms: Option<u64>,
-    /// Nodes whose difference was reported.
+    /// The nodes whose wrong clocks have been reported.
     reported: BTreeSet<NodeId>,
 }
 
-impl Known {
-    /// Updates the clock that dates records. `own` is the system's clock at `running_ms`.
-    fn update(&mut self, own: i64, running_ms: u64) {
+impl ClockOffsets {
+    /// Updates the clock that dates records. `own` is the clock of this system at `monotonic_ms`.
+    fn update(&mut self, own: i64, monotonic_ms: u64) {
         self.own = own;
-        let agreed = self.most();
-        let has_jumped = self.others.is_empty() && differs(agreed, self.agreed);
-        self.jumped_ms = has_jumped.then(|| self.jumped_ms.unwrap_or(running_ms));
-        if self.jumped_ms.is_none_or(|jumped_ms| running_ms >= jumped_ms + JUMP_MS) {
-            self.agreed = agreed;
-            self.jumped_ms = None;
+        let majority = self.find_majority();
+        let has_jumped_alone = self.others.is_empty() && differs(majority, self.agreed);
+        if has_jumped_alone {
+            let jumped_ms = *self.jumped_ms.get_or_insert(monotonic_ms);
+            if monotonic_ms < jumped_ms + JUMP_MS {
+                return;
+            }
         }
+        self.agreed = majority;
+        self.jumped_ms = None;
     }
 
-    /// The clock on which most nodes agree.
-    fn most(&mut self) -> i64 {
-        let mut all: Vec<i64> = self.others.values().copied().chain([self.own]).collect();
-        all.sort_unstable();
-        if all.len() > 1 && !differs(all[0], all[all.len() - 1]) {
+    /// The clock on which most nodes agree. It is that of this system if that is one of them. Also
+    /// updates `trusted`.
+    fn find_majority(&mut self) -> i64 {
+        let mut sorted: Vec<i64> = self.others.values().copied().chain([self.own]).collect();
+        sorted.sort_unstable();
+        let count = sorted.len();
+        if count > 1 && !differs(sorted[0], sorted[count - 1]) {
             self.trusted = Some(self.own);
         }
-        let low = all[(all.len() - 1) / 2];
-        let high = all[all.len() / 2];
-        let most = match self.trusted {
-            Some(trusted) if differs(low, high) => {
-                if trusted.abs_diff(low) <= trusted.abs_diff(high) { low } else { high }
+
+        // With an odd count, both are the same clock.
+        let low_median = sorted[(count - 1) / 2];
+        let high_median = sorted[count / 2];
+        let median = match self.trusted {
+            Some(trusted) if differs(low_median, high_median) => {
+                let is_low_nearer = trusted.abs_diff(low_median) <= trusted.abs_diff(high_median);
+                if is_low_nearer { low_median } else { high_median }
             }
-            _ => self.own.clamp(low, high),
+            _ => self.own.clamp(low_median, high_median),
         };
-        if differs(self.own, most) { most } else { self.own }
+        if differs(self.own, median) { median } else { self.own }
     }
 
-    /// Clocks that differ from most, each reported once: the node, and how far it is ahead.
-    fn unreported(&mut self, own: NodeId) -> Vec<(NodeId, i64)> {
-        let all = self.others.iter().map(|(node, clock)| (*node, *clock)).chain([(own, self.own)]);
-        let off = all.filter(|(_, clock)| !self.others.is_empty() && differs(*clock, self.agreed));
-        let off: BTreeMap<NodeId, i64> =
-            off.map(|(node, clock)| (node, clock.saturating_sub(self.agreed))).collect();
-        let reported = std::mem::replace(&mut self.reported, off.keys().copied().collect());
-        off.into_iter().filter(|(node, _)| !reported.contains(node)).collect()
+    /// Returns the nodes whose clocks have begun to differ from most clocks since the last call,
+    /// each with the milliseconds by which it is ahead.
+    fn take_unreported(&mut self, this_node: NodeId) -> Vec<(NodeId, i64)> {
+        let mut wrong = BTreeMap::new();
+        if !self.others.is_empty() {
+            for (node, offset) in self.others.iter().chain([(&this_node, &self.own)]) {
+                if differs(*offset, self.agreed) {
+                    wrong.insert(*node, offset.saturating_sub(self.agreed));
+                }
+            }
+        }
+        let reported = std::mem::replace(&mut self.reported, wrong.keys().copied().collect());
+        wrong.into_iter().filter(|(node, _)| !reported.contains(node)).collect()
     }
 }
 
-fn differs(one: i64, other: i64) -> bool {
-    one.abs_diff(other) > DIFFERENCE_MAX_MS
+fn differs(a: i64, b: i64) -> bool {
+    a.abs_diff(b) > DIFFERENCE_MAX_MS
+}
+
+/// The offset of a wall clock that shows `time_ms` now.
+fn offset_of(monotonic: &Clock, time_ms: u64) -> i64 {
+    let monotonic_ms = i64::try_from(monotonic.now_ms()).unwrap_or(i64::MAX);
+    // The clock of another node may show anything.
+    i64::try_from(time_ms).unwrap_or(i64::MAX).saturating_sub(monotonic_ms)
 }
 
 impl Clocks {
-    pub(in crate::node) fn new() -> Arc<Clocks> {
-        let running = Clock::start();
-        let known = Mutex::new(Known::default());
-        let clocks = Clocks { running, agreed: AtomicI64::new(0), known };
-        let own = clocks.distance(system_ms());
-        (clocks.known.lock().agreed, clocks.known.lock().own) = (own, own);
-        clocks.agreed.store(own, Ordering::Relaxed);
-        Arc::new(clocks)
+    pub(super) fn new() -> Arc<Clocks> {
+        let monotonic = Clock::start();
+        let own = offset_of(&monotonic, system_ms());
+        let offsets = ClockOffsets { own, agreed: own, ..ClockOffsets::default() };
+        Arc::new(Clocks { monotonic, agreed: AtomicI64::new(own), offsets: Mutex::new(offsets) })
     }
 
-    /// A wall clock that shows `time_ms` now.
-    fn distance(&self, time_ms: u64) -> i64 {
-        let running_ms = i64::try_from(self.running.now_ms()).unwrap_or(i64::MAX);
-        // A clock of another node may show anything.
-        i64::try_from(time_ms).unwrap_or(i64::MAX).saturating_sub(running_ms)
-    }
-
-    /// The date for records of this moment.
+    /// The time for records that are appended now.
     pub(crate) fn now_ms(&self) -> u64 {
         let system_ms = system_ms();
         let agreed = self.agreed.load(Ordering::Relaxed);
-        if differs(self.distance(system_ms), agreed) {
-            self.running.now_ms().saturating_add_signed(agreed)
+        if differs(offset_of(&self.monotonic, system_ms), agreed) {
+            self.monotonic.now_ms().saturating_add_signed(agreed)
         } else {
             system_ms
         }
     }
 
-    /// A node told its clock.
-    pub(in crate::node) fn note(&self, node: NodeId, time_ms: u64) {
-        let clock = self.distance(time_ms);
-        self.known.lock().others.insert(node, clock);
+    /// Notes the wall clock that another node has sent.
+    pub(super) fn note_peer(&self, node: NodeId, time_ms: u64) {
+        let offset = offset_of(&self.monotonic, time_ms);
+        self.offsets.lock().others.insert(node, offset);
         self.update();
     }
 
-    /// The log was opened. `time_ms` is the date of its newest record, or 0.
-    pub(in crate::node) fn note_log(&self, time_ms: u64) {
-        self.known.lock().trusted = (time_ms > 0).then(|| self.distance(time_ms));
+    /// Notes the time of the newest record of a log that was just opened. 0 if it has no records.
+    pub(in crate::node) fn note_newest_record(&self, time_ms: u64) {
+        self.offsets.lock().trusted = (time_ms > 0).then(|| offset_of(&self.monotonic, time_ms));
     }
 
     fn update(&self) {
-        let own = self.distance(system_ms());
-        let mut known = self.known.lock();
-        known.update(own, self.running.now_ms());
-        self.agreed.store(known.agreed, Ordering::Relaxed);
+        let own = offset_of(&self.monotonic, system_ms());
+        let mut offsets = self.offsets.lock();
+        offsets.update(own, self.monotonic.now_ms());
+        self.agreed.store(offsets.agreed, Ordering::Relaxed);
     }
 
-    /// How far the system's clock is ahead of that of most nodes.
+    /// How far the clock of this system is ahead of that of most nodes.
     pub(in crate::node) fn ahead_ms(&self) -> i64 {
-        self.distance(system_ms()).saturating_sub(self.agreed.load(Ordering::Relaxed))
+        offset_of(&self.monotonic, system_ms()).saturating_sub(self.agreed.load(Ordering::Relaxed))
     }
 
-    /// This node's clock, for the others.
-    pub(in crate::node) fn message() -> Message {
+    /// The message that sends the clock of this system to another node.
+    pub(super) fn message() -> Message {
         Message::Clock { time_ms: system_ms() }
     }
 }
 
-/// Starts the task that compares the clocks.
+/// Starts the task that exchanges and compares the clocks, until the node shuts down.
 pub(in crate::node) fn spawn(node: &Arc<LocalNode>) {
     let node = Arc::clone(node);
     tokio::spawn(async move {
         let site = &node.site;
         let mut ending = site.ending.subscribe();
-        let mut are_dates_ahead = false;
-        while tokio::time::timeout(TELL_INTERVAL, ending.wait_for(|ending| *ending)).await.is_err()
-        {
+        let mut were_dates_ahead = false;
+        while timeout(SEND_INTERVAL, ending.wait_for(|ending| *ending)).await.is_err() {
             site.peers.broadcast(&Clocks::message());
-            let clocks = &site.peers.clocks;
-            clocks.update();
-            let unreported = clocks.known.lock().unreported(site.config.node);
-            for (other, ahead_ms) in unreported {
-                let field = if ahead_ms > 0 { "ahead_ms" } else { "behind_ms" };
-                let event = Event::new(EventKind::ClockDiffers).node(other);
-                site.event_sink.emit(event.number(field, ahead_ms.unsigned_abs()));
-            }
+            site.peers.clocks.update();
+            report_wrong_clocks(site);
+
             let ahead_ms = node.log().map_or(0, |log| log.dates_ahead_ms());
-            if ahead_ms > DIFFERENCE_MAX_MS && !are_dates_ahead {
-                let event = Event::new(EventKind::DatesAhead).number("ahead_ms", ahead_ms);
-                site.event_sink.emit(event);
+            let are_dates_ahead = ahead_ms > DIFFERENCE_MAX_MS;
+            if are_dates_ahead && !were_dates_ahead {
+                site.event_sink
+                    .emit(Event::new(EventKind::DatesAhead).number("ahead_ms", ahead_ms));
             }
-            are_dates_ahead = ahead_ms > DIFFERENCE_MAX_MS;
+            were_dates_ahead = are_dates_ahead;
         }
     });
 }
 
+fn report_wrong_clocks(site: &Site) {
+    let unreported = site.peers.clocks.offsets.lock().take_unreported(site.config.node);
+    for (node, ahead_ms) in unreported {
+        let field = if ahead_ms > 0 { "ahead_ms" } else { "behind_ms" };
+        let event = Event::new(EventKind::ClockDiffers).node(node);
+        site.event_sink.emit(event.number(field, ahead_ms.unsigned_abs()));
+    }
+}
+
 impl Log {
-    /// How far the newest record is dated ahead of now.
+    /// How far the time of the newest record is ahead of the current time.
     pub(in crate::node) fn dates_ahead_ms(&self) -> u64 {
-        let newest_ms = self.engine().newest_time_ms();
-        newest_ms.saturating_sub(self.site.peers.clocks.now_ms())
+        self.engine().newest_time_ms().saturating_sub(self.site.peers.clocks.now_ms())
     }
 }
 
@@ -209,9 +224,9 @@ mod tests {
         NodeId::new(number).expect("not 0")
     }
 
-    fn known(others: &[i64], trusted: Option<i64>) -> Known {
+    fn offsets(others: &[i64], trusted: Option<i64>) -> ClockOffsets {
         let others = (2..).map(node).zip(others.iter().copied()).collect();
-        Known { others, trusted, ..Known::default() }
+        ClockOffsets { others, trusted, ..ClockOffsets::default() }
     }
 
     #[test]
@@ -228,36 +243,36 @@ mod tests {
             (400 * DAY, &[7], None, 400 * DAY),
             (400 * DAY, &[0, 0, 400 * DAY], Some(-DAY), 0),
         ] {
-            let mut known = known(others, log);
-            known.update(own, 0);
-            assert_eq!(known.agreed, expected, "{own} {others:?} {log:?}");
+            let mut offsets = offsets(others, log);
+            offsets.update(own, 0);
+            assert_eq!(offsets.agreed, expected, "{own} {others:?} {log:?}");
         }
     }
 
     #[test]
     fn clocks_that_jump_together_count() {
-        let mut known = known(&[400 * DAY, 400 * DAY], Some(0));
-        known.update(400 * DAY + 5, 0);
-        assert_eq!(known.agreed, 400 * DAY + 5);
-        assert_eq!(known.unreported(node(1)), []);
+        let mut offsets = offsets(&[400 * DAY, 400 * DAY], Some(0));
+        offsets.update(400 * DAY + 5, 0);
+        assert_eq!(offsets.agreed, 400 * DAY + 5);
+        assert_eq!(offsets.take_unreported(node(1)), []);
     }
 
     #[test]
     fn of_two_clocks_the_one_that_jumped_is_wrong() {
-        let mut known = known(&[0], None);
-        known.update(5, 0);
-        known.update(400 * DAY, 0);
-        assert_eq!(known.agreed, 0);
-        known.update(5, 0);
-        known.others.insert(node(2), 400 * DAY);
-        known.update(5, 0);
-        assert_eq!(known.agreed, 5);
+        let mut offsets = offsets(&[0], None);
+        offsets.update(5, 0);
+        offsets.update(400 * DAY, 0);
+        assert_eq!(offsets.agreed, 0);
+        offsets.update(5, 0);
+        offsets.others.insert(node(2), 400 * DAY);
+        offsets.update(5, 0);
+        assert_eq!(offsets.agreed, 5);
     }
 
     #[test]
     fn a_short_jump_dates_no_records() {
-        let mut known = known(&[], None);
-        for (own, running_ms, expected) in [
+        let mut offsets = offsets(&[], None);
+        for (own, monotonic_ms, expected) in [
             (5, 0, 5),
             (DAY, 1000, 5),
             (6, 2000, 6),
@@ -265,21 +280,21 @@ mod tests {
             (DAY, 3000 + JUMP_MS - 1, 6),
             (DAY, 3000 + JUMP_MS, DAY),
         ] {
-            known.update(own, running_ms);
-            assert_eq!(known.agreed, expected, "at {running_ms}");
+            offsets.update(own, monotonic_ms);
+            assert_eq!(offsets.agreed, expected, "at {monotonic_ms}");
         }
     }
 
     #[test]
     fn a_clock_that_differs_is_reported_once() {
-        let mut known = known(&[0, -DAY], None);
+        let mut offsets = offsets(&[0, -DAY], None);
         for expected in [&[(node(3), -DAY - 5)][..], &[]] {
-            known.update(5, 0);
-            assert_eq!(known.unreported(node(1)), expected);
+            offsets.update(5, 0);
+            assert_eq!(offsets.take_unreported(node(1)), expected);
         }
-        known.others.insert(node(3), 0);
-        assert_eq!(known.unreported(node(1)), []);
-        known.others.insert(node(3), DAY);
-        assert_eq!(known.unreported(node(1)), [(node(3), DAY - 5)]);
+        offsets.others.insert(node(3), 0);
+        assert_eq!(offsets.take_unreported(node(1)), []);
+        offsets.others.insert(node(3), DAY);
+        assert_eq!(offsets.take_unreported(node(1)), [(node(3), DAY - 5)]);
     }
 }

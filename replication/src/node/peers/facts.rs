@@ -1,91 +1,108 @@
-//! What nodes tell each other about themselves when they connect.
+//! What nodes report about themselves when they connect.
 //!
-//! Owns the names and values in [`Message::About`](crate::protocol::message::Message::About), and
-//! the search for settings that differ although they must be the same on all nodes.
+//! This file defines the names and values in
+//! [`Message::About`](crate::protocol::message::Message::About), and finds the settings that differ
+//! although they must be the same on all nodes.
 
-use crate::node::config::{Coordination, ServerConfig};
-use crate::node::opening::in_ms;
+use crate::node::config::{Coordination, ServerConfig, in_ms};
 
-/// Names and values.
-pub(in crate::node) type Facts = Vec<(String, String)>;
+/// Pairs of a name and a value.
+pub(super) type Facts = Vec<(String, String)>;
 
-/// The directory of the log, 0 before there is one, and the start of the process: hexadecimal
-/// numbers.
+/// The name of [`ServerIdentity::directory`]. The value is hexadecimal.
 const DIRECTORY: &str = "directory";
+/// The name of [`ServerIdentity::process`]. The value is hexadecimal.
 const PROCESS: &str = "process";
-/// An address at which the log has had a backup, as a digest. Any number of them.
-pub(in crate::node) const BACKUP: &str = "backup";
-/// Most addresses that a node hears of.
-pub(in crate::node) const BACKUPS_MAX: usize = 32;
+/// The name of the digest of an address at which the log has had a backup. It may occur repeatedly.
+pub(super) const BACKUP: &str = "backup";
+/// The most addresses of backups that a node accepts from others, or reports.
+pub(super) const BACKUPS_MAX: usize = 32;
 
-/// Which server it is that has a number.
+/// Distinguishes servers that have the same node number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::node) struct Identity {
-    pub(in crate::node) directory: u128,
-    pub(in crate::node) process: u128,
+pub(super) struct ServerIdentity {
+    /// The incarnation of the directory of the log. 0 before there is a log.
+    pub(super) directory: u128,
+    /// A random number that changes with each start.
+    pub(super) process: u128,
 }
 
-/// A setting with another value on a peer.
+/// A setting that has another value on a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::node) struct Difference {
-    pub(in crate::node) setting: String,
-    pub(in crate::node) own: String,
-    pub(in crate::node) theirs: String,
+pub(super) struct Difference {
+    pub(super) setting: String,
+    pub(super) own_value: String,
+    pub(super) peer_value: String,
 }
 
-/// The settings that must be the same on all nodes. With other limits, a leader refuses records
-/// that another one accepts.
-pub(in crate::node) fn settings_of(config: &ServerConfig) -> Facts {
-    let engine = &config.engine;
+impl ServerIdentity {
+    pub(super) fn facts(self) -> [(String, String); 2] {
+        [
+            (DIRECTORY.to_owned(), format!("{:x}", self.directory)),
+            (PROCESS.to_owned(), format!("{:x}", self.process)),
+        ]
+    }
+
+    /// `None` if the version of the peer is too old to report its identity.
+    pub(super) fn of(facts: &Facts) -> Option<ServerIdentity> {
+        let directory = u128::from_str_radix(value_of(facts, DIRECTORY)?, 16).ok()?;
+        let process = u128::from_str_radix(value_of(facts, PROCESS)?, 16).ok()?;
+        Some(ServerIdentity { directory, process })
+    }
+}
+
+/// The settings that must be the same on all nodes. With other limits, one leader would refuse
+/// records that another one accepts.
+pub(super) fn settings_of(config: &ServerConfig) -> Facts {
     let coordination = match config.coordination {
         Coordination::Manual => "manual",
         Coordination::Quorum => "quorum",
         Coordination::Register(_) => "etcd",
     };
-    let none = || "none".to_owned();
     let mut settings = vec![
         ("coordination", coordination.to_owned()),
-        ("witness", config.witness.map_or_else(none, |node| node.to_string())),
+        ("witness", value_or_none(config.witness)),
         ("heartbeat_ms", in_ms(config.heartbeat_interval).to_string()),
     ];
     if !config.is_witness() {
+        let engine = &config.engine;
         settings.extend([
             ("segment_bytes", engine.segment_bytes.to_string()),
             ("record_bytes_max", engine.record_bytes_max.to_string()),
-            ("retain_bytes", engine.retain_bytes.map_or_else(none, |bytes| bytes.to_string())),
-            ("retain_seconds", engine.retain_seconds.map_or_else(none, |age| age.to_string())),
+            ("retain_bytes", value_or_none(engine.retain_bytes)),
+            ("retain_seconds", value_or_none(engine.retain_seconds)),
         ]);
     }
     settings.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-impl Identity {
-    pub(in crate::node) fn facts(self) -> [(String, String); 2] {
-        [(DIRECTORY, self.directory), (PROCESS, self.process)]
-            .map(|(name, value)| (name.to_owned(), format!("{value:x}")))
+/// The settings that both nodes report, with different values.
+pub(super) fn differences(own_settings: &Facts, peer_facts: &Facts) -> Vec<Difference> {
+    let mut differences = Vec::new();
+    for (setting, own_value) in own_settings {
+        if let Some(peer_value) = value_of(peer_facts, setting)
+            && peer_value != own_value
+        {
+            differences.push(Difference {
+                setting: setting.clone(),
+                own_value: own_value.clone(),
+                peer_value: peer_value.to_owned(),
+            });
+        }
     }
-
-    /// `None` if the peer does not say, because its version is older.
-    pub(in crate::node) fn of(facts: &Facts) -> Option<Identity> {
-        let number = |wanted: &str| {
-            let (_, value) = facts.iter().find(|(name, _)| name == wanted)?;
-            u128::from_str_radix(value, 16).ok()
-        };
-        Some(Identity { directory: number(DIRECTORY)?, process: number(PROCESS)? })
-    }
+    differences
 }
 
-/// The settings that both nodes name, with different values.
-pub(in crate::node) fn differences(own: &Facts, theirs: &Facts) -> Vec<Difference> {
-    let differing = |(name, value): &(String, String)| {
-        let (_, other) = theirs.iter().find(|(theirs, _)| theirs == name)?;
-        (other != value).then(|| Difference {
-            setting: name.clone(),
-            own: value.clone(),
-            theirs: other.clone(),
-        })
-    };
-    own.iter().filter_map(differing).collect()
+fn value_of<'a>(facts: &'a Facts, wanted: &str) -> Option<&'a str> {
+    let (_, value) = facts.iter().find(|(name, _)| name == wanted)?;
+    Some(value)
+}
+
+fn value_or_none(value: Option<impl ToString>) -> String {
+    match value {
+        Some(value) => value.to_string(),
+        None => "none".to_owned(),
+    }
 }
 
 #[cfg(test)]
@@ -99,15 +116,18 @@ mod tests {
         let small = ServerConfig::new("").with_engine(Config::with_segment_bytes(1 << 20));
         let own = settings_of(&ServerConfig::new(""));
         let mut theirs = settings_of(&small);
-        let identity = Identity { directory: 7, process: u128::MAX };
+        let identity = ServerIdentity { directory: 7, process: u128::MAX };
         theirs.extend(identity.facts());
         let found = differences(&own, &theirs);
         let names: Vec<&str> = found.iter().map(|found| found.setting.as_str()).collect();
         assert_eq!(names, ["segment_bytes", "record_bytes_max"]);
-        assert_eq!((found[0].own.as_str(), found[0].theirs.as_str()), ("67108864", "1048576"));
+        assert_eq!(
+            (found[0].own_value.as_str(), found[0].peer_value.as_str()),
+            ("67108864", "1048576")
+        );
         assert!(differences(&own, &own).is_empty());
-        // An older node says nothing.
+        // An older node reports nothing.
         assert!(differences(&own, &Facts::new()).is_empty());
-        assert_eq!((Identity::of(&theirs), Identity::of(&own)), (Some(identity), None));
+        assert_eq!((ServerIdentity::of(&theirs), ServerIdentity::of(&own)), (Some(identity), None));
     }
 }

@@ -18,7 +18,7 @@ use cairnlog_engine::streams::{ReplicaStreams, SavedStreams};
 use cairnlog_engine::{CheckpointSchedule, Lsn};
 
 use super::Tables;
-use crate::driver::event_loop::Clock;
+use crate::driver::clock::Clock;
 use crate::node::Log;
 use crate::producers::{ProducerTable, encode};
 

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::checkpoints::{PAUSE_FACTOR, RETENTION_PAUSE_MS};
-use crate::driver::event_loop::Clock;
+use crate::driver::clock::Clock;
 use crate::events::{Event, EventKind};
 use crate::node::Log;
 use crate::producers::{encode, replayed_table};

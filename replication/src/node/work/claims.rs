@@ -71,7 +71,7 @@ enum Selector {
 #[derive(Debug, Default)]
 struct WorkQueue {
     streams: VecDeque<Arc<str>>,
-    /// The same streams, to add none twice.
+    /// The entries of `streams` as a set, so that none is added twice.
     queued: HashSet<Arc<str>>,
     /// The search continues after this name. `None`: at the beginning of the table.
     searched_to: Option<Arc<str>>,

@@ -1,0 +1,220 @@
+//! Agrees with the other nodes on the log that this node must have. A node with an empty directory
+//! bootstraps. A node with `ServerConfig::adopts` checks whether the cluster has continued without
+//! it.
+//!
+//! This file exchanges the messages. `protocol::bootstrap` and `lineage` decide.
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::time::Duration;
+
+use tokio::sync::mpsc::{self, UnboundedReceiver};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Opening;
+use super::storage::{NewLog, create, free_bytes};
+use crate::driver::lineage_file;
+use crate::driver::storage::{Storage, StorageError};
+use crate::events::{Event, EventKind};
+use crate::lineage::{Adoption, Choice, random, set_aside};
+use crate::node::peers::LogIdentity;
+use crate::node::peers::handler::{PeerEvent, PeerHandler};
+use crate::node::{ServerError, UNKNOWN_BYTES};
+use crate::protocol::bootstrap::{Bootstrap, Step};
+use crate::protocol::lineages::Lineages;
+use crate::protocol::message::Message;
+use crate::protocol::node_id::NodeId;
+
+/// A log other than log 1 starts after this time if no node has reported that it has continued the
+/// log.
+const ADOPT_MAX: Duration = Duration::from_secs(30);
+/// The pause between two checks of the free space on the disk.
+const FREE_SPACE_PAUSE: Duration = Duration::from_secs(5);
+const BYTES_PER_MB: u64 = 1_000_000;
+
+impl Opening {
+    /// Creates the log together with the other nodes, or with the ids of the log that they have.
+    pub(super) async fn bootstrap(&self) -> Result<Storage, ServerError> {
+        self.node.set_waiting_for("the other nodes, to form the cluster");
+        let mut events = self.receive_peer_events(None);
+        let new_log = self.agree_on_log(&mut events).await?;
+        if !self.may_begin {
+            self.wait_for_free_space().await;
+        }
+        create(&self.node.site, new_log).await
+    }
+
+    /// Lets this task receive the messages of the peers, until the event loop starts.
+    fn receive_peer_events(&self, log: Option<LogIdentity>) -> UnboundedReceiver<PeerEvent> {
+        let (sender, events) = mpsc::unbounded_channel();
+        self.node.site.peers.set_handler(PeerHandler::Joining(sender), log);
+        events
+    }
+
+    async fn agree_on_log(
+        &self,
+        events: &mut UnboundedReceiver<PeerEvent>,
+    ) -> Result<NewLog, ServerError> {
+        let site = &self.node.site;
+        let configured: BTreeSet<NodeId> = site.config.replicas().collect();
+        let mut bootstrap = Bootstrap::new(site.config.node, configured);
+        loop {
+            let step = match next_event(events).await {
+                PeerEvent::Connected(connection) => {
+                    connection.send(bootstrap.greeting());
+                    continue;
+                }
+                PeerEvent::Disconnected(peer) => {
+                    bootstrap.handle_disconnected(peer);
+                    continue;
+                }
+                PeerEvent::Message { peer, message } => bootstrap.handle_message(peer, &message),
+            };
+            match step {
+                Some(Step::Found) if !self.may_begin => {
+                    self.node.set_waiting_for("a node that has this log");
+                }
+                Some(Step::Found) => {
+                    let log_id = site.config.engine.log_id.map_or_else(random, Ok)?;
+                    let lineage_id = random()?;
+                    site.peers.broadcast(&Message::Found { log_id, lineage_id });
+                    return Ok(NewLog { log_id, lineage_id });
+                }
+                Some(Step::Join { log_id, lineage_id }) => {
+                    return Ok(NewLog { log_id, lineage_id });
+                }
+                Some(Step::Disagrees(peer)) => {
+                    let reason = format!("node {peer}, which is configured with other nodes");
+                    self.node.set_waiting_for(&reason);
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// Waits until the disk has space for a copy of the log. If the disk of this log is not
+    /// mounted, its directory is on the disk of log 1, which the copy must not fill.
+    async fn wait_for_free_space(&self) {
+        let site = &self.node.site;
+        let mut ending = site.ending.subscribe();
+        loop {
+            let needed_bytes = self.largest_copy_bytes().await;
+            let free_bytes = free_bytes(&site.config.directory);
+            if needed_bytes.is_some_and(|needed_bytes| needed_bytes <= free_bytes) {
+                return;
+            }
+            self.node.set_waiting_for(&format!(
+                "room for {} MB in {}, which has {} MB: mount its disk, or make room",
+                needed_bytes.unwrap_or(0) / BYTES_PER_MB,
+                site.config.directory.display(),
+                free_bytes / BYTES_PER_MB
+            ));
+            let is_ending =
+                timeout(FREE_SPACE_PAUSE, ending.wait_for(|ending| *ending)).await.is_ok();
+            if is_ending {
+                // A node that shuts down must not create the log.
+                pending::<()>().await;
+            }
+        }
+    }
+
+    /// The size of the largest copy on another node. `None` if no node reports a size.
+    async fn largest_copy_bytes(&self) -> Option<u64> {
+        let site = &self.node.site;
+        let mut largest = None;
+        for replica in site.config.other_replicas() {
+            if let Some(address) = site.address_of(replica)
+                && let Ok(Some(bytes)) = self.node.copied_bytes(&address).await
+                && bytes > UNKNOWN_BYTES
+            {
+                largest = Some(bytes.max(largest.unwrap_or(0)));
+            }
+        }
+        largest
+    }
+
+    /// Learns from all other nodes whether one has continued this log in a later lineage. If so,
+    /// moves the directory aside, and creates an empty log of that lineage.
+    pub(super) async fn adopt(&self, storage: Storage) -> Result<Storage, ServerError> {
+        let site = &self.node.site;
+        let summary = storage.summary();
+        self.node.set_waiting_for(
+            "all other nodes, to learn whether they have continued without this one",
+        );
+        let own_log = LogIdentity { log_id: summary.log_id, directory: summary.incarnation };
+        let mut events = self.receive_peer_events(Some(own_log));
+        let deadline = Instant::now() + ADOPT_MAX;
+        let mut adoption = Adoption::new(&summary, &lineage_file::load(&site.config.directory));
+
+        let lineage_id = loop {
+            let event = if site.log_number() == 1 {
+                next_event(&mut events).await
+            } else {
+                match timeout_at(deadline, events.recv()).await {
+                    Ok(Some(event)) => event,
+                    Ok(None) => pending().await,
+                    // No node has continued the log, which may need this node for its majority.
+                    Err(_) => return Ok(storage),
+                }
+            };
+            let (peer, message) = match event {
+                PeerEvent::Connected(connection) => {
+                    connection.send(Message::Hello { summary: summary.clone(), asks: false });
+                    continue;
+                }
+                PeerEvent::Disconnected(peer) => {
+                    adoption.handle_disconnected(peer);
+                    continue;
+                }
+                PeerEvent::Message { peer, message } => (peer, message),
+            };
+            let Some((lineage_id, lineages)) = lineages_in(*message) else { continue };
+            adoption.handle_lineages(peer, lineage_id, &lineages);
+
+            match adoption.choose(site.config.other_replicas()) {
+                Choice::Join(lineage_id) => break lineage_id,
+                Choice::Stay => return Ok(storage),
+                Choice::GiveWay(lineages) => {
+                    let lineage_id = summary.lineage_id;
+                    site.peers.send(peer, Message::Lineages { lineage_id, lineages });
+                }
+                Choice::Wait if adoption.is_foreign(peer) => {
+                    site.event_sink.emit(Event::new(EventKind::PeerIsStrange).node(peer));
+                }
+                Choice::Wait => {}
+            }
+        };
+
+        let new_log = NewLog { log_id: summary.log_id, lineage_id };
+        let storage = self.replace_log(storage, new_log).await?;
+        lineage_file::save(&site.config.directory, &adoption.lineages)?;
+        Ok(storage)
+    }
+
+    /// Closes a log, moves its directory aside, and creates an empty log instead.
+    async fn replace_log(&self, old: Storage, new_log: NewLog) -> Result<Storage, ServerError> {
+        let site = &self.node.site;
+        let identity = old.identity();
+        old.close().map_err(StorageError::from)?;
+        let moved_to = set_aside(&site.config.directory, &identity)?.display().to_string();
+        site.event_sink.emit(Event::new(EventKind::SetAside).text("directory", moved_to));
+        create(site, new_log).await
+    }
+}
+
+/// The channel closes when the node is abandoned. This function then never returns.
+async fn next_event(events: &mut UnboundedReceiver<PeerEvent>) -> PeerEvent {
+    match events.recv().await {
+        Some(event) => event,
+        None => pending().await,
+    }
+}
+
+/// The lineage of the sender of a message, and the lineages that it knows.
+fn lineages_in(message: Message) -> Option<(u128, Lineages)> {
+    match message {
+        Message::Hello { summary, .. } => Some((summary.lineage_id, Lineages::of(&summary))),
+        Message::Lineages { lineage_id, lineages } => Some((lineage_id, lineages)),
+        _ => None,
+    }
+}

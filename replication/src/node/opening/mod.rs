@@ -1,0 +1,91 @@
+//! How a node gets its log and starts.
+//!
+//! | file | does |
+//! | --- | --- |
+//! | `storage` | opens the log in a directory, or creates it there |
+//! | `joining` | agrees with the other nodes on the log that this node must have |
+//! | `starting` | starts the event loop and the tasks of an open log |
+//!
+//! Crash: the directory is empty, or has a log without batches of a cluster that is not formed yet.
+//! The next start continues from there.
+
+mod joining;
+mod starting;
+mod storage;
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+
+use super::peers::{clocks, dial};
+use super::{LocalNode, ServerError};
+use crate::driver::storage::{Storage, StorageError};
+use crate::events::queue::EventSink;
+use crate::events::{Event, EventKind};
+
+pub(super) use starting::{ALONE_HEARTBEATS, LEASE_HEARTBEATS};
+pub(crate) use storage::{free_bytes, open_if_there};
+
+/// The task that runs the event loop of a node. The first caller that waits for its end takes it.
+pub(crate) type NodeTask = Arc<Mutex<Option<JoinHandle<Result<(), StorageError>>>>>;
+
+/// A node that is about to start.
+pub(crate) struct Opening {
+    pub(crate) node: Arc<LocalNode>,
+    pub(crate) failing: FailureReporter,
+    /// Receives the task of the event loop when that has started.
+    pub(crate) task: NodeTask,
+    /// Whether the nodes may create the log together. Otherwise one of them must have it.
+    pub(crate) may_begin: bool,
+}
+
+/// Reports that the node has failed.
+#[derive(Clone)]
+pub(crate) struct FailureReporter {
+    pub(crate) sender: mpsc::Sender<ServerError>,
+    /// `None` if the receiver of the error emits the event.
+    pub(crate) event_sink: Option<Arc<EventSink>>,
+}
+
+impl FailureReporter {
+    async fn report(&self, error: ServerError) {
+        if let Some(event_sink) = &self.event_sink {
+            event_sink.emit(Event::new(EventKind::Failed).text("reason", error.to_string()));
+        }
+        // There is no receiver if the server was dropped.
+        let _ = self.sender.send(error).await;
+    }
+}
+
+impl Opening {
+    /// Starts the node. `existing` is the log in its directory, if there is one. A node that needs
+    /// the other nodes to get its log continues in the background.
+    pub(crate) fn begin(self, existing: Option<Storage>) -> Result<(), ServerError> {
+        let node = Arc::clone(&self.node);
+        let config = &node.site.config;
+        let may_adopt = config.adopts && config.has_other_replicas();
+        match existing {
+            Some(storage) if !may_adopt => self.start_replica(storage)?,
+            None if config.is_witness() => self.start_witness()?,
+            existing => {
+                tokio::spawn(self.join_and_start(existing));
+            }
+        }
+        dial::spawn(&node.site);
+        clocks::spawn(&node);
+        Ok(())
+    }
+
+    /// Starts the node when it has learned from the other nodes which log it must have.
+    async fn join_and_start(self, existing: Option<Storage>) {
+        let joined = match existing {
+            Some(storage) => self.adopt(storage).await,
+            None => self.bootstrap().await,
+        };
+        if let Err(error) = joined.and_then(|storage| self.start_replica(storage)) {
+            self.failing.report(error).await;
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Starts a node whose log is open: its event loop, its part of the register, and its tasks.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use cairnlog_engine::LeaderId;
+use cairnlog_engine::disk::CONTROL_DIRECTORY;
+use tokio::task::JoinHandle;
+
+use super::Opening;
+use crate::coordination::ConfigStore;
+use crate::coordination::quorum::{Exchange, QuorumStore, VoterConfig};
+use crate::driver::event_loop;
+use crate::driver::handle::Handle;
+use crate::driver::setup::Setup;
+use crate::driver::storage::Storage;
+use crate::lineage::random;
+use crate::node::config::{Coordination, ServerConfig, in_ms};
+use crate::node::operator::backup;
+use crate::node::peers::LogIdentity;
+use crate::node::peers::handler::PeerHandler;
+use crate::node::{Log, ServerError, tables, work};
+use crate::protocol::alone::OtherReplica;
+use crate::protocol::node::Settings;
+use crate::protocol::node_id::NodeId;
+use crate::protocol::rollback_detection::ClusterState;
+
+/// Ack level `all` does not wait for a replica that has made no progress for this time.
+const OUT_OF_SERVICE_MS: u64 = 10_000;
+/// A candidate gives up after this time without progress, or after five round trips if that is
+/// longer.
+const CANDIDATE_MS_MAX: u64 = 5000;
+/// The length of a lease, in heartbeats.
+pub(in crate::node) const LEASE_HEARTBEATS: u64 = 5;
+/// One of two replicas continues alone after this many heartbeats without the other one.
+pub(in crate::node) const ALONE_HEARTBEATS: u64 = 15;
+
+impl Opening {
+    /// Starts a node that stores the log.
+    pub(super) fn start_replica(&self, storage: Storage) -> Result<(), ServerError> {
+        let site = &self.node.site;
+        let storage = Arc::new(storage);
+        let cluster_state = cluster_state_of(&storage, site.config.node)?;
+        let identity = storage.identity();
+        let leader_id = LeaderId {
+            node: site.config.node.get(),
+            incarnation: identity.incarnation,
+            nonce: identity.nonce,
+        };
+        let settings = protocol_settings(&site.config, leader_id, cluster_state);
+        let quorum_store = self.start_quorum_store(identity.incarnation);
+        let setup = self.loop_setup(settings, &storage, quorum_store.as_ref());
+        self.prepare_storage(&storage);
+
+        let (handle, task) = event_loop::start(setup)?;
+        *self.task.lock() = Some(task);
+        self.report_end_of_loop(&handle);
+        let handler = PeerHandler::Replica { handle: handle.clone(), quorum_store };
+        let own_log = LogIdentity { log_id: identity.log_id, directory: identity.incarnation };
+        site.peers.set_handler(handler, Some(own_log));
+
+        let (log, responder_task) = Log::start(site, storage, handle);
+        tokio::spawn(tables::run(Arc::clone(&log)));
+        backup::spawn(&log)?;
+        self.node.set_log(log);
+        tokio::spawn(work::passing::follow_leaders(Arc::downgrade(&self.node)));
+        self.report_panic(responder_task);
+        Ok(())
+    }
+
+    /// Starts a witness.
+    ///
+    /// # Errors
+    /// Its directory cannot be created.
+    pub(super) fn start_witness(&self) -> Result<(), ServerError> {
+        std::fs::create_dir_all(&self.node.site.config.directory)?;
+        if let Some(store) = self.start_quorum_store(random()?) {
+            self.node.site.peers.set_handler(PeerHandler::RegisterOnly(store), None);
+        }
+        Ok(())
+    }
+
+    fn loop_setup(
+        &self,
+        settings: Settings,
+        storage: &Arc<Storage>,
+        quorum_store: Option<&Arc<QuorumStore>>,
+    ) -> Setup {
+        let config = &self.node.site.config;
+        let mut configured: BTreeSet<NodeId> = config.replicas().collect();
+        configured.insert(config.node);
+        let store = match &config.coordination {
+            Coordination::Manual => None,
+            Coordination::Quorum => {
+                quorum_store.cloned().map(|store| store as Arc<dyn ConfigStore>)
+            }
+            Coordination::Register(store) => Some(Arc::clone(store)),
+        };
+        Setup {
+            settings,
+            storage: Arc::clone(storage),
+            directory: config.directory.clone(),
+            configured,
+            segment_bytes: config.engine.segment_bytes,
+            retain_for_followers_bytes: config.retain_for_followers_bytes,
+            out_of_service_ms: OUT_OF_SERVICE_MS,
+            degrade_after_ms: config.degrade_after.map(in_ms),
+            round_trip_ms: in_ms(config.round_trip),
+            store,
+            teller: Arc::clone(&self.node.site.event_sink),
+        }
+    }
+
+    /// Keeps the records for the backup, and dates new ones by the clock on which the nodes agree.
+    fn prepare_storage(&self, storage: &Storage) {
+        if self.node.site.config.backup.is_some() {
+            // Until its manifest is read, the backup may need every segment.
+            storage.set_backup_segment(1);
+        }
+        let log = storage.replica().log();
+        let clocks = Arc::clone(&self.node.site.peers.clocks);
+        clocks.note_newest_record(log.newest_time_ms());
+        log.set_wall_clock(move || clocks.now_ms());
+    }
+
+    /// Starts this node's part of the register. `None` without [`Coordination::Quorum`].
+    fn start_quorum_store(&self, incarnation: u128) -> Option<Arc<QuorumStore>> {
+        let site = &self.node.site;
+        let config = &site.config;
+        if !matches!(config.coordination, Coordination::Quorum) {
+            return None;
+        }
+        // The reference is weak, because the peers also refer to the store.
+        let peers = Arc::downgrade(&site.peers);
+        let exchange = Exchange::new(move |node, message| {
+            peers.upgrade().is_some_and(|peers| peers.send(node, message))
+        });
+        let voter = VoterConfig {
+            node: config.node,
+            incarnation,
+            nodes: config.peers.keys().copied().collect(),
+            witness: config.witness,
+            round_trip: config.round_trip,
+            folder: config.directory.join(CONTROL_DIRECTORY),
+        };
+        let store = Arc::new(QuorumStore::start(voter, exchange));
+        site.set_quorum_store(Arc::clone(&store));
+        Some(store)
+    }
+
+    /// Reports a failure when the event loop ends, unless the server shuts down.
+    fn report_end_of_loop(&self, handle: &Handle) {
+        let mut progress = handle.ack_progress();
+        let failing = self.failing.clone();
+        let loop_task = Arc::clone(&self.task);
+        let ending = self.node.site.ending.subscribe();
+        tokio::spawn(async move {
+            // The channel closes with the event loop.
+            while progress.changed().await.is_ok() {}
+            if *ending.borrow() {
+                return;
+            }
+            let task = loop_task.lock().take();
+            let Some(task) = task else { return };
+            let error = match task.await {
+                Ok(Err(error)) => ServerError::Storage(error),
+                _ => ServerError::task_ended(),
+            };
+            failing.report(error).await;
+        });
+    }
+
+    /// Reports a failure if the responder panics, because no append would get a response any more.
+    fn report_panic(&self, responder_task: JoinHandle<()>) {
+        let failing = self.failing.clone();
+        tokio::spawn(async move {
+            if responder_task.await.is_err() {
+                failing.report(ServerError::task_ended()).await;
+            }
+        });
+    }
+}
+
+fn protocol_settings(config: &ServerConfig, leader: LeaderId, state: ClusterState) -> Settings {
+    let heartbeat_interval_ms = in_ms(config.heartbeat_interval).max(1);
+    let alone_after_ms = heartbeat_interval_ms.saturating_mul(ALONE_HEARTBEATS);
+    Settings {
+        node: config.node,
+        leader,
+        members: state.members,
+        shown: state.shown,
+        window_bytes: config.window_bytes,
+        heartbeat_interval_ms,
+        lease_ms: heartbeat_interval_ms.saturating_mul(LEASE_HEARTBEATS),
+        partner: config.other_replica().map(|node| OtherReplica { node, alone_after_ms }),
+        standing_ms_max: CANDIDATE_MS_MAX.max(in_ms(5 * config.round_trip)),
+    }
+}
+
+/// The state of the cluster that is stored beside the log. Fails unless the directory belongs to
+/// node `own`.
+fn cluster_state_of(storage: &Storage, own: NodeId) -> Result<ClusterState, ServerError> {
+    let Some(state) = storage.notes() else {
+        let text = "the log belongs to another program, for example `cairnlog bench`: use an empty \
+                    directory";
+        return Err(ServerError::Config(text.to_owned()));
+    };
+    match state.members.node_of(storage.identity().incarnation) {
+        Some(other) if other != own => Err(ServerError::Config(format!(
+            "this is the directory of node {other}, or a copy of it. Start it as that node \
+             (--node-id {other}). If it was restored, do that again with --node-id {own}. If other \
+             nodes have the log, node {own} fills an empty directory from them"
+        ))),
+        _ => Ok(state),
+    }
+}

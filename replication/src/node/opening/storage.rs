@@ -1,0 +1,99 @@
+//! Opens the log of a node with the settings that a replica needs, or creates it.
+
+use std::path::Path;
+
+use cairnlog_engine::{Config, OpenError, RecoveryReport, Replica, Verdict};
+use rustix::fs::statvfs;
+
+use crate::driver::storage::Storage;
+use crate::events::queue::EventSink;
+use crate::events::{Event, EventKind};
+use crate::lineage::others_of;
+use crate::node::config::ServerConfig;
+use crate::node::{ServerError, Site};
+
+/// What identifies a new log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NewLog {
+    pub(super) log_id: u128,
+    pub(super) lineage_id: u128,
+}
+
+/// The free bytes on the disk of a directory, which may not exist yet.
+pub(crate) fn free_bytes(directory: &Path) -> u64 {
+    let disk = directory.ancestors().find_map(|path| statvfs(path).ok());
+    disk.map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
+/// Opens the log in the directory. If there is none, a single node that `may_begin` a log creates
+/// it, and other nodes get `None`.
+pub(crate) async fn open_if_there(
+    config: &ServerConfig,
+    event_sink: &EventSink,
+    may_begin: bool,
+) -> Result<Option<Storage>, ServerError> {
+    let mut engine = engine_config(config);
+    engine.create = may_begin && !config.has_other_replicas();
+    match open(config, engine, event_sink).await {
+        Err(ServerError::Open(OpenError::NotFound(_))) => Ok(None),
+        opened => opened.map(Some),
+    }
+}
+
+/// Creates the log on which the nodes have agreed.
+pub(super) async fn create(site: &Site, new_log: NewLog) -> Result<Storage, ServerError> {
+    let mut engine = engine_config(&site.config);
+    engine.create = true;
+    engine.log_id = Some(new_log.log_id);
+    engine.lineage_id = Some(new_log.lineage_id);
+    open(&site.config, engine, &site.event_sink).await
+}
+
+fn engine_config(config: &ServerConfig) -> Config {
+    let mut engine = config.engine.clone();
+    // Trimmed records must be in a checkpoint of the table of producers.
+    engine.trim_needs_checkpoint = true;
+    // It is not known yet which records the followers and the backup need.
+    engine.awaits_retain_from = true;
+    if config.has_other_replicas() {
+        // The batches in the window of a follower are read from memory.
+        engine.feed_bytes_max = usize::try_from(config.window_bytes).unwrap_or(usize::MAX);
+        // A former leader must be able to follow again, however many records it has to remove.
+        engine.fork_bytes_max = u64::MAX;
+    }
+    engine
+}
+
+/// Opens the log in a thread that may wait for the disk.
+async fn open(
+    config: &ServerConfig,
+    mut engine: Config,
+    event_sink: &EventSink,
+) -> Result<Storage, ServerError> {
+    let directory = config.directory.clone();
+    let has_other_replicas = config.has_other_replicas();
+    let opened = tokio::task::spawn_blocking(move || {
+        // Damaged records are fetched from the other members, if there are any. Configured nodes
+        // that are not members yet do not have the records.
+        engine.gives_up_damage = has_other_replicas && others_of(&directory) > 0;
+        engine.is_only_copy = !engine.gives_up_damage;
+        let (replica, report) = Replica::open(directory, engine)?;
+        Ok::<_, OpenError>((Storage::new(replica), report))
+    });
+    let (storage, report) = opened.await.map_err(std::io::Error::other)??;
+    event_sink.emit(opened_event(&report));
+    Ok(storage)
+}
+
+fn opened_event(report: &RecoveryReport) -> Event {
+    let verdict = report.verdict.to_string();
+    let event = match report.verdict {
+        Verdict::Clean => Event::new(EventKind::Opened),
+        Verdict::TornTail { .. } => Event::new(EventKind::OpenedTorn).text("verdict", verdict),
+        _ => Event::new(EventKind::OpenedDamaged).text("verdict", verdict),
+    };
+    event
+        .number("end_lsn", report.end_lsn.get())
+        .number("segments", report.segments)
+        .text("backend", report.backend)
+}

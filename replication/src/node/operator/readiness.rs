@@ -1,0 +1,266 @@
+//! Decides whether a node is ready, that is, whether it does what its role promises. If it is not,
+//! the text reports the reason and the next step to an operator.
+
+use cairnlog_engine::{Epoch, Lsn};
+
+use crate::coordination::Register;
+use crate::driver::node_status::{MISSED_HEARTBEATS, NodeStatus, list_of};
+use crate::node::config::{Coordination, in_ms};
+use crate::node::site::NO_LEADER;
+use crate::node::{LocalNode, Log, Site, failure};
+use crate::protocol::members::commit_quorum;
+use crate::protocol::node_id::NodeId;
+use crate::status::report::Role;
+use crate::transport::CertificateStatus;
+use crate::wire::request::{Failure, Outcome, Reason};
+
+/// The newest entry of the register that a node without a log knows.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RegisteredLeader {
+    pub(super) epoch: Epoch,
+    /// `None` while no node leads that epoch.
+    pub(super) leader: Option<NodeId>,
+}
+
+/// A node without an open log.
+impl LocalNode {
+    /// The failure for a request that any replica could serve.
+    pub(crate) fn no_log(&self) -> Failure {
+        if self.site.config.is_witness() {
+            return self.not_leading();
+        }
+        failure(Outcome::Retryable, Reason::Busy, self.explain_no_log())
+    }
+
+    /// The failure for a request that only the leader can serve.
+    pub(crate) fn not_leading(&self) -> Failure {
+        self.site.redirect(self.site.registered_leader().leader, || {
+            if self.site.config.is_witness() { NO_LEADER.to_owned() } else { self.explain_no_log() }
+        })
+    }
+
+    fn explain_no_log(&self) -> String {
+        let reason = self.why_not_open(&self.site.certificates());
+        match self.site.log_number() {
+            1 => format!("this node has no log yet: {reason}"),
+            log => format!("log {log} is not open on this node: {reason}"),
+        }
+    }
+
+    /// The most important reason why the log is not open.
+    pub(super) fn why_not_open(&self, certificates: &[CertificateStatus]) -> String {
+        if let Some(reason) = invalid_certificate(certificates) {
+            return reason;
+        }
+        if let Some(reason) = self.closed_reason() {
+            return reason;
+        }
+        if let Some(reason) = self.site.explain_taken_number() {
+            return reason;
+        }
+        self.site.with_unreachable_nodes(&self.waiting_reason())
+    }
+}
+
+impl Site {
+    /// Whether a follower has received a heartbeat recently.
+    pub(in crate::node) fn hears_leader(&self, status: &NodeStatus) -> bool {
+        let timeout_ms = in_ms(self.config.heartbeat_interval * MISSED_HEARTBEATS);
+        status.heard_ms.is_some_and(|age_ms| age_ms <= timeout_ms)
+    }
+
+    pub(super) fn registered_leader(&self) -> RegisteredLeader {
+        let Some(register) = self.quorum_store().and_then(|store| store.heard()) else {
+            return RegisteredLeader::default();
+        };
+        let Register { epoch, leader, is_active, .. } = register;
+        RegisteredLeader { epoch, leader: if is_active { NodeId::new(leader.node) } else { None } }
+    }
+
+    /// Adds the configured nodes without a connection to a reason for waiting.
+    pub(super) fn with_unreachable_nodes(&self, reason: &str) -> String {
+        match &self.unreachable()[..] {
+            [] => reason.to_owned(),
+            nodes => format!("{reason}: {}", explain_unreachable(nodes)),
+        }
+    }
+
+    /// The other configured nodes without a connection.
+    fn unreachable(&self) -> Vec<NodeId> {
+        let others = self.config.peers.keys().copied().filter(|peer| *peer != self.config.node);
+        others.filter(|peer| !self.peers.is_connected(*peer)).collect()
+    }
+
+    /// `None` unless the other nodes refuse this server, because another server has its number.
+    fn explain_taken_number(&self) -> Option<String> {
+        let address = self.peers.number_taken_by()?;
+        let node = self.config.node;
+        Some(format!(
+            "another server is connected as node {node}, from {address}: stop one of them, or give \
+             this one another `node_id` and its certificate"
+        ))
+    }
+}
+
+impl Log {
+    /// Why a node whose storage and event loop work is not ready. `None` if it is ready.
+    pub(super) fn why_not_ready(
+        &self,
+        status: &NodeStatus,
+        certificates: &[CertificateStatus],
+    ) -> Option<String> {
+        if let Some(reason) = invalid_certificate(certificates) {
+            return Some(reason);
+        }
+        if let Some(reason) = self.site.explain_taken_number() {
+            return Some(reason);
+        }
+        if let Some(conflict) = status.conflict {
+            return Some(conflict.to_string());
+        }
+        if !status.is_made {
+            return Some(self.explain_no_members());
+        }
+        if let Some(reason) = &status.refused {
+            let directory = self.site.config.directory.display();
+            return Some(format!(
+                "this node refuses records: {reason}. Correct this, for example by making room on \
+                 the disk of {directory}: the node then continues without a restart"
+            ));
+        }
+        if self.is_loading_streams() {
+            return Some("the node still reads the list of streams".to_owned());
+        }
+        match status.role {
+            Role::Leader => self.why_leader_is_not_ready(status),
+            Role::Candidate => Some("election in progress".to_owned()),
+            _ => self.why_follower_is_not_ready(status),
+        }
+    }
+
+    /// Whether requests to streams have to wait, after a start. If the table cannot be read, the
+    /// node counts as ready, because the log itself still works.
+    fn is_loading_streams(&self) -> bool {
+        self.has_streams() && self.streams.get().is_none() && !self.appends.has_table_error()
+    }
+
+    fn why_leader_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
+        if !status.awaited.is_empty() {
+            return Some(self.explain_awaited_members(&status.awaited));
+        }
+
+        let available = followers_in_service(status) + 1;
+        let needed = commit_quorum(status.members.len().max(1));
+        if available < needed {
+            let next_step = match &status.absent(self.site.config.node)[..] {
+                [] => "they do not store records: check their disks".to_owned(),
+                nodes => format!("start {}", list_of(nodes)),
+            };
+            return Some(format!(
+                "{available} of the {needed} replicas for a quorum keep up: {next_step}"
+            ));
+        }
+
+        if !status.has_committed {
+            return Some("nothing is committed yet in the epoch of this leader".to_owned());
+        }
+        None
+    }
+
+    /// This also covers learners.
+    fn why_follower_is_not_ready(&self, status: &NodeStatus) -> Option<String> {
+        if status.leader.is_none() || !self.site.hears_leader(status) {
+            return Some(self.explain_no_leader(status));
+        }
+        if status.role == Role::Follower {
+            // Rolling restarts and replacements wait for this.
+            if self.site.are_voters_changing() {
+                return Some("the node cannot vote yet, or removed nodes still can".to_owned());
+            }
+            if let Some(lsn) = status.lacks_lsn {
+                return Some(format!("the node catches up with the records before LSN {lsn}"));
+            }
+        }
+        // Until this learner is a member, the cluster cannot lose another node.
+        if status.role == Role::Learner && self.will_join(status) {
+            return Some("the node must get all records before it counts".to_owned());
+        }
+        let lsn = status.missing_lsn?;
+        Some(format!("the node gets damaged records below LSN {lsn} from its leader"))
+    }
+
+    /// Whether this learner will become a member without an operator, once it has all records.
+    fn will_join(&self, status: &NodeStatus) -> bool {
+        let config = &self.site.config;
+        status.members.contains(&config.node) || config.other_replica().is_some()
+    }
+
+    /// The text for a leader that ran alone until its operator configured the `awaited` nodes.
+    fn explain_awaited_members(&self, awaited: &[NodeId]) -> String {
+        let nodes = list_of(awaited);
+        let advice = match self.site.config.coordination {
+            Coordination::Manual => {
+                "Restart all nodes with `coordination = \"quorum\"`, at least until they count"
+            }
+            _ => "Start them, or restart this node without them in `peer`",
+        };
+        format!("only this node counts for a quorum, until all records are on {nodes}. {advice}")
+    }
+
+    /// The text for a node that knows no leader.
+    pub(in crate::node) fn explain_no_leader(&self, status: &NodeStatus) -> String {
+        let reason = if status.members.is_empty() {
+            self.explain_no_members()
+        } else {
+            status.leaderless_because(self.site.config.node, &self.site.unreachable())
+        };
+        let which_log = match self.number() {
+            1 => String::new(),
+            log => format!(". This is about log {log} alone: commands need `--log {log}`"),
+        };
+        format!("there is no leader: {reason}{which_log}")
+    }
+
+    /// The text for a node whose cluster has no members yet.
+    fn explain_no_members(&self) -> String {
+        let foreign = self.site.peers.foreign();
+        if !foreign.is_empty() {
+            return format!(
+                "the log of {} is another one. To join, move this directory elsewhere, and start \
+                 again",
+                list_of(&foreign)
+            );
+        }
+        let unreachable = self.site.unreachable();
+        if !unreachable.is_empty() {
+            let missing = explain_unreachable(&unreachable);
+            return format!("this node has not formed or joined a cluster yet: {missing}");
+        }
+        if self.engine().end_lsn() > Lsn::FIRST {
+            let text = "the cluster is not formed yet. This log has records, and so has that of \
+                        another node. One of them can become the first node: keep the others' \
+                        directories elsewhere, and start them with empty ones";
+            return text.to_owned();
+        }
+        "the cluster is not formed yet".to_owned()
+    }
+}
+
+/// The number of followers that are connected and keep up with the leader.
+pub(super) fn followers_in_service(status: &NodeStatus) -> usize {
+    status.followers.values().filter(|follower| follower.connected && follower.in_service).count()
+}
+
+/// The text is cautious, because the nodes may well run: a node that joins a cluster dials the
+/// members only after 2 s.
+fn explain_unreachable(nodes: &[NodeId]) -> String {
+    let nodes = list_of(nodes);
+    format!("there is no connection to {nodes} yet. If this lasts, check the servers and `peer`")
+}
+
+/// The warning if the certificate of this node is not valid today. No client or node then accepts a
+/// new connection to it.
+fn invalid_certificate(certificates: &[CertificateStatus]) -> Option<String> {
+    let mut own = certificates.iter().filter(|certificate| certificate.is_own());
+    own.find(|certificate| !certificate.is_valid())?.warning()
+}

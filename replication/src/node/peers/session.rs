@@ -1,0 +1,349 @@
+//! One connection to another node: both nodes introduce themselves, this node admits or refuses the
+//! peer, and the messages go to the handler until the connection ends.
+//!
+//! Invariants
+//!  PEERS-1. A node with another log cannot replace a connection.
+//!      Test: `s3_a_node_of_another_cluster_is_refused` in tests/callers.rs.
+//!  PEERS-2. Two servers may have the same node number, because a configuration or a whole machine
+//!      was copied. While one of them is connected, the other one is refused, unless only that one
+//!      has the directory of the member. Tests: `a_second_server_with_a_number_is_refused` and
+//!      `a_copied_server_is_refused` in tests/callers.rs.
+//!
+//! Bounds: [`MEMBERS_MAX`] nodes.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::{sleep, timeout};
+
+use super::clocks::Clocks;
+use super::dial::{RETRY_MIN, lifetime};
+use super::facts::{self, Facts, ServerIdentity};
+use super::handler::PeerHandler;
+use super::{AdmittedPeer, Peers, PeersState, RefusedServer};
+use crate::events::{Event, EventKind};
+use crate::protocol::members::is_same_directory;
+use crate::protocol::message::Message;
+use crate::protocol::node_id::NodeId;
+use crate::transport::PeerConnection;
+use crate::wire::frame::MEMBERS_MAX;
+
+/// A connected server sends at least one packet in this time.
+const SILENCE_MAX: Duration = Duration::from_millis(300);
+/// The connection of a dead process has ended after this time, or after four round trips.
+const DEAD_CONNECTION_MAX: Duration = Duration::from_secs(2);
+/// A peer must introduce itself within this time, or within three round trips.
+const INTRODUCTION_MAX: Duration = Duration::from_secs(2);
+/// The log id in the introduction of a node that has no log.
+const NO_LOG_ID: u128 = 0;
+
+/// What a peer reports about itself first.
+struct Introduction {
+    facts: Facts,
+    log_id: u128,
+    /// Its address for clients. Empty if it has no configured one.
+    address: String,
+}
+
+/// An admitted connection.
+struct Session {
+    handler: PeerHandler,
+    /// Newer connections have higher numbers.
+    number: u64,
+}
+
+/// Whether the server that is connected under the number of a new peer still sends packets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Incumbent {
+    Alive,
+    SilentOrAbsent,
+}
+
+impl Peers {
+    /// Passes the messages of a connection on until it ends. Returns whether the peer was admitted.
+    pub(crate) async fn serve(&self, connection: PeerConnection) -> bool {
+        let Some(session) = self.admit(&connection).await else {
+            self.close(&connection);
+            return false;
+        };
+        let age_max = lifetime(self.connection_lifetime);
+        let _expired = timeout(age_max, self.receive_messages(&connection, &session)).await;
+        self.close(&connection);
+
+        let peer = connection.peer();
+        let is_replaced = {
+            let mut state = self.state.lock();
+            state.connections.retain(|_, admitted| admitted.connection.is_open());
+            state.connections.contains_key(&peer)
+        };
+        if !is_replaced {
+            session.handler.handle_disconnected(peer, session.number);
+        }
+        true
+    }
+
+    async fn receive_messages(&self, connection: &PeerConnection, session: &Session) {
+        let peer = connection.peer();
+        let mut is_first = true;
+        while let Ok(message) = connection.receive().await {
+            if is_first {
+                // The peer has accepted this node.
+                self.state.lock().number_taken_by = None;
+                is_first = false;
+            }
+            match message {
+                Message::Clock { time_ms } => self.clocks.note_peer(peer, time_ms),
+                Message::About(facts) => self.state.lock().note_backups(facts),
+                message => session.handler.handle_message(peer, session.number, message),
+            }
+        }
+    }
+
+    /// Closes a connection. Reports once if the peer has refused this node, because another server
+    /// with the number of this node is connected there.
+    fn close(&self, connection: &PeerConnection) {
+        if let Some(address) = connection.number_taken_by() {
+            let mut state = self.state.lock();
+            if state.number_taken_by.as_ref() != Some(&address) {
+                state.number_taken_by = Some(address.clone());
+                let event = Event::new(EventKind::NodeIdTaken).text("address", address);
+                self.event_sink.emit(event.text("refused_by", connection.peer().to_string()));
+            }
+        }
+        connection.close();
+    }
+
+    /// Exchanges introductions with the peer, and decides about it. `None` if it is refused.
+    async fn admit(&self, connection: &PeerConnection) -> Option<Session> {
+        let peer = connection.peer();
+        self.introduce(connection);
+        let time_limit = INTRODUCTION_MAX.max(3 * self.round_trip);
+        let introduction = timeout(time_limit, receive_introduction(connection)).await.ok()??;
+        let identity = ServerIdentity::of(&introduction.facts);
+        let incumbent = match identity {
+            Some(identity) => self.wait_for_dead_incumbent(peer, identity).await,
+            None => Incumbent::SilentOrAbsent,
+        };
+
+        let mut state = self.state.lock();
+        if !self.check_log_id(&mut state, peer, introduction.log_id) {
+            return None;
+        }
+        let handler = self.handler_for(peer, &state);
+        if matches!(handler, PeerHandler::None) || !self.check_version(&mut state, connection) {
+            return None;
+        }
+        if let Some(identity) = identity
+            && let Some(holder) = state.holder_of_number(peer, identity, &handler, incumbent)
+        {
+            let holder_address = holder.address();
+            self.refuse_number(&mut state, connection, identity, holder_address);
+            return None;
+        }
+
+        self.compare_settings(&mut state, peer, &introduction.facts);
+        state.note_backups(introduction.facts);
+        if !introduction.address.is_empty() {
+            state.addresses.insert(peer, introduction.address);
+        }
+
+        // Both nodes may have dialed at once. The handler is called under the lock, so that it sees
+        // the connections in the order of their numbers.
+        state.connection_number += 1;
+        let number = state.connection_number;
+        handler.handle_connected(connection, number);
+        let admitted = AdmittedPeer { connection: connection.clone(), identity };
+        if let Some(replaced) = state.connections.insert(peer, admitted) {
+            // The old connection closes only now, so that the peer never seems to be disconnected.
+            replaced.connection.close();
+        }
+        Some(Session { handler, number })
+    }
+
+    fn introduce(&self, connection: &PeerConnection) {
+        let (log_id, facts) = {
+            let state = self.state.lock();
+            (state.log_id.unwrap_or(NO_LOG_ID), self.own_facts(&state))
+        };
+        connection.send(Message::About(facts));
+        let address = self.address.clone().unwrap_or_default();
+        connection.send(Message::Here { log_id, address });
+        connection.send(Clocks::message());
+    }
+
+    /// Returns false if the peer has another log than this node. Reports that once.
+    fn check_log_id(&self, state: &mut PeersState, peer: NodeId, log_id: u128) -> bool {
+        let is_foreign = log_id != NO_LOG_ID && state.log_id.is_some_and(|own| own != log_id);
+        if !is_foreign {
+            state.foreign.remove(&peer);
+            return true;
+        }
+        if state.foreign.insert(peer) {
+            self.event_sink.emit(Event::new(EventKind::PeerIsStrange).node(peer));
+        }
+        false
+    }
+
+    /// Notes the version of the peer. Returns false if that is too old for the log, and reports it
+    /// once.
+    fn check_version(&self, state: &mut PeersState, connection: &PeerConnection) -> bool {
+        let peer = connection.peer();
+        state.versions.insert(peer, connection.version());
+        if connection.version() >= state.version_min {
+            state.too_old.remove(&peer);
+            return true;
+        }
+        if self.witness == Some(peer) {
+            // A witness has no log.
+            return true;
+        }
+        if state.too_old.insert(peer) {
+            self.event_sink.emit(Event::new(EventKind::PeerTooOld).node(peer));
+        }
+        false
+    }
+
+    /// The receiver for the messages of this peer.
+    fn handler_for(&self, peer: NodeId, state: &PeersState) -> PeerHandler {
+        if self.witness == Some(peer) {
+            return match &state.handler {
+                PeerHandler::Replica { quorum_store: Some(store), .. } => {
+                    PeerHandler::RegisterOnly(Arc::clone(store))
+                }
+                _ => PeerHandler::None,
+            };
+        }
+        if self.configured.contains(&peer) || self.accepts_unconfigured(peer, state) {
+            return state.handler.clone();
+        }
+        PeerHandler::None
+    }
+
+    /// Whether a node that is not configured here may connect. Only a running replica of a cluster
+    /// accepts such nodes.
+    fn accepts_unconfigured(&self, peer: NodeId, state: &PeersState) -> bool {
+        if !matches!(state.handler, PeerHandler::Replica { .. }) || self.configured.is_empty() {
+            return false;
+        }
+        let mut nodes = self.configured.clone();
+        nodes.extend(state.open_connections().map(PeerConnection::peer));
+        nodes.insert(peer);
+        nodes.len() <= MEMBERS_MAX
+    }
+
+    /// Finds out whether another server with the number of a new peer is alive. Then waits while
+    /// that server holds the number, but no longer than the connection of a dead process lasts.
+    async fn wait_for_dead_incumbent(&self, peer: NodeId, identity: ServerIdentity) -> Incumbent {
+        let Some(connection) = self.current_holder(peer, identity, Incumbent::Alive) else {
+            return Incumbent::SilentOrAbsent;
+        };
+        // Packets of a process that has just died may still be in flight.
+        sleep(SILENCE_MAX / 3).await;
+        let packets = connection.packets_received();
+        sleep(SILENCE_MAX).await;
+        let is_alive = connection.is_open() && connection.packets_received() > packets;
+        let incumbent = if is_alive { Incumbent::Alive } else { Incumbent::SilentOrAbsent };
+
+        let deadline = Instant::now() + DEAD_CONNECTION_MAX.max(4 * self.round_trip);
+        while Instant::now() < deadline && self.current_holder(peer, identity, incumbent).is_some()
+        {
+            sleep(RETRY_MIN).await;
+        }
+        incumbent
+    }
+
+    /// Takes the lock for [`PeersState::holder_of_number`].
+    fn current_holder(
+        &self,
+        peer: NodeId,
+        identity: ServerIdentity,
+        incumbent: Incumbent,
+    ) -> Option<PeerConnection> {
+        let state = self.state.lock();
+        let handler = self.handler_for(peer, &state);
+        state.holder_of_number(peer, identity, &handler, incumbent).cloned()
+    }
+
+    /// Refuses a second server with the number of a connected node. Reports each such server once.
+    fn refuse_number(
+        &self,
+        state: &mut PeersState,
+        connection: &PeerConnection,
+        identity: ServerIdentity,
+        holder_address: SocketAddr,
+    ) {
+        let peer = connection.peer();
+        let refused = RefusedServer { identity, address: connection.address() };
+        connection.refuse_number(holder_address);
+        if state.refused.insert(peer, refused) != Some(refused) {
+            let event = Event::new(EventKind::NodeIdTaken)
+                .node(peer)
+                .text("address", refused.address.to_string())
+                .text("connected", holder_address.to_string());
+            self.event_sink.emit(event);
+        }
+    }
+
+    /// Reports each setting that differs although it should not, once until it changes.
+    fn compare_settings(&self, state: &mut PeersState, peer: NodeId, peer_facts: &Facts) {
+        let differences = facts::differences(&self.settings, peer_facts);
+        let reported = state.differences.insert(peer, differences.clone()).unwrap_or_default();
+        for difference in differences {
+            if !reported.contains(&difference) {
+                let event = Event::new(EventKind::SettingsDiffer)
+                    .node(peer)
+                    .text("setting", difference.setting)
+                    .text("own", difference.own_value)
+                    .text("theirs", difference.peer_value);
+                self.event_sink.emit(event);
+            }
+        }
+    }
+}
+
+impl PeersState {
+    /// The connection of another server that keeps the node number `peer` against the `newcomer`.
+    ///
+    /// If only one of both servers has the directory of the member, that one gets the number.
+    /// Otherwise the connected server keeps it as long as it is alive.
+    fn holder_of_number(
+        &self,
+        peer: NodeId,
+        newcomer: ServerIdentity,
+        handler: &PeerHandler,
+        incumbent: Incumbent,
+    ) -> Option<&PeerConnection> {
+        let admitted = self.connections.get(&peer)?;
+        if !admitted.connection.is_open() {
+            return None;
+        }
+        let holder = admitted.identity?;
+        let member_directory = handler.member_directory(peer);
+        let is_member = |server: ServerIdentity| {
+            member_directory.is_some_and(|member| is_same_directory(member, server.directory))
+        };
+
+        let keeps_number = if is_member(holder) == is_member(newcomer) {
+            incumbent == Incumbent::Alive && holder.process != newcomer.process
+        } else {
+            is_member(holder)
+        };
+        keeps_number.then_some(&admitted.connection)
+    }
+}
+
+/// `None` if the connection ends first.
+async fn receive_introduction(connection: &PeerConnection) -> Option<Introduction> {
+    let mut facts = Facts::new();
+    loop {
+        match connection.receive().await.ok()? {
+            Message::About(reported) => facts = reported,
+            Message::Here { log_id, address } => {
+                return Some(Introduction { facts, log_id, address });
+            }
+            // Only datagrams can arrive before `Here`, and they may be lost anyway.
+            _ => {}
+        }
+    }
+}
