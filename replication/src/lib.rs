@@ -1,8 +1,11 @@
 //! Server and client of a replicated log.
 //!
 //! One server leads. It sends its log, byte for byte, to the other nodes. An append returns when a
-//! majority of the replicas has the records on disk, so the log survives the loss of the others. If
-//! the leader fails, the nodes elect another one, and clients follow it.
+//! majority of the replicas has the records on disk, so the log survives the loss of the others.
+//!
+//! With [`Coordination::Quorum`], the nodes elect another leader if the leader fails. That is not
+//! the default of [`ServerConfig`]: with [`Coordination::Manual`], an operator has to promote a
+//! node. In both cases, clients find the new leader.
 //!
 //! # Append and read
 //!
@@ -41,7 +44,7 @@
 //!     let server = Server::start(config).await?;
 //!
 //!     let client = Client::connect(ClientConfig::new([server.local_addr()])).await?;
-//!     let batch = ["deposit 100", "withdraw 30"]; // all or none
+//!     let batch = ["deposit 100", "withdraw 30"]; // atomic
 //!     let appended = client.append(&batch, AppendOptions::default()).await?;
 //!     println!("stored as LSN {:?}", appended.lsns);
 //!     let mut reader = client.read(ReadOptions::default()).await?;
@@ -62,19 +65,47 @@
 //!
 //! - [`Client`]: [`append_record`](Client::append_record) for one record,
 //!   [`append`](Client::append) for several, [`appender`](Client::appender) for many appends in
-//!   flight, [`read`](Client::read) to read and to follow the log. [`ClientError`] says whether a
-//!   failed call may have stored something.
-//! - [`Server`] and [`ServerConfig`]: [`Coordination`] decides who elects the leader, [`Status`]
-//!   reports how a node is, and [`events`] what happened to it.
-//! - [`lineage`]: how an operator continues a log after most nodes were lost, or goes back to an
-//!   earlier record.
+//!   flight, [`read`](Client::read) to read and to follow the log. [`ClientError`] reports whether
+//!   a failed call may have stored something.
+//! - Named streams: [`Client::append_to_streams`], [`Client::read_stream`], and [`Client::claim`]
+//!   for workers that share the records.
+//! - [`Server`] and [`ServerConfig`]: [`Coordination`] decides who chooses the leader, [`Status`]
+//!   reports the state of a node, and [`events`] what has happened to it.
+//! - [`frontend`]: the API for a program that embeds a node, and serves its streams in a protocol
+//!   of its own.
+//! - [`backup`]: copies of a log in a directory or a bucket, and their restore.
+//! - [`lineage`]: how an operator continues a log after most nodes were lost, or rolls it back to
+//!   an earlier record.
 //!
 //! # Features
 //!
-//! - `server` (default): the server, backups and development certificates. With
+//! - `server` (default): the server, front ends, backups and development certificates. With
 //!   `default-features = false` the crate is the client alone, with half of the dependencies.
 //! - `etcd`: [`Coordination::Register`] with a key of an etcd cluster.
+//! - `s3`: backups in buckets of S3-compatible stores.
 //! - `sim`: a simulated cluster, for tests.
+//!
+//! # What programs may use
+//!
+//! These pages are the API, except for [`internals`], which carries no promise.
+//!
+//! The following is frozen: it keeps working, but gets no new features. Only the first row is in
+//! the documentation.
+//!
+//! | frozen | use instead |
+//! | --- | --- |
+//! | the feature `etcd` | [`Coordination::Quorum`], with a witness for two replicas |
+//! | the modules `client`, `server` and `status` | the types of the same names at the crate root |
+//! | `NodeStreams`, `StreamUse`, `StreamWatch` at the root | the same names in [`frontend`] |
+//! | `NodeStreams::read`, `read_on` | [`frontend::NodeStreams::read_records`] |
+//! | `StreamPart`, `StreamRecords` | [`frontend::ReadProgress`], [`frontend::ReadCursor`] |
+//! | `NodeStreams::find_place`, `read_folder` | [`frontend::NodeStreams::open_prefix`] |
+//! | `FolderPlace`, `FolderRecord` | [`frontend::PrefixPosition`], [`frontend::PrefixRecord`] |
+//! | `NodeStreams::open_claims` | [`frontend::NodeStreams::claims_of`] |
+//! | `https_settings` at the root | [`frontend::https_settings`] |
+//! | `StorageError` at the root | [`ServerError::is_storage`] |
+//! | `events::queue::Teller` and its `tell` | `EventSink` and its `emit` |
+//! | `coordination::quorum::Keeper` | `VoterConfig` |
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "server")]
@@ -98,6 +129,7 @@ mod driver;
 pub mod events;
 #[cfg(feature = "server")]
 pub mod frontend;
+pub mod internals;
 #[cfg(feature = "server")]
 pub mod lineage;
 #[cfg(feature = "server")]
@@ -127,7 +159,6 @@ pub use cairnlog_engine::streams::{
 pub use cairnlog_engine::{Epoch, Lsn, LsnRange};
 pub use client::append::Appended;
 pub use client::appender::{AppendAnswers, AppendSubmitter, Appender};
-
 pub use client::error::{ClientError, ErrorKind, Why};
 pub use client::handle::Client;
 pub use client::options::{Ack, AppendOptions, ClientConfig, ReadOptions, Visibility};
@@ -135,23 +166,11 @@ pub use client::reader::{Reader, Record};
 pub use client::slow_connect::SlowConnect;
 pub use client::streams::{AppendedToStreams, StreamReadOptions, StreamReader, StreamRecord};
 #[cfg(feature = "server")]
-#[doc(hidden)]
-pub use driver::storage::StorageError;
-#[cfg(feature = "server")]
 pub use events::{Event, EventKind};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use frontend::{
-    NodeStreams, PrefixPosition as FolderPlace, ReadProgress as StreamPart, StreamUse, StreamWatch,
-    released::FolderRecord, superseded::FolderReader,
-};
 #[cfg(feature = "server")]
 pub use node::ServerError;
 #[cfg(feature = "server")]
 pub use node::config::{Coordination, ServerConfig};
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use node::read::cursor::RecordCursor as StreamRecords;
 pub use protocol::members::MembershipChange;
 pub use protocol::node_id::NodeId;
 #[cfg(feature = "server")]
@@ -160,9 +179,6 @@ pub use server::handle::Server;
 pub use status::report::{
     AtRisk, BackupStatus, FollowerStatus, LogStatus, MismatchStatus, Role, Status,
 };
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use transport::https_settings;
 pub use transport::{CertificateStatus, TransportError, certificates_in};
 #[cfg(feature = "server")]
 pub use transport::{
@@ -171,7 +187,24 @@ pub use transport::{
 pub use wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome};
 pub use wire::streams::{Claim, ClaimOptions, LogChange, LogLimits, NewLogs};
 
-// Compiles the examples of the page.
+// The frozen names of the table in the crate documentation.
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use driver::storage::StorageError;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use frontend::{
+    NodeStreams, PrefixPosition as FolderPlace, ReadProgress as StreamPart, StreamUse, StreamWatch,
+    released::FolderRecord, superseded::FolderReader,
+};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use node::read::cursor::RecordCursor as StreamRecords;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use transport::https_settings;
+
+// Compiles the examples of the README.
 #[cfg(all(doctest, feature = "server"))]
 #[doc = include_str!("../README.md")]
 struct Readme;

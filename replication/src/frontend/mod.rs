@@ -76,7 +76,7 @@
 //! }
 //! ```
 //!
-//! `examples/frontend.rs` is a complete front end with a line protocol over TCP.
+//! `examples/frontend.rs` is a complete front end with a small protocol of its own.
 //!
 //! [`append`]: NodeStreams::append
 //! [`append_with_receipt`]: NodeStreams::append_with_receipt
@@ -112,6 +112,8 @@ pub use cairnlog_engine::streams::StreamUse;
 
 pub use crate::node::read::watch::StreamWatch;
 pub use crate::node::work::OwnedRecord;
+#[doc(inline)]
+pub use crate::transport::https_settings;
 pub use access::{AccessError, AccessPolicy, Caller};
 pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,

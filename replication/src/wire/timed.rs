@@ -2,9 +2,9 @@
 //! forwards an append of a front end to the leader.
 //!
 //! The enums `Request` and `Response` are released and exhaustive, so this request is not a variant
-//! of its own. Its frame is that of `Request::AppendToStreams` with the kind [`TIMED_KIND`], and the
-//! response is a [`TimedAppended`] in a `Response::Json`. A leader that does not know the time
-//! responds as to the plain request.
+//! of its own. Its frame is that of `Request::AppendToStreams` with the kind [`TIMED_KIND`], and
+//! the response is a [`TimedAppended`] in a `Response::Json`. A leader that does not know the time
+//! responds as to the plain request. Only the first request of a lane may have this kind.
 
 use std::ops::Range;
 

@@ -1,0 +1,25 @@
+//! What the other crates of Cairnlog use of this one: the command line, the fuzzers and the
+//! benchmarks.
+//!
+//! **Nothing here carries a promise.** These items follow the needs of those crates, and a program
+//! should not depend on them.
+//!
+//! Besides the items below, those crates and the tests use four modules that are hidden from the
+//! documentation. `cargo doc --document-private-items` shows them.
+//!
+//! | module | has |
+//! | --- | --- |
+//! | `protocol` | a node as a state machine, without I/O, clock or randomness |
+//! | `wire` | the messages between nodes and clients, and their bytes |
+//! | `transport` | QUIC connections that carry these messages |
+//! | `producers` | the table that detects duplicate appends |
+
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use crate::driver::storage::StorageError;
+#[doc(inline)]
+pub use crate::transport::Limits;
+#[doc(inline)]
+pub use crate::wire::frame::{FRAME_BYTES_MAX, MEMBERS_MAX};
+#[doc(inline)]
+pub use crate::wire::request::RECORDS_MAX;
