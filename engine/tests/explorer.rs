@@ -205,10 +205,16 @@ fn kill_during_writes(model: &mut Model, disk: &SimDisk, log: &Log, random: &mut
     disk.kill_process();
 }
 
-impl Scenario for AllOperations {
-    type Evidence = (Config, Model);
+/// What a run has written, and with which configuration.
+struct Written {
+    config: Config,
+    model: Model,
+}
 
-    fn run(&self, disk: &SimDisk, seed: u64) -> (Config, Model) {
+impl Scenario for AllOperations {
+    type Evidence = Written;
+
+    fn run(&self, disk: &SimDisk, seed: u64) -> Written {
         let mut model = Model::default();
         let mut random = Random(seed);
         let config = AllOperations::config(seed);
@@ -222,15 +228,15 @@ impl Scenario for AllOperations {
                 disk.kill_process();
             }
         }
-        (config, model)
+        Written { config, model }
     }
 
     fn recover(&self, disk: &SimDisk) {
         open_and_close(disk);
     }
 
-    fn check(&self, disk: &SimDisk, (config, model): &(Config, Model)) -> Result<(), String> {
-        check_with(config, disk, model.clone())
+    fn check(&self, disk: &SimDisk, evidence: &Written) -> Result<(), String> {
+        check_with(&evidence.config, disk, evidence.model.clone())
     }
 }
 

@@ -1,25 +1,36 @@
 //! Reading the discarded records of a truncation from its fork.
 
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{Epoch, ForkError, ForkReader, Log, Lsn};
+use cairnlog_engine::{Epoch, ForkError, ForkReader, Log, Lsn, Record};
 
 use crate::common::{Model, config};
 
-type Given = Vec<(u64, u64, Vec<u8>)>;
+/// The parts of a record that a fork preserves.
+#[derive(Debug, PartialEq, Eq)]
+struct Stored {
+    lsn: Lsn,
+    epoch: Epoch,
+    bytes: Vec<u8>,
+}
 
-fn discarded(disk: &SimDisk, lsn: Lsn, epoch: Epoch) -> Result<Given, ForkError> {
+impl Stored {
+    fn of(record: &Record) -> Stored {
+        Stored { lsn: record.lsn, epoch: record.epoch, bytes: record.to_vec() }
+    }
+}
+
+fn discarded(disk: &SimDisk, lsn: Lsn, epoch: Epoch) -> Result<Vec<Stored>, ForkError> {
     let mut fork = ForkReader::open_on(disk, lsn, epoch)?;
     let mut records = Vec::new();
     while let Some(record) = fork.next_record()? {
-        records.push((record.lsn.get(), record.epoch.get(), record.to_vec()));
+        records.push(Stored::of(&record));
     }
     Ok(records)
 }
 
-fn in_log(log: &Log, from: Lsn) -> Given {
+fn in_log(log: &Log, from: Lsn) -> Vec<Stored> {
     let records = log.iter(from..).expect("it is in the log");
-    let record = |r: Result<cairnlog_engine::Record, _>| r.expect("it is whole");
-    records.map(record).map(|r| (r.lsn.get(), r.epoch.get(), r.to_vec())).collect()
+    records.map(|record| Stored::of(&record.expect("it is whole"))).collect()
 }
 
 #[test]
@@ -58,8 +69,8 @@ fn a_fork_contains_the_discarded_records() {
         }
         let mut fork = ForkReader::open_on(&disk, lsn, epoch).expect("it is whole");
         fork.append_to(&log).expect("the log ends where the records began");
-        let restored = in_log(&log, lsn).into_iter().map(|(lsn, _, record)| (lsn, record));
-        let expected = expected.into_iter().map(|(lsn, _, record)| (lsn, record));
+        let restored = in_log(&log, lsn).into_iter().map(|record| (record.lsn, record.bytes));
+        let expected = expected.into_iter().map(|record| (record.lsn, record.bytes));
         assert!(restored.eq(expected), "with the epochs that begin between them");
         log.close().expect("it closes");
     }

@@ -244,7 +244,7 @@ impl LogAndVec {
             Operation::TooLarge | Operation::EmptyBatch => self.refused(operation),
             Operation::Read(place) => self.read(self.place(*place)),
             Operation::Iterate(start, end) => {
-                self.iterate((start.map(|p| self.place(p)), end.map(|p| self.place(p))));
+                self.iterate(start.map(|p| self.place(p)), end.map(|p| self.place(p)));
             }
             Operation::Tail(place) => self.tail(self.place(*place)),
             Operation::AtTime(place, off) => self.at_time(self.place(*place), *off),
@@ -354,7 +354,8 @@ impl LogAndVec {
         }
     }
 
-    fn iterate(&self, bounds: (Bound<Lsn>, Bound<Lsn>)) {
+    fn iterate(&self, lower: Bound<Lsn>, upper: Bound<Lsn>) {
+        let bounds = (lower, upper);
         let range = self.range();
         let start = match bounds.start_bound() {
             Bound::Included(lsn) => Lsn::FIRST.max(*lsn),
@@ -553,6 +554,6 @@ proptest! {
             both.check();
         }
         both.apply(&Operation::Close);
-        both.iterate((Bound::Unbounded, Bound::Unbounded));
+        both.iterate(Bound::Unbounded, Bound::Unbounded);
     }
 }

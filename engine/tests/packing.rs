@@ -59,8 +59,15 @@ fn copy(disk: &SimDisk) -> SimDisk {
     copied
 }
 
-/// A closed log with six segments, as it is plain and as it is packed, and its end.
-fn both() -> (SimDisk, SimDisk, Lsn) {
+/// One closed log in both forms, and its end.
+struct TwoForms {
+    plain: SimDisk,
+    packed: SimDisk,
+    end: Lsn,
+}
+
+/// A closed log with six segments, as it is plain and as it is packed.
+fn plain_and_packed() -> TwoForms {
     let plain = SimDisk::new(1);
     let log = open(&plain, config());
     append(&log, 6);
@@ -68,12 +75,12 @@ fn both() -> (SimDisk, SimDisk, Lsn) {
     log.close().expect("nothing fails");
     let disk = copy(&plain);
     open(&disk, packing()).close().expect("nothing fails");
-    (plain, disk, end)
+    TwoForms { plain, packed: disk, end }
 }
 
 #[test]
 fn a_packed_log_reads_as_before() {
-    let (plain, disk, end) = both();
+    let TwoForms { plain, packed: disk, end } = plain_and_packed();
     let names = packed(&disk);
     // Not the newest sealed one, nor the one that is being written.
     assert_eq!(names, (1..=4).map(file_name).collect::<Vec<_>>());
@@ -122,10 +129,10 @@ fn inspected(disk: &SimDisk) -> Vec<String> {
     shown
 }
 
-/// P1 of `packed`.
+/// PACKEDFILE-1.
 #[test]
 fn damage_of_a_packed_segment() {
-    let (_, whole, end) = both();
+    let TwoForms { packed: whole, end, .. } = plain_and_packed();
     let name = file_name(2);
     let bytes = whole.read_file(&name);
     for at in (0..bytes.len()).step_by(512) {
@@ -147,7 +154,7 @@ fn damage_of_a_packed_segment() {
 /// Header and table are at both ends of the file, so parity need not rebuild them.
 #[test]
 fn damage_of_the_table_and_of_parity() {
-    let (_, whole, end) = both();
+    let TwoForms { packed: whole, end, .. } = plain_and_packed();
     let name = file_name(3);
     let bytes = whole.read_file(&name);
     let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
@@ -180,7 +187,7 @@ fn damage_of_the_table_and_of_parity() {
 /// A plain segment that was cut short may have the length of a packed one.
 #[test]
 fn a_short_plain_segment_keeps_its_parity() {
-    let (_, disk, _) = both();
+    let TwoForms { packed: disk, .. } = plain_and_packed();
     let name = file_name(5);
     let parity = "00000000000000000005.parity".to_owned();
     assert!(disk.files().contains(&parity));
@@ -210,7 +217,7 @@ fn records_that_do_not_get_shorter_stay_plain() {
 
 #[test]
 fn damage_beyond_parity_is_reported() {
-    let (_, disk, end) = both();
+    let TwoForms { packed: disk, end, .. } = plain_and_packed();
     let name = file_name(2);
     for block in 1..6 {
         disk.flip_bit(&name, (block * 4096 + 900) * 8);
@@ -226,7 +233,7 @@ fn damage_beyond_parity_is_reported() {
 
 #[test]
 fn a_truncation_into_a_packed_segment() {
-    let (_, whole, end) = both();
+    let TwoForms { packed: whole, end, .. } = plain_and_packed();
     for lsn in (1..end.get()).step_by(3) {
         let disk = copy(&whole);
         let log = open(&disk, packing());
@@ -240,9 +247,15 @@ fn a_truncation_into_a_packed_segment() {
     }
 }
 
-/// A closed log whose packed first segment is damaged beyond parity, in its second half. Also the
-/// first LSN that cannot be read.
-fn damaged_in_the_middle() -> (SimDisk, Config, Lsn) {
+struct DamagedLog {
+    disk: SimDisk,
+    config: Config,
+    /// The first LSN that cannot be read.
+    damaged_lsn: Lsn,
+}
+
+/// A closed log whose packed first segment is damaged beyond parity, in its second half.
+fn damaged_in_the_middle() -> DamagedLog {
     let disk = SimDisk::new(1);
     let mut config = config_of(512 << 10);
     config.pack = true;
@@ -264,12 +277,12 @@ fn damaged_in_the_middle() -> (SimDisk, Config, Lsn) {
     let reader = LogReader::open_on(Arc::new(disk.clone())).expect("there is a log");
     let readable = reader.iter(..).expect("in range").take_while(Result::is_ok).count() as u64;
     assert!((10..30).contains(&readable), "{readable}");
-    (disk, config, Lsn::new(readable + 1))
+    DamagedLog { disk, config, damaged_lsn: Lsn::new(readable + 1) }
 }
 
 #[test]
 fn a_truncation_removes_the_damage_of_a_packed_segment() {
-    let (damaged, config, damaged_lsn) = damaged_in_the_middle();
+    let DamagedLog { disk: damaged, config, damaged_lsn } = damaged_in_the_middle();
     let records = |log: &Log, end: Lsn| -> Vec<Vec<u8>> {
         let all = log.iter(Lsn::FIRST..end).expect("in range");
         all.map(|record| record.expect("it is intact").bytes().to_vec()).collect()
@@ -378,7 +391,7 @@ fn a_power_cut_at_every_operation_of_packing() {
                 .iter()
                 .any(|n| n == "superblock")
                 .then(|| disk.read_file("superblock"));
-            // K1.
+            // PACKING-1.
             let says = |block: &[u8]| block[4..8] == [4, 0, 1, 1];
             assert!(
                 !is_packed || superblock.is_some_and(|s| says(&s) || says(&s[4096..])),
@@ -398,11 +411,11 @@ fn unpack(disk: &SimDisk) -> Result<(), String> {
     log.close().map_err(|e| e.to_string())
 }
 
-/// K3 of `scrub::packing`. C3, with unpacking.
+/// PACKING-3. C3, with unpacking.
 #[test]
 fn an_interrupted_unpack_can_be_repeated() {
     let says_packed = |disk: &SimDisk| disk.read_file("superblock")[4..8] == [4, 0, 1, 1];
-    let (plain, whole, end) = both();
+    let TwoForms { plain, packed: whole, end } = plain_and_packed();
     assert!(says_packed(&whole) && packed(&whole).len() == 4);
     for cut in 1.. {
         let disk = copy(&whole);
@@ -451,7 +464,7 @@ fn retention_keeps_the_same_records() {
 /// A lost write must not replace a whole segment.
 #[test]
 fn a_packed_file_is_read_back() {
-    let (plain, _, end) = both();
+    let TwoForms { plain, end, .. } = plain_and_packed();
     let mut kept = 0;
     for nth in 1..40 {
         let disk = copy(&plain);
@@ -475,7 +488,7 @@ fn a_packed_file_is_read_back() {
 /// `cp -a log/*` while the log packs its segments.
 #[test]
 fn a_copy_that_is_made_while_the_log_packs() {
-    let (plain, _, end) = both();
+    let TwoForms { plain, end, .. } = plain_and_packed();
     let names = plain.files();
     for packed_before in 0..names.len() {
         let disk = copy(&plain);
@@ -500,7 +513,7 @@ fn a_copy_that_is_made_while_the_log_packs() {
 /// A full disk, or one that fails: the plain segment stays.
 #[test]
 fn a_segment_that_cannot_be_packed_stays() {
-    let (plain, _, end) = both();
+    let TwoForms { plain, end, .. } = plain_and_packed();
     for kind in [OperationKind::Create, OperationKind::Write, OperationKind::Rename] {
         for nth in 1..12 {
             let disk = copy(&plain);

@@ -96,9 +96,17 @@ fn crash_during_recovery() {
     }
 }
 
+/// Whether the disk supports reads that bypass the page cache.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reads {
+    Direct,
+    Cached,
+}
+
 /// A process ends after a write that was not synced, and the next process finds the bytes. It must
 /// make them durable before it acknowledges records after them.
-fn appends_after_recovered_records(direct_reads: bool) {
+fn appends_after_recovered_records(reads: Reads) {
+    let direct_reads = reads == Reads::Direct;
     let mut kept = 0;
     for seed in 0..40 {
         let disk = SimDisk::new(seed);
@@ -123,14 +131,14 @@ fn appends_after_recovered_records(direct_reads: bool) {
 
 #[test]
 fn recovered_records_are_synced_before_new_ones() {
-    appends_after_recovered_records(true);
+    appends_after_recovered_records(Reads::Direct);
 }
 
 /// Like the previous test, on a disk without direct reads. After a failed write-back, the cache
 /// shows bytes that are not on the medium and that no sync writes.
 #[test]
 fn records_only_in_the_cache_are_rewritten() {
-    appends_after_recovered_records(false);
+    appends_after_recovered_records(Reads::Cached);
 }
 
 /// A disk whose process ended with several writes in flight. One batch is only in the cache. With

@@ -202,7 +202,7 @@ fn a_sync_reports_dropped_buffered_records() {
 fn an_unsealed_segment_between_sealed_ones_is_sealed() {
     let record = vec![7; 15 << 10];
     let mut stuck = Vec::new();
-    let run = |cut: Option<u64>| -> (SimDisk, u64, u64) {
+    let run = |cut: Option<u64>| -> (SimDisk, std::ops::RangeInclusive<u64>) {
         let disk = SimDisk::new(1);
         let (log, _) = Log::open_on(sim(&disk), small()).unwrap();
         let before = disk.operations();
@@ -215,11 +215,11 @@ fn an_unsealed_segment_between_sealed_ones_is_sealed() {
         }
         std::mem::forget(log);
         let after = disk.operations();
-        (disk, before, after)
+        (disk, before + 1..=after)
     };
-    let (_, before, after) = run(None);
-    for cut in before + 1..=after {
-        let (disk, ..) = run(Some(cut));
+    let (_, operations) = run(None);
+    for cut in operations {
+        let (disk, _) = run(Some(cut));
         disk.restart_losing_all();
         let Ok((log, _)) = Log::open_on(sim(&disk), small()) else { continue };
         for _ in 0..14 {

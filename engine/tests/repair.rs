@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::common::Parity;
 use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
@@ -21,10 +22,10 @@ use cairnlog_engine::{
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 
-fn config(parity: bool) -> Config {
+fn config(parity: Parity) -> Config {
     let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
     config.block_bytes = 512;
-    config.parity = parity;
+    config.parity = parity == Parity::On;
     config
 }
 
@@ -35,14 +36,21 @@ fn record(lsn: u64) -> Vec<u8> {
     record
 }
 
-/// A closed log with three sealed segments and an active one, its batches, and its end.
-fn closed_log(parity: bool) -> (SimDisk, Vec<BatchHeader>, Lsn) {
+/// A closed log, with the headers of its batches and its end.
+struct ClosedLog {
+    disk: SimDisk,
+    batches: Vec<BatchHeader>,
+    end: Lsn,
+}
+
+/// A closed log with three sealed segments and an active one.
+fn closed_log(parity: Parity) -> ClosedLog {
     closed_log_of(4, parity)
 }
 
-/// The same with another number of segments. With more than four, the engine's checkpoint lists the
+/// A closed log with this many segments. With more than four, the engine's checkpoint lists the
 /// sealed ones.
-fn closed_log_of(segments: u64, parity: bool) -> (SimDisk, Vec<BatchHeader>, Lsn) {
+fn closed_log_of(segments: u64, parity: Parity) -> ClosedLog {
     let disk = SimDisk::new(1);
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config(parity)).expect("an empty disk");
     let mut in_active = 0;
@@ -62,7 +70,7 @@ fn closed_log_of(segments: u64, parity: bool) -> (SimDisk, Vec<BatchHeader>, Lsn
         std::ops::ControlFlow::Continue(())
     };
     inspect_on(&disk, &mut see).expect("there is a log");
-    (disk, batches, end)
+    ClosedLog { disk, batches, end }
 }
 
 fn files(disk: &SimDisk) -> BTreeMap<String, Vec<u8>> {
@@ -121,7 +129,7 @@ fn check_segment_order(disk: &SimDisk) {
 fn assert_lost_only(disk: &SimDisk, lost: &[Range<Lsn>], end: Lsn) {
     check_segment_order(disk);
     let (log, report) =
-        Log::open_on(Arc::new(disk.clone()), config(true)).expect("the log is repaired");
+        Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("the log is repaired");
     assert_eq!(report.end_lsn, end, "{report:?}");
     let mut next = log.first_lsn();
     let mut found_lost = Vec::new();
@@ -158,8 +166,8 @@ fn assert_lost_only(disk: &SimDisk, lost: &[Range<Lsn>], end: Lsn) {
 
 #[test]
 fn an_intact_log_needs_no_repair() {
-    for parity in [false, true] {
-        let (disk, _, end) = closed_log(parity);
+    for parity in [Parity::Off, Parity::On] {
+        let ClosedLog { disk, end, .. } = closed_log(parity);
         let before = files(&disk);
         let report = repaired(&disk);
         assert_eq!((report.steps, report.kept), (Vec::new(), Vec::new()));
@@ -171,7 +179,7 @@ fn an_intact_log_needs_no_repair() {
 /// D6 and D7: any damaged batch, in a sealed segment or in the active one.
 #[test]
 fn lost_records_are_an_error_and_the_rest_is_served() {
-    let (whole, batches, end) = closed_log(false);
+    let ClosedLog { disk: whole, batches, end } = closed_log(Parity::Off);
     for (number, batch) in batches.iter().enumerate() {
         let is_last = number + 1 == batches.len();
         for at in [40, 140] {
@@ -192,14 +200,15 @@ fn lost_records_are_an_error_and_the_rest_is_served() {
 
 #[test]
 fn what_is_replaced_is_kept() {
-    let (disk, batches, _) = closed_log(false);
+    let ClosedLog { disk, batches, .. } = closed_log(Parity::Off);
     let batch = batches.iter().find(|b| b.segment == 2 && b.record_count > 0).expect("some");
     flip(&disk, 2, batch.offset + 140);
     let damaged = disk.read_file(&file_name(2));
     let report = repaired(&disk);
     let [kept] = &report.kept[..] else { panic!("{report:?}") };
     assert!(disk.read_file(kept) == damaged);
-    let (log, report) = Log::open_on(Arc::new(disk.clone()), config(false)).expect("repaired");
+    let (log, report) =
+        Log::open_on(Arc::new(disk.clone()), config(Parity::Off)).expect("repaired");
     assert!(report.foreign.is_empty(), "{report:?}");
     log.trim(log.durable_lsn()).expect("it is durable");
     log.close().expect("nothing fails");
@@ -208,7 +217,7 @@ fn what_is_replaced_is_kept() {
 
 #[test]
 fn d13_a_missing_segment_becomes_a_lost_range() {
-    let (whole, batches, end) = closed_log(false);
+    let ClosedLog { disk: whole, batches, end } = closed_log(Parity::Off);
     for segment in 1..=4 {
         let disk = copy(&whole);
         disk.remove_file(&file_name(segment));
@@ -224,7 +233,7 @@ fn d13_a_missing_segment_becomes_a_lost_range() {
 /// Only superblock and watermark are left.
 #[test]
 fn d13_every_segment_is_missing() {
-    let (disk, _, end) = closed_log(false);
+    let ClosedLog { disk, end, .. } = closed_log(Parity::Off);
     for segment in 1..=5 {
         disk.remove_file(&file_name(segment));
     }
@@ -235,7 +244,7 @@ fn d13_every_segment_is_missing() {
 
 #[test]
 fn d15_a_truncated_segment_keeps_its_intact_records() {
-    let (whole, _, end) = closed_log(false);
+    let ClosedLog { disk: whole, end, .. } = closed_log(Parity::Off);
     for segment in 1..=4 {
         for bytes in [0, 512, 5000, 30_000, SEGMENT_BYTES - 512] {
             let disk = copy(&whole);
@@ -250,7 +259,7 @@ fn d15_a_truncated_segment_keeps_its_intact_records() {
 /// With parity nothing is lost, even if the end of the file is missing.
 #[test]
 fn d15_a_truncated_segment_is_rebuilt_from_parity() {
-    let (whole, _, end) = closed_log(true);
+    let ClosedLog { disk: whole, end, .. } = closed_log(Parity::On);
     for segment in 1..=3 {
         let disk = copy(&whole);
         disk.truncate_file(&file_name(segment), SEGMENT_BYTES - 8192);
@@ -263,7 +272,7 @@ fn d15_a_truncated_segment_is_rebuilt_from_parity() {
 
 #[test]
 fn damaged_headers_and_footers_are_rewritten() {
-    let (whole, _, end) = closed_log(false);
+    let ClosedLog { disk: whole, end, .. } = closed_log(Parity::Off);
     for segment in 1..=3 {
         for ends in [vec![70], vec![70, SEGMENT_BYTES - 400], vec![SEGMENT_BYTES - 400]] {
             let disk = copy(&whole);
@@ -279,7 +288,7 @@ fn damaged_headers_and_footers_are_rewritten() {
 
 #[test]
 fn several_damaged_batches_are_repaired_at_once() {
-    let (disk, batches, end) = closed_log(false);
+    let ClosedLog { disk, batches, end } = closed_log(Parity::Off);
     let damaged: Vec<&BatchHeader> =
         batches.iter().filter(|batch| batch.record_count > 0).step_by(7).collect();
     assert!(damaged.len() > 5);
@@ -296,7 +305,7 @@ fn several_damaged_batches_are_repaired_at_once() {
 /// D9: every segment contains the identity of the log.
 #[test]
 fn d9_both_superblock_copies_damaged() {
-    let (disk, batches, end) = closed_log(true);
+    let ClosedLog { disk, batches, end } = closed_log(Parity::On);
     let newest = batches.iter().map(|batch| batch.epoch).max().expect("some");
     for damage in 0..3 {
         match damage {
@@ -306,7 +315,8 @@ fn d9_both_superblock_copies_damaged() {
         }
         let report = repaired(&disk);
         assert_eq!(report.steps, [RepairStep::RebuildSuperblock]);
-        let (log, report) = Log::open_on(Arc::new(disk.clone()), config(true)).expect("repaired");
+        let (log, report) =
+            Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("repaired");
         assert!(report.epoch > newest, "the epoch increases: {report:?}");
         drop(log);
         disk.restart_losing_all();
@@ -321,7 +331,7 @@ fn a_torn_tail_is_no_loss() {
     let run = |cut: Option<u64>| {
         let disk = SimDisk::new(1);
         disk.set_queue_depth(8);
-        let (log, _) = Log::open_on(Arc::new(disk.clone()), config(false)).expect("empty");
+        let (log, _) = Log::open_on(Arc::new(disk.clone()), config(Parity::Off)).expect("empty");
         cut.iter().for_each(|cut| disk.cut_at(disk.operations() + cut));
         let tickets: Vec<_> = (0..100).map_while(|_| log.submit(&[7; 3000]).ok()).collect();
         tickets.into_iter().for_each(|ticket| _ = ticket.wait());
@@ -351,8 +361,8 @@ fn a_torn_tail_is_no_loss() {
 /// D9 and D7: the repair does not take the first segment for a trimmed one.
 #[test]
 fn d9_the_superblock_and_the_first_header_are_damaged() {
-    for parity in [true, false] {
-        let (disk, _, end) = closed_log(parity);
+    for parity in [Parity::On, Parity::Off] {
+        let ClosedLog { disk, end, .. } = closed_log(parity);
         disk.remove_file("superblock");
         zero(&disk, 1, 0..512);
         assert_eq!(repaired(&disk).steps[0], RepairStep::RebuildSuperblock);
@@ -367,7 +377,7 @@ fn d9_the_superblock_and_the_first_header_are_damaged() {
 #[test]
 fn d7_only_the_headers_of_the_last_batches_are_left() {
     for without_superblock in [false, true] {
-        let (disk, batches, _) = closed_log(false);
+        let ClosedLog { disk, batches, .. } = closed_log(Parity::Off);
         let [.., first, second, third] = &batches[..] else { panic!("the log has more batches") };
         for batch in [first, second, third] {
             flip(&disk, batch.segment, batch.offset + 200);
@@ -392,7 +402,7 @@ fn d7_only_the_headers_of_the_last_batches_are_left() {
 fn an_impossible_repair_returns_an_error() {
     let disk = SimDisk::new(1);
     assert!(matches!(repair_on(&disk, true), Err(RepairError::Open(OpenError::NotFound(_)))));
-    let (log, _) = Log::open_on(Arc::new(disk.clone()), config(true)).expect("an empty disk");
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("an empty disk");
     for confirmed in [false, true] {
         let error = repair_on(&disk, confirmed).expect_err("a writer has the log open");
         assert!(matches!(error, RepairError::Open(OpenError::Locked(_))), "{error:?}");
@@ -448,24 +458,31 @@ fn cut_at_every_operation(damaged: &SimDisk, segments: &[u64], lost: &[Range<Lsn
     }
 }
 
+/// A damaged log, with the records that a repair loses and its end.
+struct DamagedLog {
+    disk: SimDisk,
+    lost: Range<Lsn>,
+    end: Lsn,
+}
+
 /// One batch of segment 2 is damaged, and the header of segment 3.
-fn damaged_twice() -> (SimDisk, Range<Lsn>, Lsn) {
-    let (disk, batches, end) = closed_log(false);
+fn damaged_twice() -> DamagedLog {
+    let ClosedLog { disk, batches, end } = closed_log(Parity::Off);
     let batch = batches.iter().find(|b| b.segment == 2 && b.record_count > 0).expect("some");
     flip(&disk, 2, batch.offset + 140);
     zero(&disk, 3, 0..512);
-    (disk, batch.base_lsn..batch.end_lsn(), end)
+    DamagedLog { disk, lost: batch.base_lsn..batch.end_lsn(), end }
 }
 
 #[test]
 fn a_power_cut_during_a_repair() {
-    let (damaged, lost, end) = damaged_twice();
+    let DamagedLog { disk: damaged, lost, end } = damaged_twice();
     cut_at_every_operation(&damaged, &[2, 3], &[lost], end);
 }
 
 #[test]
 fn a_power_cut_during_a_repair_from_parity() {
-    let (damaged, _, end) = closed_log(true);
+    let ClosedLog { disk: damaged, end, .. } = closed_log(Parity::On);
     for segment in [2, 3] {
         flip(&damaged, segment, 9000);
         flip(&damaged, segment, 31_000);
@@ -477,7 +494,7 @@ fn a_power_cut_during_a_repair_from_parity() {
 /// loses no further records.
 #[test]
 fn a_power_cut_during_a_partial_repair_from_parity() {
-    let mut config = config(true);
+    let mut config = config(Parity::On);
     config.segment_bytes = 8 << 20;
     let damaged = SimDisk::new(1);
     let (log, _) = Log::open_on(Arc::new(damaged.clone()), config).expect("an empty disk");
@@ -510,7 +527,7 @@ fn a_power_cut_during_a_partial_repair_from_parity() {
 /// D11: if the disk loses a write of the new segment, the old one is not replaced.
 #[test]
 fn d11_a_lost_write_during_a_repair() {
-    let (damaged, lost, end) = damaged_twice();
+    let DamagedLog { disk: damaged, lost, end } = damaged_twice();
     let mut refused = 0;
     for nth in 1..30 {
         let disk = copy(&damaged);
@@ -526,8 +543,8 @@ fn d11_a_lost_write_during_a_repair() {
 /// D6: more damage than parity can rebuild. Parity and digest of the old segment are dropped.
 #[test]
 fn a_partial_repair_drops_parity_and_digest() {
-    for parity in [true, false] {
-        let (disk, batches, end) = closed_log_of(7, parity);
+    for parity in [Parity::On, Parity::Off] {
+        let ClosedLog { disk, batches, end } = closed_log_of(7, parity);
         let listed = disk.files().iter().any(|name| name.ends_with(".segments"));
         assert!(listed, "the engine's checkpoint lists the damaged segment");
         let in_segment = batches.iter().filter(|b| b.segment == 2 && b.record_count > 0);
@@ -545,8 +562,9 @@ fn a_partial_repair_drops_parity_and_digest() {
 /// D8: the damaged checkpoint is renamed, and the one before it is used.
 #[test]
 fn d8_a_damaged_checkpoint_is_put_aside() {
-    let (disk, _, end) = closed_log(true);
-    let (log, _) = Log::open_on(Arc::new(disk.clone()), config(true)).expect("the log is intact");
+    let ClosedLog { disk, end, .. } = closed_log(Parity::On);
+    let (log, _) =
+        Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("the log is intact");
     for lsn in [Lsn::new(5), end] {
         log.checkpoint(lsn, |out| out.write_all(b"state")).expect("nothing fails");
     }
@@ -559,7 +577,7 @@ fn d8_a_damaged_checkpoint_is_put_aside() {
     assert_eq!(report.steps, [RepairStep::SetAside { name: name.clone() }]);
     let [kept] = &report.kept[..] else { panic!("{report:?}") };
     assert!(!disk.files().contains(&name) && disk.read_file(kept) == damaged);
-    let (log, report) = Log::open_on(Arc::new(disk.clone()), config(true)).expect("repaired");
+    let (log, report) = Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("repaired");
     assert!(report.foreign.is_empty(), "{report:?}");
     let newest = log.newest_checkpoint().expect("a checkpoint is intact").expect("there is one");
     assert_eq!((newest.lsn(), newest.passed_over().len()), (Lsn::new(5), 0));
@@ -568,10 +586,11 @@ fn d8_a_damaged_checkpoint_is_put_aside() {
 /// D9: the new superblock promises an epoch greater than one that only a checkpoint contains.
 #[test]
 fn d9_an_epoch_that_only_a_checkpoint_contains() {
-    let (disk, _, end) = closed_log(true);
+    let ClosedLog { disk, end, .. } = closed_log(Parity::On);
     let mut promised = Epoch::NONE;
     for open in 0..4 {
-        let (log, report) = Log::open_on(Arc::new(disk.clone()), config(true)).expect("whole");
+        let (log, report) =
+            Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("whole");
         if open == 3 {
             log.checkpoint(end, |out| out.write_all(b"state")).expect("nothing fails");
         }
@@ -581,6 +600,6 @@ fn d9_an_epoch_that_only_a_checkpoint_contains() {
     disk.remove_file("superblock");
     disk.remove_file("watermark");
     assert_eq!(repaired(&disk).steps, [RepairStep::RebuildSuperblock]);
-    let (_, report) = Log::open_on(Arc::new(disk.clone()), config(true)).expect("repaired");
+    let (_, report) = Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("repaired");
     assert!(report.epoch > promised, "{:?} was promised before {:?}", promised, report.epoch);
 }

@@ -5,8 +5,13 @@ use cairnlog_engine::{Log, Lsn, LsnRange, ReadError};
 
 use crate::common::{config, sim};
 
-/// Producer, sequence number of the first record, and LSNs.
-type Run = (u128, u64, LsnRange);
+/// Consecutive records of one producer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Run {
+    producer_id: u128,
+    first_sequence: u64,
+    lsns: LsnRange,
+}
 
 /// Reads the runs of a range.
 fn runs(log: &Log, range: LsnRange) -> Result<Vec<Run>, ReadError> {
@@ -18,7 +23,11 @@ fn runs(log: &Log, range: LsnRange) -> Result<Vec<Run>, ReadError> {
             let first = lsns.start.plus(run.first_record.into());
             let end = first.plus(run.record_count.into());
             assert!(end <= lsns.end);
-            found.push((run.producer_id, run.first_sequence, first..end));
+            found.push(Run {
+                producer_id: run.producer_id,
+                first_sequence: run.first_sequence,
+                lsns: first..end,
+            });
         }
     }
     Ok(found)
@@ -45,7 +54,7 @@ fn producer_runs_are_read_batch_by_batch() {
             let ticket = log.submit_batch_as(id, next[who], &records).expect("room");
             let lsns = ticket.lsns_if_durable();
             ticket.wait().expect("nothing fails");
-            expected.push((id, next[who], lsns));
+            expected.push(Run { producer_id: id, first_sequence: next[who], lsns });
             next[who] += count;
         }
         assert!(log.stats().segments > 2, "sealed ones too");
@@ -53,14 +62,14 @@ fn producer_runs_are_read_batch_by_batch() {
         assert_eq!(runs(&log, Lsn::FIRST..end).expect("they can be read"), expected);
         // The range may start at the start of a batch. A batch that is only partly in the range is
         // left out.
-        let (_, _, middle) = expected[expected.len() / 2].clone();
-        let later = expected.iter().filter(|(_, _, lsns)| lsns.start >= middle.start);
+        let middle = &expected[expected.len() / 2].lsns;
+        let later = expected.iter().filter(|run| run.lsns.start >= middle.start);
         let found = runs(&log, middle.start..end).expect("they can be read");
         assert_eq!(found, later.cloned().collect::<Vec<_>>());
-        let is_long = |run: &&Run| run.2.end > run.2.start.next();
-        let (_, _, last) = expected.iter().rfind(is_long).expect("there are many");
+        let is_long = |run: &&Run| run.lsns.end > run.lsns.start.next();
+        let last = &expected.iter().rfind(is_long).expect("there are many").lsns;
         let cut = runs(&log, Lsn::FIRST..Lsn::new(last.end.get() - 1)).expect("they can be read");
-        assert_eq!(cut.last().map(|(_, _, lsns)| lsns.end <= last.start), Some(true));
+        assert_eq!(cut.last().map(|run| run.lsns.end <= last.start), Some(true));
     }
 }
 

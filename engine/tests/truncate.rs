@@ -33,11 +33,18 @@ fn filled(model: &mut Model, disk: &SimDisk, config: &Config) -> Result<Log, Sto
     Ok(log)
 }
 
-fn new_log(config: &Config) -> (SimDisk, Model, Log) {
+/// An open log with records, its disk, and the model of its content.
+struct FilledLog {
+    disk: SimDisk,
+    model: Model,
+    log: Log,
+}
+
+fn new_log(config: &Config) -> FilledLog {
     let disk = SimDisk::new(1);
     let mut model = Model::default();
     let log = filled(&mut model, &disk, config).expect("nothing fails");
-    (disk, model, log)
+    FilledLog { disk, model, log }
 }
 
 /// The header of a fork, and the LSNs of the records in its batches.
@@ -63,10 +70,10 @@ fn read_fork(disk: &SimDisk, name: &str) -> (ForkHeader, Vec<u64>) {
 #[test]
 fn every_lsn_can_be_truncated() {
     let config = config();
-    let end = new_log(&config).2.end_lsn().get();
+    let end = new_log(&config).log.end_lsn().get();
     let mut in_the_middle = 0;
     for lsn in 1..=end {
-        let (disk, mut model, log) = new_log(&config);
+        let FilledLog { disk, mut model, log } = new_log(&config);
         let lsn = Lsn::new(lsn);
         let fork = model.truncate(&log, lsn).expect("nothing fails");
         model.check_records(&log);
@@ -94,7 +101,7 @@ fn every_lsn_can_be_truncated() {
 
 #[test]
 fn a_log_can_be_truncated_repeatedly() {
-    let (disk, mut model, log) = new_log(&config());
+    let FilledLog { disk, mut model, log } = new_log(&config());
     for round in 0..6 {
         let end = log.end_lsn().get();
         let back = [9, 1, 3, 17, 2, 5][round];
@@ -114,7 +121,7 @@ fn a_log_can_be_truncated_repeatedly() {
 #[test]
 fn a_power_cut_at_every_operation_of_a_truncation() {
     let config = config();
-    let (disk, _, log) = new_log(&config);
+    let FilledLog { disk, log, .. } = new_log(&config);
     // Sealed segments have parity, which must not restore discarded records.
     log.scrub().expect("nothing fails");
     let start = disk.operations();
@@ -126,7 +133,7 @@ fn a_power_cut_at_every_operation_of_a_truncation() {
         loop {
             let mut was_cut = false;
             for outcome in 0..6_u64 {
-                let (disk, mut model, log) = new_log(&config);
+                let FilledLog { disk, mut model, log } = new_log(&config);
                 log.scrub().expect("nothing fails");
                 disk.cut_at(operation);
                 let truncated = model.truncate(&log, Lsn::new(lsn));
@@ -167,7 +174,7 @@ fn a_power_cut_at_every_operation_of_a_truncation() {
 #[test]
 fn parity_restores_no_discarded_records() {
     for lsn in [5_u64, 12, 20] {
-        let (disk, mut model, log) = new_log(&config());
+        let FilledLog { disk, mut model, log } = new_log(&config());
         log.scrub().expect("nothing fails");
         model.truncate(&log, Lsn::new(lsn)).expect("nothing fails");
         model.append_large(&log, 12).expect("the log accepts records");
@@ -206,7 +213,7 @@ fn a_producer_continues_after_a_truncation() {
 fn a_full_disk_is_truncated_from_the_reserve() {
     let mut config = config();
     config.fork_reserve_bytes = 64 << 10;
-    let (disk, mut model, log) = new_log(&config);
+    let FilledLog { disk, mut model, log } = new_log(&config);
     disk.set_free_bytes(Some(0));
     let fork = model
         .truncate(&log, Lsn::new(log.end_lsn().get() - 6))
@@ -231,7 +238,7 @@ fn a_full_disk_is_truncated_from_the_reserve() {
 fn the_reserve_is_as_long_as_configured() {
     let mut config = config();
     config.fork_reserve_bytes = 64 << 10;
-    let (disk, mut model, log) = new_log(&config);
+    let FilledLog { disk, mut model, log } = new_log(&config);
     model.close(log).expect("the log closes");
     for bytes in [64 << 10, 1 << 20, 0] {
         config.fork_reserve_bytes = bytes;
@@ -248,7 +255,7 @@ fn the_reserve_is_as_long_as_configured() {
 fn a_refused_truncation_changes_nothing() {
     let mut config = config();
     config.fork_bytes_max = 4096;
-    let (_disk, mut model, log) = new_log(&config);
+    let FilledLog { disk: _disk, mut model, log } = new_log(&config);
     let end = log.end_lsn();
     assert!(matches!(log.truncate(end.next()), Err(ChangeError::OutOfRange { .. })));
     assert!(matches!(log.truncate(Lsn::NONE), Err(ChangeError::Trimmed { .. })));
@@ -267,7 +274,7 @@ fn a_refused_truncation_changes_nothing() {
 /// Checkpoints after the cut are removed, those before it stay.
 #[test]
 fn checkpoints_after_the_cut_are_removed() {
-    let (disk, mut model, log) = new_log(&config());
+    let FilledLog { disk, mut model, log } = new_log(&config());
     let save = |lsn: u64| log.checkpoint(Lsn::new(lsn), |out| out.write_all(b"state"));
     save(4).and_then(|()| save(12)).expect("nothing fails");
     assert_eq!(log.checkpoints(), [Lsn::new(12), Lsn::new(4)]);
@@ -287,7 +294,7 @@ fn a_log_that_needs_a_damaged_fork_does_not_open() {
     let config = config();
     let mut refusals = 0;
     for cut in 1..80 {
-        let (disk, mut model, log) = new_log(&config);
+        let FilledLog { disk, mut model, log } = new_log(&config);
         model.append_batch(&log).expect("nothing fails");
         let lsn = Lsn::new(log.end_lsn().get() - 1);
         disk.cut_at(disk.operations() + cut);
@@ -320,7 +327,7 @@ fn a_log_that_needs_a_damaged_fork_does_not_open() {
 fn kept_records_are_restored_beyond_the_limits() {
     let mut restored = 0;
     for cut in 1..60 {
-        let (disk, mut model, log) = new_log(&config());
+        let FilledLog { disk, mut model, log } = new_log(&config());
         let batch = [13_000, 600, 90].map(|bytes| model.record_of(bytes));
         let lsns = log.append_batch(&batch).expect("nothing fails");
         let lsn = Lsn::new(lsns.end.get() - 1);
@@ -345,7 +352,7 @@ fn kept_records_are_restored_beyond_the_limits() {
 fn the_cut_of_a_torn_tail_is_recorded_first() {
     let config = config();
     let torn = |seed: u64| {
-        let (disk, mut model, log) = new_log(&config);
+        let FilledLog { disk, mut model, log } = new_log(&config);
         disk.cut_at(disk.operations() + 3);
         assert!(model.submit_four(&log).is_err());
         drop(log);

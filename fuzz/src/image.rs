@@ -59,6 +59,17 @@ impl<'a> Arbitrary<'a> for Case {
     }
 }
 
+/// What the edits have left of an image. It decides which properties can be checked.
+#[derive(Clone, Copy)]
+struct Condition {
+    /// Whether a structure has a correct checksum, but is not from the image.
+    is_forged: bool,
+    /// Whether superblock and watermark are unchanged.
+    has_intact_roots: bool,
+    /// Whether a directory has the name of a file.
+    has_directories: bool,
+}
+
 /// Checks I1 to I7 on one damaged directory.
 pub fn check(case: &Case) {
     let image = image(case.image);
@@ -69,46 +80,54 @@ pub fn check(case: &Case) {
     let disk = SimDisk::new(1);
     files.write_to(&disk);
     disk.set_free_bytes(Some(FREE_BYTES));
-    let forged = image.is_forged(&files.bytes);
+    let condition = Condition {
+        is_forged: image.is_forged(&files.bytes),
+        has_intact_roots: files.are_roots_of(image),
+        has_directories: files.has_directories(),
+    };
     let before = contents(&disk);
-    let seen = read_only(&disk, image, forged);
+    let for_readers = read_only(&disk, image, condition);
     assert_eq!(contents(&disk), before, "I1: reading changes no file");
     match Log::open_on(Arc::new(disk.clone()), config()) {
         Ok((log, report)) => {
-            let verdict = seen.as_ref().map_or(&Verdict::Clean, |(verdict, _)| verdict);
+            let verdict = for_readers.as_ref().map_or(&Verdict::Clean, |(verdict, _)| verdict);
             assert_eq!(verdict, &report.verdict, "I2");
-            assert!(seen.is_some() || report.created, "I2: `open` finds a log, readers do not");
-            let intact = files.are_roots_of(image);
-            check_opened(&disk, log, &report, image, forged, intact && !files.has_directories());
-            let end = seen.map_or(report.end_lsn, |(_, end)| end);
             assert!(
-                forged || end == report.end_lsn,
+                for_readers.is_some() || report.created,
+                "I2: `open` finds a log, readers do not"
+            );
+            check_opened(&disk, log, &report, image, condition);
+            let end = for_readers.map_or(report.end_lsn, |(_, end)| end);
+            assert!(
+                condition.is_forged || end == report.end_lsn,
                 "I2: the log ends at {end} for readers, at {} after open",
                 report.end_lsn
             );
         }
         Err(error) => {
-            if let (OpenError::Damaged { report, .. }, Some((verdict, _))) = (&error, seen) {
+            if let OpenError::Damaged { report, .. } = &error
+                && let Some((verdict, _)) = for_readers
+            {
                 assert_eq!(report.verdict, verdict, "I2");
             }
             // If a directory has the name of a file that `open` creates, `open` fails halfway.
-            if !(files.has_directories() && matches!(error, OpenError::Io(_))) {
-                check_refused(&before, &contents(&disk), forged, &error);
+            if !(condition.has_directories && matches!(error, OpenError::Io(_))) {
+                check_refused(&before, &contents(&disk), condition, &error);
             }
-            check_repair(&disk, image, forged || files.has_directories());
+            check_repair(&disk, image, condition);
         }
     }
 }
 
-/// Checks I7. If `only_panics` is true, the damage allows no other check than for panics.
-fn check_repair(disk: &SimDisk, image: &Image, only_panics: bool) {
+/// Checks I7. With forged structures or directories, the repaired log is not checked.
+fn check_repair(disk: &SimDisk, image: &Image, condition: Condition) {
     let before = contents(disk);
     let planned = repair_on(disk, false);
     assert_eq!(contents(disk), before, "I7: planning changes no file");
     let Ok(report) = repair_on(disk, true) else { return };
     let steps = planned.map(|plan| plan.steps);
     assert!(steps.as_ref().is_ok_and(|s| *s == report.steps), "I7: {steps:?}, {:?}", report.steps);
-    if only_panics {
+    if condition.is_forged || condition.has_directories {
         return;
     }
     let (log, _) = Log::open_on(Arc::new(disk.clone()), config())
@@ -139,7 +158,7 @@ fn contents(disk: &SimDisk) -> BTreeMap<String, Vec<u8>> {
 }
 
 /// Runs everything that only reads. Returns the verdict and the end of the log for readers.
-fn read_only(disk: &SimDisk, image: &Image, forged: bool) -> Option<(Verdict, Lsn)> {
+fn read_only(disk: &SimDisk, image: &Image, condition: Condition) -> Option<(Verdict, Lsn)> {
     let verified = verify_on(disk, &mut |_, _| {});
     let _ = inspect_on(disk, &mut |_| ControlFlow::Continue(()));
     let reader = match LogReader::open_on(Arc::new(disk.clone())) {
@@ -153,7 +172,7 @@ fn read_only(disk: &SimDisk, image: &Image, forged: bool) -> Option<(Verdict, Ls
         assert_eq!(&report.verdict, reader.verdict(), "I2");
     }
     if let Ok(records) = reader.iter(..) {
-        let records = records.filter(|record| !forged || record.is_err());
+        let records = records.filter(|record| !condition.is_forged || record.is_err());
         // Damage may end the iteration anywhere.
         let _ = image.model.check_records(reader.range().start, records);
     }
@@ -166,18 +185,18 @@ fn check_opened(
     log: Log,
     report: &RecoveryReport,
     image: &Image,
-    forged: bool,
-    intact: bool,
+    condition: Condition,
 ) {
+    let is_intact = condition.has_intact_roots && !condition.has_directories;
     let first = log.first_lsn();
     let end = log.end_lsn();
-    if !forged {
+    if !condition.is_forged {
         assert!(
             end <= image.model.end_lsn(),
             "I4: the log ends at {end}, beyond the records appended"
         );
         assert!(
-            !intact || end >= image.promised,
+            !is_intact || end >= image.promised,
             "I5: the log ends at {end}, the watermark is at {}",
             image.promised
         );
@@ -186,7 +205,10 @@ fn check_opened(
     for lsn in (first.get()..end.get()).take(usize::try_from(READS_MAX).expect("few")) {
         if let Ok(record) = log.read(Lsn::new(lsn)) {
             assert_eq!(record.lsn, Lsn::new(lsn), "I4");
-            assert!(forged || image.model.record(record.lsn) == Some(record.bytes()), "I4");
+            assert!(
+                condition.is_forged || image.model.record(record.lsn) == Some(record.bytes()),
+                "I4"
+            );
         }
     }
     let _ = log.lsn_at_time(image.middle_ms);
@@ -194,7 +216,7 @@ fn check_opened(
     let appended = log.append(b"after");
     let trimmed = log.trim(end);
     let closed = log.close();
-    if forged || !intact {
+    if condition.is_forged || !is_intact {
         return;
     }
     assert_eq!(appended.expect("I6: the log accepts a record"), report.end_lsn);
@@ -209,12 +231,12 @@ fn check_opened(
 fn check_refused(
     before: &BTreeMap<String, Vec<u8>>,
     after: &BTreeMap<String, Vec<u8>>,
-    forged: bool,
+    condition: Condition,
     error: &OpenError,
 ) {
     for (name, bytes) in after {
         let was = before.get(name).unwrap_or_else(|| panic!("I3: created {name}: {error}"));
-        let restored = name == "superblock" && (forged || is_restored(was, bytes));
+        let restored = name == "superblock" && (condition.is_forged || is_restored(was, bytes));
         assert!(bytes == was || restored, "I3: changed {name}: {error}");
     }
     assert_eq!(before.len(), after.len(), "I3: removed a file: {error}");
@@ -222,13 +244,10 @@ fn check_refused(
 
 /// Whether the only change is that one copy of the superblock was rewritten from the other.
 fn is_restored(before: &[u8], after: &[u8]) -> bool {
-    let (Some(copy), Some(other)) =
-        (after.get(..COPY_BYTES), after.get(COPY_BYTES..2 * COPY_BYTES))
-    else {
-        return false;
-    };
-    let from = before.chunks(COPY_BYTES).take(2).any(|before| before == copy);
+    let Some(copies) = after.get(..2 * COPY_BYTES) else { return false };
+    let (copy, other) = copies.split_at(COPY_BYTES);
+    let is_old_copy = before.chunks(COPY_BYTES).take(2).any(|before| before == copy);
     copy == other
-        && from
+        && is_old_copy
         && after.get(2 * COPY_BYTES..) == Some(before.get(2 * COPY_BYTES..).unwrap_or_default())
 }

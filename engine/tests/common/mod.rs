@@ -19,6 +19,13 @@ use cairnlog_engine::{
     RecoveryReport, Verdict,
 };
 
+/// Whether a log writes parity files for its sealed segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Parity {
+    On,
+    Off,
+}
+
 pub(crate) fn config() -> Config {
     config_of(64 << 10)
 }

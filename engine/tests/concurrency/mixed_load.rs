@@ -57,11 +57,18 @@ fn write(log: &Log, writer: u32, deadline: Instant) -> Vec<Lsn> {
     lsns
 }
 
+/// How a reader waits for the next record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waiting {
+    Blocking,
+    Async,
+}
+
 /// Reads a tail until the log ends, asynchronously or blocking.
-fn follow_tail(mut tail: Tail, awaited: bool) -> Vec<(u32, u64)> {
+fn follow_tail(mut tail: Tail, mode: Waiting) -> Vec<(u32, u64)> {
     let mut seen = Vec::new();
     loop {
-        let record = if awaited {
+        let record = if mode == Waiting::Async {
             block_on(poll_fn(|context| tail.poll_next(context))).transpose()
         } else {
             let waiting = Instant::now();
@@ -106,10 +113,10 @@ fn mixed_load(backend: BackendChoice, name: &str) {
     }
     let first = log.append(&record(WRITERS, 0)).expect("nothing fails");
     let ended = Arc::new(AtomicBool::new(false));
-    let tails: Vec<_> = [false, true]
-        .map(|awaited| {
+    let tails: Vec<_> = [Waiting::Blocking, Waiting::Async]
+        .map(|mode| {
             let tail = log.tail(Lsn::FIRST).expect("the start is in the log");
-            std::thread::spawn(move || follow_tail(tail, awaited))
+            std::thread::spawn(move || follow_tail(tail, mode))
         })
         .into();
     let reader = {

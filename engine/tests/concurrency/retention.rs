@@ -213,7 +213,7 @@ fn read_on_while_it_is_dropped(
     settled(&scratch.0);
     if holder == Holder::EarlierLife {
         log.close().expect("nothing fails");
-        (log, _) = Log::open(&scratch.0, holding()).expect("readers do not block the writer");
+        log = Log::open(&scratch.0, holding()).expect("readers do not block the writer").0;
     }
     log.trim(log.durable_lsn()).expect("it is durable");
     assert!(log.first_lsn() > Lsn::FIRST);

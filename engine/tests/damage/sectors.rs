@@ -65,7 +65,7 @@ fn check_damaged(fixture: &Fixture, name: &str, damaged: &[u8], what: &str) {
             while from < log.end_lsn() {
                 let records = log.iter(from..).expect("the start is in the log");
                 let (count, next) = here.check_until_damage(records);
-                readable = readable + count;
+                readable += count;
                 from = next;
             }
             // A sector belongs to one batch, which has three records.

@@ -15,15 +15,23 @@ use cairnlog_engine::streams::{
 use super::config;
 use super::disk::FixedDisk;
 
-/// The fixtures, and whether the log has a list of logs.
-const FIXTURES: [(&str, bool); 2] = [("streams", false), ("logs", true)];
+/// What a fixture contains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contents {
+    Streams,
+    /// The streams, and a list of logs.
+    StreamsAndLogs,
+}
+
+const FIXTURES: [(&str, Contents); 2] =
+    [("streams", Contents::Streams), ("logs", Contents::StreamsAndLogs)];
 
 fn open(disk: Arc<dyn Disk>) -> StreamLog {
     StreamLog::open_on(disk, config()).expect("nothing is damaged")
 }
 
 /// Uses every operation.
-fn written_now(has_logs: bool) -> SimDisk {
+fn written_now(contents: Contents) -> SimDisk {
     let still = Arc::new(FixedDisk::new(SimDisk::new(1)));
     let log = open(Arc::clone(&still) as Arc<dyn Disk>);
     let settings = StreamSettings::default().content_type("text/plain").retain_bytes(1 << 20);
@@ -47,7 +55,7 @@ fn written_now(has_logs: bool) -> SimDisk {
     log.create("old", StreamSettings::default()).expect("it is new");
     log.delete("old").expect("it exists");
     log.resume_expiry().expect("nothing fails");
-    if has_logs {
+    if contents == Contents::StreamsAndLogs {
         let entry = LogEntry {
             number: 2,
             log_id: 0xabc << 100,
@@ -79,7 +87,7 @@ fn read_fixture(name: &str) -> Vec<(String, Vec<u8>)> {
     files.map(read).collect()
 }
 
-fn check(log: &StreamLog, has_logs: bool) {
+fn check(log: &StreamLog, contents: Contents) {
     let texts = |name: &str, from: u64| -> Vec<String> {
         let records = log.read(name, from).expect("the stream has the record");
         let text = |record: cairnlog_engine::streams::StreamRecord| {
@@ -100,7 +108,7 @@ fn check(log: &StreamLog, has_logs: bool) {
     assert!(log.expires());
     let debug = log.create("debug/a", StreamSettings::default());
     let elsewhere = StreamError::InLog { name: "debug/a".to_owned(), log: 2 };
-    assert_eq!(debug, if has_logs { Err(elsewhere) } else { Ok(()) });
+    assert_eq!(debug, if contents == Contents::StreamsAndLogs { Err(elsewhere) } else { Ok(()) });
     let again = StreamAppend::to("orders/eu").record("plums").by_producer("shop", 1, 0);
     assert_eq!(log.append_all(&[again]).map(|mut all| all.pop()), Ok(Some(3..4)), "it is known");
     assert_eq!(log.append("orders/eu", &["more"]), Ok(4..5));
@@ -109,8 +117,9 @@ fn check(log: &StreamLog, has_logs: bool) {
 /// With the checkpoint and the index, and from the records alone.
 #[test]
 fn old_streams_can_be_read() {
-    for (fixture, has_logs, keeps_all) in
-        FIXTURES.iter().flat_map(|(name, has)| [(name, *has, true), (name, *has, false)])
+    for (fixture, contents, keeps_all) in FIXTURES
+        .iter()
+        .flat_map(|(name, contents)| [(name, *contents, true), (name, *contents, false)])
     {
         let disk = SimDisk::new(2);
         for (name, bytes) in read_fixture(fixture) {
@@ -119,15 +128,15 @@ fn old_streams_can_be_read() {
                 disk.write_file(&name, &bytes);
             }
         }
-        check(&open(Arc::new(disk)), has_logs);
+        check(&open(Arc::new(disk)), contents);
     }
 }
 
 /// The counters in superblock and watermark may differ.
 #[test]
 fn the_format_of_streams_is_unchanged() {
-    for (fixture, has_logs) in FIXTURES {
-        let disk = written_now(has_logs);
+    for (fixture, contents) in FIXTURES {
+        let disk = written_now(contents);
         for (name, old) in read_fixture(fixture) {
             let new = disk.read_file(&name);
             let is_counted = name == "superblock" || name == "watermark";
@@ -142,11 +151,11 @@ fn the_format_of_streams_is_unchanged() {
 #[test]
 #[ignore = "creates missing fixtures; run it only for a new format version"]
 fn write_the_fixture_with_streams() {
-    for (fixture_name, has_logs) in FIXTURES {
+    for (fixture_name, contents) in FIXTURES {
         if fixture(fixture_name).exists() {
             continue;
         }
-        let disk = written_now(has_logs);
+        let disk = written_now(contents);
         std::fs::create_dir_all(fixture(fixture_name)).expect("the source can be written");
         // Without prepared files.
         let is_used = |name: &&String| {

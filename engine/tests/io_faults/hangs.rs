@@ -237,9 +237,15 @@ fn d19_each_operation_hangs() {
     }
 }
 
+struct HungLog {
+    disk: SimDisk,
+    log: Log,
+    appended: Appended,
+}
+
 /// A log whose background thread hangs. The second write after an append is usually that of the
 /// watermark. If it belongs to the append instead, the result is `None`.
-fn hung_in_the_background(config: Config) -> Option<(SimDisk, Log, Appended)> {
+fn hung_in_the_background(config: Config) -> Option<HungLog> {
     let disk = SimDisk::new(1);
     let opened = Log::open_with_threads_on(Arc::new(disk.clone()), config);
     let log = opened.expect("an empty disk opens").0;
@@ -259,14 +265,14 @@ fn hung_in_the_background(config: Config) -> Option<(SimDisk, Log, Appended)> {
         return None;
     }
     let (log, appended) = appending.join().expect("no thread panics");
-    Some((disk, log, appended))
+    Some(HungLog { disk, log, appended })
 }
 
 /// Appends do not wait for the watermark, but a close does.
 #[test]
 fn d19_a_log_whose_background_work_hangs_can_be_closed() {
     let hung = (0..100).find_map(|_| hung_in_the_background(config()));
-    let (disk, log, appended) = hung.expect("mostly it is the background");
+    let HungLog { disk, log, appended } = hung.expect("mostly it is the background");
     let closing = std::thread::spawn(move || unless_stalled(log.close()).is_none());
     assert!(ends(&disk, &closing), "it cannot be closed");
     assert!(closing.join().expect("the error is typed"), "it is poisoned");
@@ -420,7 +426,7 @@ fn the_deadline_applies_to_awaited_tickets() {
     config.parity = false;
     config.scrub_bytes_per_second = 0;
     let hung = (0..100).find_map(|_| hung_in_the_background(config.clone()));
-    let (disk, log, appended) = hung.expect("mostly it is the background");
+    let HungLog { disk, log, appended } = hung.expect("mostly it is the background");
     disk.hang_nth(OperationKind::Write, 1);
     let ticket = log.submit(&appended.make().1).expect("it is taken");
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
@@ -446,7 +452,7 @@ fn the_deadline_applies_to_all_waiting_appends() {
     config.batch_bytes_max = 32 << 10;
     config.commit_delay_us = 50_000;
     let hung = (0..100).find_map(|_| hung_in_the_background(config.clone()));
-    let (disk, log, appended) = hung.expect("mostly it is the background");
+    let HungLog { disk, log, appended } = hung.expect("mostly it is the background");
     let shared = Arc::new((log, appended));
     disk.hang_nth(OperationKind::Write, 1);
     let append =

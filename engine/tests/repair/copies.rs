@@ -6,12 +6,18 @@ use super::*;
 /// Bytes that are copied at once.
 const PIECE_BYTES: usize = 24 << 10;
 
+/// What happens to the log between the copies of two files.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BetweenFiles {
+    StaysOpen,
+    Reopens,
+}
+
 /// Copies a log file by file, in the order that `sort` makes, and appends records between the
-/// pieces. With `reopens`, the log is closed and opened between the files. Returns the copy, and
-/// the end of the log when copying began.
-fn copied(sort: fn(&mut [String]), records: u64, reopens: bool) -> (SimDisk, Lsn) {
-    let (disk, _, _) = closed_log_of(7, true);
-    let open = || Log::open_on(Arc::new(disk.clone()), config(true)).expect("it is whole").0;
+/// pieces. Returns the copy, and the end of the log when copying began.
+fn copied(sort: fn(&mut [String]), records: u64, between: BetweenFiles) -> (SimDisk, Lsn) {
+    let ClosedLog { disk, .. } = closed_log_of(7, Parity::On);
+    let open = || Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("it is whole").0;
     let mut log = open();
     let append = |log: &Log, count| {
         for _ in 0..count {
@@ -34,7 +40,7 @@ fn copied(sort: fn(&mut [String]), records: u64, reopens: bool) -> (SimDisk, Lsn
             append(&log, records);
         }
         copy.write_file(&name, &content);
-        if reopens {
+        if between == BetweenFiles::Reopens {
             log.close().expect("nothing fails");
             log = open();
         }
@@ -55,8 +61,10 @@ fn a_copy_of_a_log_in_use_ends_without_a_gap() {
         .into_iter()
         .flat_map(|sort| [0, 1, 2, 7, 20].map(|records| (sort, records)))
     {
-        let (disk, begun) = copied(sort, records, records % 2 == 0);
-        let is_refused = Log::open_on(Arc::new(copy(&disk)), config(true)).is_err();
+        let between =
+            if records % 2 == 0 { BetweenFiles::Reopens } else { BetweenFiles::StaysOpen };
+        let (disk, begun) = copied(sort, records, between);
+        let is_refused = Log::open_on(Arc::new(copy(&disk)), config(Parity::On)).is_err();
         let before = files(&disk);
         let plan = repair_copy_on(&disk, false, false).expect("the start is there");
         assert!(files(&disk) == before, "planning changes no file");
@@ -64,7 +72,8 @@ fn a_copy_of_a_log_in_use_ends_without_a_gap() {
         let ends = plan.steps.iter().any(|step| matches!(step, RepairStep::EndLog { .. }));
         assert!(ends || !is_refused, "{records}: {plan:?}");
         repair_copy_on(&disk, false, true).expect("the start is there");
-        let (log, report) = Log::open_on(Arc::new(disk.clone()), config(true)).expect("it ends");
+        let (log, report) =
+            Log::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("it ends");
         assert!(report.end_lsn >= begun, "{records}: {begun} of {report:?}");
         log.close().expect("nothing fails");
         assert_lost_only(&disk, &[], report.end_lsn);
@@ -74,22 +83,22 @@ fn a_copy_of_a_log_in_use_ends_without_a_gap() {
 /// The copy of a replica does not count as the replica that was copied.
 #[test]
 fn a_copy_of_one_of_several_replicas_has_lost_records() {
-    let (disk, _) = copied(by_name, 2, false);
+    let (disk, _) = copied(by_name, 2, BetweenFiles::StaysOpen);
     repair_copy_on(&disk, true, true).expect("the start is there");
     let (replica, report) =
-        Replica::open_on(Arc::new(disk.clone()), config(true)).expect("it ends");
+        Replica::open_on(Arc::new(disk.clone()), config(Parity::On)).expect("it ends");
     let missing = replica.missing().expect("the original may have acknowledged more");
     assert!(missing.end_lsn > report.end_lsn, "{missing:?}");
     drop(replica);
     repair_copy_on(&disk, true, true).expect("the start is there");
-    let (replica, _) = Replica::open_on(Arc::new(disk), config(true)).expect("it ends");
+    let (replica, _) = Replica::open_on(Arc::new(disk), config(Parity::On)).expect("it ends");
     assert_eq!(replica.missing(), Some(missing));
 }
 
 /// Records after a gap at the start are worth more than an empty log.
 #[test]
 fn a_copy_without_its_first_segment_is_no_copy() {
-    let (disk, _, _) = closed_log(false);
+    let ClosedLog { disk, .. } = closed_log(Parity::Off);
     disk.remove_file(&file_name(1));
     let refused = repair_copy_on(&disk, false, true);
     assert!(matches!(refused, Err(RepairError::Impossible(_))), "{refused:?}");

@@ -5,14 +5,14 @@ use super::*;
 /// Truncated records are neither damaged nor lost, and the records before the cut stay.
 #[test]
 fn an_unfinished_truncation_needs_no_repair() {
-    let (whole, batches, _) = closed_log(false);
+    let ClosedLog { disk: whole, batches, .. } = closed_log(Parity::Off);
     let batch = batches.iter().find(|b| b.segment == 2 && b.record_count == 2).expect("some");
     let end = batch.base_lsn.next();
     let mut unfinished = 0;
     for cut in 1.. {
         let disk = copy(&whole);
         let (log, _) =
-            Log::open_on(Arc::new(disk.clone()), config(false)).expect("the log is intact");
+            Log::open_on(Arc::new(disk.clone()), config(Parity::Off)).expect("the log is intact");
         disk.cut_at(disk.operations() + cut);
         let is_done = log.truncate(end).is_ok();
         drop(log);
@@ -20,7 +20,7 @@ fn an_unfinished_truncation_needs_no_repair() {
         let report = repair_on(&disk, true).expect("the log can be repaired");
         assert_eq!(report.lost(), [], "cut {cut}: {report:?}");
         let (log, report) =
-            Log::open_on(Arc::new(disk.clone()), config(false)).expect("the log is intact");
+            Log::open_on(Arc::new(disk.clone()), config(Parity::Off)).expect("the log is intact");
         let kept: Vec<_> = log.iter(Lsn::FIRST..log.end_lsn()).expect("in range").collect();
         assert!(kept.iter().all(Result::is_ok), "cut {cut}: {report:?}");
         unfinished += u64::from(!is_done && log.end_lsn() == end);
@@ -35,11 +35,11 @@ fn an_unfinished_truncation_needs_no_repair() {
 /// D4: an unreadable block at the end of the log prevents an open. The repair loses no record.
 #[test]
 fn an_unreadable_block_at_the_end_loses_no_record() {
-    let (disk, batches, end) = closed_log(false);
+    let ClosedLog { disk, batches, end } = closed_log(Parity::Off);
     let last = batches.last().expect("some");
     let offset = last.offset + u64::from(last.length);
     disk.make_unreadable(&file_name(last.segment), offset..offset + 1);
-    Log::open_on(Arc::new(disk.clone()), config(false))
+    Log::open_on(Arc::new(disk.clone()), config(Parity::Off))
         .expect_err("the block may hold a durable batch");
     let report = repaired(&disk);
     assert_eq!(report.steps, [RepairStep::RewriteSegment { segment: last.segment }]);
@@ -48,7 +48,7 @@ fn an_unreadable_block_at_the_end_loses_no_record() {
 
 #[test]
 fn d13_two_segments_in_a_row_are_missing() {
-    let (whole, batches, end) = closed_log_of(6, false);
+    let ClosedLog { disk: whole, batches, end } = closed_log_of(6, Parity::Off);
     for first in 1..=4 {
         let disk = copy(&whole);
         for name in disk.files().into_iter().filter(|name| name.ends_with(".segments")) {
@@ -92,7 +92,7 @@ fn a_footer_that_parity_cannot_rebuild_is_rewritten() {
 /// A repair that replaces a segment removes all segment tables, damaged or not.
 #[test]
 fn a_damaged_table_and_a_damaged_segment() {
-    let (disk, batches, end) = closed_log_of(6, false);
+    let ClosedLog { disk, batches, end } = closed_log_of(6, Parity::Off);
     let table = disk.files().into_iter().find(|name| name.ends_with(".segments"));
     disk.flip_bit(&table.expect("the engine writes a segment table"), 8 * 20);
     let batch = batches.iter().find(|b| b.segment == 2 && b.record_count > 0).expect("some");
@@ -106,7 +106,7 @@ fn a_damaged_table_and_a_damaged_segment() {
 /// Without a valid header, the first LSN of a segment comes from its first batch.
 #[test]
 fn d13_a_missing_segment_before_one_without_a_header() {
-    let (disk, batches, end) = closed_log(false);
+    let ClosedLog { disk, batches, end } = closed_log(Parity::Off);
     disk.remove_file(&file_name(2));
     flip(&disk, 3, 70);
     let in_segment = || batches.iter().filter(|batch| batch.segment == 2);
@@ -120,7 +120,7 @@ fn d13_a_missing_segment_before_one_without_a_header() {
 /// D16: all records are intact. The operator has to rename the files, so that the repair refuses.
 #[test]
 fn d16_swapped_segments_are_not_repaired() {
-    let (whole, _, _) = closed_log(false);
+    let ClosedLog { disk: whole, .. } = closed_log(Parity::Off);
     for number in 1..=3 {
         let disk = copy(&whole);
         let one = disk.read_file(&file_name(number));
@@ -137,7 +137,7 @@ fn d16_swapped_segments_are_not_repaired() {
 /// intact batch of the next one.
 #[test]
 fn d7_an_emptied_segment_before_one_without_a_header() {
-    let (whole, batches, end) = closed_log(false);
+    let ClosedLog { disk: whole, batches, end } = closed_log(Parity::Off);
     let of = |segment| batches.iter().filter(move |batch| batch.segment == segment);
     let start = of(2).map(|batch| batch.base_lsn).min().expect("some");
     let first = of(3).next().expect("some");

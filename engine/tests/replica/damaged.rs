@@ -415,7 +415,7 @@ fn a_power_cut_at_every_operation_of_discarding_damage() {
     assert!(unchanged > 4 && discarded > 4, "{unchanged} and {discarded}");
 }
 
-/// D4. G3 of `log::damage`, and W1 of `recovery::examine::unreadable`. The block becomes readable
+/// D4. G3 of `log::damage`, and UNREADABLE-1. The block becomes readable
 ///     at any moment of the open.
 #[test]
 fn a_short_read_failure_loses_nothing() {

@@ -105,7 +105,7 @@ fn a_diverged_end_is_truncated() {
     }
 }
 
-/// F2. A log can be truncated twice at one position in one epoch.
+/// FORK-2. A log can be truncated twice at one position in one epoch.
 #[test]
 fn two_forks_of_one_position_are_both_kept() {
     let old = Node::new(1, LOG);

@@ -10,12 +10,12 @@ use cairnlog_engine::{
 };
 
 use super::pair::{Node, SEALED, SEGMENT_BYTES, assert_mended, mend, pair};
-use crate::common::config;
+use crate::common::{Parity, config};
 
 /// D6: a flipped bit in any sector: in batches, between them, in the header or in the footer.
 #[test]
 fn d6_damage_without_parity_is_repaired_from_another_replica() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     let mut found = 0;
     for segment in 1..=SEALED {
         for sector in 0..SEGMENT_BYTES / 512 {
@@ -44,7 +44,7 @@ fn d6_damage_without_parity_is_repaired_from_another_replica() {
 /// D6: with parity, only the batches that it cannot rebuild are fetched.
 #[test]
 fn d6_damage_beyond_parity_is_repaired_from_another_replica() {
-    let [node, other] = pair(true);
+    let [node, other] = pair(Parity::On);
     for units in [3, 5, 16] {
         for unit in 0..units {
             node.flip(2, unit * SEGMENT_BYTES / units + 700);
@@ -60,19 +60,24 @@ fn d6_damage_beyond_parity_is_repaired_from_another_replica() {
 /// D15: a missing or truncated file is fetched, also if it was damaged before the log was opened.
 #[test]
 fn d15_a_missing_segment_is_fetched_from_another_replica() {
-    for (is_cut, is_reopened) in [(false, false), (true, false), (false, true), (true, true)] {
-        let [mut node, other] = pair(false);
+    for (kind, is_reopened) in [
+        (FileDamage::Removed, false),
+        (FileDamage::Truncated, false),
+        (FileDamage::Removed, true),
+        (FileDamage::Truncated, true),
+    ] {
+        let [mut node, other] = pair(Parity::Off);
         let replaced = if is_reopened {
             node.replica.close().expect("nothing fails");
             let disk = node.disk;
             let config = node.config;
-            damage(&disk, is_cut);
+            damage(&disk, kind);
             node = Node::open(disk, &config);
             node.lead(3);
             node.append(4, 0);
             node.disk.files()
         } else {
-            damage(&node.disk, is_cut);
+            damage(&node.disk, kind);
             node.disk.files()
         };
         let base = Lsn::new(node.log().durable_lsn().get() / 2);
@@ -88,10 +93,17 @@ fn d15_a_missing_segment_is_fetched_from_another_replica() {
     }
 }
 
-fn damage(disk: &SimDisk, is_cut: bool) {
-    match is_cut {
-        true => disk.truncate_file(&file_name(2), SEGMENT_BYTES as u64 / 2),
-        false => disk.remove_file(&file_name(2)),
+#[derive(Clone, Copy)]
+enum FileDamage {
+    Removed,
+    Truncated,
+}
+
+/// Damages the file of segment 2.
+fn damage(disk: &SimDisk, kind: FileDamage) {
+    match kind {
+        FileDamage::Removed => disk.remove_file(&file_name(2)),
+        FileDamage::Truncated => disk.truncate_file(&file_name(2), SEGMENT_BYTES as u64 / 2),
     }
 }
 
@@ -115,7 +127,7 @@ fn d15_a_missing_segment_without_replicas_is_damage() {
 /// D13: the replica of a lone server has no others to fetch from. Any of its files may be missing.
 #[test]
 fn d13_the_only_copy_needs_every_segment() {
-    let [node, _] = pair(false);
+    let [node, _] = pair(Parity::Off);
     let mut config = node.config.clone();
     config.is_only_copy = true;
     let end_lsn = node.log().end_lsn();
@@ -151,7 +163,7 @@ fn d13_the_only_copy_needs_every_segment() {
 /// them.
 #[test]
 fn records_marked_as_lost_at_the_end_are_fetched() {
-    let [leader, node] = pair(false);
+    let [leader, node] = pair(Parity::Off);
     let last = *node.batches(SEALED + 1).last().expect("it has a batch");
     node.replica.close().expect("nothing fails");
     node.disk.flip_bit(&file_name(SEALED + 1), last as u64 * 8 + 1200);
@@ -174,7 +186,7 @@ fn records_marked_as_lost_at_the_end_are_fetched() {
 /// Damage found by a reader is reported without a scrub.
 #[test]
 fn damage_found_by_a_reader_is_reported() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     // The reopened log has no records in memory.
     let node = node.reopened();
     let batch = other.batches(2)[3];
@@ -196,7 +208,7 @@ fn damage_found_by_a_reader_is_reported() {
 /// A reader that has the file open can read on, but the next open would not find the file.
 #[test]
 fn d15_a_segment_removed_during_a_read_is_missing() {
-    let [node, other] = pair(true);
+    let [node, other] = pair(Parity::On);
     let node = node.reopened();
     let mut records = node.log().iter(..).expect("the log starts there");
     records.next_record().expect("the log is intact").expect("the log has a record");
@@ -212,7 +224,7 @@ fn d15_a_segment_removed_during_a_read_is_missing() {
 /// If all of the segment is readable, its file is not replaced.
 #[test]
 fn an_intact_segment_is_not_replaced() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     let before = (node.disk.files(), node.segment(2));
     assert_eq!(mend(&node, &other, 2).expect("the segment is intact"), RepairedSegment::WasWhole);
     assert_eq!((node.disk.files(), node.segment(2)), before);

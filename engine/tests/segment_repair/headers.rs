@@ -7,12 +7,13 @@ use cairnlog_engine::{LogPosition, ReadError, RepairedSegment, Wanted};
 use super::pair::{
     Node, SEALED, SEGMENT_BYTES, ask, assert_mended, fetch, mend, pair, replica_config,
 };
+use crate::common::Parity;
 
 /// A header is derived from the first batch, unless another leader may have written that batch.
 #[test]
 fn a_damaged_header_is_derived_from_the_first_batch() {
     for segment in 2..=SEALED {
-        let [node, other] = pair(false);
+        let [node, other] = pair(Parity::Off);
         node.flip(segment, 44);
         let node = node.reopened();
         let mut reader =
@@ -37,7 +38,7 @@ fn a_damaged_header_is_derived_from_the_first_batch() {
 /// An epoch may start in a segment whose header the previous leader wrote.
 #[test]
 fn a_header_is_not_derived_from_an_epoch_start() {
-    let config = replica_config(false);
+    let config = replica_config(Parity::Off);
     let [node, other] = [1, 2].map(|seed| Node::open(SimDisk::new(seed), &config));
     node.lead(1);
     while node.replica.end_place().offset < data_end(SEGMENT_BYTES as u64, 512) {
@@ -78,7 +79,7 @@ fn a_header_is_not_derived_from_an_epoch_start() {
 #[test]
 fn a_damaged_header_is_fetched_from_another_replica() {
     for segment in 1..=SEALED {
-        let [node, other] = pair(false);
+        let [node, other] = pair(Parity::Off);
         node.flip(segment, 44);
         node.flip(segment, other.batches(segment)[0] + 50);
         let node = node.reopened();
@@ -119,7 +120,7 @@ fn a_damaged_header_is_fetched_from_another_replica() {
 /// An epoch whose start is damaged is not listed. After the repair it is listed again.
 #[test]
 fn a_repaired_epoch_start_is_listed_again() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     let epochs = |node: &Node| node.replica.epochs(9);
     let all = epochs(&other);
     assert_eq!((all.len(), epochs(&node).len()), (2, 2));

@@ -6,11 +6,12 @@ use cairnlog_engine::format::segment::{file_name, parse_file_name};
 use cairnlog_engine::{Lsn, RepairedSegment, SegmentRepairError};
 
 use super::pair::{Node, SEALED, ask, assert_mended, fetch, mend, pair, replica_config};
+use crate::common::Parity;
 
 /// Q3.
 #[test]
 fn a_power_cut_while_a_segment_is_repaired() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     let config = node.config.clone();
     node.replica.close().expect("nothing fails");
     let whole = other.segment(2);
@@ -67,7 +68,7 @@ fn a_power_cut_while_a_segment_is_repaired() {
 fn d11_a_lost_write_while_a_segment_is_repaired() {
     let mut refused = 0;
     for nth in 1..12 {
-        let [node, other] = pair(false);
+        let [node, other] = pair(Parity::Off);
         node.flip(2, other.batches(2)[2] + 200);
         node.scrub();
         node.disk.lose_nth_write(nth);
@@ -88,7 +89,7 @@ fn d11_a_lost_write_while_a_segment_is_repaired() {
 /// Q4.
 #[test]
 fn one_segment_is_repaired_at_a_time() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     node.flip(1, 9000);
     node.flip(2, 9000);
     node.scrub();
@@ -110,7 +111,7 @@ fn one_segment_is_repaired_at_a_time() {
 /// Appends, reads, trims and truncations work while a segment is repaired.
 #[test]
 fn a_log_works_while_a_segment_is_repaired() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     node.flip(2, other.batches(2)[2] + 200);
     node.scrub();
     let mut repair = node.replica.repair_segment(2).expect("the segment is sealed");
@@ -125,7 +126,7 @@ fn a_log_works_while_a_segment_is_repaired() {
     assert!(records.all(|record| record.is_ok()), "an older iterator reads on");
     assert_mended(&node, &other);
     // After the log was closed, a repair changes no file.
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     node.flip(2, other.batches(2)[2] + 200);
     node.scrub();
     let mut repair = node.replica.repair_segment(2).expect("the segment is sealed");
@@ -139,7 +140,7 @@ fn a_log_works_while_a_segment_is_repaired() {
     assert!(node.disk.read_file(&file_name(2)) == before);
     // If the segment was trimmed or truncated in the meantime, the repair is refused.
     for is_cut in [true, false] {
-        let [node, other] = pair(false);
+        let [node, other] = pair(Parity::Off);
         let batches = other.batches(2);
         node.flip(2, batches[2] + 200);
         node.scrub();
@@ -168,14 +169,14 @@ fn a_log_works_while_a_segment_is_repaired() {
 /// Only committed segments have digests, which are the same on all replicas.
 #[test]
 fn only_committed_segments_have_digests() {
-    let [node, other] = pair(true);
+    let [node, other] = pair(Parity::On);
     let digests = other.replica.digests(1, 99);
     assert_eq!(node.replica.digests(1, 99), digests);
     assert_eq!(digests.iter().map(|one| one.segment).collect::<Vec<_>>(), [1, 2, 3, 4, 5]);
     assert_eq!(node.replica.digests(2, 1), digests[1..2]);
     assert!(digests[0].digest != digests[1].digest);
     // A third replica has the same log, but does not know that it is committed.
-    let node = Node::open(SimDisk::new(3), &replica_config(true));
+    let node = Node::open(SimDisk::new(3), &replica_config(Parity::On));
     node.take_all(&other);
     node.flip(2, other.batches(2)[3] + 200);
     node.disk.remove_file(&parity_name(2));

@@ -9,7 +9,7 @@ use cairnlog_engine::{
     SegmentRepairError, Wanted, inspect_on,
 };
 
-use crate::common::config;
+use crate::common::{Parity, config};
 
 pub(crate) const LOG: u128 = 0x10c;
 /// Length of a segment.
@@ -17,9 +17,9 @@ pub(crate) const SEGMENT_BYTES: usize = 64 << 10;
 /// Number of sealed segments.
 pub(crate) const SEALED: u64 = 5;
 
-pub(crate) fn replica_config(has_parity: bool) -> Config {
+pub(crate) fn replica_config(parity: Parity) -> Config {
     let mut config = config();
-    config.parity = has_parity;
+    config.parity = parity == Parity::On;
     config.log_id = Some(LOG);
     config.lineage_id = Some(LOG + 1);
     config
@@ -121,8 +121,8 @@ impl Node {
 }
 
 /// A leader with five sealed segments and two epochs, and a follower with the same log.
-pub(crate) fn pair(has_parity: bool) -> [Node; 2] {
-    let config = replica_config(has_parity);
+pub(crate) fn pair(parity: Parity) -> [Node; 2] {
+    let config = replica_config(parity);
     let [one, other] = [1, 2].map(|seed| Node::open(SimDisk::new(seed), &config));
     one.lead(1);
     one.append(20, 0);

@@ -7,11 +7,12 @@ use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::{LogPosition, Lsn, RepairedSegment, SegmentRepairError, repair_on};
 
 use super::pair::{Node, SEALED, ask, assert_mended, fetch, mend, pair, replica_config};
+use crate::common::Parity;
 
 /// Q1. Batches of another position or another log, and bytes that are no batches, are refused.
 #[test]
 fn batches_that_do_not_fit_are_refused() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     let batches = other.batches(2);
     node.flip(2, batches[4] + 200);
     node.scrub();
@@ -49,11 +50,11 @@ fn batches_that_do_not_fit_are_refused() {
 /// Q2. Batches of another history are refused, even if each one is valid at its position.
 #[test]
 fn batches_of_another_history_are_refused() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     let batches = other.batches(3);
     let from = *batches.last().expect("some");
     // The other history has the same log up to the last batch of the segment.
-    let diverged = Node::open(SimDisk::new(5), &replica_config(false));
+    let diverged = Node::open(SimDisk::new(5), &replica_config(Parity::Off));
     let mut reader =
         other.replica.read_raw(LogPosition::START).expect("readable").expect("the log is intact");
     diverged.replica.promise(other.replica.promised()).expect("the epoch is greater");
@@ -91,7 +92,7 @@ fn batches_of_another_history_are_refused() {
 /// A segment with a lost range, which `repair` wrote, can be repaired from another replica too.
 #[test]
 fn a_segment_with_a_lost_range_is_repaired() {
-    let [one, _] = pair(false);
+    let [one, _] = pair(Parity::Off);
     let batches = one.batches(2);
     let long = batches.windows(2).find(|pair| pair[1] - pair[0] > 2000).expect("some")[0];
     let disk = one.disk.clone();
@@ -117,7 +118,7 @@ fn a_segment_with_a_lost_range_is_repaired() {
 #[test]
 fn d12_segments_of_another_history_are_replaced() {
     let written_with = |history: u8| {
-        let config = replica_config(false);
+        let config = replica_config(Parity::Off);
         let node = Node::open(SimDisk::new(1), &config);
         node.lead(1);
         while node.log().stats().segments <= SEALED {
@@ -177,7 +178,7 @@ fn d12_segments_of_another_history_are_replaced() {
 /// polynomial of CRC-32 to a record, which does not change its checksum.
 #[test]
 fn d12_damage_with_a_valid_checksum_is_repaired() {
-    let [node, other] = pair(false);
+    let [node, other] = pair(Parity::Off);
     let record =
         node.log().iter(..).expect("in range").map(|record| record.expect("the log is intact"));
     let large =
@@ -199,9 +200,9 @@ fn d12_damage_with_a_valid_checksum_is_repaired() {
 /// Q2. A repair is refused if only the digest differs.
 #[test]
 fn d12_another_digest_is_refused() {
-    let [node, other] = pair(true);
+    let [node, other] = pair(Parity::On);
     // The parity file of another history contains another digest for the same segment and LSNs.
-    let theirs = Node::open(SimDisk::new(3), &replica_config(true));
+    let theirs = Node::open(SimDisk::new(3), &replica_config(Parity::On));
     theirs.lead(1);
     theirs.append(20, 1);
     theirs.lead(2);

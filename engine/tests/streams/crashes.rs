@@ -43,10 +43,16 @@ impl Streams {
     }
 }
 
-impl Scenario for Streams {
-    type Evidence = (u64, Model);
+/// What a run has written, and with which seed.
+struct Written {
+    seed: u64,
+    model: Model,
+}
 
-    fn run(&self, disk: &SimDisk, seed: u64) -> (u64, Model) {
+impl Scenario for Streams {
+    type Evidence = Written;
+
+    fn run(&self, disk: &SimDisk, seed: u64) -> Written {
         let mut model = Model::new();
         let mut random = Random(seed);
         for _ in 0..3 {
@@ -55,7 +61,7 @@ impl Scenario for Streams {
                 break;
             }
         }
-        (seed, model)
+        Written { seed, model }
     }
 
     fn recover(&self, disk: &SimDisk) {
@@ -64,7 +70,8 @@ impl Scenario for Streams {
         }
     }
 
-    fn check(&self, disk: &SimDisk, (seed, model): &(u64, Model)) -> Result<(), String> {
+    fn check(&self, disk: &SimDisk, evidence: &Written) -> Result<(), String> {
+        let Written { seed, model } = evidence;
         let mut model = model.clone();
         let mut random = Random(*seed);
         for _ in 0..2 {

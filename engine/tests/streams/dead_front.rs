@@ -262,11 +262,18 @@ fn dropped_text_is_gone() {
 /// Streams come and go over days.
 struct ComeAndGo;
 
-/// The end of the log, the time, and what its streams have, after each day, and what was begun
-/// last.
+/// The state of the log at the end of a day.
+struct Day {
+    end_lsn: Lsn,
+    time_ms: u64,
+    content: Content,
+}
+
+/// The days that a run has completed.
 #[derive(Default)]
 struct Days {
-    known: Vec<(Lsn, u64, Content)>,
+    known: Vec<Day>,
+    /// Whether the log has dropped its first segment.
     has_dropped: bool,
 }
 
@@ -283,7 +290,11 @@ impl ComeAndGo {
             if day > 0 {
                 log.delete(&format!("day {}", day - 1))?;
             }
-            days.known.push((log.log().end_lsn(), log.log().newest_time_ms(), content_of(&log)?));
+            days.known.push(Day {
+                end_lsn: log.log().end_lsn(),
+                time_ms: log.log().newest_time_ms(),
+                content: content_of(&log)?,
+            });
             for _ in 0..3 {
                 disk.pass_ms(8 * HOUR);
                 log.set("clock", StreamSettings::default())?;
@@ -317,8 +328,10 @@ impl Scenario for ComeAndGo {
         content_of(&log).map_err(|error| error.to_string())?;
         let now_ms = log.log().newest_time_ms();
         log.close().map_err(|error| error.to_string())?;
-        let in_time = |day: &&(Lsn, u64, Content)| day.1 + 24 * HOUR > now_ms;
-        let Some((lsn, _, content)) = days.known.iter().find(in_time) else { return Ok(()) };
+        let in_time = |day: &&Day| day.time_ms + 24 * HOUR > now_ms;
+        let Some(Day { end_lsn: lsn, content, .. }) = days.known.iter().find(in_time) else {
+            return Ok(());
+        };
         let found = rolled_back(disk, *lsn).map_err(|error| format!("to {lsn}: {error}"))?;
         let names = |content: &Content| content.keys().cloned().collect::<Vec<_>>();
         let is_same = found == *content;

@@ -8,7 +8,7 @@ use super::*;
 
 #[test]
 fn readers_after_the_cut_get_an_error() {
-    let (disk, mut model, log) = new_log(&config());
+    let FilledLog { disk, mut model, log } = new_log(&config());
     let end = log.end_lsn();
     let cut = Lsn::new(end.get() - 6);
     let mut after = log.iter(..).expect("the log starts there");
@@ -168,7 +168,7 @@ fn kept_records_stay_readable_during_a_truncation() {
 #[test]
 fn a_truncation_and_an_append_do_not_deadlock() {
     for _ in 0..20 {
-        let (_disk, mut model, log) = new_log(&config());
+        let FilledLog { disk: _disk, mut model, log } = new_log(&config());
         model.append_batch(&log).expect("nothing fails");
         let lsn = Lsn::new(log.end_lsn().get() - 1);
         std::thread::scope(|scope| {
@@ -258,7 +258,7 @@ fn a_scrub_ignores_truncated_blocks() {
 /// error about damage.
 #[test]
 fn an_older_reader_reports_no_damage() {
-    let (disk, mut model, log) = new_log(&config());
+    let FilledLog { disk, mut model, log } = new_log(&config());
     let reader = LogReader::open_on(Arc::new(disk.clone())).expect("a log");
     let mut records = reader.iter(..).expect("the log starts there");
     records.next().expect("the log has a record").expect("the record is intact");

@@ -54,9 +54,8 @@ fn build(number: usize) -> Image {
             maker.cut_power();
             maker.append(LARGE, 3).close().expect("nothing fails");
         }
-        // A truncation that a crash interrupted, and a finished one.
-        4 => maker.truncate(true),
-        5 => maker.truncate(false),
+        4 => maker.truncate(Truncation::Interrupted),
+        5 => maker.truncate(Truncation::Finished),
         _ => {
             let _ = maker.append(LARGE, 9);
             let log = maker.append(SMALL, 3);
@@ -65,6 +64,14 @@ fn build(number: usize) -> Image {
         }
     }
     maker.finish()
+}
+
+/// How a truncation ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Truncation {
+    Finished,
+    /// A crash follows right after the cut was recorded.
+    Interrupted,
 }
 
 struct Maker {
@@ -111,12 +118,11 @@ impl Maker {
         self.disk.restart(4);
     }
 
-    /// Truncates between two batches, across a segment. With `unfinished`, a crash follows right
-    /// after the cut was recorded.
-    fn truncate(&mut self, unfinished: bool) {
+    /// Truncates between two batches, across a segment.
+    fn truncate(&mut self, truncation: Truncation) {
         let log = self.append(LARGE, 6);
         let lsn = Lsn::new(5);
-        if unfinished {
+        if truncation == Truncation::Interrupted {
             // The first file is removed after the cut was recorded.
             self.disk.fail_nth(OperationKind::Remove, 2, std::io::ErrorKind::Other);
             assert!(log.truncate(lsn).is_err());

@@ -116,7 +116,8 @@ impl Files {
     fn apply_to_names(&mut self, edit: &Edit) {
         match *edit {
             Edit::Swap { file, other } => {
-                let (Some(one), Some(other)) = (self.name(file), self.name(other)) else { return };
+                let Some(one) = self.name(file) else { return };
+                let Some(other) = self.name(other) else { return };
                 let bytes = self.bytes[&one].clone();
                 let bytes = self.bytes.insert(other, bytes).expect("the name has a file");
                 self.bytes.insert(one, bytes);

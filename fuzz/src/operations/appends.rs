@@ -9,8 +9,19 @@ use crate::model::RECORD_BYTES_MAX;
 /// Four records of this size fit into one batch.
 const SEVERAL_BYTES_MAX: u16 = 5000;
 
-/// Producer id, and sequence of the first record.
-type Producer = Option<(u128, u64)>;
+/// A producer, and the sequence number that it gives to a record.
+#[derive(Clone, Copy)]
+pub(super) struct Producer {
+    pub(super) id: u128,
+    pub(super) sequence: u64,
+}
+
+/// The method of the log that appends.
+#[derive(Clone, Copy)]
+enum Method {
+    Append,
+    AppendBatch,
+}
 
 impl Operation {
     pub(super) fn appends(&self) -> bool {
@@ -23,13 +34,14 @@ impl Operation {
 impl World {
     pub(super) fn run_append(&mut self, operation: &Operation) {
         match *operation {
-            Operation::Append { bytes } => self.append(&[bytes], false),
+            Operation::Append { bytes } => self.append(&[bytes], Method::Append),
             Operation::AppendBatch { bytes, records } => {
-                self.append(&several(bytes, records), true);
+                self.append(&several(bytes, records), Method::AppendBatch);
             }
             Operation::Submit { bytes } => self.submit(&[bytes], None),
             Operation::SubmitAs { producer, bytes, records } => {
-                let producer = (u128::from(producer % 3), self.last_sequence + 1);
+                let producer =
+                    Producer { id: u128::from(producer % 3), sequence: self.last_sequence + 1 };
                 self.submit(&several(bytes, records), Some(producer));
             }
             Operation::Buffer { bytes } => self.buffer(bytes),
@@ -45,12 +57,11 @@ impl World {
         bytes.map(|bytes| self.model.make(bytes)).collect()
     }
 
-    fn append(&mut self, bytes: &[u16], as_batch: bool) {
+    fn append(&mut self, bytes: &[u16], method: Method) {
         let records = self.make(bytes);
-        let appended = if as_batch {
-            self.log().append_batch(&records).map(|lsns| lsns.start)
-        } else {
-            self.log().append(&records[0])
+        let appended = match method {
+            Method::Append => self.log().append(&records[0]),
+            Method::AppendBatch => self.log().append_batch(&records).map(|lsns| lsns.start),
         };
         match appended {
             Ok(first) => {
@@ -61,11 +72,11 @@ impl World {
         }
     }
 
-    fn submit(&mut self, bytes: &[u16], producer: Producer) {
+    fn submit(&mut self, bytes: &[u16], producer: Option<Producer>) {
         let records = self.make(bytes);
         self.last_sequence += count(&records);
         let submitted = match producer {
-            Some((id, first)) => self.log().submit_batch_as(id, first, &records),
+            Some(Producer { id, sequence }) => self.log().submit_batch_as(id, sequence, &records),
             None => self.log().submit_batch(&records),
         };
         match submitted {
@@ -91,17 +102,20 @@ impl World {
     }
 
     /// Adds records to the model at the LSN that the log assigned.
-    fn enter(&mut self, first: Lsn, records: &[Vec<u8>], producer: Producer) {
+    fn enter(&mut self, first: Lsn, records: &[Vec<u8>], producer: Option<Producer>) {
         self.note_dropped(first);
         assert_eq!(first, self.model.end_lsn(), "LSNs are dense");
         self.model.records.extend_from_slice(records);
-        let numbers = 0..count(records);
-        self.producers.extend(numbers.map(|n| producer.map(|(id, first)| (id, first + n))));
+        for index in 0..count(records) {
+            let of_record =
+                producer.map(|first| Producer { sequence: first.sequence + index, ..first });
+            self.producers.push(of_record);
+        }
     }
 
     /// Continues after an append that was refused or failed. After a failure the records may be in
     /// the log.
-    fn failed(&mut self, records: &[Vec<u8>], producer: Producer, error: &AppendError) {
+    fn failed(&mut self, records: &[Vec<u8>], producer: Option<Producer>, error: &AppendError) {
         if matches!(error, AppendError::Poisoned(_)) {
             let before = self.model.end_lsn();
             let end = self.log().end_lsn();

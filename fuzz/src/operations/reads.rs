@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::disk::sim::POWER_CUT;
-use cairnlog_engine::{LogReader, Lsn, ReadError, Records};
+use cairnlog_engine::{LogReader, ReadError};
 
 use super::Operation;
-use super::world::{World, assert_not_damaged};
+use super::world::{OpenIterator, World, assert_not_damaged};
 use crate::model::lsn_at;
 
 impl World {
@@ -77,16 +77,16 @@ impl World {
         let range = self.log().first_lsn()..self.log().durable_lsn();
         let found = self.log().next_sequence(producer)?;
         let known = self.producers.iter().enumerate().rev().filter_map(|(index, appended)| {
-            appended.filter(|(id, _)| *id == producer && range.contains(&lsn_at(index)))
+            appended.filter(|appended| appended.id == producer && range.contains(&lsn_at(index)))
         });
-        assert_eq!(found, known.map(|(_, sequence)| sequence + 1).next());
+        assert_eq!(found, known.map(|newest| newest.sequence + 1).next());
         Ok(())
     }
 
     fn iterate(&mut self, record: u16) -> Result<(), ReadError> {
         let lsn = self.some_lsn(record);
         self.iterator = match self.log().iter(lsn..) {
-            Ok(records) => Some((records, lsn)),
+            Ok(records) => Some(OpenIterator { records, next: lsn }),
             Err(ReadError::OutOfRange { .. }) => None,
             Err(error) => return Err(error),
         };
@@ -100,12 +100,13 @@ impl World {
         let end = self.model.end_lsn();
         assert!(range.end <= end, "O6: the log ends at {}, beyond the records appended", range.end);
         let lsn = self.some_lsn(record);
-        self.reader_records = reader.iter(lsn..).ok().map(|records| (records, lsn));
+        self.reader_records =
+            reader.iter(lsn..).ok().map(|records| OpenIterator { records, next: lsn });
     }
 
     /// Reads on with an iterator; `None` if it has ended.
-    fn read_on(&self, reader: Option<(Records, Lsn)>, records: u8) -> Option<(Records, Lsn)> {
-        let (mut reader, mut lsn) = reader?;
+    fn read_on(&self, reader: Option<OpenIterator>, records: u8) -> Option<OpenIterator> {
+        let OpenIterator { records: mut reader, next: mut lsn } = reader?;
         for _ in 0..=records {
             match reader.next()? {
                 Ok(record) => {
@@ -118,6 +119,6 @@ impl World {
                 Err(_) => return None,
             }
         }
-        Some((reader, lsn))
+        Some(OpenIterator { records: reader, next: lsn })
     }
 }

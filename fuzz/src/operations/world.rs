@@ -15,6 +15,7 @@ use cairnlog_engine::{
 };
 
 use super::Operation;
+use super::appends::Producer;
 use super::checkpoints::KnownCheckpoints;
 use super::consumers::KnownConsumer;
 use crate::model::{Model, OPERATION_KINDS, config};
@@ -25,6 +26,13 @@ const OPENS_MAX: usize = 100;
 const FILL_RECORD_BYTES: u16 = 19_000;
 const FILL_RECORDS_MAX: u8 = 12;
 
+/// An iterator that lives for several operations.
+pub(super) struct OpenIterator {
+    pub(super) records: Records,
+    /// The LSN of the record that it must return next.
+    pub(super) next: Lsn,
+}
+
 pub(super) struct World {
     pub(super) disk: SimDisk,
     seed: u64,
@@ -33,7 +41,7 @@ pub(super) struct World {
     pub(super) log: Option<Log>,
     pub(super) model: Model,
     /// Producer id and sequence of each record, at index LSN - 1.
-    pub(super) producers: Vec<Option<(u128, u64)>>,
+    pub(super) producers: Vec<Option<Producer>>,
     pub(super) last_sequence: u64,
     pub(super) tickets: VecDeque<Pending>,
     /// The first buffered record that is not durable.
@@ -50,8 +58,8 @@ pub(super) struct World {
     /// A sync of the directory may have failed. The simulated disk then makes no name durable until
     /// the next power cut.
     directory_sync_failed: bool,
-    pub(super) iterator: Option<(Records, Lsn)>,
-    pub(super) reader_records: Option<(Records, Lsn)>,
+    pub(super) iterator: Option<OpenIterator>,
+    pub(super) reader_records: Option<OpenIterator>,
     pub(super) consumers: [KnownConsumer; 2],
     pub(super) checkpoints: KnownCheckpoints,
     /// Whether the next open turns packing on.
