@@ -8,9 +8,10 @@
 //!      `inflight_bytes_max`. Asserted in `verdict_of`. Test: `the_table_is_complete`.
 //!  RECOVERY-2. A log counts as clean or torn only if it has every record that is known to have
 //!      been durable. Asserted in `verdict_of`. Test: `the_table_is_complete`.
-//!  RECOVERY-3. No segment is changed before the verdict, or after the verdict `Damaged` or
-//!      `LostDurable`. A replica that may discard the damage first records a cut (`log::damage`),
-//!      and examines the directory again. Asserted in `finish_cut` and `renew_tail`.
+//!  RECOVERY-3. Nothing is changed before the verdict, or after the verdict `Damaged` or
+//!      `LostDurable`. The exception is a replica that may discard the damage: it records a cut
+//!      (`log::damage`), and examines the directory again. Asserted in `finish_cut` and
+//!      `renew_tail`.
 //!  RECOVERY-4. If recovery crashes at any step, the next recovery has the same outcome. This
 //!      spans two processes, so it cannot be asserted. Test: `crash_during_recovery`.
 //!

@@ -104,7 +104,7 @@ impl SuperblockStore {
     }
 
     /// What an engine must support to read the log in a directory.
-    pub(crate) fn read_needs(disk: &dyn Disk) -> Requirements {
+    pub(crate) fn read_requirements(disk: &dyn Disk) -> Requirements {
         disk.open(FILE_NAME, Access::Read)
             .map_or(Requirements::NONE, |file| requirements_in(&*file))
     }

@@ -26,14 +26,15 @@ pub(crate) fn block_checksum(block: &[u8], checksum_at: usize) -> u32 {
 
 /// Encodes a structure as a whole block with its checksum.
 pub(crate) fn put_block(
-    magic_and_version: (u32, u16),
+    magic: u32,
+    version: u16,
     fields: &impl Layout,
     block: &mut [u8],
     checksum_at: usize,
 ) {
     block.fill(0);
     let mut rest = &mut *block;
-    put(&magic_and_version, &mut rest);
+    put(&(magic, version), &mut rest);
     put(fields, &mut rest);
     seal_block(block, checksum_at);
 }

@@ -86,7 +86,7 @@ impl CheckpointHeader {
     /// Encodes the header block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == HEADER_BYTES);
-        put_block((MAGIC_CHECKPOINT, VERSION), self, block, CHECKSUM_AT);
+        put_block(MAGIC_CHECKPOINT, VERSION, self, block, CHECKSUM_AT);
     }
 
     /// The start value for the checksums of the pieces. It differs between checkpoints, so a piece

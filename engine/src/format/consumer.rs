@@ -67,7 +67,7 @@ impl ConsumerPosition {
         assert!(block.len() == BLOCK_BYTES && is_name(&self.name));
         let name_bytes = u16::try_from(self.name.len()).expect("a name has at most 1024 bytes");
         let numbers = (self.sequence, self.log_id, self.next_lsn, self.time_ms, self.truncations);
-        put_block((MAGIC_CONSUMER, VERSION), &(name_bytes, numbers), block, CHECKSUM_AT);
+        put_block(MAGIC_CONSUMER, VERSION, &(name_bytes, numbers), block, CHECKSUM_AT);
         block[NAME_AT..][..self.name.len()].copy_from_slice(self.name.as_bytes());
         seal_block(block, CHECKSUM_AT);
     }

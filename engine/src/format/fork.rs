@@ -64,7 +64,7 @@ impl ForkHeader {
     /// Encodes the header block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert_eq!(block.len(), HEADER_BYTES);
-        put_block((MAGIC_FORK, VERSION), self, block, CHECKSUM_AT);
+        put_block(MAGIC_FORK, VERSION, self, block, CHECKSUM_AT);
     }
 
     /// Decodes the header block.

@@ -100,7 +100,7 @@ impl PackedHeader {
     /// Encodes the header block.
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == HEADER_BYTES);
-        put_block((MAGIC_PACKED, VERSION), self, block, CHECKSUM_AT);
+        put_block(MAGIC_PACKED, VERSION, self, block, CHECKSUM_AT);
     }
 
     /// Decodes the header block.

@@ -146,7 +146,7 @@ impl ParityHeader {
         assert!(block.len() == HEADER_BYTES);
         let [unit_bytes, slab_units, units_per_parity] = division();
         let fields = (self.clone(), unit_bytes, slab_units, units_per_parity);
-        put_block((MAGIC_PARITY, VERSION), &fields, block, CHECKSUM_AT);
+        put_block(MAGIC_PARITY, VERSION, &fields, block, CHECKSUM_AT);
     }
 
     /// Decodes the header block.

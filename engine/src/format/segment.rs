@@ -73,7 +73,7 @@ impl SegmentHeader {
     /// Encodes the header as one block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert!(block.len() >= STRUCTURE_BYTES);
-        put_block((MAGIC_SEGMENT, VERSION), self, block, CHECKSUM_AT);
+        put_block(MAGIC_SEGMENT, VERSION, self, block, CHECKSUM_AT);
     }
 
     /// Decodes the header from the first block of a file. `block` may be longer than one block; the
@@ -147,7 +147,7 @@ impl Trailer {
     /// Encodes the trailer as one block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert!(block.len() >= STRUCTURE_BYTES);
-        put_block((MAGIC_TRAILER, VERSION), self, block, CHECKSUM_AT);
+        put_block(MAGIC_TRAILER, VERSION, self, block, CHECKSUM_AT);
     }
 
     /// Decodes the trailer from the last block of a file.

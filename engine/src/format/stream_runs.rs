@@ -126,7 +126,8 @@ impl StreamRun {
 pub(crate) fn of_created(
     creator: u32,
     first_sequence: u64,
-    (first_record, record_count): (u32, u32),
+    first_record: u32,
+    record_count: u32,
 ) -> ProducerRun {
     let producer_id = join_id(CREATED, creator.into());
     ProducerRun { producer_id, first_sequence, first_record, record_count }
@@ -196,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_new_stream_has_the_lsn_of_its_creator() {
-        let run = placed(of_created(2, 7, (3, 5)), Lsn::new(100));
+        let run = placed(of_created(2, 7, 3, 5), Lsn::new(100));
         let stream_id = Lsn::new(102);
         let records = StreamRun::Records { stream_id, first_sequence: 7 };
         assert_eq!(run, records.over(3, 5));

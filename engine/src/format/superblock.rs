@@ -289,7 +289,7 @@ impl Superblock {
         let Requirements { level, packing } = requirements;
         assert!(block.len() == COPY_BYTES && self.cell.len() <= CELL_BYTES_MAX);
         let version = if packing { VERSION_LEVEL } else { VERSION_LEVEL.min(level.into()) };
-        put_block((MAGIC_SUPERBLOCK, version), self, block, CHECKSUM_AT);
+        put_block(MAGIC_SUPERBLOCK, version, self, block, CHECKSUM_AT);
         if version == VERSION_LEVEL {
             block[LEVEL_AT] = level;
             block[FLAGS_AT] = if packing { FLAG_PACKED } else { 0 };

@@ -35,7 +35,7 @@ impl Watermark {
     /// Encodes the block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert_eq!(block.len(), BLOCK_BYTES);
-        put_block((MAGIC_WATERMARK, VERSION), self, block, CHECKSUM_AT);
+        put_block(MAGIC_WATERMARK, VERSION, self, block, CHECKSUM_AT);
     }
 
     /// Decodes a block.

@@ -1,4 +1,8 @@
 //! Reads the state of a directory without changing it, even while a writer is active.
+//!
+//! The invariants of `recovery::examine` hold for the result.
+//!
+//! Bounds: [`ATTEMPTS_MAX`] examinations, [`REFRESH_INTERVAL`] apart.
 
 use std::path::Path;
 use std::time::Duration;

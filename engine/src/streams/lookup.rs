@@ -191,7 +191,7 @@ impl Streams {
             return Err(ReadError::OutOfRange { lsn, range: view.range() });
         };
         let load_index = || segments.index(&segment, view.disk()).ok().flatten();
-        read_batch(view.disk(), &segment, view.way(), load_index, (lsn, entry.offset))
+        read_batch(view.disk(), &segment, view.way(), load_index, lsn, entry.offset)
     }
 }
 

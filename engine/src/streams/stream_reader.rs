@@ -53,7 +53,7 @@ impl StreamReader {
     /// As for [`StreamReader::open`].
     pub fn some_expire(directory: impl AsRef<Path>) -> Result<bool, StreamError> {
         let reader = LogReader::open(directory)?;
-        if SuperblockStore::read_needs(&*reader.snapshot().disk).level < LEVEL_STREAMS {
+        if SuperblockStore::read_requirements(&*reader.snapshot().disk).level < LEVEL_STREAMS {
             return Ok(false);
         }
         let reader = StreamReader::over(reader)?;
@@ -76,7 +76,7 @@ impl StreamReader {
     #[doc(hidden)]
     pub fn logs_in(directory: impl AsRef<Path>) -> Result<Arc<LogList>, StreamError> {
         let reader = LogReader::open(directory)?;
-        if SuperblockStore::read_needs(&*reader.snapshot().disk).level < LEVEL_LOGS {
+        if SuperblockStore::read_requirements(&*reader.snapshot().disk).level < LEVEL_LOGS {
             return Ok(Arc::default());
         }
         let reader = StreamReader::over(reader)?;
@@ -183,6 +183,6 @@ fn newest_stored_table(reader: &LogReader) -> Result<StoredTable, StreamError> {
     // Newer checkpoints cover records that the snapshot does not have.
     lsns.retain(|lsn| *lsn <= snapshot.end_lsn);
     let (checkpoint, _) = newest(disk, Kind::State, &lsns, snapshot.superblock.log_id, &|| ());
-    let has_streams = SuperblockStore::read_needs(disk).level >= LEVEL_STREAMS;
+    let has_streams = SuperblockStore::read_requirements(disk).level >= LEVEL_STREAMS;
     Ok(StoredTable { checkpoint, has_streams })
 }

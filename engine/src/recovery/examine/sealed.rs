@@ -22,7 +22,7 @@ impl Examiner<'_> {
     /// can fetch it from other replicas.
     pub(super) fn accept_table(&mut self, table: Table) {
         let first = self.superblock.first_segment;
-        let has_packed = SuperblockStore::read_needs(self.disk).packing;
+        let has_packed = SuperblockStore::read_requirements(self.disk).packing;
         for entry in table.entries.into_iter().skip_while(|entry| entry.header.segment < first) {
             let header = &entry.header;
             // A table that starts after the first segment of the log does not describe this log.

@@ -153,7 +153,8 @@ pub(crate) fn read_batch(
     segment: &Segment,
     mode: ReadMode,
     index: impl FnOnce() -> Option<Arc<Index>>,
-    (lsn, offset): (Lsn, u64),
+    lsn: Lsn,
+    offset: u64,
 ) -> Result<(BatchHeader, BatchBytes), ReadError> {
     let mut chain = Chain::at_segment(&segment.header, Cut::default());
     chain.lsn = lsn;

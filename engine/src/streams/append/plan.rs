@@ -131,7 +131,7 @@ impl<'a> Plan<'a> {
                 StreamRun::Records { stream_id: id, first_sequence }.over(first_record, count)
             }
             StreamRef::CreatedBy { record } => {
-                of_created(record, first_sequence, (first_record, count))
+                of_created(record, first_sequence, first_record, count)
             }
         });
     }

@@ -103,7 +103,7 @@ impl IndexFile {
 
         let mut block = Aligned::zeroed(BLOCK_BYTES);
         let header = FileHeader { unused: 0, log_id, start_lsn, end, level, entries, bytes };
-        put_block((MAGIC_INDEX, VERSION), &header, &mut block, CHECKSUM_OFFSET);
+        put_block(MAGIC_INDEX, VERSION, &header, &mut block, CHECKSUM_OFFSET);
         file.write_at(&block, 0)?;
         let file = file.rename()?;
         Ok(IndexFile { name, file, start_lsn, end, level, bytes, entries })
