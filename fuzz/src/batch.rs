@@ -81,7 +81,7 @@ fn check_records(header: &BatchHeader, bytes: &[u8]) {
         };
         assert_eq!(place.start, end + RECORD_PREFIX_BYTES, "B3");
         assert!(place.start <= place.end && place.end <= payload_end.min(bytes.len()), "B3");
-        count = count + 1;
+        count += 1;
         end = place.end;
         assert!(count <= header.record_count, "B3");
     }
