@@ -1,18 +1,15 @@
-//! Consumers: readers with a name, whose positions are kept in the log's directory.
+//! Consumers: named readers whose positions are stored in the log's directory.
 //!
-//! Owns the meaning of a position. Its file is in `reader_files`.
+//! Owns the meaning of a position. `directory::consumer_files` owns the file that stores it.
 //!
-//! Invariants
-//!  P1. A trim keeps every record that a consumer has not committed. Retention by bytes and age
-//!      does not wait.
-//!                                                    test `a_trim_waits_for_consumers` in
-//!                                                    tests/consumers.rs
-//!  P2. A consumer gets every record at least once, or learns which ones were dropped. After a
-//!      truncation it starts again at the cut.
-//!      tests `a_late_consumer_learns_what_is_missing`,
-//!                                                          `a_truncation_moves_consumers_back`
-//!  P3. A commit never covers records that did not exist when the consumer could have read them.
-//!      tests `a_commit_past_the_end_is_refused`, `a_commit_of_removed_records_is_refused`
+//! Invariants, with tests in tests/consumers.rs
+//!  CONSUMER-1. A trim keeps every record that a consumer has not committed. Retention by bytes and
+//!     age does not wait for consumers. Test: `a_trim_waits_for_consumers`.
+//!  CONSUMER-2. A consumer gets every record at least once, or learns which ones were dropped.
+//!     After a truncation it starts again at the cut.
+//!     Tests: `a_late_consumer_learns_what_is_missing`, `a_truncation_moves_consumers_back`.
+//!  CONSUMER-3. A commit never covers records that did not exist when the consumer could have read
+//!     them. Tests: `a_commit_past_the_end_is_refused`, `a_commit_of_removed_records_is_refused`.
 //!
 //! Crash: a commit that has returned survives a power cut. A consumer that was being created
 //! exists at the oldest record, or does not exist.
@@ -42,7 +39,7 @@ pub enum ConsumerError {
         "{0:?} is no name for a consumer: it takes 1 to {NAME_BYTES_MAX} bytes without control characters"
     )]
     Name(String),
-    /// Another reader uses this name at the moment. Give each reader its own.
+    /// Another reader uses this name at the moment. Give each reader its own name.
     #[error("the consumer {0:?} is in use")]
     InUse(String),
     /// The position is damaged. No records are trimmed until you remove the consumer; it then
@@ -101,7 +98,7 @@ pub enum ConsumerError {
 /// let reader = LogReader::open(&directory)?;
 /// let mut mailer = reader.consumer("mailer")?;
 /// if let Some(missing) = mailer.missing() {
-///     eprintln!("records {}..{} were dropped before they were mailed", missing.start, missing.end);
+///     eprintln!("records {missing:?} were dropped before they were mailed");
 /// }
 /// let mut records = reader.iter(mailer.next_lsn()..)?;
 /// while let Some(record) = records.next_record()? {
@@ -122,7 +119,7 @@ pub struct Consumer {
     missing: Option<LsnRange>,
 }
 
-/// Where the program was last told, or has last said, that it continues.
+/// Where the program continues, according to its last commit or call of [`Consumer::next_lsn`].
 #[derive(Clone, Copy, Debug)]
 struct Resume {
     next_lsn: Lsn,
@@ -137,9 +134,10 @@ impl Consumer {
         }
         let disk = view.disk();
         let superblock =
-            superblock_of(disk).map_err(|e| e.into_failure("read", &disk.describe()))?;
+            superblock_of(disk).map_err(|error| error.into_failure("read", &disk.describe()))?;
         let truncations = superblock.truncations;
-        let first = ConsumerPosition {
+
+        let initial_position = ConsumerPosition {
             sequence: 0,
             log_id: superblock.log_id,
             next_lsn: Lsn::FIRST,
@@ -147,14 +145,16 @@ impl Consumer {
             truncations: truncations.count,
             name: name.to_owned(),
         };
-        let failed = |error| IoFailure::new("open", &format!("the position of {name:?}"), error);
-        let file = match PositionFile::open(disk, first).map_err(failed)? {
+        let opened = PositionFile::open(disk, initial_position)
+            .map_err(|error| IoFailure::new("open", &format!("the position of {name:?}"), error))?;
+        let file = match opened {
             Opened::File(file) => file,
             Opened::InUse => return Err(ConsumerError::InUse(name.to_owned())),
             Opened::Damaged(fault) => {
                 return Err(ConsumerError::Damaged { name: name.to_owned(), fault });
             }
         };
+
         let range = view.range_now();
         let committed_lsn = file.position.next_lsn;
         let next_lsn = consumer_files::resume_lsn(&file.position, &truncations).min(range.end);
@@ -171,8 +171,8 @@ impl Consumer {
 
     /// The first record to read: the first one that was not committed and is still in the log.
     ///
-    /// After a truncation this is at most the cut. Continue reading here: later commits are taken
-    /// to refer to the new records.
+    /// After a truncation this is at most the cut. Continue reading here: later commits then refer
+    /// to the new records.
     #[must_use]
     pub fn next_lsn(&self) -> Lsn {
         let mut resume = self.resume.lock();
@@ -209,6 +209,7 @@ impl Consumer {
         if next_lsn > durable_lsn {
             return Err(ConsumerError::OutOfRange { lsn: next_lsn, durable_lsn });
         }
+
         let position = ConsumerPosition {
             next_lsn,
             time_ms: self.log_end.disk.now_ms(),
@@ -222,17 +223,19 @@ impl Consumer {
         Ok(())
     }
 
-    /// Refuses a commit that may refer to removed records (P3). Returns the number of truncations
-    /// that the program has taken into account, as far as this commit shows.
+    /// Refuses a commit that may refer to removed records (CONSUMER-3). Returns the number of
+    /// truncations that the program has taken into account, as far as this commit shows.
     fn check_truncations(
         &self,
         log: &LogState,
         known_truncations: u64,
         lsn: Lsn,
     ) -> Result<u64, ConsumerError> {
-        let Some(cut_lsn) = log.cut_lsn.filter(|cut_lsn| lsn > *cut_lsn) else {
-            // These records were kept. The next commit may still be one of removed records.
-            return Ok(known_truncations);
+        let cut_lsn = match log.cut_lsn {
+            Some(cut_lsn) if lsn > cut_lsn => cut_lsn,
+            // No truncation has removed the committed records. The next commit may still refer to
+            // removed ones, so a truncation does not count as known yet.
+            _ => return Ok(known_truncations),
         };
         match self.log_end.removed_end_lsn(cut_lsn, log.truncations - known_truncations) {
             // The old log never reached this LSN, so the program reads the new one.
@@ -242,17 +245,19 @@ impl Consumer {
     }
 }
 
+/// The positions of all consumers of the log in a directory, sorted by name.
 fn list(disk: &dyn Disk) -> Result<Vec<ConsumerPosition>, ConsumerError> {
-    let superblock = superblock_of(disk).map_err(|e| e.into_failure("read", &disk.describe()))?;
-    let all = consumer_files::read_all(disk);
-    let all = all.map_err(|error| IoFailure::new("read", "the positions of consumers", error))?;
-    let mut known = Vec::new();
-    for (name, position) in all {
-        known.push(position.map_err(|fault| ConsumerError::Damaged { name, fault })?);
+    let superblock =
+        superblock_of(disk).map_err(|error| error.into_failure("read", &disk.describe()))?;
+    let files = consumer_files::read_all(disk)
+        .map_err(|error| IoFailure::new("read", "the positions of consumers", error))?;
+    let mut positions = Vec::new();
+    for (name, position) in files {
+        positions.push(position.map_err(|fault| ConsumerError::Damaged { name, fault })?);
     }
-    known.retain(|position| position.log_id == superblock.log_id);
-    known.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(known)
+    positions.retain(|position| position.log_id == superblock.log_id);
+    positions.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(positions)
 }
 
 impl Log {
@@ -263,19 +268,20 @@ impl Log {
     /// # Errors
     /// See [`ConsumerError`].
     pub fn consumer(&self, name: &str) -> Result<Consumer, ConsumerError> {
-        // A trim in progress does not know this consumer yet, and the background work locks the
-        // positions that it moves after a truncation. A poisoned log does neither.
+        // Wait for a trim in progress, which would ignore this consumer, and for the background
+        // work that locks positions to move them after a truncation. If the lock is not available
+        // in time, the log is poisoned and does neither.
         let _maintenance = self.shared.lock_maintenance_in_time().ok();
         let view = View::Live(Arc::clone(&self.shared));
         Consumer::open(&view, LogEnd::of_open_log(&self.shared), name)
             .inspect_err(|error| self.poison_if_in_doubt(error))
     }
 
-    /// The positions of all consumers, by name. [`ConsumerPosition::time_ms`] tells when each last
-    /// committed.
+    /// The positions of all consumers, by name. [`ConsumerPosition::time_ms`] is the time of the
+    /// last commit.
     ///
     /// # Errors
-    /// [`ConsumerError::Damaged`] or [`ConsumerError::Io`]. Until that is mended, nothing is
+    /// [`ConsumerError::Damaged`] or [`ConsumerError::Io`]. Until that is repaired, nothing is
     /// trimmed.
     pub fn consumers(&self) -> Result<Vec<ConsumerPosition>, ConsumerError> {
         list(&*self.shared.disk)
@@ -286,8 +292,7 @@ impl Log {
     /// # Errors
     /// [`ConsumerError::InUse`] while a reader uses it, or [`ConsumerError::Io`].
     pub fn remove_consumer(&self, name: &str) -> Result<(), ConsumerError> {
-        let removed = consumer_files::remove(&*self.shared.disk, name);
-        match removed {
+        match consumer_files::remove(&*self.shared.disk, name) {
             Ok(true) => Ok(()),
             Ok(false) => Err(ConsumerError::InUse(name.to_owned())),
             Err(error) => {
@@ -298,8 +303,9 @@ impl Log {
         }
     }
 
-    /// After a failed sync of the directory, a later one may succeed without making the name of a
-    /// new segment durable. A power cut would then remove acknowledged records.
+    /// Poisons the log if the error is a failed sync of the directory. After that, a later sync may
+    /// succeed without making the name of a new segment durable. A power cut would then remove
+    /// acknowledged records.
     fn poison_if_in_doubt(&self, error: &ConsumerError) {
         if let ConsumerError::Io(failure) = error
             && failure.source.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>())

@@ -1,9 +1,9 @@
-//! The number of a leadership. Without replication, every open starts the next epoch, so that
-//! unfinished batches of an earlier process cannot be mistaken for current ones.
+//! Epochs, which correspond to the terms of Raft. Without replication, every open starts the next
+//! epoch, so that unfinished batches of an earlier process cannot be mistaken for current ones.
 
 use std::fmt;
 
-/// The number of a leadership, written in every batch. The first is 1, and 0 means none.
+/// The term of a leader, written in every batch. The first is 1, and 0 means none.
 ///
 /// An epoch belongs to one open of one process. Opening the log again starts a greater one; a
 /// replica starts one only when it leads.

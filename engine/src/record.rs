@@ -1,6 +1,8 @@
-//! Records as readers get them. A record shares the memory that its batch was read into, and keeps
-//! it alive. Records of the newest batches are copied instead: these are in write buffers of
-//! several MiB.
+//! Records as readers get them.
+//!
+//! A record shares the memory that its batch was read into, and keeps that memory alive. Records of
+//! the newest batches are copied instead, because those batches are in write buffers of several
+//! MiB, which the writer needs back.
 
 use std::fmt;
 use std::ops::{Deref, Range};
@@ -8,12 +10,12 @@ use std::sync::Arc;
 
 use crate::disk::{Aligned, Shared};
 use crate::format::BatchHeader;
-use crate::format::batch::Records as Places;
+use crate::format::batch::Records as RecordRanges;
 use crate::{Corruption, Epoch, Lsn};
 
 /// Small records are copied out of a write buffer together, this many bytes at a time.
 const COPY_BYTES: usize = 32 << 10;
-/// A record of this length is copied alone.
+/// A record of at least this length is copied alone.
 const COPIED_ALONE_BYTES: usize = 4 << 10;
 
 /// A record. It keeps at most its batch in memory, and up to 128 KiB around it.
@@ -27,14 +29,15 @@ pub struct Record {
     /// record.
     pub time_ms: u64,
     pub(crate) batch: BatchBytes,
-    pub(crate) place: Range<usize>,
+    /// The bytes of the record within `batch`.
+    pub(crate) range: Range<usize>,
 }
 
 impl Record {
     /// The content.
     #[must_use]
     pub fn bytes(&self) -> &[u8] {
-        &self.batch[self.place.clone()]
+        &self.batch[self.range.clone()]
     }
 
     /// The same record, borrowed.
@@ -95,9 +98,11 @@ impl AsRef<[u8]> for RecordRef<'_> {
 /// The bytes of a verified batch.
 #[derive(Clone)]
 pub(crate) enum BatchBytes {
+    /// In a write buffer, as one of the newest batches.
     Hot(Shared),
-    /// A part of what was read at once.
+    /// In this range of a larger read from the disk.
     Piece(Arc<Aligned>, Range<usize>),
+    /// In an allocation of its own.
     Read(Arc<[u8]>),
 }
 
@@ -121,7 +126,7 @@ pub(crate) struct KeptBytes {
 }
 
 impl KeptBytes {
-    /// At least this part of a batch.
+    /// Keeps at least `part` of a batch. It is copied out of a write buffer, and shared otherwise.
     pub(crate) fn of(batch: &BatchBytes, part: Range<usize>) -> KeptBytes {
         match batch {
             BatchBytes::Hot(hot) => {
@@ -133,14 +138,14 @@ impl KeptBytes {
         }
     }
 
-    /// The record at a place of the batch, which is inside this part.
-    pub(crate) fn record(&self, header: &BatchHeader, lsn: Lsn, place: Range<usize>) -> Record {
+    /// The record with this byte range in the batch. The range must be inside the kept part.
+    pub(crate) fn record(&self, header: &BatchHeader, lsn: Lsn, range: Range<usize>) -> Record {
         Record {
             lsn,
             epoch: header.epoch,
             time_ms: header.time_ms,
             batch: self.bytes.clone(),
-            place: place.start - self.part.start..place.end - self.part.start,
+            range: range.start - self.part.start..range.end - self.part.start,
         }
     }
 }
@@ -150,52 +155,56 @@ impl KeptBytes {
 pub(crate) struct BatchRecords {
     pub(crate) header: BatchHeader,
     pub(crate) bytes: BatchBytes,
-    places: Places,
+    ranges: RecordRanges,
     next: Lsn,
-    /// What the last owned record shares.
+    /// The memory that the last owned record shares. The next records may share it too.
     kept: Option<KeptBytes>,
 }
 
 impl BatchRecords {
     pub(crate) fn new(header: BatchHeader, bytes: BatchBytes) -> BatchRecords {
-        let places = Places::new(&header);
+        let ranges = RecordRanges::new(&header);
         let next = header.base_lsn;
-        BatchRecords { header, bytes, places, next, kept: None }
+        BatchRecords { header, bytes, ranges, next, kept: None }
     }
 
-    /// LSN and place of the next record.
+    /// The LSN of the next record, and its byte range in the batch.
     pub(crate) fn next_place(&mut self) -> Result<Option<(Lsn, Range<usize>)>, Corruption> {
         let lsn = self.next;
-        let place = self.places.next_in(&self.bytes).map_err(|fault| {
+        let range = self.ranges.next_in(&self.bytes).map_err(|fault| {
             let BatchHeader { segment, offset, .. } = self.header;
             Corruption { segment, offset, lsn, fault }
         })?;
         self.next = lsn.next();
-        Ok(place.map(|place| (lsn, place)))
+        Ok(range.map(|range| (lsn, range)))
     }
 
-    /// The record at the place that `next_place` has just returned. The reader ends at `end_lsn`.
-    pub(crate) fn record(&mut self, lsn: Lsn, place: Range<usize>, end_lsn: Lsn) -> Record {
-        self.kept.take_if(|kept| kept.part.end < place.end);
+    /// Makes an owned record of what [`BatchRecords::next_place`] has just returned. The reader
+    /// ends at `end_lsn`, so later records are not copied.
+    pub(crate) fn record(&mut self, lsn: Lsn, range: Range<usize>, end_lsn: Lsn) -> Record {
+        if self.kept.as_ref().is_some_and(|kept| kept.part.end < range.end) {
+            self.kept = None;
+        }
         let kept = self.kept.get_or_insert_with(|| {
             let is_last = lsn.next() >= end_lsn.min(self.header.end_lsn());
-            let end = match is_last || place.len() >= COPIED_ALONE_BYTES {
-                true => place.end,
-                false => self.bytes.len().min(place.start + COPY_BYTES),
+            let end = if is_last || range.len() >= COPIED_ALONE_BYTES {
+                range.end
+            } else {
+                self.bytes.len().min(range.start + COPY_BYTES)
             };
-            KeptBytes::of(&self.bytes, place.start..end)
+            KeptBytes::of(&self.bytes, range.start..end)
         });
-        kept.record(&self.header, lsn, place)
+        kept.record(&self.header, lsn, range)
     }
 
     /// The next record at or after `from`.
     pub(crate) fn next_from(&mut self, from: Lsn) -> Result<Option<Record>, Corruption> {
-        loop {
-            match self.next_place()? {
-                Some((lsn, _)) if lsn < from => {}
-                found => return Ok(found.map(|(lsn, place)| self.record(lsn, place, Lsn::MAX))),
+        while let Some((lsn, range)) = self.next_place()? {
+            if lsn >= from {
+                return Ok(Some(self.record(lsn, range, Lsn::MAX)));
             }
         }
+        Ok(None)
     }
 }
 

@@ -1,38 +1,28 @@
 //! The log as one of several replicas: promises, epochs that start on request, and pieces of the
-//! log for and from other replicas. The replication crate decides who leads and what is sent.
+//! log that are copied between replicas. The replication crate decides who leads and what is sent.
 //!
 //! Invariants
-//!  A1. A promise is in both copies of the superblock before it is answered, and promised epochs
-//!      only increase.
-//!                                             tests `a_promise_survives_a_power_cut`,
-//!                                             `promised_epochs_only_increase`
-//!  A2. Nothing is appended in an epoch that was not promised, by this replica or another.
-//!                                                                  test
-//!                                                                  `a_follower_accepts_only_the_promised_epoch`
-//!  A3. Data of another replica is stored byte for byte at the same place.
-//!                                                                  test `replicas_are_identical`
+//!  REPLICA-1. A promise is in both copies of the superblock before it is acknowledged, and
+//!     promised epochs only increase.
+//!     Tests: `a_promise_survives_a_power_cut`, `promised_epochs_only_increase`.
+//!  REPLICA-2. Nothing is appended in an epoch that was not promised, by this replica or another.
+//!     Test: `a_follower_accepts_only_the_promised_epoch`.
+//!  REPLICA-3. Data of another replica is stored byte for byte at the same position.
+//!     Test: `replicas_are_identical`.
 //!
-//!
-//! A new lineage starts if one replica continues alone, because the others are lost for good, or
-//! without the newest records. An operator decides that.
-//!
-//! Crash: as for any log. An open starts no epoch. The directory has the old lineage and all its
-//! records, or the new one.
-//!                       tests `a_new_lineage_survives_a_power_cut`,
-//!                       `a_power_cut_at_every_operation_of_a_rollback`
+//! Crash: as for any log. An open starts no epoch.
 
 mod appending;
+mod directory_reader;
+mod lineage;
 mod raw_reader;
 mod segment_repair;
 mod snapshot;
 
-use std::io::{self, Write};
 use std::path::Path;
 
 use crate::disk::Disk;
 use crate::format::{EpochStart, Superblock};
-use crate::log::Placement;
-use crate::log::maintenance::check_cell;
 use crate::log::shared::{LogShared, Maintenance};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
@@ -42,7 +32,9 @@ use crate::{
 };
 
 pub use appending::RawError;
-pub use raw_reader::{DirectoryReader, Raw, RawReader};
+pub use directory_reader::DirectoryReader;
+pub use lineage::NewLineage;
+pub use raw_reader::{Raw, RawReader};
 pub use snapshot::{LogStart, TransferWriter};
 
 pub use crate::format::superblock::{LeaderId, Missing};
@@ -103,7 +95,7 @@ layout! {
         /// The leader of the epoch.
         pub start: EpochStart,
         /// End of the preceding batch as segment and offset; both are 0 at the start of the log. If
-        /// that batch was trimmed, the place of the epoch start.
+        /// that batch was trimmed, the position of the epoch start.
         pub after: (u64, u64),
     }
 }
@@ -125,7 +117,7 @@ layout! {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PromiseError {
-    /// The promise that stands, which was not changed, does not allow this. A new promise needs a
+    /// The current promise does not allow the request, and was not changed. A new promise needs a
     /// later epoch and a leader. An epoch is started only if it was promised to this open, and not
     /// started before.
     #[error("the current promise is epoch {} to node {}; a later epoch is needed", .0.epoch, .0.leader.node)]
@@ -148,7 +140,8 @@ impl Replica {
         mut config: Config,
     ) -> Result<(Replica, RecoveryReport), OpenError> {
         config.is_replica = true;
-        Log::open(directory, config).map(|(log, report)| (Replica { log }, report))
+        let (log, report) = Log::open(directory, config)?;
+        Ok((Replica { log }, report))
     }
 
     /// Like [`Replica::open`], on any disk and without threads; see [`Log::open_on`].
@@ -160,7 +153,8 @@ impl Replica {
         mut config: Config,
     ) -> Result<(Replica, RecoveryReport), OpenError> {
         config.is_replica = true;
-        Log::open_on(disk, config).map(|(log, report)| (Replica { log }, report))
+        let (log, report) = Log::open_on(disk, config)?;
+        Ok((Replica { log }, report))
     }
 
     /// Like [`Replica::open`], on any disk; see [`Log::open_with_threads_on`].
@@ -172,7 +166,8 @@ impl Replica {
         mut config: Config,
     ) -> Result<(Replica, RecoveryReport), OpenError> {
         config.is_replica = true;
-        Log::open_with_threads_on(disk, config).map(|(log, report)| (Replica { log }, report))
+        let (log, report) = Log::open_with_threads_on(disk, config)?;
+        Ok((Replica { log }, report))
     }
 
     /// Makes all appended records durable and closes the log.
@@ -203,7 +198,7 @@ impl Replica {
     /// The latest promise.
     #[must_use]
     pub fn promised(&self) -> Promise {
-        promised_in(&self.shared().lock_maintenance())
+        stored_promise(&self.shared().lock_maintenance())
     }
 
     /// The latest promised epoch. Does not wait for the disk.
@@ -217,31 +212,34 @@ impl Replica {
     /// stops leading, and everything it has accepted becomes durable.
     ///
     /// # Errors
-    /// [`PromiseError::Promised`] if another promise stands.
+    /// [`PromiseError::Promised`] if the current promise does not allow it.
     pub fn promise(&self, promise: Promise) -> Result<(), PromiseError> {
         let shared = self.shared();
         let maintenance = shared.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
-        let stands = promised_in(&maintenance);
+        let current = stored_promise(&maintenance);
         drop(maintenance);
-        if promise == stands {
+        if promise == current {
             return Ok(());
         }
-        if promise.epoch <= stands.epoch || promise.leader.node == 0 {
-            return Err(PromiseError::Promised(stands));
+        if promise.epoch <= current.epoch || promise.leader.node == 0 {
+            return Err(PromiseError::Promised(current));
         }
+
         self.follow();
         self.log.sync()?;
+
+        // Another promise may have been stored during the sync.
         let _turn = shared.take_turn();
         let mut maintenance = shared.lock_to_change()?;
-        let stands = promised_in(&maintenance);
-        if promise.epoch <= stands.epoch && promise != stands {
-            return Err(PromiseError::Promised(stands));
+        let current = stored_promise(&maintenance);
+        if promise.epoch <= current.epoch && promise != current {
+            return Err(PromiseError::Promised(current));
         }
-        let changed = maintenance.superblock.change(|superblock| {
+        let result = maintenance.superblock.change(|superblock| {
             superblock.promised_epoch = promise.epoch;
             superblock.promised_to = promise.leader;
         });
-        changed.map_err(|failure| shared.not_changed(failure))?;
+        result.map_err(|failure| shared.not_changed(failure))?;
         shared.set_epoch(promise.epoch);
         Ok(())
     }
@@ -261,11 +259,11 @@ impl Replica {
     /// The durable records that this directory has lost, as found by an open that was allowed to
     /// continue without them; `None` if nothing is missing. This persists until
     /// [`clear_data_loss`](Replica::clear_data_loss). Such a replica may promise, but must not
-    /// count for anything else: it may have acknowledged what it lacks.
+    /// count toward any other quorum, because it may have acknowledged records that it now lacks.
     #[must_use]
     pub fn missing(&self) -> Option<Missing> {
-        let maintenance = self.shared().lock_maintenance();
-        Some(maintenance.superblock.current().missing).filter(|m| m.end_lsn > Lsn::NONE)
+        let missing = self.shared().lock_maintenance().superblock.current().missing;
+        (missing.end_lsn > Lsn::NONE).then_some(missing)
     }
 
     /// Records durably that nothing is missing anymore: this replica has fetched everything that it
@@ -275,23 +273,25 @@ impl Replica {
     /// As for [`Log::set_cell`]. The change may or may not be stored.
     pub fn clear_data_loss(&self) -> Result<(), ChangeError> {
         let _turn = self.shared().take_turn();
-        self.shared().change_superblock(|store| store.change(|s| s.missing = Missing::default()))
+        self.shared().change_superblock(|store| {
+            store.change(|superblock| superblock.missing = Missing::default())
+        })
     }
 
     /// The end of the log, durable or not.
     #[must_use]
     pub fn end_place(&self) -> LogPosition {
-        self.shared().lock_state().writer.end
+        self.shared().lock_state().writer.assigned_end()
     }
 
     /// The durable end of the log. If a repair marked the last records as lost, the position before
-    /// them: another replica may have them.
+    /// those records, because another replica may still have them.
     #[must_use]
     pub fn durable_place(&self) -> LogPosition {
-        let place = self.shared().lock_state().writer.durable;
+        let durable_end = self.shared().lock_state().writer.durable_end();
         match self.shared().before_loss {
-            Some((end, before)) if end == place => before,
-            _ => place,
+            Some((loss_end, before_loss)) if loss_end == durable_end => before_loss,
+            _ => durable_end,
         }
     }
 
@@ -306,9 +306,9 @@ impl Replica {
     /// returns. A lower value has no effect.
     pub fn set_commit_lsn(&self, lsn: Lsn) {
         let shared = self.shared();
-        let before = shared.commit_lsn.fetch_max(lsn.get(), Ordering::AcqRel);
-        if before < lsn.get() {
-            shared.lock_state().writer.commit_lsn = Some(lsn);
+        let previous = shared.commit_lsn.fetch_max(lsn.get(), Ordering::AcqRel);
+        if previous < lsn.get() {
+            shared.lock_state().writer.set_commit_lsn(lsn);
             shared.progress.notify();
         }
     }
@@ -333,8 +333,8 @@ impl Replica {
     }
 
     /// Keeps this segment and later ones for other replicas, as long as that costs at most
-    /// `bytes_max` bytes of segments that would otherwise be dropped. Beyond that the oldest ones
-    /// go. [`u64::MAX`] keeps nothing; this is the initial state without
+    /// `bytes_max` bytes of segments that would otherwise be dropped. Beyond that, the oldest ones
+    /// are dropped. [`u64::MAX`] keeps nothing; this is the initial state without
     /// [`Config::awaits_retain_from`].
     pub fn retain_from(&self, segment: u64, bytes_max: u64) {
         self.shared().retention.set(segment, bytes_max);
@@ -361,11 +361,11 @@ impl Replica {
         self.shared().replication_buffer.set_notify(notify)
     }
 
-    /// Whether the next segment is prepared, so that records will find room for a while.
+    /// Whether the next segment is prepared, so that the log has capacity for further records.
     #[must_use]
     pub fn has_room(&self) -> bool {
         if !self.shared().has_threads {
-            // A log with threads tries again to prepare it, also while nothing is appended.
+            // A log with threads retries the preparation by itself, even while nothing is appended.
             self.shared().run_maintenance();
         }
         let state = self.shared().lock_state();
@@ -384,8 +384,8 @@ impl Replica {
     ///
     /// # Errors
     /// As for [`Replica::read_raw`].
-    pub fn holds(&self, place: LogPosition) -> Result<bool, ReadError> {
-        self.shared().holds(place)
+    pub fn holds(&self, position: LogPosition) -> Result<bool, ReadError> {
+        self.shared().holds(position)
     }
 
     /// The digests of sealed segments from number `from` on, oldest first, at most `max`. Only
@@ -395,20 +395,23 @@ impl Replica {
     pub fn digests(&self, from: u64, max: usize) -> Vec<SealedDigest> {
         let shared = self.shared();
         let commit_lsn = shared.commit_lsn();
-        let sealed = shared.segments.from(from).into_iter().filter(|segment| segment.is_sealed());
-        let committed = sealed.take_while(|segment| segment.extent().end_lsn < commit_lsn);
-        let known = committed.filter_map(|segment| {
-            let (segment, end_lsn, digest) =
-                (segment.number(), segment.extent().end_lsn, segment.digest()?);
-            Some(SealedDigest { segment, end_lsn, digest })
-        });
-        known.take(max).collect()
+        let mut digests = Vec::new();
+        for segment in shared.segments.from(from).iter().filter(|segment| segment.is_sealed()) {
+            let end_lsn = segment.extent().end_lsn;
+            if digests.len() == max || end_lsn >= commit_lsn {
+                break;
+            }
+            if let Some(digest) = segment.digest() {
+                digests.push(SealedDigest { segment: segment.number(), end_lsn, digest });
+            }
+        }
+        digests
     }
 
     /// Damaged sealed segments that this node cannot repair itself, oldest first; see
-    /// [`Log::damage`]. Includes segments that are not known to be committed: the leader may have
-    /// to say so, and cannot be followed while an epoch start is damaged. Does not wait for the
-    /// disk.
+    /// [`Log::damage`]. Includes segments that are not known to be committed: this replica may
+    /// learn that only from the leader, and cannot follow the leader while an epoch start is
+    /// damaged. Does not wait for the disk.
     #[must_use]
     pub fn damaged_segments(&self) -> Vec<u64> {
         self.shared().scrub.damage().iter().map(|damage| damage.segment).collect()
@@ -428,9 +431,9 @@ impl Replica {
     #[must_use]
     pub fn epochs(&self, max: usize) -> Vec<EpochBoundary> {
         let shared = self.shared();
-        let all = self.log.epochs();
-        let newest = all.iter().skip(all.len().saturating_sub(max));
-        newest.map(|started| begun(shared, started)).collect()
+        let entries = self.log.epochs();
+        let newest = &entries[entries.len().saturating_sub(max)..];
+        newest.iter().map(|entry| epoch_boundary(shared, entry)).collect()
     }
 
     /// Removes everything after a position and keeps it in a fork. Like [`Log::truncate`], but cuts
@@ -438,127 +441,35 @@ impl Replica {
     ///
     /// # Errors
     /// As for [`Log::truncate`]; [`ChangeError::NoSuchPlace`] if no batch of this log ends there.
-    pub fn truncate_to(&self, place: LogPosition) -> Result<Truncated, ChangeError> {
-        self.shared().truncate_to(place)
+    pub fn truncate_to(&self, position: LogPosition) -> Result<Truncated, ChangeError> {
+        self.shared().truncate_to(position)
     }
 }
 
-fn promised_in(maintenance: &Maintenance) -> Promise {
+fn stored_promise(maintenance: &Maintenance) -> Promise {
     let superblock = maintenance.superblock.current();
     Promise { epoch: superblock.promised_epoch, leader: superblock.promised_to }
 }
 
-fn begun(shared: &LogShared, started: &EpochEntry) -> EpochBoundary {
-    let EpochEntry { epoch, start, segment, offset, .. } = *started;
-    let block_bytes = u64::from(shared.config.block_bytes);
-    let after = match (segment, shared.segments.get(segment)) {
-        _ if offset > block_bytes => (segment, offset),
-        (1, _) => (0, 0),
-        (_, Some(kept)) => (segment - 1, kept.header.prev_end_offset),
-        (_, None) => (segment, offset),
+/// Finds the end of the batch that precedes an epoch start.
+fn epoch_boundary(shared: &LogShared, entry: &EpochEntry) -> EpochBoundary {
+    let EpochEntry { epoch, start, segment, offset, .. } = *entry;
+    let is_first_batch_of_segment = offset <= u64::from(shared.config.block_bytes);
+    let after = if !is_first_batch_of_segment {
+        (segment, offset)
+    } else if segment == 1 {
+        // Nothing precedes the first batch of the log.
+        (0, 0)
+    } else if let Some(epoch_segment) = shared.segments.get(segment) {
+        (segment - 1, epoch_segment.header.prev_end_offset)
+    } else {
+        // The segment was trimmed.
+        (segment, offset)
     };
     EpochBoundary { epoch, start, after }
 }
 
-/// The new ids of a directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NewLineage {
-    /// The lineage. Replicas of different lineages never sync.
-    pub lineage_id: u128,
-    /// The id of the directory. Promises that it gave under its old id no longer bind it.
-    pub incarnation: u128,
-}
-
-impl Replica {
-    /// Makes this replica the first one of a new lineage, with `cell` as its user cell, in one
-    /// durable change. Nothing counts as missing anymore ([`Replica::missing`]). A state of another
-    /// replica ([`Replica::state_lsn`]) that is ahead of this log is removed, because its records
-    /// are lost.
-    ///
-    /// The open log keeps its old ids: close it and open it again.
-    ///
-    /// # Errors
-    /// As for [`Log::set_cell`](crate::Log::set_cell), and for [`Replica::truncate_to`] if a state
-    /// is removed.
-    pub fn begin_lineage(&self, new: NewLineage, cell: &[u8]) -> Result<(), ChangeError> {
-        self.change_lineage(change_to(new, cell)?)
-    }
-
-    /// Like [`Replica::begin_lineage`], and makes this log one without other replicas:
-    /// [`Log::open`](crate::Log::open) accepts it from then on.
-    ///
-    /// # Errors
-    /// As for [`Replica::begin_lineage`].
-    pub fn leave_replicas(&self, new: NewLineage, cell: &[u8]) -> Result<(), ChangeError> {
-        let change = change_to(new, cell)?;
-        self.change_lineage(|superblock| {
-            change(superblock);
-            superblock.promised_to = LeaderId::default();
-        })
-    }
-
-    fn change_lineage(&self, change: impl FnOnce(&mut Superblock)) -> Result<(), ChangeError> {
-        let shared = self.shared();
-        if self.state_lsn() > self.durable_place().lsn {
-            return shared.give_up_state(change);
-        }
-        let _turn = shared.take_turn();
-        shared.change_superblock(|store| store.change(change))
-    }
-
-    /// Like [`Replica::begin_lineage`], and removes every record from `lsn` on, committed or not,
-    /// in the same durable change. The removed records are kept in a fork, as by
-    /// [`Log::truncate`](crate::Log::truncate).
-    ///
-    /// # Errors
-    /// As for [`Log::truncate`](crate::Log::truncate). After [`ChangeError::BeforeCheckpoints`],
-    /// make a checkpoint there with [`Replica::checkpoint_earlier`].
-    pub fn roll_back(
-        &self,
-        lsn: Lsn,
-        new: NewLineage,
-        cell: &[u8],
-    ) -> Result<Truncated, ChangeError> {
-        let shared = self.shared();
-        if lsn == self.log().durable_lsn() {
-            return self.begin_lineage(new, cell).map(|()| Truncated::nothing(lsn));
-        }
-        let change = change_to(new, cell)?;
-        shared.truncate_with(lsn, true, |superblock| {
-            shared.commit_lsn.fetch_min(lsn.get(), Ordering::AcqRel);
-            if superblock.beginning.state_lsn > lsn {
-                // This state of another replica has removed records.
-                superblock.beginning.state_lsn = Lsn::NONE;
-            }
-            change(superblock);
-        })
-    }
-
-    /// Takes a checkpoint of a state before the newest checkpoint. [`Replica::roll_back`] to `lsn`
-    /// then keeps it. The next regular checkpoint may remove it.
-    ///
-    /// # Errors
-    /// As for [`Log::checkpoint`](crate::Log::checkpoint), except [`ChangeError::Outdated`].
-    pub fn checkpoint_earlier(
-        &self,
-        lsn: Lsn,
-        mut save: impl FnMut(&mut dyn Write) -> io::Result<()>,
-    ) -> Result<(), ChangeError> {
-        self.shared().checkpoint(lsn, Placement::Earlier, &mut save)
-    }
-}
-
-/// The change of the superblock that starts a lineage.
-fn change_to(new: NewLineage, cell: &[u8]) -> Result<impl FnOnce(&mut Superblock), ChangeError> {
-    check_cell(cell)?;
-    Ok(move |superblock: &mut Superblock| {
-        superblock.lineage_id = new.lineage_id;
-        superblock.incarnation = new.incarnation;
-        superblock.missing = Missing::default();
-        superblock.cell = cell.to_vec();
-    })
-}
-
+/// Names of version 0.1.0. They keep working.
 #[doc(hidden)]
 #[allow(missing_docs, clippy::missing_errors_doc)]
 impl Replica {

@@ -62,7 +62,7 @@ pub struct Stats {
     /// Segments repaired with data of other replicas; see
     /// [`Replica::repair_segment`](crate::Replica::repair_segment).
     pub segments_spliced: u64,
-    /// Bytes that other replicas provided for that.
+    /// Bytes that other replicas supplied for these repairs.
     pub spliced_bytes: u64,
     /// The driver in use.
     pub backend: &'static str,
@@ -74,16 +74,17 @@ pub struct Stats {
 pub struct Archive {
     /// Segments in the log.
     pub segments: u64,
-    /// Packed ones.
+    /// Segments that are packed.
     pub packed: u64,
-    /// Length of their files.
+    /// Bytes of the packed files.
     pub bytes: u64,
-    /// Length of the plain files that they replace.
+    /// Bytes of the plain files that the packed ones replace.
     pub plain_bytes: u64,
     /// Segments that wait for being packed, or would if packing were on.
     pub waiting: u64,
-    /// About how much disk space packing them would free. `None` until a part of one was tried.
+    /// The estimated disk space that packing the waiting segments would free. `None` until a sample
+    /// was compressed.
     pub could_save_bytes: Option<u64>,
-    /// Why one of them cannot be packed. It is tried again each minute.
+    /// Why a waiting segment cannot be packed. Packing is retried each minute.
     pub error: Option<String>,
 }

@@ -1,7 +1,7 @@
-//! What a consumer learns about the end of its log: where it is, and whether it was truncated.
+//! Finds the end of a consumer's log, and whether the log was truncated.
 //!
-//! While the log is open in this process, the answers come from memory. Otherwise they come from
-//! the directory.
+//! While the log is open in this process, that information comes from memory. Otherwise it comes
+//! from the directory.
 
 use std::sync::{Arc, Weak};
 
@@ -45,7 +45,7 @@ impl LogEnd {
         LogEnd { disk, open_log: Weak::new(), known_end }
     }
 
-    /// The state of the log, for a consumer that knows the first `known_truncations`.
+    /// The state of the log, for a consumer that has taken `known_truncations` into account.
     pub(super) fn state(&self, known_truncations: u64) -> Result<LogState, IoFailure> {
         match self.open_log.upgrade() {
             Some(log) if log.process.is_current() && !log.lock_state().closed => {
@@ -106,6 +106,7 @@ impl LogEnd {
     }
 }
 
+/// Reads the state of an open log. Retries if a truncation finishes in between.
 fn state_in_memory(log: &LogShared, known_truncations: u64) -> LogState {
     let known_since_open = known_truncations.saturating_sub(log.truncations_at_open);
     loop {

@@ -2,9 +2,9 @@
 
 use std::ops::{Bound, RangeBounds};
 
-use super::records::LogItem;
-use super::records::{Records, View};
+use super::records::Records;
 use super::tail::{Tail, Waiter};
+use super::view::{LogItem, View};
 use crate::format::BatchHeader;
 use crate::sync::Arc;
 use crate::{Log, Lsn, LsnRange, ReadError, Record};
@@ -30,7 +30,7 @@ impl Log {
         records.next().unwrap_or(Err(ReadError::OutOfRange { lsn, range }))
     }
 
-    /// Iterates over the durable records of a range. A start at LSN 0 is one at LSN 1.
+    /// Iterates over the durable records of a range. A start at LSN 0 counts as LSN 1.
     ///
     /// ```
     /// # use cairnlog_engine::Log;
@@ -71,11 +71,11 @@ impl Log {
         Ok(Tail(Waiter::new(&self.shared, self.iter(from..)?)))
     }
 
-    /// Calls a function with the header and the bytes of each whole batch in a range, and with the
-    /// LSNs of records that were lost.
+    /// Calls `visit` with the header and the bytes of each batch that lies completely in a range.
+    /// For records that were lost, `visit` gets their LSNs as an `Err`.
     ///
     /// # Errors
-    /// Those of `take`, or the log cannot be read.
+    /// `visit` fails, or the log cannot be read.
     #[doc(hidden)]
     pub fn each_batch<E: From<ReadError>>(
         &self,

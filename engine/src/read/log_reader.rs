@@ -2,12 +2,13 @@
 //!
 //! A [`LogReader`] shows the state of the directory at one moment, and can be refreshed. If a
 //! writer is active, it shows the records that newer batches and the watermark prove durable.
-//! Otherwise it shows what recovery would keep, after syncing it: a killed writer may not have. If
-//! that sync fails, it shows only the proven records, and an error after them.
+//! Otherwise it shows what recovery would keep. It syncs those records first, because a killed
+//! writer may not have done so. If that sync fails, it shows only the proven records, followed by
+//! an error.
 //!
-//! Invariant L1: a reader does not end before records that were durable when it opened the log,
-//! unless with an error.
-//!                                                       tests in tests/reader_end.rs
+//! Invariants
+//!  LOG-READER-1. A reader returns all records that were durable when it opened the log, or an
+//!     error. Tests: tests/reader_end.rs.
 //!
 //! Bounds: those of `recovery::examine`.
 
@@ -16,7 +17,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::log_methods::range_of;
-use super::records::{Records, View};
+use super::records::Records;
+use super::view::View;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
 use crate::format::Superblock;
@@ -28,11 +30,12 @@ use crate::segment::{Segment, Segments};
 use crate::sync::plain::Mutex;
 use crate::{IoFailure, Lsn, LsnRange, OpenError, ReadError, Verdict};
 
-/// Changes soon after a writer made records durable, dropped some, or ended.
+/// A value that is cheap to read, and changes soon after a writer has made records durable, has
+/// dropped records, or has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LogVersion {
-    superblock: u64,
-    watermark: Option<u64>,
+    superblock_sequence: u64,
+    watermark_sequence: Option<u64>,
     writer_lives: bool,
 }
 
@@ -40,8 +43,10 @@ impl LogVersion {
     fn of(disk: &dyn Disk) -> Result<LogVersion, OpenError> {
         let failed = |error| IoFailure::new("read", &disk.describe(), error);
         Ok(LogVersion {
-            superblock: superblock_of(disk)?.sequence,
-            watermark: WatermarkStore::read(disk).map_err(failed)?.map(|w| w.sequence),
+            superblock_sequence: superblock_of(disk)?.sequence,
+            watermark_sequence: WatermarkStore::read(disk)
+                .map_err(failed)?
+                .map(|watermark| watermark.sequence),
             writer_lives: disk.is_locked().map_err(failed)?,
         })
     }
@@ -53,6 +58,7 @@ pub(crate) struct Snapshot {
     version: LogVersion,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) segments: Segments,
+    /// The records below this LSN are durable, and are shown to readers.
     pub(crate) end_lsn: Lsn,
     /// The end of the batches that were found. From `end_lsn` on, they may not survive a power cut.
     written_lsn: Lsn,
@@ -64,9 +70,8 @@ pub(crate) struct Snapshot {
 }
 
 impl Snapshot {
-    /// Whether a writer is active that has not proven the records below an LSN, though they are
-    /// still there.
-    fn lacks(&self, lsn: Lsn) -> bool {
+    /// Whether records below `lsn` are written, but an active writer has not proven them durable.
+    fn awaits_proof(&self, lsn: Lsn) -> bool {
         self.writer_lives && self.end_lsn < lsn.min(self.written_lsn)
     }
 }
@@ -74,11 +79,11 @@ impl Snapshot {
 /// The newest end of a log that a reader has seen. Its consumers share it, so that a commit of
 /// records that were just read does not have to scan the log.
 #[derive(Debug, Default)]
-pub(crate) struct KnownEnd(Mutex<SeenEnd>);
+pub(crate) struct KnownEnd(Mutex<ObservedEnd>);
 
-/// Later ends compare greater.
+/// An end of the log. The order of the fields makes a later observation compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct SeenEnd {
+struct ObservedEnd {
     truncations: u64,
     lsn: Lsn,
 }
@@ -86,20 +91,20 @@ struct SeenEnd {
 impl KnownEnd {
     fn note(&self, snapshot: &Snapshot) {
         let truncations = snapshot.superblock.truncations.count;
-        let mut seen = self.0.lock();
-        *seen = (*seen).max(SeenEnd { truncations, lsn: snapshot.end_lsn });
+        let mut newest = self.0.lock();
+        *newest = (*newest).max(ObservedEnd { truncations, lsn: snapshot.end_lsn });
     }
 
     /// The end, if it was seen after exactly this number of truncations.
     pub(crate) fn after(&self, truncations: u64) -> Option<Lsn> {
-        let seen = *self.0.lock();
-        (seen.truncations == truncations).then_some(seen.lsn)
+        let newest = *self.0.lock();
+        (newest.truncations == truncations).then_some(newest.lsn)
     }
 
     /// Scans the log for the end of its batches. The writer may have acknowledged all of them,
     /// although it has not proven that to other processes yet.
     pub(crate) fn find_written(&self, disk: &Arc<dyn Disk>) -> Result<Lsn, OpenError> {
-        let snapshot = snapshot(Arc::clone(disk))?;
+        let snapshot = take_snapshot(Arc::clone(disk))?;
         self.note(&snapshot);
         Ok(snapshot.written_lsn)
     }
@@ -127,18 +132,18 @@ impl LogReader {
     /// # Errors
     /// As for [`LogReader::open`].
     pub fn open_on(disk: Arc<dyn Disk>) -> Result<LogReader, OpenError> {
-        let mut snapshot = snapshot(Arc::clone(&disk))?;
+        let mut snapshot = take_snapshot(Arc::clone(&disk))?;
         // A writer that has just opened the log, or is still recovering it, has not proven the last
         // records yet.
         let written_lsn = snapshot.written_lsn;
         for _ in 0..ATTEMPTS_MAX {
-            if !snapshot.lacks(written_lsn) {
+            if !snapshot.awaits_proof(written_lsn) {
                 break;
             }
             std::thread::sleep(REFRESH_INTERVAL);
-            snapshot = self::snapshot(Arc::clone(&disk))?;
+            snapshot = take_snapshot(Arc::clone(&disk))?;
         }
-        if snapshot.lacks(written_lsn) {
+        if snapshot.awaits_proof(written_lsn) {
             let error = io::Error::other("the writer of this log has not made them durable yet");
             snapshot.unproven = Some(IoFailure::new("read", "the newest records", error));
         }
@@ -160,7 +165,7 @@ impl LogReader {
     /// # Errors
     /// As for [`LogReader::open`].
     pub fn refresh(&mut self) -> Result<(), OpenError> {
-        self.snapshot = Arc::new(snapshot(Arc::clone(&self.snapshot.disk))?);
+        self.snapshot = Arc::new(take_snapshot(Arc::clone(&self.snapshot.disk))?);
         self.known_end.note(&self.snapshot);
         Ok(())
     }
@@ -237,26 +242,39 @@ impl LogReader {
 /// Sealed ones are marked when they are read.
 fn observe_and_mark(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
     for _ in 1..ATTEMPTS_MAX {
-        let look = observe(disk)?;
-        let marked = look.found.segments.iter().all(|s| s.mark_unsealed_as_read(&*disk).is_ok());
-        if marked || !look.writer_lives {
-            return Ok(look);
+        let state = observe(disk)?;
+        let all_marked = state
+            .found
+            .segments
+            .iter()
+            .all(|segment| segment.mark_unsealed_as_read(&*disk).is_ok());
+        if all_marked || !state.writer_lives {
+            return Ok(state);
         }
     }
     observe(disk)
 }
 
-fn snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
-    // First, so that later changes cause another refresh.
+/// Reads the state of a directory, and decides which records are shown.
+fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
+    // The version is read first, so that later changes cause another refresh.
     let version = LogVersion::of(&*disk)?;
     let DirectoryState { superblock, found, verdict, writer_lives, .. } = observe_and_mark(&*disk)?;
+
     let proven_lsn = found.facts.evidence_lsn.max(found.newest_durable_lsn);
     let proven_lsn = proven_lsn.max(superblock.first_lsn);
     let written_lsn = found.end.lsn.max(superblock.first_lsn);
-    let unsynced = if writer_lives { None } else { sync(&found).err() };
-    let is_durable = !writer_lives && unsynced.is_none();
-    let end_lsn = if is_durable { written_lsn } else { written_lsn.min(proven_lsn) };
-    let unproven = unsynced.filter(|_| end_lsn < written_lsn);
+    let mut end_lsn = written_lsn.min(proven_lsn);
+    let mut unproven = None;
+    if !writer_lives {
+        match sync_last_records(&found) {
+            Ok(()) => end_lsn = written_lsn,
+            Err(failure) if end_lsn < written_lsn => unproven = Some(failure),
+            // All records are proven durable, so the failure hides none.
+            Err(_) => {}
+        }
+    }
+
     let segments = Segments::default();
     for segment in found.segments {
         segments.add(segment);
@@ -276,7 +294,7 @@ fn snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
 
 /// Makes sure that the last records of a log without a writer are on the disk. On a file system
 /// that became read-only after errors, it is enough that they were read from the disk.
-fn sync(found: &Examined) -> Result<(), IoFailure> {
+fn sync_last_records(found: &Examined) -> Result<(), IoFailure> {
     let mut written = found.segments.iter().filter_map(Segment::writer);
     match sync_tail(found) {
         Err(failure)
@@ -285,6 +303,6 @@ fn sync(found: &Examined) -> Result<(), IoFailure> {
         {
             Ok(())
         }
-        synced => synced,
+        result => result,
     }
 }

@@ -1,23 +1,25 @@
-//! Reading records: what users hold.
+//! Reads records.
 //!
-//! - `records`: iterators, made by the methods of `Log` in `log_methods`.
-//! - `tail`: waits for more records. `task_reader` keeps the disk away from async callers.
+//! - `view`: the source of a reader, which is an open log or the snapshot of a directory.
+//! - `records`: the iterator. `log_methods` has the methods of `Log` that create it.
+//! - `tail`: waits for new records. `task_reader` keeps disk I/O out of async tasks.
 //! - `log_reader`: a log that another process may be writing.
 //! - `truncation_plan`: what a truncation of such a log would do.
+//! - `fork_replay`: appends the records again that a truncation has removed.
 
+mod fork_replay;
 mod log_methods;
 mod log_reader;
 mod records;
 mod tail;
 mod task_reader;
 mod truncation_plan;
+mod view;
 
 pub(crate) use log_reader::KnownEnd;
 pub use log_reader::LogReader;
 pub use records::Records;
-pub(crate) use records::View;
 pub use tail::Tail;
 pub(crate) use tail::Waiter;
 pub(crate) use task_reader::{NextRecord, READ_AHEAD_BYTES, Reader, TaskReader};
-
-pub(crate) use records::LogItem;
+pub(crate) use view::{LogItem, View};

@@ -1,13 +1,12 @@
 //! Waits for new records, in a thread or a task.
 //!
 //! Invariants
-//!  T1. A tail returns every durable record before it reports the end or the failure of the log.
-//!                                       test `a_tail_gets_the_last_record` in tests/regression.rs
-//!  T2. A poisoned log does not look like a closed one.
-//!                          test `a_tail_reports_a_failed_disk` in tests/awaited/failures.rs
-//!  T3. In a log with threads, a poll never uses the disk. Polls that are ready yield now and then.
-//!                                                                 tests in
-//!                                                                 tests/awaited/reading.rs
+//!  TAIL-1. A tail returns every durable record before it reports the end or the failure of the
+//!     log. Test: `a_tail_gets_the_last_record` in tests/regression.rs.
+//!  TAIL-2. A poisoned log does not try_read like a closed one.
+//!     Test: `a_tail_reports_a_failed_disk` in tests/awaited/failures.rs.
+//!  TAIL-3. In a log with threads, a poll never uses the disk. After [`READY_IN_A_ROW_MAX`] ready
+//!     polls, the tail yields. Tests: tests/awaited/reading.rs.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -30,11 +29,12 @@ type Next<R> = Result<Option<<R as Reader>::Record>, <R as Reader>::Error>;
 #[derive(Debug)]
 pub(crate) struct Waiter<R: Reader> {
     shared: Arc<LogShared>,
-    /// Identifies it among those that wait.
-    number: u64,
+    /// Identifies this waiter among the tails that the log wakes.
+    id: u64,
     records: TaskReader<R>,
+    /// The number of consecutive polls that were ready.
     ready_in_a_row: u32,
-    /// It has reported its end, or an error.
+    /// Whether the waiter has reported its end, or an error.
     has_ended: bool,
 }
 
@@ -42,7 +42,7 @@ impl<R: Reader> Waiter<R> {
     pub(crate) fn new(shared: &Arc<LogShared>, records: R) -> Waiter<R> {
         Waiter {
             shared: Arc::clone(shared),
-            number: shared.progress.new_tail(),
+            id: shared.progress.new_tail(),
             records: TaskReader::new(records),
             ready_in_a_row: 0,
             has_ended: false,
@@ -86,35 +86,38 @@ impl<R: Reader> Waiter<R> {
         {
             return Poll::Ready(self.records.reader().read());
         }
-        self.shared.progress.register(self.number, context);
-        // Before the last look for a record (T1).
+
+        // Register for a wake-up, then check again, so that no new record is missed.
+        self.shared.progress.register(self.id, context);
+        // Read before the last check for a record, so that the end follows all records (TAIL-1).
         let health = self.shared.health();
-        // The task waits for a truncation to end, not its thread.
+        // A read would block the thread until the truncation ends, so the task waits instead.
         if self.shared.progress.is_truncating() {
             return Poll::Pending;
         }
         if ready!(self.records.poll_next(&self.shared, context))? {
             return Poll::Ready(self.records.reader().read());
         }
-        self.without_record(health)
+        self.wait_or_end(health)
     }
 
-    /// Blocks until the next record is there. `None` also at the deadline.
+    /// Blocks until there is a next record. Returns `None` at the end, and at the deadline.
     pub(crate) fn wait(&mut self, deadline: Option<Instant>) -> Next<R> {
         let shared = Arc::clone(&self.shared);
-        let ended = shared.progress.wait(deadline, || {
-            let looked = self.look();
-            self.note_end(&looked);
-            match looked {
+        let next = shared.progress.wait(deadline, || {
+            let result = self.try_read();
+            self.note_end(&result);
+            match result {
                 Poll::Ready(next) => Some(next),
                 Poll::Pending => None,
             }
         });
-        ended.unwrap_or(Ok(None))
+        next.unwrap_or(Ok(None))
     }
 
-    fn look(&mut self) -> Poll<Next<R>> {
-        // Before the look for a record (T1).
+    /// Reads the next record in the calling thread. `Pending` means that the caller has to wait.
+    fn try_read(&mut self) -> Poll<Next<R>> {
+        // Read before the check for a record, so that the end follows all records (TAIL-1).
         let health = self.shared.health();
         self.check_process()?;
         if self.shared.progress.is_truncating() {
@@ -123,12 +126,12 @@ impl<R: Reader> Waiter<R> {
         self.records.take_back()?;
         match self.records.reader().read()? {
             Some(record) => Poll::Ready(Ok(Some(record))),
-            None => self.without_record(health),
+            None => self.wait_or_end(health),
         }
     }
 
-    /// Whether the tail waits or ends, when the reader has no record.
-    fn without_record(&mut self, health: Result<(), AppendError>) -> Poll<Next<R>> {
+    /// Decides whether the tail waits or ends, when the reader has no record.
+    fn wait_or_end(&mut self, health: Result<(), AppendError>) -> Poll<Next<R>> {
         if self.records.reader().is_over() {
             return Poll::Ready(Ok(None));
         }
@@ -142,10 +145,12 @@ impl<R: Reader> Waiter<R> {
     }
 
     fn note_end(&mut self, next: &Poll<Next<R>>) {
-        self.has_ended |= matches!(next, Poll::Ready(Ok(None) | Err(_)));
+        if matches!(next, Poll::Ready(Ok(None) | Err(_))) {
+            self.has_ended = true;
+        }
     }
 
-    /// In a forked child, no thread would ever end a wait.
+    /// Fails in a forked child, where no thread would ever end a wait.
     fn check_process(&self) -> Result<(), ReadError> {
         self.shared.check_process().map_err(ReadError::Poisoned)
     }
@@ -154,7 +159,7 @@ impl<R: Reader> Waiter<R> {
 impl<R: Reader> Drop for Waiter<R> {
     fn drop(&mut self) {
         if self.shared.process.is_current() {
-            self.shared.progress.forget(self.number);
+            self.shared.progress.forget(self.id);
         }
     }
 }
@@ -173,8 +178,8 @@ impl Tail {
         Lsn::new(self.0.position())
     }
 
-    /// Whether the tail has reported an error, or that the log was closed. Tells the `None` of a
-    /// closed log from that of a timeout.
+    /// Whether the tail has reported an error, or that the log was closed. Use it to distinguish
+    /// the end from a timeout, which both return `None`.
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.0.has_ended()

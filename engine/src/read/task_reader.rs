@@ -1,9 +1,9 @@
-//! Lets a task use a reader without blocking its thread. The task takes what is in memory, and
+//! Lets a task use a reader without blocking its thread. The task reads what is in memory, and
 //! lends the reader to a worker thread for everything else.
 //!
-//! Invariant: a dropped future loses no record, because what a worker has read stays in the reader.
-//!                          test `a_tail_changes_between_tasks_and_threads` in
-//!                          tests/awaited/reading.rs
+//! Invariants
+//!  TASK-READER-1. A dropped future loses no record, because what a worker has read stays in the
+//!     reader. Test: `a_tail_changes_between_tasks_and_threads` in tests/awaited/reading.rs.
 
 use std::fmt::Debug;
 use std::task::{Context, Poll, ready};
@@ -51,17 +51,21 @@ pub(crate) trait Reader: Send + 'static {
 /// A reader that a task uses.
 #[derive(Debug)]
 pub(crate) struct TaskReader<R: Reader> {
-    /// `None` while it is lent.
+    /// `None` while the reader is lent to a worker.
     reader: Option<R>,
+    /// `Some` exactly while `reader` is `None`.
     lent: Option<Lent<R>>,
 }
 
+/// A reader that a worker thread has.
 #[derive(Debug)]
 struct Lent<R: Reader> {
+    /// The position of the reader. Reading ahead does not change it.
     position: u64,
     work: Offloaded<Returned<R>>,
 }
 
+/// What a worker hands back.
 #[derive(Debug)]
 struct Returned<R: Reader> {
     reader: R,
@@ -74,9 +78,9 @@ impl<R: Reader> TaskReader<R> {
     }
 
     pub(crate) fn position(&self) -> u64 {
-        match (&self.reader, &self.lent) {
-            (Some(reader), _) => reader.position(),
-            (None, lent) => lent.as_ref().expect("the reader is here or lent").position,
+        match &self.reader {
+            Some(reader) => reader.position(),
+            None => self.lent.as_ref().expect("a reader that is not here is lent").position,
         }
     }
 

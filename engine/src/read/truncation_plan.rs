@@ -1,12 +1,21 @@
-//! What a truncation would do: its possible targets, and the disk space that it needs. Also appends
-//! what one has removed.
+//! Predicts a truncation without performing it: its possible targets, where the log would end, and
+//! the disk space that its fork needs.
 
 use super::log_reader::LogReader;
-use crate::format::batch;
+use crate::segment::Segment;
+
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::whole_appends;
 use crate::segment::batches::{Cursor, ReadMode};
-use crate::{Fault, ForkError, ForkReader, IoFailure, Log, Lsn, ReadError, checkpoint};
+use crate::{IoFailure, Lsn, ReadError, checkpoint};
+
+/// Where a truncation would cut a segment.
+struct PlannedCut {
+    /// The offset of the first batch that is copied to the fork.
+    offset: u64,
+    /// The end of the log after the truncation.
+    end_lsn: Lsn,
+}
 
 impl LogReader {
     /// LSNs of the embedder's checkpoints, newest first.
@@ -25,17 +34,17 @@ impl LogReader {
     /// # Errors
     /// The segment with the record cannot be read.
     pub fn fork_bytes(&self, lsn: Lsn) -> Result<u64, ReadError> {
-        self.truncated_at(lsn).map(|(_, bytes)| bytes)
+        let (_, bytes) = self.truncated_at(lsn)?;
+        Ok(bytes)
     }
 
     /// Where the log would end after [`Log::truncate`](crate::Log::truncate) at `lsn`, and the
-    /// bytes that this would copy to a fork. It may end earlier, because an append to streams stays
-    /// or goes as a whole.
+    /// bytes that this would copy to a fork. It may end earlier, because a truncation does not
+    /// split an append to streams.
     ///
     /// # Errors
     /// As for [`LogReader::fork_bytes`].
     pub fn truncated_at(&self, lsn: Lsn) -> Result<(Lsn, u64), ReadError> {
-        let disk = &*self.snapshot.disk;
         let mut end_lsn = lsn;
         let mut bytes = 0;
         for segment in self.snapshot.segments.all() {
@@ -43,47 +52,36 @@ impl LogReader {
             if extent.end_lsn <= lsn {
                 continue;
             }
-            let mut start = u64::from(segment.header.block_bytes);
+
+            let mut first_removed_offset = u64::from(segment.header.block_bytes);
             if segment.header.base_lsn < lsn {
-                let index = self.snapshot.segments.index(&segment, disk).ok().flatten();
-                let way = ReadMode::OtherProcess;
-                let mut cursor = Cursor::near(disk, &segment, way, index.as_deref(), lsn)?;
-                loop {
-                    start = cursor.chain.offset;
-                    if start >= extent.end_offset {
-                        break;
-                    }
-                    let (header, batch) = cursor.next(disk)?;
-                    if header.end_lsn() > lsn {
-                        end_lsn = whole_appends(&header, &batch, lsn);
-                        break;
-                    }
-                }
+                let cut = self.find_cut(&segment, extent.end_offset, lsn)?;
+                first_removed_offset = cut.offset;
+                end_lsn = cut.end_lsn;
             }
-            bytes += extent.end_offset.saturating_sub(start);
+            bytes += extent.end_offset.saturating_sub(first_removed_offset);
         }
         Ok((end_lsn, bytes))
     }
-}
 
-impl ForkReader {
-    /// Appends the records to the log that they were removed from, if it ends where they began.
-    /// They get their LSNs, streams, producers and times again.
-    ///
-    /// # Errors
-    /// See [`ForkError`]. The log may have some of the records then.
-    pub fn append_to(&mut self, log: &Log) -> Result<(), ForkError> {
-        while let Some((header, bytes)) = self.next_batch()? {
-            if header.kind != batch::Kind::Records {
-                // The log has begun an epoch of its own.
-                continue;
+    /// Finds the batch with the record at `lsn`, in a segment whose batches end at `end_offset`.
+    fn find_cut(
+        &self,
+        segment: &Segment,
+        end_offset: u64,
+        lsn: Lsn,
+    ) -> Result<PlannedCut, ReadError> {
+        let disk = &*self.snapshot.disk;
+        let index = self.snapshot.segments.index(segment, disk).ok().flatten();
+        let mut cursor =
+            Cursor::near(disk, segment, ReadMode::OtherProcess, index.as_deref(), lsn)?;
+        while cursor.chain.offset < end_offset {
+            let offset = cursor.chain.offset;
+            let (header, batch) = cursor.next(disk)?;
+            if header.end_lsn() > lsn {
+                return Ok(PlannedCut { offset, end_lsn: whole_appends(&header, &batch, lsn) });
             }
-            if header.base_lsn > log.end_lsn() {
-                // Records before these were lost.
-                return Err(self.refuse(header.length, Fault::Misplaced));
-            }
-            log.shared().append_again(&header, &bytes, header.end_lsn())?;
         }
-        Ok(())
+        Ok(PlannedCut { offset: cursor.chain.offset, end_lsn: lsn })
     }
 }

@@ -1,19 +1,18 @@
-//! Appends to the log of a replica: pieces that another replica wrote, marks for records that it
-//! has lost, and starts of epochs.
+//! Appends to the log of a replica: pieces that another replica wrote, markers for records that the
+//! other replica has lost, and starts of epochs.
 //!
-//! Waits for room and for segments. The writer decides what is accepted (`wal::writer::placing`).
+//! Waits for capacity and for segments. The writer in `wal` decides what is accepted.
 //!
-//! Threads: one thread appends pieces. Pieces of several threads do no harm: those that do not
-//! continue the log are refused.
+//! Threads: one thread appends pieces. Pieces from several threads do no harm, because those that
+//! do not continue the log are refused.
 
-use super::{Promise, PromiseError, Replica, promised_in};
+use super::{Promise, PromiseError, Replica, stored_promise};
 use crate::format::batch::Lost;
 use crate::format::segment::data_end;
-use crate::format::superblock::LeaderId;
 use crate::format::{EpochStart, segment_bytes_are_possible, to_usize};
 use crate::log::commit_thread::awaits_commit_thread;
 use crate::log::committer::{check_open, is_paused, refused};
-use crate::log::shared::{StateGuard, WritingThread};
+use crate::log::shared::StateGuard;
 use crate::segment::rewriter::lost_range;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
@@ -57,13 +56,12 @@ impl Replica {
     /// was started before.
     pub fn lead(&self) -> Result<Ticket, PromiseError> {
         let shared = self.shared();
-        let (promise, start) = {
-            let maintenance = shared.lock_maintenance();
-            let start = maintenance.superblock.current().epoch_start(shared.nonce);
-            (promised_in(&maintenance), start)
-        };
-        let LeaderId { incarnation, nonce, .. } = promise.leader;
-        let is_own = (incarnation, nonce) == (start.incarnation, start.nonce);
+        let maintenance = shared.lock_maintenance();
+        let start = maintenance.superblock.current().epoch_start(shared.nonce);
+        let promise = stored_promise(&maintenance);
+        drop(maintenance);
+        let is_own =
+            promise.leader.incarnation == start.incarnation && promise.leader.nonce == start.nonce;
         if !is_own || promise.epoch <= self.end_place().epoch {
             return Err(PromiseError::Promised(promise));
         }
@@ -71,7 +69,7 @@ impl Replica {
         Ok(self.begin_epoch(promise.epoch, start)?)
     }
 
-    /// Places an epoch start. Records may be appended after it.
+    /// Appends the batch that starts an epoch. Records may be appended after that batch.
     fn begin_epoch(&self, epoch: Epoch, start: EpochStart) -> Result<Ticket, AppendError> {
         let shared = self.shared();
         let _guard = shared.poison_on_panic();
@@ -84,7 +82,7 @@ impl Replica {
             }
             check_open(&state)?;
             if epoch != shared.epoch() || state.writer.has_pending() {
-                // Meanwhile another leader got the promise, or this replica follows.
+                // Since the caller's check, another leader got the promise or has sent records.
                 return Err(AppendError::NotLeading);
             }
             if state.writer.begin_epoch(epoch, start, shared.now_ms(), &commit).is_ok() {
@@ -94,13 +92,14 @@ impl Replica {
                 shared.commit_waker.wake_sleeper();
                 return Ok(Ticket::new(shared, (lsn, commit), 0));
             }
+            // The writer needs a new segment first.
             drop(state);
             shared.prepare_segment().map_err(refused)?;
         }
     }
 
-    /// Assigns every accepted record its place, so that [`Replica::read_buffer`] returns it before
-    /// it is written. In a log with threads, this happens when the current write ends.
+    /// Assigns every accepted record its position, so that [`Replica::read_buffer`] returns it
+    /// before it is written. In a log with threads, this happens when the current write ends.
     ///
     /// # Errors
     /// As for [`Log::append`](crate::Log::append).
@@ -108,8 +107,8 @@ impl Replica {
         let shared = self.shared();
         let _turn = shared.take_turn();
         loop {
-            let placed = shared.lock_state().writer.close(shared.now_ms());
-            if placed.is_ok() {
+            let closed = shared.lock_state().writer.close(shared.now_ms());
+            if closed.is_ok() {
                 shared.replication_buffer.announce();
                 return Ok(());
             }
@@ -126,7 +125,7 @@ impl Replica {
         let _turn = shared.take_turn();
         let mut state = shared.lock_state();
         if state.writer.writes_in_flight() == 0 && !state.writer.has_ready() {
-            // Without a segment it is the commit thread that makes one.
+            // This fails if a new segment is needed. The commit thread then prepares one.
             let _ = state.writer.close(shared.now_ms());
         }
         drop(state);
@@ -156,7 +155,7 @@ impl Replica {
     }
 
     /// Appends pieces of another replica's log, as returned by [`Replica::read_buffer`] and
-    /// [`RawReader`](super::RawReader), at the same places. They are durable when this returns.
+    /// [`RawReader`](super::RawReader), at the same positions. They are durable when this returns.
     ///
     /// # Errors
     /// See [`RawError`].
@@ -179,7 +178,7 @@ impl Replica {
         let _guard = shared.poison_on_panic();
         let _turn = shared.take_turn();
         let (state, ticket) = self.push_all(&pieces)?;
-        let is_idle = state.driver == WritingThread::None;
+        let is_idle = !state.has_driver();
         drop(state);
         if is_idle {
             shared.commit_waker.wake_sleeper();
@@ -187,38 +186,43 @@ impl Replica {
         Ok(ticket)
     }
 
+    /// Verifies and copies pieces, and raises the format level of the log to what they need.
     fn parse_raw(&self, bytes: &[u8]) -> Result<Vec<RawPiece>, RawError> {
         let shared = self.shared();
         let config = &shared.config;
         let copy = |bytes: &[u8]| shared.receive_buffer.copy(bytes);
         let pieces = parse(bytes, config.block_bytes, config.inflight_bytes_max, copy);
         let pieces = pieces.map_err(RawError::Refused)?;
-        let newest = pieces.iter().filter_map(RawPiece::epoch).max().unwrap_or(Epoch::NONE);
-        if newest > shared.epoch() {
-            return Err(RawError::Unpromised { epoch: newest, promised: self.promised() });
+
+        let newest_epoch = pieces.iter().filter_map(RawPiece::epoch).max().unwrap_or(Epoch::NONE);
+        if newest_epoch > shared.epoch() {
+            return Err(RawError::Unpromised { epoch: newest_epoch, promised: self.promised() });
         }
+
         let level = shared.level.load(Ordering::Acquire);
         let needed = pieces.iter().map(|piece| piece.level(level)).max();
-        // Versions that know less must not open the log from now on.
+        // From now on, versions that do not support these pieces must not open the log.
         shared.raise_level(needed.unwrap_or(level)).map_err(not_appended)?;
         Ok(pieces)
     }
 
-    /// Queues pieces at their places. Returns the ticket for all of them.
+    /// Queues pieces for writing. Returns the locked state, and one ticket for all pieces.
     fn push_all(&self, pieces: &[RawPiece]) -> Result<(StateGuard<'_>, Ticket), RawError> {
-        let mut state = self.lock_raw()?;
+        let mut state = self.lock_as_follower()?;
         let start_lsn = state.writer.end_lsn();
-        let mut last = None;
+        let mut last_commit = None;
         for piece in pieces {
             let commit = Arc::new(Commit::default());
             state = self.push_raw(state, piece, &commit)?;
-            last = Some(commit);
+            last_commit = Some(commit);
         }
-        let last = last.expect("there is at least one piece");
+
+        let last_commit = last_commit.expect("there is at least one piece");
         let records = to_usize(state.writer.end_lsn().since(start_lsn));
-        Ok((state, Ticket::new(self.shared(), (start_lsn, last), records)))
+        Ok((state, Ticket::new(self.shared(), (start_lsn, last_commit), records)))
     }
 
+    /// Queues one piece. Unlocks the state while it waits for a segment or for capacity.
     fn push_raw<'a>(
         &'a self,
         mut state: StateGuard<'a>,
@@ -230,7 +234,7 @@ impl Replica {
             match state.writer.push_raw(piece, commit) {
                 RawPush::Pushed => return Ok(state),
                 RawPush::Refused(fault) => {
-                    // The pieces before it are still written.
+                    // The earlier pieces were accepted, so the commit thread must still write them.
                     drop(state);
                     shared.commit_waker.wake_sleeper();
                     return Err(RawError::Refused(fault));
@@ -242,19 +246,19 @@ impl Replica {
                 }
                 RawPush::Backlogged => shared.make_room(state)?,
             }
-            state = self.lock_raw()?;
+            state = self.lock_as_follower()?;
         }
     }
 
     /// Locks the state if pieces of other replicas may be appended.
-    fn lock_raw(&self) -> Result<StateGuard<'_>, RawError> {
+    fn lock_as_follower(&self) -> Result<StateGuard<'_>, RawError> {
         let mut state = self.shared().lock_state();
         loop {
             check_open(&state)?;
             if state.writer.leads() {
                 return Err(RawError::Leads);
             }
-            if state.paused_by.is_none() {
+            if !state.has_paused_appends() {
                 return Ok(state);
             }
             state.wait(&self.shared().resumed);
@@ -262,34 +266,30 @@ impl Replica {
     }
 
     /// Marks the records from the end of this log up to `to` as lost: readers get an error for
-    /// them, and can continue after them. `to` is a position of the other log in the same segment
-    /// or in the next one, for which `segment_bytes` is a length that is used if it is long enough.
+    /// them, and can continue after them. `to` is a position of the other log, in the same segment
+    /// or in the next one. A next segment gets the length `segment_bytes`, which is doubled until
+    /// the segment reaches `to`.
     ///
     /// # Errors
     /// As for [`Replica::append_raw`].
     pub fn append_lost(&self, to: LogPosition, segment_bytes: u64) -> Result<(), RawError> {
         let shared = self.shared();
-        let block_bytes = self.shared().config.block_bytes;
+        let block_bytes = shared.config.block_bytes;
         let end = self.end_place();
         let time_ms = self.log.newest_time_ms();
-        let mut chain = Chain::behind(end, time_ms, shared.log_id, block_bytes);
+        let mut chain = Chain::after(end, time_ms, shared.log_id, block_bytes);
         let mut bytes = Vec::new();
         if to.segment != chain.segment {
-            let mut segment_bytes = segment_bytes;
-            while segment_bytes_are_possible(segment_bytes, block_bytes)
-                && data_end(segment_bytes, block_bytes) < to.offset
-            {
-                segment_bytes = segment_bytes.saturating_mul(2);
-            }
-            if !segment_bytes_are_possible(segment_bytes, block_bytes) {
-                return Err(RawError::Refused(Fault::Field));
-            }
+            let segment_bytes = segment_bytes_reaching(to.offset, segment_bytes, block_bytes)
+                .ok_or(RawError::Refused(Fault::Field))?;
+            // A segment header needs an epoch, even in an empty log.
             chain.epoch = chain.epoch.max(Epoch::new(1));
             bytes.resize(to_usize(u64::from(block_bytes)), 0);
             chain.segment_header(segment_bytes).encode(&mut bytes);
-            chain.segment = chain.segment + 1;
+            chain.segment += 1;
             chain.offset = u64::from(block_bytes);
         }
+
         chain.epoch = shared.epoch();
         let lost = Lost { end_lsn: to.lsn, end_offset: to.offset, link: to.link };
         bytes.extend(lost_range(&chain, lost).1);
@@ -297,7 +297,19 @@ impl Replica {
     }
 }
 
-/// Why records are refused, if the superblock could not be changed for them.
+/// Doubles `segment_bytes` until the batches of such a segment can reach `offset`. `None` if no
+/// valid length results.
+fn segment_bytes_reaching(offset: u64, mut segment_bytes: u64, block_bytes: u32) -> Option<u64> {
+    while segment_bytes_are_possible(segment_bytes, block_bytes) {
+        if data_end(segment_bytes, block_bytes) >= offset {
+            return Some(segment_bytes);
+        }
+        segment_bytes = segment_bytes.saturating_mul(2);
+    }
+    None
+}
+
+/// The error for pieces whose format level could not be stored in the superblock.
 fn not_appended(error: ChangeError) -> RawError {
     RawError::Append(match error {
         ChangeError::Full(failure) => AppendError::Full(failure),

@@ -1,30 +1,27 @@
 //! Repairs a damaged sealed segment with data of other replicas, while the log stays in use.
 //!
-//! Owns [`SegmentRepair`], which writes a new file for one segment: what this replica still has,
-//! and batches of other replicas for the rest. Does not talk to them: the caller fetches what
-//! [`SegmentRepair::wanted`] names. `scrub` repairs what parity can rebuild, and `repair` works on
-//! logs that no process has open.
+//! Owns [`SegmentRepair`], which writes a new file for one segment: the batches that this replica
+//! still has, and batches of other replicas for the rest. It does not use the network: the caller
+//! fetches the range that [`SegmentRepair::wanted`] returns. `scrub` repairs what parity can
+//! rebuild, and `offline::repair` works on logs that no process has open.
 //!
 //! Invariants
-//!  Q1. A foreign batch is accepted only if it continues this log: log, segment, offset, LSN,
-//!      checksum, epoch and time.
-//!                                                            test
-//!                                                            `batches_that_do_not_fit_are_refused`
-//!  Q2. The new file replaces the old one only if it holds what was sealed: the same last batch,
-//!      the same trailer and, if known, the same digest.
-//!                                                            test
-//!                                                            `batches_of_another_history_are_refused`
-//!  Q3. Before that it is synced and read back, and the old file is copied, once for each segment.
-//!                                                            tests
-//!                                                            `a_power_cut_while_a_segment_is_repaired`,
-//!                                                            `d11_a_lost_write_while_a_segment_is_repaired`
-//!  Q4. One segment is repaired at a time.
-//!      test `one_segment_is_repaired_at_a_time`
+//!  SEGMENT-REPAIR-1. A batch from another replica is accepted only if it continues this log, by
+//!     log id, segment, offset, LSN, checksum, epoch and time.
+//!     Test: `batches_that_do_not_fit_are_refused`.
+//!  SEGMENT-REPAIR-2. The new file replaces the old one only if it holds what was sealed: the same
+//!     last batch, the same trailer and, if known, the same digest.
+//!     Test: `batches_of_another_history_are_refused`.
+//!  SEGMENT-REPAIR-3. Before the replacement, the new file is synced and read back, and the old
+//!     file is copied, once for each segment. Tests: `a_power_cut_while_a_segment_is_repaired`,
+//!     `d11_a_lost_write_while_a_segment_is_repaired`.
+//!  SEGMENT-REPAIR-4. One segment is repaired at a time.
+//!     Test: `one_segment_is_repaired_at_a_time`.
 //!
-//! Bounds: one window, a rewriter, and what the caller passes; one copy of the old file for each
-//! segment. The local file is read at the pace of the scrub.
-//! Crash: the old or the new file, and a temporary file that the next open removes.
-//! Threads: that of the owner; reads and appends continue.
+//! Bounds: one window, a rewriter, and what the caller passes. On the disk, one copy of the old
+//! file for each segment. The local file is read at the pace of the scrub.
+//! Crash: leaves the old or the new file, and a temporary file that the next open removes.
+//! Threads: the thread of the caller. Reads and appends continue.
 
 use std::sync::atomic::Ordering;
 
@@ -45,8 +42,8 @@ use crate::sync::Arc;
 use crate::wal::raw::{RawPiece, copy_alone, parse};
 use crate::{EpochEntry, Fault, IoFailure, LogPosition, Lsn};
 
-/// Size of each read if part of the file is unreadable.
-const CAREFUL_BYTES: usize = 512;
+/// After a read error, the file is read again in pieces of this size.
+const RETRY_READ_BYTES: usize = 512;
 
 /// Why a segment was not repaired, or data not accepted. The log stays usable, and its file is
 /// unchanged.
@@ -60,8 +57,8 @@ pub enum SegmentRepairError {
     /// Another segment is being repaired. Wait for it.
     #[error("another segment is being repaired")]
     Busy,
-    /// The supplied data does not continue this log, or does not result in what was sealed. Ask
-    /// another replica, or start again.
+    /// The supplied data does not continue this log, or does not result in what was sealed. Fetch
+    /// the range from another replica, or start again.
     #[error("the data from the other replica does not match the sealed segment: {0}")]
     Refused(Fault),
     /// The disk failed or is full. Try again later.
@@ -72,7 +69,7 @@ pub enum SegmentRepairError {
 /// The range that other replicas have to supply next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted {
-    /// The place where it starts. With offset 0, the header of the segment is missing.
+    /// The position where the range starts. With offset 0, the header of the segment is missing.
     pub at: LogPosition,
     /// The offset in the same segment at which it ends.
     pub to: u64,
@@ -81,7 +78,7 @@ pub struct Wanted {
 /// The result of a repair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairedSegment {
-    /// A new and whole file has replaced the segment.
+    /// A new, intact file has replaced the segment.
     Mended,
     /// The segment could be read completely this time. Nothing was changed.
     WasWhole,
@@ -99,15 +96,19 @@ pub struct SegmentRepair {
     local: Option<Window>,
     /// The new file.
     rewriter: Rewriter,
-    /// `None` until another replica has supplied it, if it is not known.
+    /// The header of the segment. If the local one is damaged, `None` until a replica supplies it.
     header: Option<SegmentHeader>,
     digest: DigestWriter,
     wanted: Option<Wanted>,
     /// Bytes of batches from other replicas.
-    taken_bytes: u64,
+    fetched_bytes: u64,
 }
 
-fn failed<'a>(operation: &'static str, segment: u64) -> impl Fn(std::io::Error) -> IoFailure + 'a {
+/// Returns a function that attaches the operation and the segment to an I/O error.
+fn segment_failure<'a>(
+    operation: &'static str,
+    segment: u64,
+) -> impl Fn(std::io::Error) -> IoFailure + 'a {
     move |error| IoFailure::new(operation, &file_name(segment), error)
 }
 
@@ -122,29 +123,33 @@ impl SegmentRepair {
         number: u64,
     ) -> Result<SegmentRepair, SegmentRepairError> {
         shared.check_health()?;
-        let segment = shared.segments.get(number).filter(|segment| segment.is_sealed());
-        let segment = segment.ok_or(SegmentRepairError::NoSuchSegment(number))?;
+        let segment = match shared.segments.get(number) {
+            Some(segment) if segment.is_sealed() => segment,
+            _ => return Err(SegmentRepairError::NoSuchSegment(number)),
+        };
         if shared.scrub.is_splicing.swap(true, Ordering::SeqCst) {
             return Err(SegmentRepairError::Busy);
         }
-        let made = SegmentRepair::make(shared, segment);
-        if made.is_err() {
+
+        let created = SegmentRepair::new(shared, segment);
+        if created.is_err() {
+            // There is no repair whose drop would clear the flag.
             shared.scrub.is_splicing.store(false, Ordering::SeqCst);
         }
-        let mut repair = made?;
+        let mut repair = created?;
         repair.copy_local()?;
         Ok(repair)
     }
 
-    fn make(
+    fn new(
         shared: &Arc<LogShared>,
         segment: Arc<Segment>,
     ) -> Result<SegmentRepair, SegmentRepairError> {
         let number = segment.number();
         let name = temporary_name(number);
-        let made = remove_if_there(&*shared.disk, &name)
+        let file = remove_if_there(&*shared.disk, &name)
             .and_then(|()| shared.disk.create(&name, segment.header.segment_bytes));
-        let file = made.map_err(failed("make a copy of", number))?;
+        let file = file.map_err(segment_failure("make a copy of", number))?;
         let local = local_file(shared, &segment).map(|file| Window::new(file, true));
         let header = (!segment.header_is_derived).then(|| segment.header.clone());
         Ok(SegmentRepair {
@@ -154,7 +159,7 @@ impl SegmentRepair {
             header,
             digest: DigestWriter::new(),
             wanted: None,
-            taken_bytes: 0,
+            fetched_bytes: 0,
             segment,
         })
     }
@@ -179,23 +184,24 @@ impl SegmentRepair {
     /// [`SegmentRepairError::Refused`]: batches before the fault were accepted, so [`SegmentRepair::wanted`] may
     /// have changed.
     pub fn supply(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
-        let taken = self.take(bytes);
+        let result = self.accept(bytes);
+        // Even after an error, the wanted range must reflect the batches that were accepted.
         self.copy_local()?;
-        taken
+        result
     }
 
-    fn take(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
+    fn accept(&mut self, bytes: &[u8]) -> Result<(), SegmentRepairError> {
         let pieces = parse(bytes, self.rewriter.chain.block_bytes, usize::MAX, copy_alone);
         let pieces = pieces.map_err(SegmentRepairError::Refused)?;
         for piece in pieces {
             match piece {
-                RawPiece::Segment(header, _) => self.take_header(header)?,
+                RawPiece::Segment(header, _) => self.accept_header(header)?,
                 RawPiece::Batches(headers, bytes) => {
                     let start = headers.first().map_or(0, |first| first.offset);
                     for header in headers {
                         let from = to_usize(header.offset.saturating_sub(start));
                         let bytes = bytes.get(from..from + to_usize(header.length.into()));
-                        self.take_batch(&header, bytes.unwrap_or_default())?;
+                        self.accept_batch(&header, bytes.unwrap_or_default())?;
                     }
                 }
             }
@@ -203,26 +209,30 @@ impl SegmentRepair {
         Ok(())
     }
 
-    /// Checks only the fields that are also known from elsewhere.
-    fn take_header(&mut self, header: SegmentHeader) -> Result<(), SegmentRepairError> {
-        let known = &self.segment.header;
-        let is_first =
-            self.shared.segments.first().is_none_or(|first| first.number() == known.segment);
-        let is_same = SegmentHeader {
-            epoch: known.epoch,
-            time_ms: known.time_ms,
-            prev_end_offset: if is_first { known.prev_end_offset } else { header.prev_end_offset },
-            ..header.clone()
-        } == *known;
-        if !is_same || self.header.is_some() {
+    /// Accepts a segment header if it matches the reconstructed one in all fields that could be
+    /// reconstructed.
+    fn accept_header(&mut self, header: SegmentHeader) -> Result<(), SegmentRepairError> {
+        let mut expected = self.segment.header.clone();
+        expected.epoch = header.epoch;
+        expected.time_ms = header.time_ms;
+        // This field is reconstructed from the previous segment, which the first one lacks.
+        if self.shared.segments.first().is_none_or(|first| first.number() == expected.segment) {
+            expected.prev_end_offset = header.prev_end_offset;
+        }
+        if header != expected || self.header.is_some() {
             return Err(SegmentRepairError::Refused(Fault::Misplaced));
         }
-        self.taken_bytes += u64::from(header.block_bytes);
+        self.fetched_bytes += u64::from(header.block_bytes);
         self.header = Some(header);
         Ok(())
     }
 
-    fn take_batch(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), SegmentRepairError> {
+    fn accept_batch(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<(), SegmentRepairError> {
+        // Offset 0 means that the header has to come first.
         if self.wanted.is_none_or(|wanted| wanted.at.offset == 0) {
             return Err(SegmentRepairError::Refused(Fault::Misplaced));
         }
@@ -230,8 +240,8 @@ impl SegmentRepair {
         if header.end_offset() > self.segment.extent().end_offset {
             return Err(SegmentRepairError::Refused(Fault::Misplaced));
         }
-        self.put(header, bytes)?;
-        self.taken_bytes += to_u64(bytes.len());
+        self.write_batch(header, bytes)?;
+        self.fetched_bytes += to_u64(bytes.len());
         Ok(())
     }
 
@@ -245,38 +255,44 @@ impl SegmentRepair {
         }
         let end_offset = self.segment.extent().end_offset;
         while self.rewriter.chain.offset < end_offset {
-            let Some((header, bytes)) = self.next_local(end_offset) else {
-                let to = self.next_recognized(end_offset).unwrap_or(end_offset);
+            let Some((header, bytes)) = self.next_local_batch(end_offset) else {
+                let to = self.next_local_header_offset(end_offset).unwrap_or(end_offset);
                 self.wanted = Some(Wanted { at: self.rewriter.chain.place(), to });
                 return Ok(());
             };
-            self.put(&header, &bytes)?;
+            self.write_batch(&header, &bytes)?;
             self.shared.pace_scrub(&self.segment, &self.rewriter.file, to_u64(bytes.len()));
         }
         Ok(())
     }
 
-    fn next_local(&mut self, end_offset: u64) -> Option<(BatchHeader, Vec<u8>)> {
+    /// The next batch from the local file. `None` if it is unreadable, invalid or past
+    /// `end_offset`.
+    fn next_local_batch(&mut self, end_offset: u64) -> Option<(BatchHeader, Vec<u8>)> {
         let (header, bytes) = self.local.as_mut()?.next_batch(&self.rewriter.chain).ok()?.ok()?;
         (header.end_offset() <= end_offset).then(|| (header, bytes.to_vec()))
     }
 
     /// The next offset at which the local data has a header of this segment.
-    fn next_recognized(&mut self, end_offset: u64) -> Option<u64> {
+    fn next_local_header_offset(&mut self, end_offset: u64) -> Option<u64> {
         let chain = &self.rewriter.chain;
         let start = chain.offset + u64::from(chain.block_bytes);
         Some(self.local.as_mut()?.recognize(chain, start, end_offset).ok()??.offset)
     }
 
     /// Appends a batch to the new file.
-    fn put(&mut self, header: &BatchHeader, bytes: &[u8]) -> Result<(), SegmentRepairError> {
+    fn write_batch(
+        &mut self,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<(), SegmentRepairError> {
         self.digest.add(header, bytes).map_err(SegmentRepairError::Refused)?;
         let written = self.rewriter.put(header, bytes);
-        Ok(written.map_err(failed("make a copy of", header.segment))?)
+        Ok(written.map_err(segment_failure("make a copy of", header.segment))?)
     }
 
     /// Call this if no other replica has the wanted range: the local data before it may be wrong.
-    /// The next repair of the segment takes everything from others.
+    /// The next repair of the segment fetches everything from other replicas.
     pub fn ignore_local_copy(self) {
         self.shared.note_wrong_content(&self.segment);
     }
@@ -291,44 +307,54 @@ impl SegmentRepair {
     ///
     /// # Errors
     /// [`SegmentRepairError::Refused`] if a range is still wanted, or if the result is not what was
-    /// sealed here. In the second case the next repair of the segment takes everything from others.
+    /// sealed here. In the second case the next repair of the segment fetches everything.
     pub fn finish(mut self) -> Result<RepairedSegment, SegmentRepairError> {
         if self.wanted.is_some() {
             return Err(SegmentRepairError::Refused(Fault::Short));
         }
-        // The digest that was taken when the segment was sealed, if it is still known.
-        let known = match self.segment.digest() {
-            None => self.segment.digest_in_parity(&*self.shared.disk),
-            known => Ok(known),
-        };
-        let known = known.map_err(failed("read the parity of", self.segment.number()))?;
-        let header = self.header.take().expect("it would be wanted");
+        let sealed_digest = self.sealed_digest()?;
+        let header = self.header.take().expect("a missing header is a wanted range");
         let digest = std::mem::replace(&mut self.digest, DigestWriter::new()).finish();
         let extent = self.rewriter.extent;
         let (_, trailer) = footer(&header, &extent, &self.rewriter.index);
-        let sealed = self.segment.table_entry().map(|entry| entry.trailer);
-        let fault = match known {
-            _ if extent != self.segment.extent() => Some(Fault::Chain),
-            _ if sealed != Some(trailer.clone()) => Some(Fault::Field),
-            Some(known) if known != digest => Some(Fault::Digest),
-            _ => None,
+        let sealed_trailer = self.segment.table_entry().map(|entry| entry.trailer);
+
+        let fault = if extent != self.segment.extent() {
+            Some(Fault::Chain)
+        } else if sealed_trailer.as_ref() != Some(&trailer) {
+            Some(Fault::Field)
+        } else if sealed_digest.is_some_and(|sealed| sealed != digest) {
+            Some(Fault::Digest)
+        } else {
+            None
         };
         if let Some(fault) = fault {
             self.shared.note_wrong_content(&self.segment);
             return Err(SegmentRepairError::Refused(fault));
         }
-        if self.taken_bytes == 0 && self.is_whole_as_it_is()? {
+
+        if self.fetched_bytes == 0 && self.is_old_file_intact()? {
             self.shared.scrub.forget(self.segment.number());
             return Ok(RepairedSegment::WasWhole);
         }
         let written = self.rewriter.finish(&header, true, &|_| ());
-        written.map_err(failed("make a copy of", header.segment))?;
-        self.publish(TableEntry { header, trailer, digest: known })?;
+        written.map_err(segment_failure("make a copy of", header.segment))?;
+        self.publish(TableEntry { header, trailer, digest: sealed_digest })?;
         Ok(RepairedSegment::Mended)
     }
 
+    /// The digest that was computed when the segment was sealed, if it is still known.
+    fn sealed_digest(&self) -> Result<Option<[u8; 32]>, IoFailure> {
+        if let Some(digest) = self.segment.digest() {
+            return Ok(Some(digest));
+        }
+        self.segment
+            .digest_in_parity(&*self.shared.disk)
+            .map_err(segment_failure("read the parity of", self.segment.number()))
+    }
+
     /// Whether the old file can stay, because all of it is valid.
-    fn is_whole_as_it_is(&self) -> Result<bool, SegmentRepairError> {
+    fn is_old_file_intact(&self) -> Result<bool, SegmentRepairError> {
         let number = self.segment.number();
         if self.segment.header_is_derived || self.segment.has_parity() {
             return Ok(false);
@@ -342,12 +368,14 @@ impl SegmentRepair {
         Ok(matches!(fault, Ok(None)))
     }
 
+    /// Renames the new file over the old one, and updates the open log.
     fn publish(&self, entry: TableEntry) -> Result<(), SegmentRepairError> {
         let shared = &self.shared;
         let number = self.segment.number();
         let name = file_name(number);
         let temporary = temporary_name(number);
-        keep_once(shared, &name).map_err(failed("keep a copy of", number))?;
+        back_up_once(shared, &name).map_err(segment_failure("keep a copy of", number))?;
+
         // The scrub must not replace the segment meanwhile.
         let _turn = shared.take_scrub_turn()?;
         let maintenance = shared.lock_maintenance_in_time()?;
@@ -355,8 +383,9 @@ impl SegmentRepair {
         if shared.lock_state().closed || !shared.segments.has(&self.segment) {
             return Err(SegmentRepairError::NoSuchSegment(number));
         }
-        shared.disk.rename(&temporary, &name).map_err(failed("replace", number))?;
-        shared.sync_directory().map_err(failed("replace", number))?;
+        shared.disk.rename(&temporary, &name).map_err(segment_failure("replace", number))?;
+        shared.sync_directory().map_err(segment_failure("replace", number))?;
+
         if self.segment.header_is_derived {
             shared.segments.replace(&self.segment, entry);
         } else {
@@ -365,9 +394,10 @@ impl SegmentRepair {
         }
         shared.find_older_epochs(maintenance.superblock.current().first_epoch);
         shared.scrub.forget(number);
+
         let mut counters = shared.counters.lock();
         counters.segments_spliced += 1;
-        counters.spliced_bytes += self.taken_bytes;
+        counters.spliced_bytes += self.fetched_bytes;
         drop(counters);
         shared.scrub.signal.raise();
         Ok(())
@@ -398,12 +428,12 @@ fn local_file(shared: &LogShared, segment: &Segment) -> Option<Arc<dyn DiskFile>
     {
         return Some(rebuilt(file, parity));
     }
-    Some(Arc::new(LenientFile::new(file, CAREFUL_BYTES)))
+    Some(Arc::new(LenientFile::new(file, RETRY_READ_BYTES)))
 }
 
 /// Copies the old file, unless an earlier copy of this segment exists: repeated damage must not
 /// fill the disk.
-fn keep_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
+fn back_up_once(shared: &LogShared, name: &str) -> std::io::Result<()> {
     let entries = shared.disk.list()?;
     if entries.iter().any(|entry| is_replaced(&entry.name, name)) {
         return Ok(());
@@ -416,23 +446,23 @@ impl LogShared {
     /// caller holds `maintenance`, so nothing is truncated meanwhile.
     fn find_older_epochs(&self, first: Option<EpochEntry>) {
         let first_lsn = self.segments.first().map_or(Lsn::FIRST, |first| first.header.base_lsn);
-        let known_from = {
+        let first_known_segment = {
             let epochs = self.epochs.lock();
-            // A table that was written with such a gap does not mention it.
+            // A checkpoint of the engine does not record a gap in its epochs, so both are checked.
             if !epochs.has_gap() && !epochs.may_have_older(first_lsn) {
                 return;
             }
             epochs.list().first().map(|first| first.segment)
         };
-        let mut found = EpochHistory::of_table(first, Vec::new(), 0..0, Cut::default());
+        let mut history = EpochHistory::of_table(first, Vec::new(), 0..0, Cut::default());
         for segment in self.segments.all() {
             let place = (&segment.header, &segment.extent());
-            found.read(&*self.disk, place, &|| self.note_maintained());
-            if known_from == Some(segment.number()) {
+            history.read(&*self.disk, place, &|| self.note_maintained());
+            if first_known_segment == Some(segment.number()) {
                 break;
             }
         }
-        self.epochs.lock().complete(found);
+        self.epochs.lock().complete(history);
     }
 
     /// Records that the local batches are valid, but not those that were sealed.

@@ -1,22 +1,22 @@
-//! Replaces the whole log with the log of another replica, starting at the first segment that the
-//! other one keeps.
+//! Installs a snapshot: replaces the whole log with the log of another replica, starting at the
+//! first segment that the other replica keeps.
 //!
 //! Checks the conditions and changes the superblock. From then on the log ends before that segment,
 //! its only checkpoint is the one that came with the snapshot, and its old content is void.
 //! Recovery then removes that content, as after a truncation. The replication crate decides when to
 //! install a snapshot.
 //!
-//! Invariants, test `a_refused_snapshot_changes_nothing` in tests/snapshot_install.rs
-//!  B1. A snapshot is refused if the log contains its position, or has committed records after it.
-//!  B2. Records that the other log may not have are copied to a fork before anything changes.
+//! Invariants, tested by `a_refused_snapshot_changes_nothing` in tests/snapshot_install.rs
+//!  SNAPSHOT-1. A snapshot is refused if the log contains its position, or has committed records
+//!     after that position.
+//!  SNAPSHOT-2. Records that the other log may not have are copied to a fork before any change.
+//!  SNAPSHOT-3. A checkpoint from another replica gets its file name after all its bytes are
+//!     durable. It is used only after the superblock refers to it, because its LSN would otherwise
+//!     be evidence of records that this log lacks.
 //!
-//!  B3. A checkpoint of another replica gets its name after all its bytes are durable. It counts
-//!      only after the superblock names it: its LSN would otherwise prove records that this log
-//!      lacks.
-//!
-//! Threads: as for a truncation. Crash: the old log, perhaps with a transfer that the next open
-//! removes; or the new one.
-//!                                       test `a_power_cut_at_every_operation_of_an_installation`
+//! Threads: as for a truncation.
+//! Crash: leaves the new log, or the old log and perhaps a transfer that the next open removes.
+//! Test: `a_power_cut_at_every_operation_of_an_installation`.
 
 use std::io::{self, Write};
 
@@ -24,7 +24,7 @@ use super::Replica;
 use crate::checkpoint::{self, PieceWriter, remove_transfers};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
-use crate::format::superblock::StoredLogStart as Kept;
+use crate::format::superblock::StoredLogStart;
 use crate::format::{
     COUNT_MAX, CheckpointHeader, Cut, CutKind, Restore, Superblock, Truncations, to_u64,
 };
@@ -51,24 +51,32 @@ impl LogStart {
     pub(crate) fn of(superblock: &Superblock) -> Option<LogStart> {
         let at = LogPosition::in_front_of(superblock);
         let time_ms = superblock.beginning.time_ms;
-        let started = superblock.first_epoch.filter(|started| started.epoch == at.epoch)?;
-        Some(LogStart { at, time_ms, started })
+        let started = superblock.first_epoch?;
+        (started.epoch == at.epoch).then_some(LogStart { at, time_ms, started })
     }
 
     /// Whether a log with this block size can start here. The values come from another node.
-    fn is_possible(&self, block_bytes: u32) -> bool {
+    fn is_valid(&self, block_bytes: u32) -> bool {
         let LogStart { at, time_ms, started } = *self;
-        let greatest = [at.segment, at.offset, at.lsn.get(), at.epoch.get(), time_ms];
-        let of_epoch = [started.segment, started.offset, started.lsn.get()];
-        let is_behind = (started.segment, started.offset) < (at.segment, at.offset);
-        greatest.into_iter().chain(of_epoch).all(|number| number < COUNT_MAX - 1)
+        let counts = [
+            at.segment,
+            at.offset,
+            at.lsn.get(),
+            at.epoch.get(),
+            time_ms,
+            started.segment,
+            started.offset,
+            started.lsn.get(),
+        ];
+        let epoch_starts_earlier = (started.segment, started.offset) < (at.segment, at.offset);
+        counts.into_iter().all(|count| count < COUNT_MAX - 1)
             && at.segment > 0
             && at.offset > 0
             && at.offset.is_multiple_of(u64::from(block_bytes))
             && at.epoch > Epoch::NONE
             && started.epoch == at.epoch
             && (Lsn::FIRST..=at.lsn).contains(&started.lsn)
-            && is_behind
+            && epoch_starts_earlier
     }
 }
 
@@ -113,10 +121,11 @@ impl Replica {
         state_lsn: Lsn,
     ) -> Result<Truncated, ChangeError> {
         let shared = self.shared();
-        let _alone = shared.stop_changes()?;
+        let _changes_stopped = shared.stop_changes()?;
         let mut maintenance = shared.lock_idle()?;
-        self.check_beginning(&maintenance, beginning, state_lsn)?;
-        let at = beginning.at;
+        self.check_snapshot(&maintenance, beginning, state_lsn)?;
+
+        let start_lsn = beginning.at.lsn;
         let end_lsn = shared.progress.durable_lsn();
         let first_lsn = maintenance.superblock.current().first_lsn;
         let kept_lsn = kept_lsn.max(first_lsn).min(end_lsn);
@@ -128,72 +137,92 @@ impl Replica {
             None
         };
         shared.check_poison()?;
+
         let epoch = shared.epoch();
-        let changed = maintenance.superblock.change(|superblock| {
-            superblock.first_lsn = at.lsn;
-            superblock.first_segment = at.segment + 1;
-            superblock.first_epoch = Some(beginning.started);
-            let LogPosition { offset, epoch: last_epoch, link, .. } = at;
-            let time_ms = beginning.time_ms;
-            superblock.beginning = Kept { offset, epoch: last_epoch, link, time_ms, state_lsn };
-            let lsn = at.lsn;
-            let segment = at.segment + 1;
-            superblock.cut = Cut { lsn, segment, offset: 0, epoch, kind: CutKind::BeginsAnew };
-            superblock.restore = Restore::default();
+        let result = maintenance.superblock.change(|superblock| {
+            restart_log(superblock, beginning, epoch, state_lsn);
             let count = superblock.truncations.count + 1;
             superblock.truncations = Truncations { count, last_lsn: kept_lsn };
         });
-        changed.map_err(|failure| shared.not_changed(failure))?;
+        result.map_err(|failure| shared.not_changed(failure))?;
         let _truncating = shared.progress.begin_truncation();
         shared.tail_cache.truncate(Lsn::NONE);
         shared.take_from_disk(&mut maintenance).map_err(|error| shared.not_finished(error))?;
         drop(maintenance);
-        shared.commit_lsn.fetch_max(at.lsn.get(), Ordering::AcqRel);
-        // Last, so that readers of the durable LSN find the new log with its checkpoint.
-        shared.progress.truncate(kept_lsn, at.lsn);
+        shared.commit_lsn.fetch_max(start_lsn.get(), Ordering::AcqRel);
+        // This comes last, so that readers of the durable LSN find the new log with its checkpoint.
+        shared.progress.truncate(kept_lsn, start_lsn);
         shared.threads.background.raise();
         Ok(Truncated { given_up: kept_lsn..end_lsn, fork })
     }
 
-    fn check_beginning(
+    /// Checks that a snapshot that starts at `beginning` may replace this log (SNAPSHOT-1).
+    fn check_snapshot(
         &self,
         maintenance: &Maintenance,
         beginning: &LogStart,
         state_lsn: Lsn,
     ) -> Result<(), ChangeError> {
         let shared = self.shared();
-        let at = beginning.at;
-        let (end, leads) = {
-            let state = shared.lock_state();
-            (state.writer.durable, state.writer.leads())
-        };
-        let no_place = ChangeError::NoSuchPlace { segment: at.segment, offset: at.offset };
-        let is_known = state_lsn == Lsn::NONE || (at.lsn..Lsn::new(COUNT_MAX)).contains(&state_lsn);
-        let is_possible = beginning.is_possible(shared.config.block_bytes) && is_known;
-        if leads || !is_possible || at.epoch > shared.epoch() {
-            return Err(no_place);
+        let start = beginning.at;
+        let no_such_position =
+            ChangeError::NoSuchPlace { segment: start.segment, offset: start.offset };
+
+        let state = shared.lock_state();
+        let durable_lsn = state.writer.durable_end().lsn;
+        let leads = state.writer.leads();
+        drop(state);
+
+        let is_valid_state_lsn =
+            state_lsn == Lsn::NONE || (start.lsn..Lsn::new(COUNT_MAX)).contains(&state_lsn);
+        let is_valid = beginning.is_valid(shared.config.block_bytes) && is_valid_state_lsn;
+        if leads || !is_valid || start.epoch > shared.epoch() {
+            return Err(no_such_position);
         }
+
         let first_lsn = maintenance.superblock.current().first_lsn;
-        if at.lsn < first_lsn {
-            return Err(ChangeError::Trimmed { lsn: at.lsn, first_lsn });
+        if start.lsn < first_lsn {
+            return Err(ChangeError::Trimmed { lsn: start.lsn, first_lsn });
         }
         let commit_lsn = shared.commit_lsn();
-        if at.lsn < commit_lsn.min(end.lsn) {
-            return Err(ChangeError::Committed { lsn: at.lsn, commit_lsn });
+        if start.lsn < commit_lsn.min(durable_lsn) {
+            return Err(ChangeError::Committed { lsn: start.lsn, commit_lsn });
         }
-        if shared.holds(at).map_err(ChangeError::Unreadable)? {
-            // This log has all records before the position.
-            return Err(no_place);
+        if shared.holds(start).map_err(ChangeError::Unreadable)? {
+            // This log has all records before the position, so it needs no snapshot.
+            return Err(no_such_position);
         }
+
         if state_lsn > Lsn::NONE {
-            let there = checkpoint::is_there(&*shared.disk, state_lsn);
-            let failed = |error| IoFailure::new("find", &transfer_name(state_lsn), error);
-            if !there.map_err(failed).map_err(ChangeError::NotTruncated)? {
-                return Err(no_place);
+            let has_transfer = checkpoint::is_there(&*shared.disk, state_lsn).map_err(|error| {
+                ChangeError::NotTruncated(IoFailure::new("find", &transfer_name(state_lsn), error))
+            })?;
+            if !has_transfer {
+                return Err(no_such_position);
             }
         }
         Ok(())
     }
+}
+
+/// Changes a superblock so that the log is empty and starts at `beginning`. `epoch` is the promised
+/// epoch, and `state_lsn` the LSN of the checkpoint that came with the snapshot.
+fn restart_log(superblock: &mut Superblock, beginning: &LogStart, epoch: Epoch, state_lsn: Lsn) {
+    let start = beginning.at;
+    let first_segment = start.segment + 1;
+    superblock.first_lsn = start.lsn;
+    superblock.first_segment = first_segment;
+    superblock.first_epoch = Some(beginning.started);
+    superblock.beginning = StoredLogStart {
+        offset: start.offset,
+        epoch: start.epoch,
+        link: start.link,
+        time_ms: beginning.time_ms,
+        state_lsn,
+    };
+    superblock.cut =
+        Cut { lsn: start.lsn, segment: first_segment, offset: 0, epoch, kind: CutKind::BeginsAnew };
+    superblock.restore = Restore::default();
 }
 
 /// Writes the content of a checkpoint of another replica. If this is dropped before `finish`, the
@@ -209,15 +238,13 @@ impl TransferWriter {
     pub(crate) fn new(shared: &Arc<LogShared>, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
         shared.check_poison()?;
         let header = shared.checkpoint_header(Kind::State, lsn);
-        let begun = || {
-            remove_transfers(&*shared.disk)?;
-            let file = shared.disk.create(&temporary_name(lsn), to_u64(HEADER_BYTES))?;
-            Ok(PieceWriter::new(file, &header))
-        };
-        match begun() {
-            Ok(writer) => Ok(TransferWriter { shared: Arc::clone(shared), header, writer }),
-            Err(error) => Err(not_taken(lsn, error)),
-        }
+        remove_transfers(&*shared.disk).map_err(|error| not_taken(lsn, error))?;
+        let file = shared
+            .disk
+            .create(&temporary_name(lsn), to_u64(HEADER_BYTES))
+            .map_err(|error| not_taken(lsn, error))?;
+        let writer = PieceWriter::new(file, &header);
+        Ok(TransferWriter { shared: Arc::clone(shared), header, writer })
     }
 
     /// Makes the transfer durable. It becomes a checkpoint of this log when the snapshot is
@@ -230,12 +257,12 @@ impl TransferWriter {
         let TransferWriter { shared, mut header, writer } = self;
         let disk = &*shared.disk;
         let lsn = header.lsn;
-        let named = writer
-            .finish(&mut header)
-            .and_then(|()| disk.rename(&temporary_name(lsn), &transfer_name(lsn)));
-        named.map_err(|error| not_taken(lsn, error))?;
-        let failed = |error| shared.poisoned_by(IoFailure::new("sync", &disk.describe(), error));
-        shared.sync_directory().map_err(failed)
+        writer.finish(&mut header).map_err(|error| not_taken(lsn, error))?;
+        disk.rename(&temporary_name(lsn), &transfer_name(lsn))
+            .map_err(|error| not_taken(lsn, error))?;
+        shared
+            .sync_directory()
+            .map_err(|error| shared.poisoned_by(IoFailure::new("sync", &disk.describe(), error)))
     }
 }
 

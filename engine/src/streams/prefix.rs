@@ -30,7 +30,7 @@ impl StreamRecord {
     #[must_use]
     pub fn copied(sequence: u64, lsn: Lsn, epoch: Epoch, time_ms: u64, bytes: &[u8]) -> Self {
         let batch = BatchBytes::Read(bytes.into());
-        let record = Record { lsn, epoch, time_ms, batch, place: 0..bytes.len() };
+        let record = Record { lsn, epoch, time_ms, batch, range: 0..bytes.len() };
         StreamRecord { sequence, record }
     }
 }

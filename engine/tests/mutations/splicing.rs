@@ -17,13 +17,13 @@ pub(super) const SPLICING: &[Mutation] = &[
         edits: &[
             (
                 "replica/segment_repair.rs",
-                "_ if extent != self.segment.extent() => Some(Fault::Chain),",
-                "_ if extent.end_lsn > self.segment.extent().end_lsn => Some(Fault::Chain),",
+                "if extent != self.segment.extent() {",
+                "if extent.end_lsn > self.segment.extent().end_lsn {",
             ),
             (
                 "replica/segment_repair.rs",
-                "_ if sealed != Some(trailer.clone()) => Some(Fault::Field),",
-                "_ if sealed.is_none() => Some(Fault::Field),",
+                "if sealed_trailer.as_ref() != Some(&trailer) {",
+                "if sealed_trailer.is_none() {",
             ),
         ],
         test: "all::segment_repair::sealed::d12_segments_of_another_history_are_replaced",
@@ -32,8 +32,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: the digest is not checked",
         edits: &[(
             "replica/segment_repair.rs",
-            "Some(known) if known != digest",
-            "Some(known) if known != known",
+            "|sealed| sealed != digest",
+            "|sealed| sealed != digest && false",
         )],
         test: "all::segment_repair::sealed::d12_another_digest",
     },
@@ -56,7 +56,7 @@ pub(super) const SPLICING: &[Mutation] = &[
             ),
             (
                 "replica/segment_repair.rs",
-                "shared.disk.rename(&temporary, &name).map_err(failed(\"replace\", number))?;",
+                "shared.disk.rename(&temporary, &name).map_err(segment_failure(\"replace\", number))?;",
                 "let _ = (&temporary, &name);",
             ),
         ],
@@ -84,8 +84,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: the replaced file is not kept",
         edits: &[(
             "replica/segment_repair.rs",
-            "        keep_once(shared, &name).map_err(failed(\"keep a copy of\", number))?;\n",
-            "        let _ = keep_once;\n",
+            "        back_up_once(shared, &name).map_err(segment_failure(\"keep a copy of\", number))?;\n",
+            "        let _ = back_up_once;\n",
         )],
         test: "all::segment_repair::meanwhile::a_power_cut_while",
     },
@@ -111,8 +111,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "segment repair: a header that was rebuilt from the footer is sent to others",
         edits: &[(
             "replica/raw_reader.rs",
-            "(is_same && !segment.header_is_derived).then_some(block)",
-            "is_same.then_some(block)",
+            "(is_same && !segment.header_is_derived).then(",
+            "is_same.then(",
         )],
         test: "all::segment_repair::headers::a_damaged_header",
     },
@@ -138,8 +138,8 @@ pub(super) const SPLICING: &[Mutation] = &[
         what: "scrub: digests of uncommitted segments are reported",
         edits: &[(
             "replica.rs",
-            "segment.extent().end_lsn < commit_lsn);\n        let known",
-            "segment.extent().end_lsn >= Lsn::FIRST);\n        let (known, _) = (committed, commit_lsn);\n        let committed = known;\n        let known",
+            "|| end_lsn >= commit_lsn {",
+            "|| (end_lsn >= commit_lsn && false) {",
         )],
         test: "all::segment_repair::meanwhile::only_committed_segments_have_digests",
     },

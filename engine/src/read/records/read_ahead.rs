@@ -5,8 +5,9 @@
 
 use std::collections::VecDeque;
 
-use super::{Records, View};
+use super::Records;
 use crate::format::to_u64;
+use crate::read::View;
 use crate::read::task_reader::{NextRecord, READ_AHEAD_BYTES, Reader};
 use crate::{ReadError, Record};
 
@@ -36,7 +37,7 @@ impl Reader for Records {
         self.batch = None;
         let is_durable = self.next < self.view.end_lsn();
         let batch = if is_durable { self.take_from_memory() } else { None };
-        // Checked last, so that what was found belongs to the log that the reader knows.
+        // Checked after the lookup, so that the batch cannot be from a later state of the log.
         let is_same_log = match &self.view {
             View::Live(shared) => shared.progress.is_untruncated_since(self.truncations),
             View::Snapshot(_) => true,
@@ -60,10 +61,12 @@ impl Reader for Records {
         if !self.enter_batch()? {
             return Ok(());
         }
+
+        // `fetch` reads the batch at `next`, so `next` moves ahead here and is restored at the end.
         let position = self.next;
-        let entered = self.batch.as_ref().expect("entered above");
-        let mut bytes = entered.bytes.len();
-        self.next = entered.header.end_lsn();
+        let current = self.batch.as_ref().expect("a batch was entered");
+        let mut bytes = current.bytes.len();
+        self.next = current.header.end_lsn();
         let mut ahead = VecDeque::new();
         while bytes < READ_AHEAD_BYTES && !self.is_over() {
             let Ok(Some(batch)) = self.fetch() else {

@@ -1,0 +1,248 @@
+//! A uniform view of a log for readers: either a log that this process has open, or the snapshot
+//! of a directory that another process may write. Also searches a view by time and by producer.
+
+use std::sync::Arc;
+
+use super::log_reader::Snapshot;
+use super::records::Records;
+use crate::disk::Disk;
+use crate::format::BatchHeader;
+use crate::format::batch::producer_runs;
+use crate::log::shared::LogShared;
+use crate::recovery::superblock_of;
+use crate::segment::batches::{Cursor, ReadMode, read_failed};
+use crate::segment::{Index, Segment, Segments};
+use crate::{Lsn, LsnRange, ReadError};
+
+/// The source of a reader: a log that this process has open, or the state of a directory at one
+/// moment.
+#[derive(Clone, Debug)]
+pub(crate) enum View {
+    Live(Arc<LogShared>),
+    Snapshot(Arc<Snapshot>),
+}
+
+/// What a scan of the log finds at one position.
+pub(crate) enum LogItem<'a> {
+    /// A verified batch. `bytes` includes the encoded header.
+    Batch { header: &'a BatchHeader, bytes: &'a [u8] },
+    /// Records that a repair has discarded.
+    Lost(LsnRange),
+}
+
+impl View {
+    pub(crate) fn segments(&self) -> &Segments {
+        match self {
+            View::Live(shared) => &shared.segments,
+            View::Snapshot(snapshot) => &snapshot.segments,
+        }
+    }
+
+    pub(crate) fn disk(&self) -> &dyn Disk {
+        &**self.shared_disk()
+    }
+
+    pub(crate) fn shared_disk(&self) -> &Arc<dyn Disk> {
+        match self {
+            View::Live(shared) => &shared.disk,
+            View::Snapshot(snapshot) => &snapshot.disk,
+        }
+    }
+
+    pub(crate) fn way(&self) -> ReadMode {
+        match self {
+            View::Live(_) => ReadMode::InProcess,
+            View::Snapshot(_) => ReadMode::OtherProcess,
+        }
+    }
+
+    /// The first LSN that must not be read.
+    pub(crate) fn end_lsn(&self) -> Lsn {
+        match self {
+            View::Live(shared) => shared.progress.durable_lsn(),
+            View::Snapshot(snapshot) => snapshot.end_lsn,
+        }
+    }
+
+    /// Fails if records follow the end of the view that cannot be shown to be durable.
+    pub(super) fn check_end(&self) -> Result<(), ReadError> {
+        if let View::Snapshot(snapshot) = self
+            && let Some(failure) = &snapshot.unproven
+        {
+            return Err(ReadError::Io(failure.clone()));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn first_lsn(&self) -> Lsn {
+        self.segments().first().map_or(self.end_lsn(), |segment| segment.header.base_lsn)
+    }
+
+    pub(crate) fn range(&self) -> LsnRange {
+        self.first_lsn()..self.end_lsn()
+    }
+
+    /// Number of truncations so far. Waits while one is in progress.
+    pub(super) fn truncations(&self) -> u64 {
+        match self {
+            View::Live(shared) => shared.progress.finished_truncations(),
+            View::Snapshot(snapshot) => snapshot.superblock.truncations.count,
+        }
+    }
+
+    /// The lowest cut of all truncations after the first `known_count` ones, or [`Lsn::FIRST`] if
+    /// that is unknown.
+    pub(super) fn truncated_below(&self, known_count: u64) -> Lsn {
+        match self {
+            View::Live(shared) => {
+                shared.progress.truncated_below(known_count).unwrap_or(Lsn::FIRST)
+            }
+            View::Snapshot(snapshot)
+                if snapshot.superblock.truncations.count == known_count + 1 =>
+            {
+                snapshot.superblock.truncations.last_lsn
+            }
+            View::Snapshot(_) => Lsn::FIRST,
+        }
+    }
+
+    /// The LSN of a truncation by another process since this state was read.
+    pub(super) fn truncated_since(&self) -> Option<Lsn> {
+        let View::Snapshot(snapshot) = self else { return None };
+        let current = superblock_of(&*snapshot.disk).ok()?.truncations;
+        (current.count > snapshot.superblock.truncations.count).then_some(current.last_lsn)
+    }
+
+    /// The records that still exist: another process may have dropped the oldest ones since this
+    /// state was read.
+    pub(crate) fn range_now(&self) -> LsnRange {
+        let mut range = self.range();
+        if let View::Snapshot(snapshot) = self
+            && let Ok(superblock) = superblock_of(&*snapshot.disk)
+        {
+            range.start = range.start.max(superblock.first_lsn);
+            range.end = range.end.max(range.start);
+        }
+        range
+    }
+
+    /// Visits each batch that lies completely in a range, and each range of lost records.
+    pub(crate) fn each_batch<E: From<ReadError>>(
+        &self,
+        lsns: LsnRange,
+        mut visit: impl FnMut(LogItem<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        if lsns.is_empty() {
+            return Ok(());
+        }
+        let mut records = Records::new(self.clone(), lsns.clone())?;
+        loop {
+            match records.next_batch() {
+                Ok(Some((header, batch))) => {
+                    visit(LogItem::Batch { header: &header, bytes: &batch })?;
+                }
+                Ok(None) => return Ok(()),
+                Err(ReadError::Lost { range }) => {
+                    let remaining = range.end..lsns.end;
+                    visit(LogItem::Lost(range))?;
+                    if remaining.is_empty() {
+                        return Ok(());
+                    }
+                    // An error ends a reader, so a new one continues after the lost records.
+                    records = Records::new(self.clone(), remaining)?;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Runs a query, and retries it if a truncation intervenes. Returns the result, and the number
+    /// of truncations before it.
+    pub(super) fn retry_if_truncated<T>(&self, query: impl Fn() -> T) -> (T, u64) {
+        loop {
+            let truncations = self.truncations();
+            let result = query();
+            if self.truncations() == truncations {
+                return (result, truncations);
+            }
+        }
+    }
+
+    /// The sequence number after the last record of a producer, searched from the newest segment
+    /// back.
+    pub(crate) fn next_sequence(&self, producer_id: u128) -> Result<Option<u64>, ReadError> {
+        let (result, _) = self.retry_if_truncated(|| self.find_next_sequence(producer_id));
+        result
+    }
+
+    fn find_next_sequence(&self, producer_id: u128) -> Result<Option<u64>, ReadError> {
+        for segment in self.segments().all().iter().rev() {
+            match self.next_sequence_in(segment, producer_id) {
+                Ok(None) => {}
+                // The segment was dropped meanwhile, with all older ones.
+                Err(_) if self.first_lsn() >= segment.extent().end_lsn => return Ok(None),
+                result => return result,
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_sequence_in(
+        &self,
+        segment: &Arc<Segment>,
+        producer_id: u128,
+    ) -> Result<Option<u64>, ReadError> {
+        let mut cursor = Cursor::at_start(self.disk(), segment, self.way())?;
+        let extent = segment.extent();
+        let mut next = None;
+        while cursor.chain.offset < extent.end_offset {
+            let (header, bytes) = cursor.next(self.disk())?;
+            let runs = producer_runs(&header, &bytes);
+            if let Some(run) = runs.iter().rfind(|run| run.producer_id == producer_id) {
+                next = Some(run.end_sequence());
+            }
+        }
+        Ok(next)
+    }
+
+    pub(super) fn index(&self, segment: &Segment) -> Result<Option<Arc<Index>>, ReadError> {
+        let index = self.segments().index(segment, self.disk());
+        index.map_err(|error| read_failed(segment, error))
+    }
+
+    /// Finds the first record whose batch was closed at or after `time_ms`.
+    pub(crate) fn lsn_at_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
+        let (result, _) = self.retry_if_truncated(|| self.find_time(time_ms));
+        result
+    }
+
+    fn find_time(&self, time_ms: u64) -> Result<Lsn, ReadError> {
+        loop {
+            let segments = self.segments().all();
+            let older_count =
+                segments.partition_point(|segment| segment.extent().last_time_ms < time_ms);
+            let Some(segment) = segments.get(older_count) else { return Ok(self.end_lsn()) };
+            match self.find_time_in(segment, time_ms) {
+                // The segment was dropped meanwhile, so the search is repeated without it.
+                Err(_) if !self.segments().has(segment) => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn find_time_in(&self, segment: &Arc<Segment>, time_ms: u64) -> Result<Lsn, ReadError> {
+        let mut cursor = Cursor::at_start(self.disk(), segment, self.way())?;
+        let index = self.index(segment)?;
+        if let Some(entry) = index.as_ref().and_then(|index| index.find_before_time(time_ms)) {
+            cursor = Cursor::near(self.disk(), segment, self.way(), index.as_deref(), entry.lsn)?;
+        }
+        let extent = segment.extent();
+        while cursor.chain.offset < extent.end_offset {
+            let (header, _) = cursor.next(self.disk())?;
+            if header.time_ms >= time_ms && header.record_count > 0 {
+                return Ok(header.base_lsn.min(self.end_lsn()));
+            }
+        }
+        Ok(extent.end_lsn.min(self.end_lsn()))
+    }
+}

@@ -1,0 +1,98 @@
+//! Reads the directory of a replica while another process may have the log open, to copy it.
+
+use std::path::Path;
+
+use super::{Identity, LogStart, RawReader};
+use crate::checkpoint::newest;
+use crate::directory::watermark::WatermarkStore;
+use crate::format::checkpoint::Kind;
+use crate::read::View;
+use crate::sync::Arc;
+use crate::{CheckpointReader, IoFailure, LogPosition, LogReader, Lsn, OpenError, ReadError};
+
+/// The directory of a log, at the moment of the last `open` or `refresh`.
+#[derive(Clone, Debug)]
+pub struct DirectoryReader {
+    reader: LogReader,
+    commit_lsn: Lsn,
+}
+
+impl DirectoryReader {
+    /// Opens the log in a directory.
+    ///
+    /// # Errors
+    /// As for [`LogReader::open`].
+    pub fn open(directory: impl AsRef<Path>) -> Result<DirectoryReader, OpenError> {
+        let reader = LogReader::open(directory)?;
+        let mut reader = DirectoryReader { reader, commit_lsn: Lsn::NONE };
+        reader.commit_lsn = reader.stored_commit_lsn()?;
+        Ok(reader)
+    }
+
+    /// Reads the state of the directory again.
+    ///
+    /// # Errors
+    /// As for [`LogReader::open`].
+    pub fn refresh(&mut self) -> Result<(), OpenError> {
+        self.commit_lsn = self.stored_commit_lsn()?;
+        self.reader.refresh()
+    }
+
+    fn stored_commit_lsn(&self) -> Result<Lsn, OpenError> {
+        let disk = &*self.reader.snapshot().disk;
+        let watermark = WatermarkStore::read(disk);
+        let watermark =
+            watermark.map_err(|error| IoFailure::new("read", &disk.describe(), error))?;
+        Ok(watermark.map_or(Lsn::NONE, |watermark| watermark.commit_lsn))
+    }
+
+    /// The records of the log.
+    #[must_use]
+    pub fn records(&self) -> &LogReader {
+        &self.reader
+    }
+
+    /// The ids of the log. The nonce is 0.
+    #[must_use]
+    pub fn identity(&self) -> Identity {
+        Identity::of(&self.reader.snapshot().superblock, 0)
+    }
+
+    /// The embedder's durable cell; see [`Log::cell`](crate::Log::cell).
+    #[must_use]
+    pub fn cell(&self) -> &[u8] {
+        &self.reader.snapshot().superblock.cell
+    }
+
+    /// The last stored commit LSN. The records below it are committed.
+    #[must_use]
+    pub fn commit_lsn(&self) -> Lsn {
+        self.commit_lsn.min(self.reader.range().end)
+    }
+
+    /// The start of a trimmed log; see [`Replica::beginning`](crate::Replica::beginning).
+    #[must_use]
+    pub fn beginning(&self) -> Option<LogStart> {
+        LogStart::of(&self.reader.snapshot().superblock)
+    }
+
+    /// Reads the log after a position; `None` if the log does not contain it. Returns also records
+    /// that are not durable yet: compare with the end of [`records`](Self::records).
+    ///
+    /// # Errors
+    /// As for [`Replica::read_raw`](crate::Replica::read_raw).
+    pub fn read_raw(&self, from: LogPosition) -> Result<Option<RawReader>, ReadError> {
+        RawReader::over(View::Snapshot(Arc::clone(self.reader.snapshot())), from)
+    }
+
+    /// The newest undamaged checkpoint of the embedder; `None` if there is none.
+    ///
+    /// # Errors
+    /// The directory cannot be listed.
+    pub fn newest_checkpoint(&self) -> Result<Option<CheckpointReader>, ReadError> {
+        let snapshot = self.reader.snapshot();
+        let disk = &*snapshot.disk;
+        let log_id = snapshot.superblock.log_id;
+        Ok(newest(disk, Kind::State, &self.reader.checkpoints()?, log_id, &|| ()).0)
+    }
+}

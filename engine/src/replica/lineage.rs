@@ -1,0 +1,119 @@
+//! Starts a new lineage of a replicated log.
+//!
+//! A new lineage starts when one replica continues alone, because the others are lost for good, or
+//! when it continues without its newest records. An operator decides that.
+//!
+//! Crash: the directory has either the old lineage with all its records, or the new lineage.
+//! Tests: `a_new_lineage_survives_a_power_cut`, `a_power_cut_at_every_operation_of_a_rollback`.
+
+use std::io::{self, Write};
+
+use super::{LeaderId, Missing, Replica};
+use crate::format::Superblock;
+use crate::log::Placement;
+use crate::log::maintenance::check_cell;
+use crate::sync::atomic::Ordering;
+use crate::{ChangeError, Lsn, Truncated};
+
+/// The new ids of a directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NewLineage {
+    /// The lineage. Replicas of different lineages never exchange records.
+    pub lineage_id: u128,
+    /// The id of the directory. Promises that it gave under its old id no longer bind it.
+    pub incarnation: u128,
+}
+
+impl Replica {
+    /// Makes this replica the first one of a new lineage, with `cell` as its user cell, in one
+    /// durable change. Nothing counts as missing anymore ([`Replica::missing`]). A state of another
+    /// replica ([`Replica::state_lsn`]) that is ahead of this log is removed, because its records
+    /// are lost.
+    ///
+    /// The open log keeps its old ids: close it and open it again.
+    ///
+    /// # Errors
+    /// As for [`Log::set_cell`](crate::Log::set_cell), and for [`Replica::truncate_to`] if a state
+    /// is removed.
+    pub fn begin_lineage(&self, new: NewLineage, cell: &[u8]) -> Result<(), ChangeError> {
+        self.change_lineage(lineage_change(new, cell)?)
+    }
+
+    /// Like [`Replica::begin_lineage`], and turns this replica into a standalone log:
+    /// [`Log::open`](crate::Log::open) accepts it from then on.
+    ///
+    /// # Errors
+    /// As for [`Replica::begin_lineage`].
+    pub fn leave_replicas(&self, new: NewLineage, cell: &[u8]) -> Result<(), ChangeError> {
+        let change = lineage_change(new, cell)?;
+        self.change_lineage(|superblock| {
+            change(superblock);
+            superblock.promised_to = LeaderId::default();
+        })
+    }
+
+    fn change_lineage(&self, change: impl FnOnce(&mut Superblock)) -> Result<(), ChangeError> {
+        let shared = self.shared();
+        if self.state_lsn() > self.durable_place().lsn {
+            return shared.give_up_state(change);
+        }
+        let _turn = shared.take_turn();
+        shared.change_superblock(|store| store.change(change))
+    }
+
+    /// Like [`Replica::begin_lineage`], and removes every record from `lsn` on, committed or not,
+    /// in the same durable change. The removed records are kept in a fork, as by
+    /// [`Log::truncate`](crate::Log::truncate).
+    ///
+    /// # Errors
+    /// As for [`Log::truncate`](crate::Log::truncate). After [`ChangeError::BeforeCheckpoints`],
+    /// make a checkpoint there with [`Replica::checkpoint_earlier`].
+    pub fn roll_back(
+        &self,
+        lsn: Lsn,
+        new: NewLineage,
+        cell: &[u8],
+    ) -> Result<Truncated, ChangeError> {
+        let shared = self.shared();
+        if lsn == self.log().durable_lsn() {
+            self.begin_lineage(new, cell)?;
+            return Ok(Truncated::nothing(lsn));
+        }
+        let change = lineage_change(new, cell)?;
+        shared.truncate_with(lsn, true, |superblock| {
+            shared.commit_lsn.fetch_min(lsn.get(), Ordering::AcqRel);
+            if superblock.beginning.state_lsn > lsn {
+                // The checkpoint from another replica covers records that are being removed.
+                superblock.beginning.state_lsn = Lsn::NONE;
+            }
+            change(superblock);
+        })
+    }
+
+    /// Takes a checkpoint of a state before the newest checkpoint. [`Replica::roll_back`] to `lsn`
+    /// then keeps it. The next regular checkpoint may remove it.
+    ///
+    /// # Errors
+    /// As for [`Log::checkpoint`](crate::Log::checkpoint), except [`ChangeError::Outdated`].
+    pub fn checkpoint_earlier(
+        &self,
+        lsn: Lsn,
+        mut save: impl FnMut(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), ChangeError> {
+        self.shared().checkpoint(lsn, Placement::Earlier, &mut save)
+    }
+}
+
+/// Checks the cell, and returns the change of the superblock that starts a lineage.
+fn lineage_change(
+    new: NewLineage,
+    cell: &[u8],
+) -> Result<impl FnOnce(&mut Superblock), ChangeError> {
+    check_cell(cell)?;
+    Ok(move |superblock: &mut Superblock| {
+        superblock.lineage_id = new.lineage_id;
+        superblock.incarnation = new.incarnation;
+        superblock.missing = Missing::default();
+        superblock.cell = cell.to_vec();
+    })
+}
