@@ -39,7 +39,7 @@ pub struct Config {
     /// Shortest time between two updates of the watermark, the file that stores the durable LSN.
     /// Default: 25.
     pub watermark_interval_ms: u32,
-    /// If the disk does not answer for this long, the log is poisoned: waiting threads get an
+    /// If the disk does not respond for this long, the log is poisoned: waiting threads get an
     /// error, and nothing more is acknowledged. A thread inside the system call itself still waits
     /// for it. 0: wait forever. Default: 30 seconds.
     pub stall_deadline_ms: u32,
@@ -103,7 +103,8 @@ pub struct Config {
     /// Memory for batches that are being written, for sending them to other replicas. Default: 0.
     pub feed_bytes_max: usize,
     /// Whether the log is one of several replicas. [`Replica`](crate::Replica) sets this. The open
-    /// then starts no epoch, and the log takes records only after one was started. Default: false.
+    /// then starts no epoch, and the log accepts records only after one was started. Default:
+    /// false.
     pub is_replica: bool,
     /// Open a replica although durable records are damaged or missing, without them and everything
     /// after them. They stay in the directory under another name, and
@@ -130,11 +131,12 @@ pub(crate) const CHECKPOINTS_KEPT_MIN: usize = 2;
 const KEEP_EVERYTHING: &str =
     "0 would delete all records but the newest ones; to keep everything, remove this setting";
 
-/// Bytes for the operations of an append to streams, and for the prefixes of up to 65,536 records.
-const OPERATIONS_ROOM: usize = 512 << 10;
-/// Bytes in flight besides the largest batch.
-const INFLIGHT_ROOM: usize = 4 * 65536;
-/// The largest record that any log takes.
+/// An append to streams may be this much longer than others, for its operations and for the
+/// prefixes of up to 65,536 records.
+const STREAM_OVERHEAD_BYTES: usize = 512 << 10;
+/// The budget for bytes in flight must exceed the largest batch by this much.
+const INFLIGHT_MARGIN_BYTES: usize = 4 * 65536;
+/// The largest record that any log accepts.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
 /// Write buffers are this many times larger than a batch, so that batches rarely reach their end.
 pub(crate) const BUFFER_BATCHES: usize = 2;
@@ -188,6 +190,12 @@ pub struct ConfigError {
     pub reason: String,
 }
 
+impl ConfigError {
+    fn new(field: &'static str, reason: impl Into<String>) -> ConfigError {
+        ConfigError { field, reason: reason.into() }
+    }
+}
+
 impl Config {
     /// A configuration for small segments. The limits for records and batches, and the reserve, are
     /// lowered to what fits.
@@ -195,15 +203,15 @@ impl Config {
     pub fn with_segment_bytes(segment_bytes: u64) -> Config {
         let mut config = Config { segment_bytes, ..Config::default() };
         config.fork_reserve_bytes = config.fork_reserve_bytes.min(segment_bytes / 4);
-        let fits = config.payload_bytes_in_segment().saturating_sub(RECORD_PREFIX_BYTES);
-        config.record_bytes_max = config.record_bytes_max.min(fits);
-        config.batch_bytes_max = config.batch_bytes_max.min(fits + RECORD_PREFIX_BYTES);
+        let record_capacity = config.payload_bytes_in_segment().saturating_sub(RECORD_PREFIX_BYTES);
+        config.record_bytes_max = config.record_bytes_max.min(record_capacity);
+        config.batch_bytes_max = config.batch_bytes_max.min(record_capacity + RECORD_PREFIX_BYTES);
         config
     }
 
     /// Whether the age of records matters, and so the time that passes while the log is closed.
     pub(crate) fn counts_age(&self) -> bool {
-        self.retain_seconds.or(self.undo_seconds).is_some()
+        self.retain_seconds.is_some() || self.undo_seconds.is_some()
     }
 
     /// Payload of the largest batch in an empty segment.
@@ -211,7 +219,7 @@ impl Config {
         if !segment_bytes_are_possible(self.segment_bytes, self.block_bytes) {
             return 0;
         }
-        // The header block, and an epoch start.
+        // One block is the segment header, and one may be needed for an epoch start.
         let overhead = 2 * u64::from(self.block_bytes);
         let data = data_end(self.segment_bytes, self.block_bytes).saturating_sub(overhead);
         let data = usize::try_from(data).unwrap_or(usize::MAX).min(LENGTH_MAX);
@@ -223,13 +231,15 @@ impl Config {
         self.batch_bytes_max.max(self.record_bytes_max + RECORD_PREFIX_BYTES)
     }
 
-    /// The same for an append to streams: it has room for operations beside the longest record, as
-    /// far as the other settings allow.
+    /// The largest payload of an append to streams. It allows for operations beside the longest
+    /// record, as far as the segment and the budget for bytes in flight permit.
     pub(crate) fn stream_payload_bytes_max(&self) -> usize {
-        let allowed = self.inflight_bytes_max.saturating_sub(INFLIGHT_ROOM);
-        let allowed = allowed.min(self.payload_bytes_in_segment());
-        let payload = self.payload_bytes_max();
-        payload.max(allowed.min(payload + OPERATIONS_ROOM))
+        let plain_max = self.payload_bytes_max();
+        let inflight_max = self.inflight_bytes_max.saturating_sub(INFLIGHT_MARGIN_BYTES);
+        let extended_max = (plain_max + STREAM_OVERHEAD_BYTES)
+            .min(inflight_max)
+            .min(self.payload_bytes_in_segment());
+        extended_max.max(plain_max)
     }
 
     /// Checks the settings and their relations.
@@ -237,33 +247,46 @@ impl Config {
     /// # Errors
     /// The first field that has to change.
     pub fn check(&self) -> Result<(), ConfigError> {
-        let block = self.block_bytes;
-        let fits = self.payload_bytes_in_segment();
-        let check = |is_right, field, reason: &str| match is_right {
-            true => Ok(()),
-            false => Err(ConfigError { field, reason: reason.to_owned() }),
-        };
-        check(block_bytes_are_possible(block), "block_bytes", "a power of two from 512 to 65536")?;
-        let is_possible = segment_bytes_are_possible(self.segment_bytes, block);
-        let reason = "64 KiB to 4 GiB, in whole blocks, at least 8 blocks";
-        check(is_possible, "segment_bytes", reason)?;
-        check(self.record_bytes_max <= RECORD_BYTES_MAX, "record_bytes_max", "at most 16 MiB")?;
-        let batches = RECORD_PREFIX_BYTES..=RECORD_BYTES_MAX;
-        check(batches.contains(&self.batch_bytes_max), "batch_bytes_max", "4 bytes to 16 MiB")?;
-        if self.payload_bytes_max() > fits {
+        if !block_bytes_are_possible(self.block_bytes) {
+            return Err(ConfigError::new("block_bytes", "a power of two from 512 to 65536"));
+        }
+        if !segment_bytes_are_possible(self.segment_bytes, self.block_bytes) {
+            let reason = "64 KiB to 4 GiB, in whole blocks, at least 8 blocks";
+            return Err(ConfigError::new("segment_bytes", reason));
+        }
+        if self.record_bytes_max > RECORD_BYTES_MAX {
+            return Err(ConfigError::new("record_bytes_max", "at most 16 MiB"));
+        }
+        if !(RECORD_PREFIX_BYTES..=RECORD_BYTES_MAX).contains(&self.batch_bytes_max) {
+            return Err(ConfigError::new("batch_bytes_max", "4 bytes to 16 MiB"));
+        }
+
+        let capacity = self.payload_bytes_in_segment();
+        if self.payload_bytes_max() > capacity {
             let reason = format!(
-                "a segment of this length holds batches of {fits} bytes at most; \
+                "a segment of this length holds batches of {capacity} bytes at most; \
                  `Config::with_segment_bytes` sets all limits that depend on the segment"
             );
-            return Err(ConfigError { field: "record_bytes_max, batch_bytes_max", reason });
+            return Err(ConfigError::new("record_bytes_max, batch_bytes_max", reason));
         }
-        let least = self.payload_bytes_max() + INFLIGHT_ROOM;
-        let reason = "at least the largest batch and 256 KiB";
-        check(self.inflight_bytes_max >= least, "inflight_bytes_max", reason)?;
-        check(self.checkpoints_kept >= CHECKPOINTS_KEPT_MIN, "checkpoints_kept", "at least 2")?;
-        check(self.retain_bytes != Some(0), "retain_bytes", KEEP_EVERYTHING)?;
-        check(self.retain_seconds != Some(0), "retain_seconds", KEEP_EVERYTHING)?;
-        check(self.watermark_interval_ms > 0, "watermark_interval_ms", "at least 1")
+        if self.inflight_bytes_max < self.payload_bytes_max() + INFLIGHT_MARGIN_BYTES {
+            let reason = "at least the largest batch and 256 KiB";
+            return Err(ConfigError::new("inflight_bytes_max", reason));
+        }
+
+        if self.checkpoints_kept < CHECKPOINTS_KEPT_MIN {
+            return Err(ConfigError::new("checkpoints_kept", "at least 2"));
+        }
+        if self.retain_bytes == Some(0) {
+            return Err(ConfigError::new("retain_bytes", KEEP_EVERYTHING));
+        }
+        if self.retain_seconds == Some(0) {
+            return Err(ConfigError::new("retain_seconds", KEEP_EVERYTHING));
+        }
+        if self.watermark_interval_ms == 0 {
+            return Err(ConfigError::new("watermark_interval_ms", "at least 1"));
+        }
+        Ok(())
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) fn fault_of(error: &io::Error) -> Option<Fault> {
     error.get_ref()?.downcast_ref().copied()
 }
 
-/// `None` if the content is missing or damaged. Other errors stay.
+/// Turns the error for a missing or damaged file into `None`. Returns other errors unchanged.
 pub(crate) fn if_whole<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -66,7 +66,7 @@ pub(crate) fn if_whole<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Whether there was no room.
+/// Whether the disk or the quota is full.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
@@ -75,11 +75,12 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 /// memory do not.
 pub(crate) fn is_of_the_file(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let own = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::ACCESS, Errno::PERM];
-    !own.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+    let process_errors = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::ACCESS, Errno::PERM];
+    !process_errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// `None` if the error concerns the content of the file. Others stay.
+/// Turns an error that concerns the content of the file into `None`. Returns other errors
+/// unchanged.
 pub(crate) fn if_readable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         Err(error) if is_of_the_file(&error) => Ok(None),
@@ -91,8 +92,8 @@ pub(crate) fn if_readable<T>(read: io::Result<T>) -> io::Result<Option<T>> {
 #[must_use]
 pub fn is_of_the_medium(error: &io::Error) -> bool {
     use rustix::io::Errno;
-    let refusals = [Errno::IO, Errno::NODATA, Errno::ILSEQ];
-    refusals.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
+    let medium_errors = [Errno::IO, Errno::NODATA, Errno::ILSEQ];
+    medium_errors.iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
 /// Why a log could not be opened. Nothing was acknowledged, and no file that is not part of the log
@@ -183,7 +184,8 @@ impl From<IoFailure> for OpenError {
 }
 
 impl OpenError {
-    /// The failed system call. Another error becomes that of this operation.
+    /// Returns the failed system call. Wraps any other error as a failure of `operation` on
+    /// `target`.
     pub(crate) fn into_failure(self, operation: &'static str, target: &str) -> IoFailure {
         match self {
             OpenError::Io(failure) | OpenError::Full(failure) => failure,
@@ -225,7 +227,7 @@ pub enum AppendError {
     /// has no LSN; reads continue. Check the system's error and append again.
     NoSegment(IoFailure),
     /// The disk is full, and this replica no longer leads or is being closed. Another replica may
-    /// have the record. Ask the leader before you append it again.
+    /// have the record. Check with the leader before you append it again.
     InDoubt(IoFailure),
     /// A write or sync failed, or the directory was removed, moved or replaced, and nothing more is
     /// acknowledged. The record may or may not be in the log. Close the log, check the disk, and
@@ -288,9 +290,9 @@ pub enum ReadError {
         /// The LSNs in the log.
         range: LsnRange,
     },
-    /// The log was truncated behind this reader: records that it has returned, from `lsn` on, may
-    /// have been removed. Start again at `lsn`. A [`LogReader`](crate::LogReader) of another
-    /// process needs a [`refresh`](crate::LogReader::refresh) first.
+    /// The log was truncated before the position of this reader: records that it has returned, from
+    /// `lsn` on, may have been removed. Start again at `lsn`. A [`LogReader`](crate::LogReader) of
+    /// another process needs a [`refresh`](crate::LogReader::refresh) first.
     #[error("the log was truncated to LSN {lsn}; the reader is at {next} and must start again")]
     Truncated {
         /// The end of the log after the truncation.
@@ -301,7 +303,7 @@ pub enum ReadError {
     /// The records are damaged. Others stay readable: read from a later LSN, and restore or repair.
     #[error(transparent)]
     Corrupt(#[from] Corruption),
-    /// A repair gave these records up, and this node no longer has them. Continue at `range.end`.
+    /// A repair discarded these records, and this node no longer has them. Continue at `range.end`.
     /// Restore them from elsewhere if you need them.
     #[error("records {}..{} were lost and given up by a repair", .range.start, .range.end)]
     Lost {
@@ -367,7 +369,7 @@ pub enum ChangeError {
         /// The limit.
         first_lsn: Lsn,
     },
-    /// Every whole checkpoint covers records from this LSN on, and the log no longer has its first
+    /// Every intact checkpoint covers records from this LSN on, and the log no longer has its first
     /// record: no state could be restored. Truncate to `oldest_lsn` or later.
     #[error("LSN {lsn} is before the oldest checkpoint kept, at {oldest_lsn}")]
     BeforeCheckpoints {
@@ -466,7 +468,7 @@ pub enum Verdict {
         offset: u64,
         /// The LSN of the cut. The next record gets it.
         lsn: Lsn,
-        /// Number of batches behind the cut, whole or torn.
+        /// Number of batches after the cut, intact or torn.
         batches: u64,
     },
     /// Durable records are damaged.
@@ -535,8 +537,8 @@ pub struct RecoveryReport {
     pub segments_scanned: u64,
     /// Number of batches read in them.
     pub batches_scanned: u64,
-    /// The driver that writes for tickets: `io_uring` or `blocking`. Worth a line in your
-    /// application's log.
+    /// The driver that writes for tickets: `io_uring` or `blocking`. Consider logging it in your
+    /// application.
     pub backend: &'static str,
     /// Why the driver is not io_uring. Empty if it is, or if `blocking` was configured.
     pub backend_reason: String,
@@ -545,6 +547,7 @@ pub struct RecoveryReport {
     /// Other findings, such as a damaged header that the footer replaced.
     pub notes: Vec<String>,
 }
+
 #[cfg(test)]
 mod tests {
     use rustix::io::Errno;

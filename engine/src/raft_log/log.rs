@@ -20,7 +20,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::journal::{Journal, RaftLogError};
+use super::codec::{Codec, Json};
+use super::error::RaftLogError;
+use super::journal::{EncodedEntry, Journal};
 use crate::disk::Disk;
 use crate::{Config, Log, RecoveryReport, Ticket};
 
@@ -33,7 +35,7 @@ pub(super) struct State<V, I> {
 }
 
 /// The log of a Raft node in its own directory: entries, vote, and the committed and the purged log
-/// id. See the [module](super).
+/// id. The [`raft_log`](super) module has an example and the guarantees.
 ///
 /// `C` is the application's type configuration, of openraft 0.9 or 0.10.
 ///
@@ -161,33 +163,36 @@ where
         &self,
         entries: impl Iterator<Item = (u64, E)>,
     ) -> Result<Option<Ticket>, RaftLogError> {
-        let encode = |(index, entry): (u64, E)| {
+        let mut encoded = Vec::new();
+        for (index, entry) in entries {
             let bytes = K::encode(&entry)?;
             if K::READS_BACK {
                 // A node cannot start with an entry that it cannot decode.
                 K::decode::<E>(&bytes)?;
             }
-            Ok((index, bytes))
-        };
-        let entries = entries.map(encode).collect::<Result<Vec<_>, RaftLogError>>()?;
-        self.shared.journal.append(entries).await
+            encoded.push(EncodedEntry { index, bytes });
+        }
+        self.shared.journal.append(encoded).await
     }
 
     /// Removes the entries from `index` on. That is durable when this returns.
     pub(super) async fn truncate(&self, index: u64) -> Result<(), RaftLogError> {
-        self.shared.journal.truncate(index).await?.await?;
+        let ticket = self.shared.journal.truncate(index).await?;
+        ticket.await?;
         Ok(())
     }
 
-    /// Removes the entries up to `index`, which is that of `id`.
+    /// Removes the entries up to and including `index`, which is the index of the log id `id`.
     pub(super) async fn purge(&self, index: u64, id: I) -> Result<(), RaftLogError> {
         let state = K::encode(&State { purged: Some(id), ..self.state()? })?;
         self.shared.journal.purge(state, index + 1).await
     }
 
     pub(super) async fn last(&self) -> Result<Option<E>, RaftLogError> {
-        let last = self.shared.journal.last().await?;
-        Ok(last.map(|bytes| K::decode(&bytes)).transpose()?)
+        match self.shared.journal.last().await? {
+            Some(bytes) => Ok(Some(K::decode(&bytes)?)),
+            None => Ok(None),
+        }
     }
 
     /// Reads the first entries of a range; at least one, if there is any.
@@ -200,7 +205,7 @@ where
     pub(super) async fn entries(
         &self,
         range: impl RangeBounds<u64>,
-        index: impl Fn(&E) -> u64,
+        index_of: impl Fn(&E) -> u64,
     ) -> Result<Vec<E>, RaftLogError> {
         let mut next = match range.start_bound() {
             Bound::Included(index) => *index,
@@ -214,10 +219,10 @@ where
         };
         let mut entries = Vec::new();
         while next < end {
-            let read = self.first_entries(next..end).await?;
-            let Some(last) = read.last() else { break };
-            next = index(last) + 1;
-            entries.extend(read);
+            let chunk = self.first_entries(next..end).await?;
+            let Some(last) = chunk.last() else { break };
+            next = index_of(last) + 1;
+            entries.extend(chunk);
         }
         Ok(entries)
     }
@@ -225,44 +230,6 @@ where
 
 /// Waits until appended entries are durable.
 pub(super) async fn durable(ticket: Ticket) -> io::Result<()> {
-    let ended = ticket.await.map(drop);
-    ended.map_err(io::Error::other)
-}
-
-/// Encodes and decodes entries, votes and log ids with serde.
-///
-/// The format must support all values of the application's entries, and must read the data of older
-/// versions of the application.
-pub trait Codec: Send + Sync + 'static {
-    /// Whether each entry is decoded before it is written, and refused if that fails. Set it to
-    /// false only if the format can decode everything that it encodes.
-    const READS_BACK: bool = true;
-
-    /// Encodes a value.
-    ///
-    /// # Errors
-    /// If the format does not support the value. Nothing is written then.
-    fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>>;
-
-    /// Decodes a value that [`Codec::encode`] encoded.
-    ///
-    /// # Errors
-    /// If the bytes are not a valid value.
-    fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T>;
-}
-
-/// Encodes values as JSON. `cairnlog read` can show them, but byte arrays become large, so use a
-/// binary format for entries that contain bytes. JSON has no infinity and no NaN: an entry with
-/// such a field is refused. If the field is optional, it is lost instead.
-#[derive(Clone, Copy, Debug)]
-pub struct Json;
-
-impl Codec for Json {
-    fn encode<T: Serialize>(value: &T) -> io::Result<Vec<u8>> {
-        serde_json::to_vec(value).map_err(io::Error::from)
-    }
-
-    fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
-        serde_json::from_slice(bytes).map_err(io::Error::from)
-    }
+    ticket.await.map_err(io::Error::other)?;
+    Ok(())
 }

@@ -28,7 +28,8 @@
 //! openraft::declare_raft_types!(pub Types: D = String, R = ());
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let directory = std::env::temp_dir().join(format!("cairnlog-doc-raft-0-10-{}", std::process::id()));
+//! # let name = format!("cairnlog-doc-raft-0-10-{}", std::process::id());
+//! # let directory = std::env::temp_dir().join(name);
 //! # let _ = std::fs::remove_dir_all(&directory);
 //! # tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
 //! let (mut log, _report) = RaftLog::<Types>::open(&directory, Config::default())?;
@@ -60,7 +61,8 @@
 //! openraft::declare_raft_types!(pub Types: D = String, R = (), SnapshotData = Cursor<Vec<u8>>);
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let directory = std::env::temp_dir().join(format!("cairnlog-doc-raft-{}", std::process::id()));
+//! # let name = format!("cairnlog-doc-raft-{}", std::process::id());
+//! # let directory = std::env::temp_dir().join(name);
 //! # let _ = std::fs::remove_dir_all(&directory);
 //! # tokio::runtime::Builder::new_current_thread().build()?.block_on(async {
 //! let (mut log, _report) = RaftLog::<Types>::open(&directory, Config::default())?;
@@ -81,8 +83,8 @@
 //! `leader_id_std::LeaderId` in the type configuration of 0.10. With the wrong kind of leader id,
 //! the first read of the log fails.
 //!
-//! This is about the log. openraft's upgrade guide tells what else changes, and whether nodes of
-//! both versions work together.
+//! This covers only the log. openraft's upgrade guide explains what else changes, and whether nodes
+//! of both versions work together.
 //!
 //! # Guarantees
 //!
@@ -116,12 +118,17 @@
 //! a node whose storage refuses an entry. So check the length of client requests before you call
 //! `client_write`. [`Json`] encodes a byte of a `Vec<u8>` as up to four.
 
+mod codec;
+mod error;
 mod journal;
 mod log;
+mod memory;
+mod record;
 #[cfg(feature = "openraft-0-10")]
 mod v0_10;
 #[cfg(feature = "openraft")]
 mod v0_9;
 
-pub use journal::RaftLogError;
-pub use log::{Codec, Json, RaftLog};
+pub use codec::{Codec, Json};
+pub use error::RaftLogError;
+pub use log::RaftLog;

@@ -1,10 +1,10 @@
 //! `RaftLogStorage` of openraft 0.10.
 //!
-//! Invariant L2: a restart returns the vote as it was saved. openraft 0.10.2 makes a restarted
-//! leader start an election itself, and a restarted follower keeps the lease of the leader only if
-//! the vote is committed.
-//!                                                   test `a_restart_keeps_the_vote` in
-//!                                                   tests/raft_log/v0_10/mod.rs
+//! Invariants
+//!  RAFT-0-10-1. A restart returns the vote as it was saved. openraft 0.10.2 itself makes a
+//!     restarted leader start an election, and a restarted follower respects the lease of the
+//!     leader only if the vote is committed.
+//!     Test: `a_restart_keeps_the_vote` in tests/raft_log/v0_10/mod.rs.
 
 use std::fmt::Debug;
 use std::io;
@@ -16,7 +16,8 @@ use openraft_0_10::type_config::TypeConfigExt;
 use openraft_0_10::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft_0_10::{OptionalSend, RaftTypeConfig};
 
-use super::log::{Codec, RaftLog, Typed, durable};
+use super::codec::Codec;
+use super::log::{RaftLog, Typed, durable};
 
 fn typed<C: RaftTypeConfig, K: Codec>(
     log: &RaftLog<C, K>,
@@ -33,7 +34,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogReader<C> for RaftLog<C, K> {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
-        // L2.
+        // Unlike for openraft 0.9, the vote is returned unchanged (RAFT-0-10-1).
         Ok(typed(self).state().map_err(io::Error::other)?.vote)
     }
 

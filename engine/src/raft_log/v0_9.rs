@@ -1,9 +1,10 @@
 //! `RaftLogStorage` of openraft 0.9.
 //!
-//! Invariant L1: a leader that restarts does not continue to lead in the same term, as openraft 0.9
-//! would let it. It may not know the last committed entry, and would answer reads without it.
-//!                                       test `a_leader_that_restarts_starts_an_election` in
-//!                                       tests/raft_log/v0_9/mod.rs
+//! Invariants
+//!  RAFT-0-9-1. A leader that restarts does not continue to lead in the same term, although
+//!     openraft 0.9 would let it. It may not know the last committed entry, and would serve reads
+//!     without that entry.
+//!     Test: `a_leader_that_restarts_starts_an_election` in tests/raft_log/v0_9/mod.rs.
 
 use std::fmt::Debug;
 use std::ops::RangeBounds;
@@ -13,8 +14,9 @@ use openraft::{
     AnyError, AsyncRuntime, OptionalSend, RaftLogId, RaftLogReader, RaftTypeConfig, StorageIOError,
 };
 
-use super::journal::RaftLogError;
-use super::log::{Codec, RaftLog, Typed, durable};
+use super::codec::Codec;
+use super::error::RaftLogError;
+use super::log::{RaftLog, Typed, durable};
 
 type Entry<C> = <C as RaftTypeConfig>::Entry;
 type LogId<C> = openraft::LogId<<C as RaftTypeConfig>::NodeId>;
@@ -27,11 +29,11 @@ fn typed<C: RaftTypeConfig, K: Codec>(
     log.typed()
 }
 
-fn writing<C: RaftTypeConfig>(error: RaftLogError) -> StorageError<C> {
+fn write_error<C: RaftTypeConfig>(error: RaftLogError) -> StorageError<C> {
     StorageIOError::write_logs(AnyError::new(&error)).into()
 }
 
-fn reading<C: RaftTypeConfig>(error: RaftLogError) -> StorageError<C> {
+fn read_error<C: RaftTypeConfig>(error: RaftLogError) -> StorageError<C> {
     StorageIOError::read_logs(AnyError::new(&error)).into()
 }
 
@@ -40,7 +42,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogReader<C> for RaftLog<C, K> {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry<C>>, StorageError<C>> {
-        typed(self).entries(range, |entry| entry.get_log_id().index).await.map_err(reading::<C>)
+        typed(self).entries(range, |entry| entry.get_log_id().index).await.map_err(read_error::<C>)
     }
 
     async fn limited_get_log_entries(
@@ -48,7 +50,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogReader<C> for RaftLog<C, K> {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry<C>>, StorageError<C>> {
-        typed(self).first_entries(start..end).await.map_err(reading::<C>)
+        typed(self).first_entries(start..end).await.map_err(read_error::<C>)
     }
 }
 
@@ -56,8 +58,8 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
     type LogReader = RaftLog<C, K>;
 
     async fn get_log_state(&mut self) -> Result<LogState<C>, StorageError<C>> {
-        let purged = typed(self).state().map_err(reading::<C>)?.purged;
-        let last = typed(self).last().await.map_err(reading::<C>)?;
+        let purged = typed(self).state().map_err(read_error::<C>)?.purged;
+        let last = typed(self).last().await.map_err(read_error::<C>)?;
         let last = last.map(|entry| entry.get_log_id().clone()).or_else(|| purged.clone());
         Ok(LogState { last_log_id: last, last_purged_log_id: purged })
     }
@@ -73,22 +75,24 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
 
     async fn read_vote(&mut self) -> Result<Option<Vote<C>>, StorageError<C>> {
         let log = typed(self);
-        let state = log.state();
-        let mut vote =
-            state.map_err(|error| StorageIOError::read_vote(AnyError::new(&error)))?.vote;
-        if let Some(vote) = &mut vote {
-            // L1.
-            vote.committed &= log.has_new_vote();
+        let mut state =
+            log.state().map_err(|error| StorageIOError::read_vote(AnyError::new(&error)))?;
+        if let Some(vote) = &mut state.vote
+            && !log.has_new_vote()
+        {
+            // The vote is from before the restart. Reporting it as not committed makes a former
+            // leader start an election (RAFT-0-9-1).
+            vote.committed = false;
         }
-        Ok(vote)
+        Ok(state.vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<C>>) -> Result<(), StorageError<C>> {
-        typed(self).save_committed(committed).map_err(writing::<C>)
+        typed(self).save_committed(committed).map_err(write_error::<C>)
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<C>>, StorageError<C>> {
-        Ok(typed(self).state().map_err(reading::<C>)?.committed)
+        Ok(typed(self).state().map_err(read_error::<C>)?.committed)
     }
 
     async fn append<I>(
@@ -101,7 +105,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
         I::IntoIter: OptionalSend,
     {
         let entries = entries.into_iter().map(|entry| (entry.get_log_id().index, entry));
-        match typed(self).append(entries).await.map_err(writing::<C>)? {
+        match typed(self).append(entries).await.map_err(write_error::<C>)? {
             None => callback.log_io_completed(Ok(())),
             // The task ends with the write, so its handle is not needed.
             Some(ticket) => drop(C::AsyncRuntime::spawn(async move {
@@ -112,10 +116,10 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
     }
 
     async fn truncate(&mut self, log_id: LogId<C>) -> Result<(), StorageError<C>> {
-        typed(self).truncate(log_id.index).await.map_err(writing::<C>)
+        typed(self).truncate(log_id.index).await.map_err(write_error::<C>)
     }
 
     async fn purge(&mut self, log_id: LogId<C>) -> Result<(), StorageError<C>> {
-        typed(self).purge(log_id.index, log_id).await.map_err(writing::<C>)
+        typed(self).purge(log_id.index, log_id).await.map_err(write_error::<C>)
     }
 }

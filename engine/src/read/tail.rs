@@ -3,7 +3,7 @@
 //! Invariants
 //!  TAIL-1. A tail returns every durable record before it reports the end or the failure of the
 //!     log. Test: `a_tail_gets_the_last_record` in tests/regression.rs.
-//!  TAIL-2. A poisoned log does not try_read like a closed one.
+//!  TAIL-2. A poisoned log does not look like a closed one.
 //!     Test: `a_tail_reports_a_failed_disk` in tests/awaited/failures.rs.
 //!  TAIL-3. In a log with threads, a poll never uses the disk. After [`READY_IN_A_ROW_MAX`] ready
 //!     polls, the tail yields. Tests: tests/awaited/reading.rs.

@@ -3,14 +3,11 @@
 //! `SimDisk` decides what can survive a cut. The [`Scenario`] decides what must be true afterwards.
 //!
 //! Invariants
-//!  L1. The same settings and code check the same states and report the same first failure, with
-//!      any number of threads.
-//!                                                      test
-//!                                                      `the_number_of_threads_changes_no_result`
-//!  L2. A replay checks exactly the named state.        test `a_failure_is_replayed_exactly`
-//!  L3. A scenario that is not deterministic is refused.
-//!                                                      test
-//!                                                      `a_nondeterministic_scenario_is_refused`
+//!  EXPLORER-1. The same settings and code check the same states and report the same first failure,
+//!     with any number of threads. Test: `the_number_of_threads_changes_no_result`.
+//!  EXPLORER-2. A replay checks exactly the named state. Test: `a_failure_is_replayed_exactly`.
+//!  EXPLORER-3. A scenario that is not deterministic is refused.
+//!     Test: `a_nondeterministic_scenario_is_refused`.
 //!
 //! Memory: 8 bytes for each distinct state, and one disk for each thread.
 
@@ -20,10 +17,15 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::report::{Chosen, Cut, REPLAY_VARIABLE, Replay, pseudo_random, random_cut};
-use super::{Failure, Report, Scenario, SeedReport, SimDisk};
+use super::replay::{Cut, FIRST_SEEDED_OUTCOME, Outcome, Replay, pseudo_random, random_cut};
+use super::{Failure, REPLAY_VARIABLE, Report, Scenario, SeedReport, SimDisk};
 use crate::format::{to_u64, to_usize};
 use crate::sync::plain::Mutex;
+
+/// A cut at this operation never happens.
+const NO_CUT: u64 = u64::MAX;
+/// At most this many outcomes of each cut during recovery are checked.
+const SECOND_CUT_OUTCOMES_MAX: u64 = 3;
 
 /// Runs a scenario repeatedly, cuts the power, restarts and checks.
 ///
@@ -41,16 +43,23 @@ pub struct Explorer {
     threads: usize,
 }
 
+/// The earliest cut of a seed at which a worker has found a failure.
+struct FailedCut {
+    operation: u64,
+    failure: Failure,
+}
+
 /// The counts of one worker thread, and the states that it has seen.
 #[derive(Default)]
-struct Found {
+struct Tally {
     report: Report,
     fingerprints: HashSet<u64>,
     second_cuts: u64,
 }
 
-impl Found {
-    fn add(&mut self, Found { report, fingerprints, second_cuts }: Found) {
+impl Tally {
+    fn add(&mut self, other: Tally) {
+        let Tally { report, fingerprints, second_cuts } = other;
         self.second_cuts += second_cuts;
         self.report.cuts += report.cuts;
         self.report.states += report.states;
@@ -120,7 +129,7 @@ impl Explorer {
     }
 
     /// Sets how many additional power cuts during [`Scenario::recover`] are tried for each cut.
-    /// The exploration fails if that method never uses the disk, as its default.
+    /// The exploration fails if that method never uses the disk, which is its default.
     #[must_use]
     pub fn second_cuts(mut self, second_cuts: u64) -> Explorer {
         self.second_cuts = second_cuts;
@@ -148,22 +157,22 @@ impl Explorer {
     }
 
     fn explore_seeds<S: Scenario>(&self, scenario: &S) -> Result<Report, Failure> {
-        let mut found = Found::default();
+        let mut tally = Tally::default();
         for seed in self.seeds.clone() {
             let dry_run = self.dry_run(scenario, seed)?;
-            found.add(self.explore_seed(scenario, &dry_run)?);
-            found.report.seeds.push(dry_run);
-            if to_u64(found.fingerprints.len()) >= self.states_wanted {
+            tally.add(self.explore_seed(scenario, &dry_run)?);
+            tally.report.seeds.push(dry_run);
+            if to_u64(tally.fingerprints.len()) >= self.states_wanted {
                 break;
             }
         }
-        if self.second_cuts > 0 && found.second_cuts == 0 && !self.seeds.is_empty() {
+        if self.second_cuts > 0 && tally.second_cuts == 0 && !self.seeds.is_empty() {
             let message = "`second_cuts` has nothing to cut, because `Scenario::recover` never used \
                            the disk: open the store there";
             return Err(self.failure(&self.seeds.start.to_string(), message.to_owned()));
         }
-        let distinct_states = to_u64(found.fingerprints.len());
-        Ok(Report { distinct_states, ..found.report })
+        let distinct_states = to_u64(tally.fingerprints.len());
+        Ok(Report { distinct_states, ..tally.report })
     }
 
     /// Checks one state, named by [`Failure::replay`].
@@ -173,80 +182,87 @@ impl Explorer {
     pub fn replay<S: Scenario>(&self, scenario: &S, replay: &str) -> Result<Report, Failure> {
         let parsed: Replay = replay.parse().map_err(|message| self.failure(replay, message))?;
         let dry_run = self.dry_run(scenario, parsed.seed)?;
-        let attempt = Attempt { explorer: self, scenario, seed: parsed.seed };
-        let (disk, evidence) = attempt.run(parsed.cut.operation)?;
+        let runner = SeedRunner { explorer: self, scenario, seed: parsed.seed };
+        let (disk, evidence) = runner.run(parsed.cut.operation)?;
         let missing = || self.failure(replay, "the state does not exist".to_owned());
-        let mut state = attempt.state(&disk, parsed.cut).ok_or_else(missing)?;
+        let mut state = runner.state(&disk, parsed.cut).ok_or_else(missing)?;
         if let Some(second) = parsed.second {
-            attempt.recover(&state, second.operation, &parsed)?;
-            state = attempt.state(&state, second).ok_or_else(missing)?;
+            runner.recover(&state, second.operation, &parsed)?;
+            state = runner.state(&state, second).ok_or_else(missing)?;
         }
-        let distinct_states = 1;
-        attempt.check(&state, &evidence, &parsed)?;
-        let seeds = vec![dry_run];
-        Ok(Report { seeds, cuts: 1, states: 1, distinct_states, ..Report::default() })
+        runner.check(&state, &evidence, &parsed)?;
+        Ok(Report {
+            seeds: vec![dry_run],
+            cuts: 1,
+            states: 1,
+            distinct_states: 1,
+            ..Report::default()
+        })
     }
 
     /// Runs the scenario twice without a cut and compares the traces.
     fn dry_run<S: Scenario>(&self, scenario: &S, seed: u64) -> Result<SeedReport, Failure> {
-        let attempt = Attempt { explorer: self, scenario, seed };
-        let once = || -> Result<SeedReport, Failure> {
-            let (disk, _) = attempt.run(u64::MAX)?;
-            Ok(SeedReport { seed, operations: disk.operations(), trace: disk.trace() })
-        };
-        let one = once()?;
-        let other = once()?;
-        if one == other {
-            return Ok(one);
+        let runner = SeedRunner { explorer: self, scenario, seed };
+        let first = runner.run_uncut()?;
+        let second = runner.run_uncut()?;
+        if first == second {
+            return Ok(first);
         }
-        let message = format!("the scenario is not deterministic: {one:?}, then {other:?}");
+        let message = format!("the scenario is not deterministic: {first:?}, then {second:?}");
         Err(self.failure(&seed.to_string(), message))
     }
 
+    /// Checks all cuts of one seed. The workers take the cuts in order from a shared counter.
     fn explore_seed<S: Scenario>(
         &self,
         scenario: &S,
         dry_run: &SeedReport,
-    ) -> Result<Found, Failure> {
+    ) -> Result<Tally, Failure> {
         let seed = dry_run.seed;
-        let first = 1 + pseudo_random(seed, 0, 0) % self.cut_every;
-        let last = dry_run.operations + 1;
-        // The last cut is always the one after the last operation.
-        let cuts = last.saturating_sub(first).div_ceil(self.cut_every);
+        let first_cut = 1 + pseudo_random(seed, 0, 0) % self.cut_every;
+        // The cuts at the stride are always followed by one after the last operation.
+        let last_cut = dry_run.operations + 1;
+        let stride_cuts = last_cut.saturating_sub(first_cut).div_ceil(self.cut_every);
+
         let next = AtomicU64::new(0);
-        let failed: Mutex<Option<(u64, Failure)>> = Mutex::new(None);
+        let failed: Mutex<Option<FailedCut>> = Mutex::new(None);
         let failed_at = AtomicU64::new(u64::MAX);
         let work = || {
-            let mut found = Found::default();
-            let attempt = Attempt { explorer: self, scenario, seed };
+            let mut tally = Tally::default();
+            let runner = SeedRunner { explorer: self, scenario, seed };
             loop {
                 let number = next.fetch_add(1, Ordering::Relaxed);
-                let cut = if number < cuts { first + number * self.cut_every } else { last };
+                let cut = if number < stride_cuts {
+                    first_cut + number * self.cut_every
+                } else {
+                    last_cut
+                };
                 // Cuts before a failed one are still checked, so that the earliest failure is
                 // reported.
-                if number > cuts || cut > failed_at.load(Ordering::Relaxed) {
-                    return found;
+                if number > stride_cuts || cut > failed_at.load(Ordering::Relaxed) {
+                    return tally;
                 }
-                if let Err(failure) = attempt.explore_cut(cut, &mut found) {
+                if let Err(failure) = runner.explore_cut(cut, &mut tally) {
                     failed_at.fetch_min(cut, Ordering::Relaxed);
                     let mut failed = failed.lock();
-                    if failed.as_ref().is_none_or(|(earlier, _)| cut < *earlier) {
-                        *failed = Some((cut, failure));
+                    if failed.as_ref().is_none_or(|other| cut < other.operation) {
+                        *failed = Some(FailedCut { operation: cut, failure });
                     }
                 }
             }
         };
-        let mut found = Found::default();
+
+        let mut tally = Tally::default();
         std::thread::scope(|scope| {
             let workers: Vec<_> = (0..self.threads).map(|_| scope.spawn(work)).collect();
             for worker in workers {
-                // `catch_panic` catches panics of the scenario.
-                found.add(worker.join().unwrap_or_default());
+                // A worker does not panic, because `catch_panic` catches the scenario's panics.
+                tally.add(worker.join().unwrap_or_default());
             }
         });
         match failed.into_inner() {
-            Some((_, failure)) => Err(failure),
-            None => Ok(found),
+            Some(FailedCut { failure, .. }) => Err(failure),
+            None => Ok(tally),
         }
     }
 
@@ -255,106 +271,152 @@ impl Explorer {
     }
 }
 
+/// A run of the scenario that a power cut has ended.
+struct CutRun<E> {
+    operation: u64,
+    disk: SimDisk,
+    evidence: E,
+    /// The fingerprints of the states after this cut that were already checked.
+    checked: HashSet<u64>,
+}
+
 /// The runs with one seed.
-struct Attempt<'a, S> {
+struct SeedRunner<'a, S> {
     explorer: &'a Explorer,
     scenario: &'a S,
     seed: u64,
 }
 
-impl<S: Scenario> Attempt<'_, S> {
+impl<S: Scenario> SeedRunner<'_, S> {
+    fn run_uncut(&self) -> Result<SeedReport, Failure> {
+        let (disk, _) = self.run(NO_CUT)?;
+        Ok(SeedReport { seed: self.seed, operations: disk.operations(), trace: disk.trace() })
+    }
+
+    /// Runs the scenario on a new disk, and cuts the power at the operation `cut`.
     fn run(&self, cut: u64) -> Result<(SimDisk, S::Evidence), Failure> {
         let disk = SimDisk::new(self.seed);
         disk.cut_at(cut);
         let evidence = catch_panic(|| self.scenario.run(&disk, self.seed)).map_err(|message| {
-            let name = Cut { operation: cut, chosen: Chosen::Random(0) };
-            let replay = Replay { seed: self.seed, cut: name, second: None };
+            let replay = self.name_of(cut, Outcome::Random(0));
             self.explorer.failure(&replay.to_string(), format!("the scenario failed: {message}"))
         })?;
         Ok((disk, evidence))
     }
 
-    fn explore_cut(&self, operation: u64, found: &mut Found) -> Result<(), Failure> {
+    /// Checks the outcomes of a power cut at one operation.
+    fn explore_cut(&self, operation: u64, tally: &mut Tally) -> Result<(), Failure> {
         let (disk, evidence) = self.run(operation)?;
-        found.report.cuts += 1;
-        // Equal states after the same cut need only one check.
-        let mut seen = HashSet::new();
-        let mut check_state = |state: &SimDisk, replay: &Replay, found: &mut Found| {
-            found.report.states += 1;
-            let fingerprint = state.fingerprint();
-            if !seen.insert(fingerprint) {
-                return Ok(());
-            }
-            found.fingerprints.insert(fingerprint);
-            self.check(state, &evidence, replay)
-        };
-        let name =
-            |chosen| Replay { seed: self.seed, cut: Cut { operation, chosen }, second: None };
-        let mut draws = self.explorer.outcomes;
-        if self.explorer.enumerated_max > 0 {
-            let mut is_over = false;
-            for (number, state) in (0..).zip(disk.every_outcome()) {
-                is_over = number == self.explorer.enumerated_max;
-                if is_over {
-                    break;
-                }
-                check_state(&state, &name(Chosen::Enumerated(number)), found)?;
-            }
-            if is_over {
-                found.report.cuts_over_bound += 1;
-            } else {
-                found.report.cuts_exhausted += 1;
-                draws = 0;
+        tally.report.cuts += 1;
+        let mut cut = CutRun { operation, disk, evidence, checked: HashSet::new() };
+
+        let is_exhausted =
+            self.explorer.enumerated_max > 0 && self.check_enumerated(&mut cut, tally)?;
+        if !is_exhausted {
+            for number in 0..self.explorer.outcomes {
+                let state = cut.disk.after(random_cut(self.seed, operation, number));
+                let name = self.name_of(operation, Outcome::Random(number));
+                self.check_once(&state, &name, &cut.evidence, &mut cut.checked, tally)?;
             }
         }
-        for number in 0..draws {
-            let chosen = Chosen::Random(number);
-            check_state(
-                &disk.after(random_cut(self.seed, operation, number)),
-                &name(chosen),
-                found,
-            )?;
+        self.check_second_cuts(&mut cut, tally)
+    }
+
+    /// Checks the possible outcomes of a cut in order, up to the limit. Returns whether those were
+    /// all.
+    fn check_enumerated(
+        &self,
+        cut: &mut CutRun<S::Evidence>,
+        tally: &mut Tally,
+    ) -> Result<bool, Failure> {
+        for (number, state) in (0..).zip(cut.disk.every_outcome()) {
+            if number == self.explorer.enumerated_max {
+                tally.report.cuts_over_bound += 1;
+                return Ok(false);
+            }
+            let name = self.name_of(cut.operation, Outcome::Enumerated(number));
+            self.check_once(&state, &name, &cut.evidence, &mut cut.checked, tally)?;
         }
-        for number in 0..self.explorer.second_cuts {
-            let first = Cut { operation, chosen: Chosen::Random(2 + number) };
-            let Some((state, cut)) = self.cut_recovery(&disk, first)? else { continue };
-            found.report.cuts += 1;
-            found.second_cuts += 1;
-            for number in 0..self.explorer.outcomes.clamp(1, 3) {
-                let second = Some(Cut { operation: cut, chosen: Chosen::Random(number) });
-                let replay = Replay { seed: self.seed, cut: first, second };
-                check_state(&state.after(random_cut(self.seed, cut, number)), &replay, found)?;
+        tally.report.cuts_exhausted += 1;
+        Ok(true)
+    }
+
+    /// Cuts the power again while the scenario recovers from random outcomes of the first cut.
+    fn check_second_cuts(
+        &self,
+        cut: &mut CutRun<S::Evidence>,
+        tally: &mut Tally,
+    ) -> Result<(), Failure> {
+        for attempt in 0..self.explorer.second_cuts {
+            let outcome = Outcome::Random(FIRST_SEEDED_OUTCOME + attempt);
+            let first = Cut { operation: cut.operation, outcome };
+            let Some((disk, operation)) = self.cut_recovery(&cut.disk, first)? else {
+                continue;
+            };
+            tally.report.cuts += 1;
+            tally.second_cuts += 1;
+
+            for number in 0..self.explorer.outcomes.clamp(1, SECOND_CUT_OUTCOMES_MAX) {
+                let state = disk.after(random_cut(self.seed, operation, number));
+                let second = Some(Cut { operation, outcome: Outcome::Random(number) });
+                let name = Replay { seed: self.seed, cut: first, second };
+                self.check_once(&state, &name, &cut.evidence, &mut cut.checked, tally)?;
             }
         }
         Ok(())
     }
 
+    /// Counts a state, and checks it unless `checked` has the fingerprint of an equal one.
+    fn check_once(
+        &self,
+        state: &SimDisk,
+        name: &Replay,
+        evidence: &S::Evidence,
+        checked: &mut HashSet<u64>,
+        tally: &mut Tally,
+    ) -> Result<(), Failure> {
+        tally.report.states += 1;
+        let fingerprint = state.fingerprint();
+        if !checked.insert(fingerprint) {
+            return Ok(());
+        }
+        tally.fingerprints.insert(fingerprint);
+        self.check(state, evidence, name)
+    }
+
+    /// The name of a state after a single cut.
+    fn name_of(&self, operation: u64, outcome: Outcome) -> Replay {
+        Replay { seed: self.seed, cut: Cut { operation, outcome }, second: None }
+    }
+
     /// Cuts the power during a recovery. Returns the disk and the operation of the second cut, or
     /// `None` if the recovery has no operation.
     fn cut_recovery(&self, disk: &SimDisk, first: Cut) -> Result<Option<(SimDisk, u64)>, Failure> {
+        // A recovery without a cut shows how many operations there are to choose from.
         let Some(dry_run) = self.state(disk, first) else { return Ok(None) };
         let name = Replay { seed: self.seed, cut: first, second: None };
         let before = dry_run.operations();
-        self.recover(&dry_run, u64::MAX, &name)?;
+        self.recover(&dry_run, NO_CUT, &name)?;
         let operations = dry_run.operations() - before;
         if operations == 0 {
             return Ok(None);
         }
+
         let Some(state) = self.state(disk, first) else { return Ok(None) };
-        let chosen = pseudo_random(self.seed, first.operation, before) % operations;
-        let second = 1 + chosen;
-        let chosen = Chosen::Random(0);
-        let name = Replay { second: Some(Cut { operation: second, chosen }), ..name };
+        let second = 1 + pseudo_random(self.seed, first.operation, before) % operations;
+        let name =
+            Replay { second: Some(Cut { operation: second, outcome: Outcome::Random(0) }), ..name };
         self.recover(&state, second, &name)?;
         Ok(Some((state, second)))
     }
 
+    /// The disk after one outcome of a cut. `None` if there is no such outcome.
     fn state(&self, disk: &SimDisk, cut: Cut) -> Option<SimDisk> {
-        match cut.chosen {
-            Chosen::Random(number) => {
+        match cut.outcome {
+            Outcome::Random(number) => {
                 Some(disk.after(random_cut(self.seed, cut.operation, number)))
             }
-            Chosen::Enumerated(number) => disk.every_outcome().nth(to_usize(number)),
+            Outcome::Enumerated(number) => disk.every_outcome().nth(to_usize(number)),
         }
     }
 
@@ -379,6 +441,8 @@ fn catch_panic<T>(call: impl FnOnce() -> T) -> Result<T, String> {
 }
 
 fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without a message")
+    if let Some(message) = panic.downcast_ref::<String>() {
+        return message;
+    }
+    panic.downcast_ref::<&str>().copied().unwrap_or("without a message")
 }

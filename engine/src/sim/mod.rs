@@ -49,12 +49,15 @@
 //! the traces. If they differ, it returns an error.
 
 mod explorer;
+mod replay;
 mod report;
+mod scenario;
 #[cfg(test)]
 mod tests;
 
 pub use explorer::Explorer;
-pub use report::{Failure, REPLAY_VARIABLE, Report, Scenario, SeedReport};
+pub use report::{Failure, REPLAY_VARIABLE, Report, SeedReport};
+pub use scenario::Scenario;
 
 pub use crate::disk::sim::{OperationKind, POWER_CUT, PowerCut, SECTOR_BYTES, SimDisk};
 

@@ -1,17 +1,16 @@
-//! The state of a [`StateLog`](super::StateLog): applies records, and saves it. The invariants are
-//! those of the module above.
+//! The state of a [`StateLog`](super::StateLog): applies records to it, and saves it. The parent
+//! module lists the invariants.
 //!
-//! Threads: appenders, tasks that wait for tickets, and the one that takes checkpoints. One at a
-//! time has the turn.
+//! Threads: appenders, tasks that wait for tickets, and the checkpoint thread. Only the one that
+//! has the *turn* applies records or saves the state.
+//! Lock order: `schedule`, `turn`, `applied`, `task_reader`.
 
 use std::borrow::Cow;
-use std::future::Future;
+
 use std::io::{self, Write};
 use std::panic::{self, AssertUnwindSafe};
-use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::{CheckpointPolicy, StateError, StateMachine, StateReport};
@@ -20,32 +19,34 @@ use crate::log::shared::Signal;
 use crate::log::tasks::{READY_IN_A_ROW_MAX, yield_now};
 use crate::read::TaskReader;
 use crate::sync::plain::{Mutex, MutexGuard, RwLock};
-use crate::{
-    ChangeError, CheckpointSchedule, Log, Lsn, LsnRange, RecordRef, Records, RecoveryReport, Ticket,
-};
+use crate::{ChangeError, CheckpointSchedule, Log, Lsn, RecordRef, Records, RecoveryReport};
 
 /// Time between two checks whether a checkpoint is due.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The value of [`Shared::closing_since_ms`] while the log is open.
+const NOT_CLOSING: u64 = u64::MAX;
 
-pub(super) struct Applied<S> {
-    pub(super) state: S,
-    /// Why nothing more is applied or saved.
-    stuck: Option<Cow<'static, str>>,
+struct Applied<S> {
+    state: S,
+    /// The reason why a record was not applied. Once set, nothing more is applied or saved.
+    apply_error: Option<Cow<'static, str>>,
 }
 
+/// What the clones of a `StateLog`, its tickets and its checkpoint thread share.
 pub(super) struct Shared<S> {
     pub(super) log: Log,
+    /// Whether a checkpoint drops the segments that it makes unnecessary.
     trims: bool,
-    /// Held while records are applied or the state is saved. Taken before `applied`: a thread that
-    /// waits for `applied` blocks readers.
+    /// Held while records are applied or the state is saved. Appenders wait here and not for
+    /// `applied`, because a thread that waits to write `applied` blocks readers.
     turn: Mutex<()>,
     /// Tasks that wait for the turn.
     tasks: Mutex<Vec<Waker>>,
-    /// Where tasks continue to apply records. Locked in the turn.
+    /// The reader with which tasks continue to apply records. Locked during the turn.
     task_reader: Mutex<Option<TaskReader<Records>>>,
-    /// The state machine, not the disk, is busy with a checkpoint.
-    pub(super) is_at_work: AtomicBool,
-    pub(super) applied: RwLock<Applied<S>>,
+    /// Whether a checkpoint is waiting for [`StateMachine::save`], as opposed to the disk.
+    is_in_save: AtomicBool,
+    applied: RwLock<Applied<S>>,
     /// Records below this LSN were applied. Written under `applied`, read without a lock.
     applied_lsn: AtomicU64,
     /// Bytes of the batches applied.
@@ -54,41 +55,45 @@ pub(super) struct Shared<S> {
     /// nothing else.
     schedule: Mutex<CheckpointSchedule>,
     /// Why the last background checkpoint failed.
-    pub(super) failure: Mutex<Option<String>>,
-    pub(super) signal: Signal,
-    /// When the log began to close, by `Disk::elapsed_ms`; before that, the greatest number.
-    pub(super) closes_ms: AtomicU64,
+    failure: Mutex<Option<String>>,
+    /// Wakes the checkpoint thread.
+    signal: Signal,
+    /// When the log began to close, by `Disk::elapsed_ms`, or [`NOT_CLOSING`].
+    closing_since_ms: AtomicU64,
 }
 
-/// The right to apply records or to save the state.
+/// The permission to apply records or to save the state. Dropping it wakes the waiting tasks.
 struct Turn<'a> {
-    turn: Option<MutexGuard<'a, ()>>,
+    /// An option only so that `drop` can unlock before it wakes the tasks.
+    guard: Option<MutexGuard<'a, ()>>,
     tasks: &'a Mutex<Vec<Waker>>,
 }
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        self.turn = None;
+        self.guard = None;
         let tasks = std::mem::take(&mut *self.tasks.lock());
-        tasks.into_iter().for_each(Waker::wake);
+        for task in tasks {
+            task.wake();
+        }
     }
 }
 
-/// Passes the saved bytes on, until closing has waited for them long enough.
-struct Saving<'a, S> {
+/// The writer that [`StateMachine::save`] gets. It fails once a close has waited too long.
+struct CheckpointWriter<'a, S> {
     shared: &'a Shared<S>,
     out: &'a mut dyn Write,
 }
 
-impl<S: StateMachine> Write for Saving<'_, S> {
+impl<S: StateMachine> Write for CheckpointWriter<'_, S> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.shared.is_given_up() {
+        if self.shared.is_close_overdue() {
             return Err(io::Error::other("the log is being closed"));
         }
-        self.shared.is_at_work.store(false, Ordering::SeqCst);
-        let written = self.out.write(bytes);
-        self.shared.is_at_work.store(true, Ordering::SeqCst);
-        written
+        self.shared.is_in_save.store(false, Ordering::SeqCst);
+        let result = self.out.write(bytes);
+        self.shared.is_in_save.store(true, Ordering::SeqCst);
+        result
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -101,8 +106,27 @@ impl<S> Shared<S> {
         Lsn::new(self.applied_lsn.load(Ordering::Acquire))
     }
 
+    pub(super) fn read_state<T>(&self, query: impl FnOnce(&S) -> T) -> T {
+        query(&self.applied.read().state)
+    }
+
+    pub(super) fn checkpoint_failure(&self) -> Option<String> {
+        self.failure.lock().clone()
+    }
+
+    pub(super) fn is_in_save(&self) -> bool {
+        self.is_in_save.load(Ordering::SeqCst)
+    }
+
+    /// Makes the checkpoint thread take the checkpoint that is due, and end.
+    pub(super) fn begin_closing(&self) {
+        self.closing_since_ms.store(self.elapsed_ms(), Ordering::SeqCst);
+        self.signal.raise();
+    }
+
+    /// Fails if an earlier record was not applied (STATE-4).
     fn check(&self, applied: &Applied<S>) -> Result<(), StateError> {
-        let Some(reason) = &applied.stuck else { return Ok(()) };
+        let Some(reason) = &applied.apply_error else { return Ok(()) };
         Err(StateError::Apply { lsn: self.applied_lsn(), reason: reason.to_string() })
     }
 
@@ -111,17 +135,21 @@ impl<S> Shared<S> {
     }
 
     /// Whether the log has been closing for longer than it should wait for a checkpoint.
-    pub(super) fn is_given_up(&self) -> bool {
-        let closes_ms = self.closes_ms.load(Ordering::SeqCst);
-        let waited = || Duration::from_millis(self.elapsed_ms().saturating_sub(closes_ms));
-        closes_ms < u64::MAX
-            && self.log.shared().stall_interval().is_some_and(|most| waited() > most)
+    pub(super) fn is_close_overdue(&self) -> bool {
+        let closing_since_ms = self.closing_since_ms.load(Ordering::SeqCst);
+        if closing_since_ms == NOT_CLOSING {
+            return false;
+        }
+        let Some(wait_max) = self.log.shared().stall_interval() else {
+            return false;
+        };
+        Duration::from_millis(self.elapsed_ms().saturating_sub(closing_since_ms)) > wait_max
     }
 }
 
 impl<S: StateMachine> Shared<S> {
     /// Restores the state up to the end of the log.
-    pub(super) fn restored(
+    pub(super) fn restore(
         log: Log,
         recovery: RecoveryReport,
         policy: CheckpointPolicy,
@@ -133,6 +161,7 @@ impl<S: StateMachine> Shared<S> {
             passed_over: Vec::new(),
             records_replayed: 0,
         };
+
         let mut next = log.first_lsn();
         if let Some(mut checkpoint) = log.newest_checkpoint()? {
             next = checkpoint.lsn();
@@ -140,16 +169,18 @@ impl<S: StateMachine> Shared<S> {
             report.passed_over = checkpoint.passed_over().to_vec();
             state
                 .restore(&mut checkpoint)
-                .map_err(|e| StateError::Restore { lsn: next, reason: e.to_string() })?;
+                .map_err(|error| StateError::Restore { lsn: next, reason: error.to_string() })?;
         } else if next > Lsn::FIRST {
             return Err(StateError::NoCheckpoint { first_lsn: next });
         }
-        // Replayed bytes count as appended now: otherwise a series of short-lived processes would
-        // never take a checkpoint.
+
+        // The records after the checkpoint count toward the next one, with their bytes and with the
+        // age of the oldest. Otherwise a series of short-lived processes would never take one.
         let now_ms = log.shared().now_ms();
         let age_ms = log.read(next).map_or(0, |record| now_ms.saturating_sub(record.time_ms));
         let taken_ms = log.shared().disk.elapsed_ms().wrapping_sub(age_ms);
         let every_ms = policy.every_seconds.map(|seconds| seconds.saturating_mul(1000));
+
         let end = log.durable_lsn();
         report.records_replayed = end.since(next);
         let shared = Shared {
@@ -158,21 +189,26 @@ impl<S: StateMachine> Shared<S> {
             turn: Mutex::new(()),
             tasks: Mutex::default(),
             task_reader: Mutex::default(),
-            is_at_work: AtomicBool::new(false),
-            applied: RwLock::new(Applied { state, stuck: None }),
+            is_in_save: AtomicBool::new(false),
+            applied: RwLock::new(Applied { state, apply_error: None }),
             applied_lsn: AtomicU64::new(next.get()),
             applied_bytes: AtomicU64::new(0),
             schedule: Mutex::new(CheckpointSchedule::new(policy.every_bytes, every_ms, taken_ms)),
             failure: Mutex::default(),
             signal: Signal::default(),
-            closes_ms: AtomicU64::new(u64::MAX),
+            closing_since_ms: AtomicU64::new(NOT_CLOSING),
         };
         shared.catch_up(end)?;
         Ok((shared, report))
     }
 
     fn take_turn(&self) -> Turn<'_> {
-        Turn { turn: Some(self.turn.lock()), tasks: &self.tasks }
+        Turn { guard: Some(self.turn.lock()), tasks: &self.tasks }
+    }
+
+    fn try_take_turn(&self) -> Option<Turn<'_>> {
+        let guard = self.turn.try_lock()?;
+        Some(Turn { guard: Some(guard), tasks: &self.tasks })
     }
 
     /// Applies durable records, at least up to `end`.
@@ -187,21 +223,21 @@ impl<S: StateMachine> Shared<S> {
         end: Lsn,
         context: &Context<'_>,
     ) -> Poll<Result<(), StateError>> {
-        let attempt = || {
-            let turn =
-                self.turn.try_lock().map(|turn| Turn { turn: Some(turn), tasks: &self.tasks });
-            turn.map(|turn| self.poll_applied_in(&turn, end, context))
-        };
-        let applied = attempt().or_else(|| {
-            let mut tasks = self.tasks.lock();
-            if !tasks.iter().any(|task| task.will_wake(context.waker())) {
-                tasks.push(context.waker().clone());
-            }
-            drop(tasks);
-            // The turn may have ended before the task was in the list.
-            attempt()
-        });
-        applied.unwrap_or(Poll::Pending)
+        if let Some(turn) = self.try_take_turn() {
+            return self.poll_applied_in(&turn, end, context);
+        }
+
+        let mut tasks = self.tasks.lock();
+        if !tasks.iter().any(|task| task.will_wake(context.waker())) {
+            tasks.push(context.waker().clone());
+        }
+        drop(tasks);
+
+        // The turn may have ended before the task was in the list.
+        match self.try_take_turn() {
+            Some(turn) => self.poll_applied_in(&turn, end, context),
+            None => Poll::Pending,
+        }
     }
 
     /// Applies up to [`READY_IN_A_ROW_MAX`] records that are in memory.
@@ -216,12 +252,14 @@ impl<S: StateMachine> Shared<S> {
         if self.applied_lsn() >= end {
             return Poll::Ready(Ok(()));
         }
-        let mut kept = self.task_reader.lock();
-        let mut records = match kept.take() {
+
+        let mut saved_reader = self.task_reader.lock();
+        let mut records = match saved_reader.take() {
             Some(records) if records.position() == self.applied_lsn().get() => records,
             // A thread may have applied records since.
             _ => TaskReader::new(self.log.iter(self.applied_lsn()..)?),
         };
+
         let mut waits_for_disk = false;
         for _ in 0..READY_IN_A_ROW_MAX {
             let Poll::Ready(has_next) = records.poll_next(self.log.shared(), context)? else {
@@ -240,8 +278,8 @@ impl<S: StateMachine> Shared<S> {
             let record = reader.next_record()?.expect("the record is in memory");
             self.apply(&mut applied, &record)?;
         }
-        *kept = Some(records);
-        drop(kept);
+        *saved_reader = Some(records);
+        drop(saved_reader);
         drop(applied);
         if self.applied_lsn() >= end {
             Poll::Ready(Ok(()))
@@ -256,16 +294,17 @@ impl<S: StateMachine> Shared<S> {
         assert_eq!(record.lsn, self.applied_lsn(), "records come in LSN order, each once");
         // Set first, and cleared after `apply`. If `apply` panics, it is unknown how much of the
         // record the state has.
-        applied.stuck = Some("the state machine panicked".into());
+        applied.apply_error = Some("the state machine panicked".into());
         if let Err(error) = applied.state.apply(record) {
-            applied.stuck = Some(error.to_string().into());
+            applied.apply_error = Some(error.to_string().into());
             return self.check(applied);
         }
-        applied.stuck = None;
+        applied.apply_error = None;
         self.applied_lsn.store(record.lsn.next().get(), Ordering::Release);
         Ok(())
     }
 
+    /// Applies all durable records in the calling thread, unless the state has reached `end`.
     fn catch_up_in(&self, _turn: &Turn<'_>, end: Lsn) -> Result<(), StateError> {
         let mut applied = self.applied.write();
         self.check(&applied)?;
@@ -282,23 +321,26 @@ impl<S: StateMachine> Shared<S> {
         Ok(())
     }
 
-    /// Takes a checkpoint if it is due, in the thread for that if there is one.
+    /// Takes a checkpoint if it is due, in the checkpoint thread if there is one.
     pub(super) fn checkpoint_if_due(&self) {
-        match self.is_due() {
-            true if self.log.shared().has_threads => self.signal.raise(),
-            true => self.checkpoint_in_background(),
-            false => {}
+        if !self.is_due() {
+            return;
+        }
+        if self.log.shared().has_threads {
+            self.signal.raise();
+        } else {
+            self.checkpoint_in_background();
         }
     }
 
     fn is_due(&self) -> bool {
         let bytes = self.applied_bytes.load(Ordering::Relaxed);
-        // None is due while one is taken.
+        // No checkpoint is due while one is being taken.
         let schedule = self.schedule.try_lock();
         schedule.is_some_and(|schedule| schedule.due_in_ms(bytes, self.elapsed_ms()) == Some(0))
     }
 
-    /// Takes a checkpoint whose failure no caller hears.
+    /// Takes a checkpoint that no caller waits for, and stores its failure.
     fn checkpoint_in_background(&self) {
         let failure = self.checkpoint().err().map(|error| error.to_string());
         if failure.is_some() {
@@ -318,102 +360,51 @@ impl<S: StateMachine> Shared<S> {
         self.check(&applied)?;
         let lsn = self.applied_lsn();
         let bytes = self.applied_bytes.load(Ordering::Relaxed);
-        let mut held = Some((turn, applied));
-        // The state follows from the records, so a checkpoint at this LSN is the same one.
+
+        // The state follows from the records, so an existing checkpoint at this LSN is the same
+        // one.
+        let mut locks = Some((turn, applied));
         self.log.checkpoint_unless_taken(lsn, |out| {
             // Release the locks as soon as the state is saved, before the sync.
-            let (_turn, applied) = held.take().expect("a checkpoint is saved once");
-            self.is_at_work.store(true, Ordering::SeqCst);
-            let save = || {
-                let mut out = Strict::new(Saving { shared: self, out });
-                let saved = applied.state.save(&mut out);
-                out.end(saved)
-            };
-            // The checkpoint thread must survive a panic, and the next checkpoint may succeed.
-            let saved = panic::catch_unwind(AssertUnwindSafe(save));
-            self.is_at_work.store(false, Ordering::SeqCst);
-            saved.unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")))
+            let (_turn, applied) = locks.take().expect("a checkpoint is saved once");
+            self.save_state(&applied.state, out)
         })?;
-        drop(held);
+        drop(locks);
         let now_ms = self.elapsed_ms();
         schedule.note(bytes, now_ms, now_ms, true);
-        // The oldest checkpoint kept limits this. The checkpoint is taken even if this fails: the
-        // next one trims again, and a failed disk refuses the next append.
+        // The trim stops at the oldest checkpoint kept. Its error does not fail the checkpoint:
+        // the next one trims again, and a failed disk refuses the next append.
         if self.trims {
-            let _trimmed = self.log.trim(lsn);
+            let _ = self.log.trim(lsn);
         }
         Ok(lsn)
     }
 
-    /// The checkpoint thread. It checks once more when the log is closed.
-    pub(super) fn run(&self) {
+    /// Calls [`StateMachine::save`]. A panic becomes an error, because the checkpoint thread must
+    /// survive it, and the next checkpoint may succeed.
+    fn save_state(&self, state: &S, out: &mut dyn Write) -> io::Result<()> {
+        self.is_in_save.store(true, Ordering::SeqCst);
+        let result = panic::catch_unwind(AssertUnwindSafe(|| {
+            let mut out = Strict::new(CheckpointWriter { shared: self, out });
+            let saved = state.save(&mut out);
+            out.end(saved)
+        }));
+        self.is_in_save.store(false, Ordering::SeqCst);
+        result.unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")))
+    }
+
+    /// The loop of the checkpoint thread. When the log is closed, it checks once more and ends.
+    pub(super) fn run_checkpoints(&self) {
         loop {
-            let closes = self.closes_ms.load(Ordering::SeqCst) < u64::MAX;
+            let is_closing = self.closing_since_ms.load(Ordering::SeqCst) != NOT_CLOSING;
             if self.is_due() {
                 self.checkpoint_in_background();
             }
-            if closes {
+            if is_closing {
                 return;
             }
-            self.signal.wait_timeout(LOOK_INTERVAL);
+            self.signal.wait_timeout(POLL_INTERVAL);
             self.signal.take();
         }
-    }
-}
-
-/// Records on their way to the disk and into the state of a [`StateLog`](crate::StateLog).
-///
-/// Wait with [`StateTicket::wait`], or `.await` it in any runtime. The records are durable and
-/// applied afterwards. The ticket keeps the log open.
-#[must_use = "the records are durable and applied only when the ticket says so"]
-pub struct StateTicket<S> {
-    shared: Arc<Shared<S>>,
-    lsns: LsnRange,
-    /// `None` once the records are durable.
-    ticket: Option<Ticket>,
-}
-
-impl<S: StateMachine> StateTicket<S> {
-    pub(super) fn new(shared: Arc<Shared<S>>, ticket: Ticket) -> StateTicket<S> {
-        StateTicket { shared, lsns: ticket.lsns_if_durable(), ticket: Some(ticket) }
-    }
-
-    /// The LSNs of the records if they become durable.
-    #[must_use]
-    pub fn lsns_if_durable(&self) -> LsnRange {
-        self.lsns.clone()
-    }
-
-    /// Waits until the records are durable and applied, and returns the LSN of the first one.
-    ///
-    /// # Errors
-    /// As for [`StateLog::append`](crate::StateLog::append).
-    pub fn wait(self) -> Result<Lsn, StateError> {
-        if let Some(ticket) = self.ticket {
-            ticket.wait()?;
-        }
-        self.shared.catch_up(self.lsns.end)?;
-        self.shared.checkpoint_if_due();
-        Ok(self.lsns.start)
-    }
-}
-
-impl<S: StateMachine> Future for StateTicket<S> {
-    type Output = Result<Lsn, StateError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if let Some(ticket) = &mut self.ticket {
-            ready!(Pin::new(ticket).poll(context))?;
-            self.ticket = None;
-        }
-        ready!(self.shared.poll_applied(self.lsns.end, context))?;
-        self.shared.checkpoint_if_due();
-        Poll::Ready(Ok(self.lsns.start))
-    }
-}
-
-impl<S> std::fmt::Debug for StateTicket<S> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StateTicket").field("lsns", &self.lsns).finish_non_exhaustive()
     }
 }

@@ -7,38 +7,37 @@ const POWER_CUT: &str = "all::raft_log::power_cut::a_power_cut_keeps_a_prefix_of
 pub(super) const RAFT: &[Mutation] = &[
     Mutation {
         what: "raft log: a purge trims live entries",
-        edits: &[("raft_log/journal.rs", "|oldest| lsn.min(*oldest));", "|_| lsn);")],
+        edits: &[("raft_log/memory.rs", "|oldest| lsn.min(*oldest));", "|_| lsn);")],
         test: POWER_CUT,
     },
     Mutation {
         what: "raft log: a purge is written without a later entry",
         edits: &[(
             "raft_log/journal.rs",
-            "            inner.state = state;\n",
-            "inner.state = state;
-             if let Some(state) = self.try_submit_state(&mut inner)? { state.wait()?; }
-",
+            "memory.purge(purged_to); memory.set_state(state);",
+            "memory.purge(purged_to); memory.set_state(state);
+             if let Some(ticket) = self.try_submit_state(&mut memory)? { ticket.wait()?; }",
         )],
         test: "all::raft_log::a_purge_alone",
     },
     Mutation {
         what: "raft log: a vote is saved before it is durable",
-        edits: &[("raft_log/log.rs", "ticket.await?;", "drop(ticket);")],
+        edits: &[(
+            "raft_log/log.rs",
+            "Ordering::Release); ticket.await?;",
+            "Ordering::Release); drop(ticket);",
+        )],
         test: POWER_CUT,
     },
     Mutation {
         what: "raft log: entries are acknowledged before they are durable",
-        edits: &[(
-            "raft_log/log.rs",
-            "let ended = ticket.await.map(drop);",
-            "let ended = Ok::<(), crate::AppendError>(()); drop(ticket);",
-        )],
+        edits: &[("raft_log/log.rs", "ticket.await.map_err(io::Error::other)?;", "drop(ticket);")],
         test: POWER_CUT,
     },
     Mutation {
         what: "raft log: a restart ignores a truncation",
         edits: &[(
-            "raft_log/journal.rs",
+            "raft_log/memory.rs",
             "Kind::Cut => self.truncate(index),",
             "Kind::Cut => self.is_after_trim = true,",
         )],
@@ -46,7 +45,7 @@ pub(super) const RAFT: &[Mutation] = &[
     },
     Mutation {
         what: "raft log: the first entry after a trim counts as a gap",
-        edits: &[("raft_log/journal.rs", " || self.is_after_trim;", ";")],
+        edits: &[("raft_log/memory.rs", " || self.is_after_trim;", ";")],
         test: POWER_CUT,
     },
     Mutation {

@@ -1,0 +1,48 @@
+//! The error of a Raft log.
+
+use std::io;
+
+use crate::{AppendError, ChangeError, Lsn, OpenError, ReadError};
+
+/// An error of a Raft log.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RaftLogError {
+    /// The log cannot be opened.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The directory has a log that is not a Raft log. It is not changed.
+    #[error("the directory has a log that is not a Raft log")]
+    Foreign,
+    /// A record is not part of a Raft log, or does not continue it: another program wrote to the
+    /// log.
+    #[error(
+        "the record at LSN {lsn} is not the next one of the Raft log: another program wrote to this log"
+    )]
+    Record {
+        /// The LSN of the record.
+        lsn: Lsn,
+    },
+    /// An append would leave a gap, and nothing was written. Or entries are missing in a log that
+    /// is opened.
+    #[error("entry {index} would leave a gap: the next index is {next}")]
+    Hole {
+        /// The index of the entry after the gap.
+        index: u64,
+        /// The index that must come next.
+        next: u64,
+    },
+    /// An entry is too large, and nothing was written. Or this write or an earlier one failed: open
+    /// the log again.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// Records cannot be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The log cannot be marked or trimmed.
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+    /// A value cannot be encoded or decoded.
+    #[error("cannot encode or decode a value: {0}")]
+    Codec(#[from] io::Error),
+}

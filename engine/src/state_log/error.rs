@@ -1,0 +1,50 @@
+//! The error of a [`StateLog`](super::StateLog).
+
+use crate::{AppendError, ChangeError, Lsn, OpenError, ReadError};
+
+/// Why an operation of a [`StateLog`](super::StateLog) failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StateError {
+    /// The log does not open.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The append failed; see [`AppendError`] for whether the record may be in the log.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+    /// Records or checkpoints could not be read. If a repair discarded records after the newest
+    /// checkpoint, a state without them may be wrong. If you accept that: open the directory as a
+    /// [`Log`](crate::Log), build the state from the remaining records, and save it after the gap
+    /// with [`Log::checkpoint`](crate::Log::checkpoint).
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// The checkpoint was not taken. Earlier checkpoints are still there.
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+    /// The state machine returned an error or panicked. The record is durable, but nothing after it
+    /// is applied, and no checkpoint is taken. Fix the state machine and open the log again.
+    #[error("the record at LSN {lsn} was not applied: {reason}")]
+    Apply {
+        /// The record.
+        lsn: Lsn,
+        /// The error of the state machine.
+        reason: String,
+    },
+    /// There is no checkpoint, and the log no longer has its first record: a state without the
+    /// earlier records would be wrong. Restore the directory from a copy. If a state that begins at
+    /// `first_lsn` is good enough, save an empty one there with
+    /// [`Log::checkpoint`](crate::Log::checkpoint).
+    #[error("there is no checkpoint, and the log begins at LSN {first_lsn}: restore the directory")]
+    NoCheckpoint {
+        /// The oldest record kept.
+        first_lsn: Lsn,
+    },
+    /// The state machine could not restore the checkpoint.
+    #[error("the checkpoint at LSN {lsn} was not restored: {reason}")]
+    Restore {
+        /// The checkpoint.
+        lsn: Lsn,
+        /// The error of the state machine.
+        reason: String,
+    },
+}

@@ -1,0 +1,137 @@
+//! The settings of a [`StateLog`], and the builder that opens one.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use super::{StateError, StateLog, StateMachine, StateReport};
+use crate::Config;
+use crate::disk::Disk;
+
+/// When to take checkpoints. New settings are added to [`StateLogOptions`](crate::StateLogOptions)
+/// only.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckpointPolicy {
+    /// Take one when this many bytes of batches were appended since the last one, also by earlier
+    /// processes. `None`: never for this reason. Default: 256 MiB.
+    pub every_bytes: Option<u64>,
+    /// Take one when the last one is this many seconds old and records were appended since.
+    /// Default: `None`.
+    pub every_seconds: Option<u64>,
+    /// Drop the segments before the oldest checkpoint kept. Set this to false if other processes
+    /// read the log without a [`Consumer`](crate::Consumer): they may not have read the dropped
+    /// records yet. Default: true.
+    pub trims: bool,
+}
+
+impl Default for CheckpointPolicy {
+    fn default() -> CheckpointPolicy {
+        CheckpointPolicy { every_bytes: Some(256 << 20), every_seconds: None, trims: true }
+    }
+}
+
+/// Opens a [`StateLog`]. Each method changes one setting.
+///
+/// ```no_run
+/// # use cairnlog_engine::{RecordRef, StateLogOptions, StateMachine};
+/// # struct Counter(u64);
+/// # impl StateMachine for Counter {
+/// #     fn apply(&mut self, _: &RecordRef<'_>) -> std::io::Result<()> { self.0 += 1; Ok(()) }
+/// #     fn save(&self, out: &mut dyn std::io::Write) -> std::io::Result<()> {
+/// #         out.write_all(&self.0.to_le_bytes())
+/// #     }
+/// #     fn restore(&mut self, input: &mut dyn std::io::Read) -> std::io::Result<()> {
+/// #         let mut bytes = [0; 8];
+/// #         input.read_exact(&mut bytes)?;
+/// #         self.0 = u64::from_le_bytes(bytes);
+/// #         Ok(())
+/// #     }
+/// # }
+/// let (log, report) =
+///     StateLogOptions::new().checkpoint_every_bytes(16 << 20).open("counter", Counter(0))?;
+/// # Ok::<(), cairnlog_engine::errors::StateError>(())
+/// ```
+#[derive(Clone, Debug, Default)]
+#[must_use = "nothing is opened before `open` is called"]
+pub struct StateLogOptions {
+    config: Config,
+    policy: CheckpointPolicy,
+}
+
+impl StateLogOptions {
+    /// Starts with the defaults, which are documented at each setter.
+    pub fn new() -> StateLogOptions {
+        StateLogOptions::default()
+    }
+
+    /// Limits of the log. [`Config::trim_needs_checkpoint`] is always on. Default:
+    /// [`Config::default`].
+    pub fn config(mut self, config: Config) -> StateLogOptions {
+        self.config = config;
+        self
+    }
+
+    /// Takes a checkpoint when this many bytes of batches were appended since the last one, by this
+    /// process or earlier ones. `None`: never for this reason. Default: 256 MiB.
+    pub fn checkpoint_every_bytes(mut self, bytes: impl Into<Option<u64>>) -> StateLogOptions {
+        self.policy.every_bytes = bytes.into();
+        self
+    }
+
+    /// Takes a checkpoint when the last one is this many seconds old and records were appended
+    /// since. `None`: never for this reason. Default: `None`.
+    pub fn checkpoint_every_seconds(mut self, seconds: impl Into<Option<u64>>) -> StateLogOptions {
+        self.policy.every_seconds = seconds.into();
+        self
+    }
+
+    /// Drops the segments before the oldest checkpoint kept. Default: true. Set it to false if
+    /// other processes read the log without a [`Consumer`](crate::Consumer): they would miss the
+    /// records dropped.
+    pub fn trim(mut self, trim: bool) -> StateLogOptions {
+        self.policy.trims = trim;
+        self
+    }
+
+    /// Opens the log in a directory and brings `state`, which must be empty, up to its end.
+    ///
+    /// # Errors
+    /// See [`StateError`].
+    pub fn open<S: StateMachine + 'static>(
+        self,
+        directory: impl AsRef<Path>,
+        state: S,
+    ) -> Result<(StateLog<S>, StateReport), StateError> {
+        StateLog::open(directory, self.config, self.policy, state)
+    }
+
+    /// Opens the log on any disk, with the same threads as [`StateLogOptions::open`].
+    ///
+    /// # Errors
+    /// See [`StateError`].
+    pub fn open_with_threads_on<S: StateMachine + 'static>(
+        self,
+        disk: Arc<dyn Disk>,
+        state: S,
+    ) -> Result<(StateLog<S>, StateReport), StateError> {
+        StateLog::open_with_threads_on(disk, self.config, self.policy, state)
+    }
+
+    /// Opens the log on any disk, without threads: the append that makes a checkpoint due also
+    /// takes it.
+    ///
+    /// # Errors
+    /// See [`StateError`].
+    pub fn open_on<S: StateMachine + 'static>(
+        self,
+        disk: Arc<dyn Disk>,
+        state: S,
+    ) -> Result<(StateLog<S>, StateReport), StateError> {
+        StateLog::open_on(disk, self.config, self.policy, state)
+    }
+}
+
+impl From<CheckpointPolicy> for StateLogOptions {
+    fn from(policy: CheckpointPolicy) -> StateLogOptions {
+        StateLogOptions { config: Config::default(), policy }
+    }
+}
