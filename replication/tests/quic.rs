@@ -119,7 +119,13 @@ fn place(offset: u64) -> LogPosition {
 }
 
 fn batches(stream: u64, number: u64, bytes: Vec<u8>) -> Message {
-    Message::Batches { stream, after: (number, 2), end: place(3), commit_lsn: Lsn::new(9), bytes }
+    Message::Batches {
+        flow: stream,
+        after: (number, 2).into(),
+        end: place(3),
+        commit_lsn: Lsn::new(9),
+        bytes,
+    }
 }
 
 fn heartbeat(sequence: u64) -> Message {
@@ -145,18 +151,18 @@ fn every_message() -> Vec<Message> {
         commit_lsn: Lsn::new(6),
         missing: None,
         members: Members::default(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
     };
     vec![
-        Message::Hello { summary: summary.clone(), asks: true },
+        Message::Hello { summary: summary.clone(), wants_summary: true },
         Message::RequestVote(promise()),
-        Message::Vote { promised: promise(), summary, heard: None },
-        Message::Fetch { promised: promise(), from: (8, 9) },
-        Message::Stream { stream: 5, promised: promise(), at: place(6) },
-        Message::Ready { stream: 6 },
-        Message::Unready { stream: 7 },
+        Message::Vote { promised: promise(), summary, leader_lease: None },
+        Message::Fetch { promised: promise(), from: (8, 9).into() },
+        Message::StartFlow { flow: 5, promised: promise(), at: place(6) },
+        Message::Ready { flow: 6 },
+        Message::Unready { flow: 7 },
         batches(8, 1, vec![1, 2, 3]),
-        Message::Ack { stream: 9, durable: place(7) },
+        Message::Ack { flow: 9, durable: place(7) },
         heartbeat(1),
         Message::Heard { epoch: Epoch::new(11), sequence: 2 },
         Message::Fenced(promise()),
@@ -181,7 +187,7 @@ async fn every_message_arrives_both_ways() {
 async fn messages_keep_their_order() {
     let pair = pair().await;
     for number in 0..2000 {
-        pair.one.send(Message::Ready { stream: number });
+        pair.one.send(Message::Ready { flow: number });
         let length = usize::try_from(number % 97).unwrap() * 300;
         pair.one.send(batches(1, number, vec![7; length]));
     }
@@ -189,12 +195,12 @@ async fn messages_keep_their_order() {
     let mut data = 0;
     while (control, data) != (2000, 2000) {
         match next(&pair.two).await {
-            Message::Ready { stream } => {
+            Message::Ready { flow: stream } => {
                 assert_eq!(stream, control);
                 control += 1;
             }
             Message::Batches { after, bytes, .. } => {
-                assert_eq!(after.0, data);
+                assert_eq!(after.segment, data);
                 assert_eq!(u64::try_from(bytes.len()).unwrap(), data % 97 * 300);
                 data += 1;
             }
@@ -212,13 +218,13 @@ async fn heartbeats_overtake_a_large_batch() {
     pair.one.send(batches(1, 0, bytes.clone()));
     tokio::time::sleep(Duration::from_millis(300)).await;
     pair.one.send(heartbeat(1));
-    pair.one.send(Message::Ready { stream: 1 });
+    pair.one.send(Message::Ready { flow: 1 });
     // Many short pauses, since a machine that hangs sends nothing either.
     for _ in 0..200 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     assert_eq!(at_once(&pair.two).await, heartbeat(1));
-    assert_eq!(at_once(&pair.two).await, Message::Ready { stream: 1 });
+    assert_eq!(at_once(&pair.two).await, Message::Ready { flow: 1 });
 
     // Heartbeats are answered while the rest of the batch arrives.
     let two = pair.two.clone();

@@ -83,7 +83,7 @@ impl Disk {
             commit_lsn: self.commit_lsn,
             missing: self.missing,
             members: self.members.clone(),
-            shown: BTreeMap::new(),
+            histories: BTreeMap::new(),
         }
     }
 

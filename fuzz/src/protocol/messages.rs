@@ -14,72 +14,27 @@ use cairnlog_replication::protocol::snapshot_install::Offer;
 use super::disk::{LOG_ID, epochs_of, position, start_of};
 use super::world::node_of;
 
-/// A message. [`Context`] fills in promises, positions and streams.
+/// A message. [`Context`] fills in promises, positions and flows.
 #[derive(Arbitrary, Clone, Debug)]
 pub(super) enum MessageInput {
-    Hello {
-        log: LogInput,
-        asks: bool,
-    },
+    Hello { log: LogInput, wants_summary: bool },
     Empty,
     Found,
     RequestVote(PromiseInput),
-    Vote {
-        promise: PromiseInput,
-        log: LogInput,
-        heard: Option<(u8, u8)>,
-    },
-    Fetch {
-        promise: PromiseInput,
-        from: PositionInput,
-    },
-    Stream {
-        promise: PromiseInput,
-        stream: StreamInput,
-        at: PositionInput,
-    },
-    InstallSnapshot {
-        promise: PromiseInput,
-        stream: StreamInput,
-        at: PositionInput,
-        state_bytes: u8,
-    },
-    RequestChunk {
-        stream: StreamInput,
-        offset: u8,
-    },
-    Chunk {
-        stream: StreamInput,
-        offset: u8,
-        bytes: u8,
-    },
-    Ready(StreamInput),
-    Unready(StreamInput),
-    Batches {
-        stream: StreamInput,
-        after: PositionInput,
-        end: PositionInput,
-        commit_lsn: u8,
-    },
-    Ack {
-        stream: StreamInput,
-        durable: PositionInput,
-    },
-    Heartbeat {
-        promise: PromiseInput,
-        commit_lsn: u8,
-        acked: Option<u8>,
-    },
-    Question {
-        number: u8,
-    },
-    Answer {
-        number: u8,
-        log: LogInput,
-    },
-    Heard {
-        epoch: u8,
-    },
+    Vote { promise: PromiseInput, log: LogInput, leader_lease: Option<(u8, u8)> },
+    Fetch { promise: PromiseInput, from: PositionInput },
+    StartFlow { promise: PromiseInput, flow: FlowInput, at: PositionInput },
+    InstallSnapshot { promise: PromiseInput, flow: FlowInput, at: PositionInput, state_bytes: u8 },
+    RequestChunk { flow: FlowInput, offset: u8 },
+    Chunk { flow: FlowInput, offset: u8, bytes: u8 },
+    Ready(FlowInput),
+    Unready(FlowInput),
+    Batches { flow: FlowInput, after: PositionInput, end: PositionInput, commit_lsn: u8 },
+    Ack { flow: FlowInput, durable: PositionInput },
+    Heartbeat { promise: PromiseInput, commit_lsn: u8, acked: Option<u8> },
+    Question { number: u8 },
+    Answer { number: u8, log: LogInput },
+    Heard { epoch: u8 },
     Fenced(PromiseInput),
 }
 
@@ -132,8 +87,8 @@ pub(super) struct LogInput {
 }
 
 #[derive(Arbitrary, Clone, Debug)]
-pub(super) enum StreamInput {
-    /// The newest stream from or to this peer.
+pub(super) enum FlowInput {
+    /// The newest flow from or to this peer.
     Last,
     Next,
     Any(u8),
@@ -145,7 +100,7 @@ pub(super) struct Context {
     pub(super) promised: Promise,
     pub(super) durable: LogPosition,
     pub(super) last: LogPosition,
-    pub(super) stream: u64,
+    pub(super) flow: u64,
     pub(super) members: Members,
     /// Number of the next piece. It is sent as the bytes of the piece, so that the disk can
     /// identify them.
@@ -215,17 +170,17 @@ impl LogInput {
             commit_lsn: Lsn::NONE,
             missing: has_data_loss(self.start_counter).then_some(DATA_LOSS),
             members: context.members.clone(),
-            shown: BTreeMap::new(),
+            histories: BTreeMap::new(),
         }
     }
 }
 
-impl StreamInput {
+impl FlowInput {
     fn number(&self, context: &Context) -> u64 {
         match self {
-            StreamInput::Last => context.stream,
-            StreamInput::Next => context.stream + 1,
-            StreamInput::Any(number) => u64::from(*number),
+            FlowInput::Last => context.flow,
+            FlowInput::Next => context.flow + 1,
+            FlowInput::Any(number) => u64::from(*number),
         }
     }
 }
@@ -243,67 +198,71 @@ pub(super) fn incarnation_of(node: NodeId) -> u128 {
     100 + u128::from(node.get())
 }
 
+fn lease_of(node: u8, lease_ms: u8) -> LeaderLease {
+    LeaderLease { leader: Some(node_of(node)), lease_ms: u64::from(lease_ms) }
+}
+
 impl MessageInput {
     pub(super) fn message(&self, context: &Context) -> Message {
         let lsn = |number: u8| Lsn::new(u64::from(number));
         match self {
-            MessageInput::Hello { log, asks } => {
-                Message::Hello { summary: log.summary(context), asks: *asks }
+            MessageInput::Hello { log, wants_summary } => {
+                Message::Hello { summary: log.summary(context), wants_summary: *wants_summary }
             }
             MessageInput::Empty => {
                 Message::Empty { configured: context.members.directories.keys().copied().collect() }
             }
             MessageInput::Found => Message::Found { log_id: LOG_ID, lineage_id: LOG_ID },
             MessageInput::RequestVote(promise) => Message::RequestVote(promise.promise(context)),
-            MessageInput::Vote { promise, log, heard } => Message::Vote {
+            MessageInput::Vote { promise, log, leader_lease } => Message::Vote {
                 promised: promise.promise(context),
                 summary: log.summary(context),
-                heard: heard.map(|(node, lease_ms)| LeaderLease {
-                    leader: Some(node_of(node)),
-                    lease_ms: u64::from(lease_ms),
-                }),
+                leader_lease: leader_lease.map(|(node, lease_ms)| lease_of(node, lease_ms)),
             },
             MessageInput::Fetch { promise, from } => Message::Fetch {
                 promised: promise.promise(context),
-                from: position(&from.place(context)),
+                from: position(&from.place(context)).into(),
             },
-            MessageInput::Stream { promise, stream, at } => Message::Stream {
-                stream: stream.number(context),
+            MessageInput::StartFlow { promise, flow, at } => Message::StartFlow {
+                flow: flow.number(context),
                 promised: promise.promise(context),
                 at: at.place(context),
             },
-            MessageInput::InstallSnapshot { promise, stream, at, state_bytes } => {
+            MessageInput::InstallSnapshot { promise, flow, at, state_bytes } => {
                 Message::InstallSnapshot {
-                    stream: stream.number(context),
+                    flow: flow.number(context),
                     promised: promise.promise(context),
                     offer: offer_at(at.place(context), u64::from(*state_bytes)),
                 }
             }
-            MessageInput::RequestChunk { stream, offset } => {
-                Message::RequestChunk { stream: stream.number(context), offset: u64::from(*offset) }
+            MessageInput::RequestChunk { flow, offset } => {
+                Message::RequestChunk { flow: flow.number(context), offset: u64::from(*offset) }
             }
-            MessageInput::Chunk { stream, offset, bytes } => Message::Chunk {
-                stream: stream.number(context),
+            MessageInput::Chunk { flow, offset, bytes } => Message::Chunk {
+                flow: flow.number(context),
                 offset: u64::from(*offset),
                 bytes: vec![1; usize::from(*bytes)],
             },
-            MessageInput::Ready(stream) => Message::Ready { stream: stream.number(context) },
-            MessageInput::Unready(stream) => Message::Unready { stream: stream.number(context) },
-            MessageInput::Batches { stream, after, end, commit_lsn } => Message::Batches {
-                stream: stream.number(context),
-                after: position(&after.place(context)),
+            MessageInput::Ready(flow) => Message::Ready { flow: flow.number(context) },
+            MessageInput::Unready(flow) => Message::Unready { flow: flow.number(context) },
+            MessageInput::Batches { flow, after, end, commit_lsn } => Message::Batches {
+                flow: flow.number(context),
+                after: position(&after.place(context)).into(),
                 end: end.place(context),
                 commit_lsn: lsn(*commit_lsn),
                 bytes: context.piece.to_le_bytes().to_vec(),
             },
-            MessageInput::Ack { stream, durable } => {
-                Message::Ack { stream: stream.number(context), durable: durable.place(context) }
+            MessageInput::Ack { flow, durable } => {
+                Message::Ack { flow: flow.number(context), durable: durable.place(context) }
             }
             MessageInput::Heartbeat { promise, commit_lsn, acked } => Message::Heartbeat {
                 promised: promise.promise(context),
                 commit_lsn: lsn(*commit_lsn),
                 sequence: 1,
-                acked: acked.iter().map(|node| (node_of(*node), position(&context.last))).collect(),
+                acked: acked
+                    .iter()
+                    .map(|node| (node_of(*node), position(&context.last).into()))
+                    .collect(),
             },
             MessageInput::Heard { epoch } => {
                 Message::Heard { epoch: Epoch::new(u64::from(*epoch)), sequence: 1 }

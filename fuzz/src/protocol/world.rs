@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use cairnlog_engine::{LeaderId, LogPosition, LogStart, Lsn, Promise};
-use cairnlog_replication::protocol::action::{Action, Lookup, Operation, ReadAsked, SnapshotChunk};
-use cairnlog_replication::protocol::divergence::Summary;
+use cairnlog_replication::protocol::action::{
+    Action, Lookup, Operation, Outcome, ReadRequest, SentPiece, SnapshotChunk,
+};
+use cairnlog_replication::protocol::divergence::{Rank, Summary};
 use cairnlog_replication::protocol::members::Members;
 use cairnlog_replication::protocol::members::{commit_quorum, vote_quorum};
 use cairnlog_replication::protocol::message::Message;
@@ -22,22 +24,19 @@ const NODES: u64 = 5;
 const OWN: NodeId = NodeId::FIRST;
 const WINDOW_BYTES: u64 = 2048;
 
-/// See [`Summary::rank`].
-type Rank = (u64, u64, u64, u64);
-
 /// What a peer and the node exchanged on the current connection.
 #[derive(Default)]
 struct Connection {
     /// Streams that the peer offered, with the promise of each.
     offered: BTreeMap<u64, Promise>,
-    /// The newest of these streams, and the end of the pieces received on it.
+    /// The newest of these flows, and the end of the pieces received on it.
     inbound: (u64, Option<LogPosition>),
-    /// The newest stream to the peer: its number, its start, and the end of each piece sent.
+    /// The newest flow to the peer: its number, its start, and the end of each piece sent.
     outbound: Option<(u64, Vec<LogPosition>)>,
     is_ready: bool,
 }
 
-/// A piece received on a stream.
+/// A piece received on a flow.
 struct Piece {
     after: (u64, u64),
     end: LogPosition,
@@ -55,13 +54,13 @@ pub(super) struct World {
     pieces: BTreeMap<u64, Piece>,
     /// Ends of the pieces that the disk accepted, and positions of truncations.
     accepted: Vec<LogPosition>,
-    /// The stream offered last, with its sender. The node may truncate its log for it.
+    /// The flow offered last, with its sender. The node may truncate its log for it.
     offered: (NodeId, u64),
-    /// Unfinished truncations by number, with the stream that each is for.
+    /// Unfinished truncations by number, with the flow that each is for.
     pending_cuts: BTreeMap<u64, (NodeId, u64)>,
     /// Streams for which the log was truncated since they were offered.
     finished_cuts: BTreeSet<(NodeId, u64)>,
-    /// The durable LSN that each peer acknowledged on a stream from this node.
+    /// The durable LSN that each peer acknowledged on a flow from this node.
     acknowledged: BTreeMap<NodeId, Lsn>,
     /// The logs of the members that promised the current epoch.
     votes: BTreeMap<NodeId, Rank>,
@@ -90,12 +89,12 @@ impl World {
             node: OWN,
             leader: LeaderId { node: OWN.get(), incarnation, nonce: 1 },
             members,
-            shown: BTreeMap::new(),
+            histories: BTreeMap::new(),
             window_bytes: WINDOW_BYTES,
             heartbeat_interval_ms: 50,
             lease_ms: 250,
             partner: None,
-            standing_ms_max: 1000,
+            campaign_ms_max: 1000,
         };
         World {
             node: Node::new(settings, &disk.summary(), 0),
@@ -126,7 +125,7 @@ impl World {
             Input::Append { records } => {
                 if self.disk.leads && self.node.leads() {
                     self.disk.grow(u64::from(*records));
-                    self.node.handle_more();
+                    self.node.handle_log_growth();
                 }
             }
             Input::Sync => {
@@ -173,8 +172,8 @@ impl World {
                 | MessageInput::Unready(_)
                 | MessageInput::RequestChunk { .. }
         );
-        let (stream, last) = match sent {
-            Some((stream, ends)) if is_outbound => (*stream, ends.last().copied()),
+        let (flow, last) = match sent {
+            Some((flow, ends)) if is_outbound => (*flow, ends.last().copied()),
             _ => connection.inbound,
         };
         let context = Context {
@@ -182,7 +181,7 @@ impl World {
             promised: self.node.promised(),
             durable: self.disk.durable(),
             last: last.unwrap_or(self.disk.durable()),
-            stream,
+            flow,
             members: self.disk.members.clone(),
             piece,
         };
@@ -199,20 +198,20 @@ impl World {
         let is_member = |summary: &Summary| self.disk.members.counts(from, summary.incarnation);
         let connection = self.connections.get_mut(&from).expect("the peer is connected");
         match message {
-            Message::Stream { stream, promised, at }
+            Message::StartFlow { flow, promised, at }
             | Message::InstallSnapshot {
-                stream,
+                flow,
                 promised,
                 offer: Offer { beginning: LogStart { at, .. }, .. },
             } => {
-                connection.offered.insert(*stream, *promised);
-                self.offered = (from, *stream);
+                connection.offered.insert(*flow, *promised);
+                self.offered = (from, *flow);
                 self.finished_cuts.remove(&self.offered);
-                connection.inbound = (*stream, Some(*at));
+                connection.inbound = (*flow, Some(*at));
             }
             Message::Batches { after, end, .. } => {
                 connection.inbound.1 = Some(*end);
-                self.pieces.insert(piece, Piece { after: *after, end: *end });
+                self.pieces.insert(piece, Piece { after: (*after).into(), end: *end });
             }
             // If a member answers twice, the lesser log counts.
             Message::Vote { promised, summary, .. }
@@ -223,17 +222,17 @@ impl World {
                 let rank = self.votes.entry(from).or_insert(summary.rank());
                 *rank = summary.rank().min(*rank);
             }
-            Message::Ready { stream } => {
+            Message::Ready { flow } => {
                 if let Some((number, ends)) = &connection.outbound
-                    && number == stream
+                    && number == flow
                 {
                     connection.is_ready = true;
                     note_acknowledged(&mut self.acknowledged, from, ends[0].lsn);
                 }
             }
-            Message::Ack { stream, durable } => {
+            Message::Ack { flow, durable } => {
                 if let Some((number, ends)) = &connection.outbound
-                    && number == stream
+                    && number == flow
                     && connection.is_ready
                     && ends.contains(durable)
                 {
@@ -254,16 +253,22 @@ impl World {
                 }
                 self.node.handle_promised(promise, &self.disk.summary());
             }
-            Some(Operation::Cut { number, at }) => {
+            Some(Operation::Truncate { number, at }) => {
                 let done = !refused && self.disk.cut(at);
                 if done {
                     self.finished_cuts.insert(self.pending_cuts[&number]);
                     self.accepted.push(at);
                 }
-                self.node.handle_cut(number, done);
+                self.node.handle_truncated(
+                    number,
+                    if done { Outcome::Completed } else { Outcome::Refused },
+                );
             }
-            Some(Operation::TakeState(SnapshotChunk { number, .. })) => {
-                self.node.handle_state_taken(number, !refused);
+            Some(Operation::WriteChunk(SnapshotChunk { number, .. })) => {
+                self.node.handle_chunk_written(
+                    number,
+                    if refused { Outcome::Refused } else { Outcome::Completed },
+                );
             }
             Some(Operation::InstallSnapshot { number, beginning, .. }) => {
                 let done = !refused && self.disk.install_snapshot(beginning.at);
@@ -271,7 +276,10 @@ impl World {
                     self.finished_cuts.insert(self.pending_cuts[&number]);
                     self.accepted.push(beginning.at);
                 }
-                self.node.handle_cut(number, done);
+                self.node.handle_truncated(
+                    number,
+                    if done { Outcome::Completed } else { Outcome::Refused },
+                );
             }
             Some(Operation::Append(bytes)) => {
                 let number = bytes.first_chunk().map(|number| u64::from_le_bytes(*number));
@@ -291,7 +299,7 @@ impl World {
                 let mine = self.disk.summary();
                 self.node.handle_began(self.now_ms, promise, &mine);
                 self.node.handle_durable(self.disk.durable(), &mine);
-                self.node.handle_more();
+                self.node.handle_log_growth();
             }
             Some(Operation::Begin(_)) => self.node.handle_not_begun(),
             _ => {}
@@ -302,48 +310,48 @@ impl World {
     fn answer_lookup(&mut self, fails: bool) {
         match self.lookups.pop_front() {
             Some(Lookup::Position { peer, number, at }) if !fails => {
-                self.node.handle_place(peer, number, self.disk.place_at(at));
+                self.node.handle_position(peer, number, self.disk.place_at(at.into()));
             }
-            Some(Lookup::Read(ReadAsked { peer, stream, from, .. })) if !fails => {
+            Some(Lookup::Read(ReadRequest { peer, flow, from, .. })) if !fails => {
                 match self.disk.next(from) {
-                    Some(end) => self.read(peer, stream, from, end),
-                    None => self.node.handle_unread(peer, stream, &self.disk.summary()),
+                    Some(end) => self.read(peer, flow, from, end),
+                    None => self.node.handle_read_failed(peer, flow, &self.disk.summary()),
                 }
             }
             Some(Lookup::Checkpoint { peer, number }) => {
                 // As if everything before the end had been trimmed.
                 let offer = (!fails).then(|| offer_at(self.disk.durable(), 100));
-                self.node.handle_beginning(peer, number, offer, &self.disk.summary());
+                self.node.handle_checkpoint_found(peer, number, offer, &self.disk.summary());
             }
-            Some(Lookup::Chunk { peer, stream, offset }) if !fails => {
-                self.node.handle_state_read(peer, stream, offset, vec![1; 50]);
+            Some(Lookup::Chunk { peer, flow, offset }) if !fails => {
+                self.node.handle_chunk_read(peer, flow, offset, vec![1; 50]);
             }
             Some(Lookup::SaveState(notes)) => {
                 self.disk.members = notes.members;
-                self.node.handle_noted(&self.disk.summary());
+                self.node.handle_state_saved(&self.disk.summary());
             }
             Some(
                 Lookup::Position { peer, number, .. }
-                | Lookup::Read(ReadAsked { peer, stream: number, .. })
-                | Lookup::Chunk { peer, stream: number, .. },
+                | Lookup::Read(ReadRequest { peer, flow: number, .. })
+                | Lookup::Chunk { peer, flow: number, .. },
             ) => {
-                self.node.handle_unread(peer, number, &self.disk.summary());
+                self.node.handle_read_failed(peer, number, &self.disk.summary());
             }
             _ => {}
         }
     }
 
-    fn read(&mut self, peer: NodeId, stream: u64, from: LogPosition, end: Option<LogPosition>) {
+    fn read(&mut self, peer: NodeId, flow: u64, from: LogPosition, end: Option<LogPosition>) {
         if let Some(end) = end
             && let Some((number, ends)) =
                 self.connections.get_mut(&peer).and_then(|t| t.outbound.as_mut())
-            && *number == stream
+            && *number == flow
         {
             ends.push(end);
         }
         let bytes =
             |end: LogPosition| end.offset.saturating_sub(from.offset).clamp(1, WINDOW_BYTES);
-        self.node.handle_sent(peer, stream, end.map(|end| (end, bytes(end))));
+        self.node.handle_sent(peer, flow, end.map(|end| SentPiece { end, bytes: bytes(end) }));
     }
 
     fn own_leader(&self) -> LeaderId {
@@ -376,14 +384,14 @@ impl World {
         match operation {
             Operation::Append(_) => self.check_accepted(),
             Operation::Begin(promise) => self.check_begin(*promise),
-            Operation::Cut { number, .. } | Operation::InstallSnapshot { number, .. } => {
+            Operation::Truncate { number, .. } | Operation::InstallSnapshot { number, .. } => {
                 self.pending_cuts.insert(*number, self.offered);
             }
             Operation::Refilled => {
                 let durable = self.disk.durable();
                 assert!(durable.epoch == self.disk.promised.epoch, "R7: at {durable:?}");
             }
-            Operation::Promise(_) | Operation::TakeState(_) => {}
+            Operation::Promise(_) | Operation::WriteChunk(_) => {}
         }
     }
 
@@ -397,21 +405,21 @@ impl World {
                 assert!(!is_sealed || promised == self.disk.promised, "R2: {message:?}");
                 assert!(!is_sealed || !is_no_member, "R2: {message:?} of a node that is no member");
             }
-            Message::Ready { stream } => {
-                assert!(self.finished_cuts.contains(&(to, stream)), "R5: {message:?}");
+            Message::Ready { flow } => {
+                assert!(self.finished_cuts.contains(&(to, flow)), "R5: {message:?}");
             }
             Message::Ack { durable, .. } => {
                 assert!(self.accepted.contains(&durable), "R5: {message:?}");
                 assert!(position(&durable) <= position(&self.disk.durable()), "R5: {message:?}");
             }
-            Message::Stream { stream, at, .. }
+            Message::StartFlow { flow, at, .. }
             | Message::InstallSnapshot {
-                stream,
+                flow,
                 offer: Offer { beginning: LogStart { at, .. }, .. },
                 ..
             } => {
                 if let Some(connection) = self.connections.get_mut(&to) {
-                    connection.outbound = Some((stream, vec![at]));
+                    connection.outbound = Some((flow, vec![at]));
                     connection.is_ready = false;
                 }
             }
@@ -419,7 +427,7 @@ impl World {
         }
     }
 
-    /// Checks that accepted batches are from a stream for the current promise: from its leader, or
+    /// Checks that accepted batches are from a flow for the current promise: from its leader, or
     /// to a candidate.
     fn check_accepted(&self) {
         let promised = self.node.promised();

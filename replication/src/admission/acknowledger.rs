@@ -24,7 +24,7 @@ use cairnlog_engine::{AppendError, Epoch, Lsn, LsnRange, OrderedAppender, Ticket
 use super::append::{Basis, Effect, PendingAppend, Write};
 use super::level::{AckTarget, ReachedLevel};
 use super::rejection::Rejection;
-use crate::driver::node_status::AckProgress;
+use crate::driver::ack_progress::AckProgress;
 use crate::producers::Admitted;
 use crate::protocol::node_id::NodeId;
 use crate::wire::request::Ack;

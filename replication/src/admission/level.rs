@@ -9,7 +9,7 @@
 use cairnlog_engine::{Epoch, Lsn, LsnRange};
 
 use super::rejection::Rejection;
-use crate::driver::node_status::AckProgress;
+use crate::driver::ack_progress::AckProgress;
 use crate::protocol::node_id::NodeId;
 use crate::wire::request::Ack;
 

@@ -6,7 +6,7 @@
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::{AppendError, Lsn};
 
-use crate::driver::node_status::AckProgress;
+use crate::driver::ack_progress::AckProgress;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
 
 /// Why a leader does not acknowledge an append.

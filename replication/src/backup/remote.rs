@@ -12,7 +12,7 @@ use super::manifest::{StoredStart, hex, parse_hex};
 use super::source::{
     Reading, Source, SourceCheckpoint, SourceError, SourceStart, SourceState, state_of,
 };
-use crate::driver::storage::Storage;
+use crate::driver::storage::{SentCheckpoint, Storage};
 use crate::wire::request::CopyPart;
 
 /// Bytes of one response, and at most one batch more.
@@ -111,11 +111,11 @@ fn checkpoint_bytes(
     let failed = |error: io::Error| SourceError::Server(error.to_string());
     let transfer = {
         let mut sent = storage.sent_checkpoints.lock();
-        let found = sent.iter().position(|(of, at, _)| from > 0 && (*of, *at) == (lsn, from));
+        let found = sent.iter().position(|open| from > 0 && open.lsn == lsn && open.offset == from);
         found.and_then(|found| sent.remove(found))
     };
     let (lsn, mut rest) = match transfer {
-        Some((lsn, _, rest)) => (lsn, rest),
+        Some(open) => (open.lsn, open.rest),
         // Another checkpoint may have replaced the one at this LSN. The client starts again.
         None if from > 0 => return Ok(None),
         None => {
@@ -135,7 +135,7 @@ fn checkpoint_bytes(
         let mut sent = storage.sent_checkpoints.lock();
         // The oldest readers are dropped first. They belong to backups that were interrupted.
         sent.truncate(SENT_MAX - 1);
-        sent.push_front((lsn, from + bytes_max, rest));
+        sent.push_front(SentCheckpoint { lsn, offset: from + bytes_max, rest });
     }
     Ok(Some(bytes))
 }

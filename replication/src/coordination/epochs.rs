@@ -3,8 +3,8 @@
 use cairnlog_engine::{Epoch, LeaderId, Promise};
 
 use super::register::{ConfigStore, Outcome, Register, StoreError};
+use crate::protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
 use crate::protocol::members::Members;
-use crate::protocol::{ActivationResult, EpochGrant, EpochRequest};
 
 /// Requests an epoch for this process.
 ///

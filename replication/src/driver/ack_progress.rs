@@ -8,21 +8,21 @@ use cairnlog_engine::answers::Epoch;
 
 use crate::protocol::node_id::NodeId;
 
-/// How far the log is durable and committed. It acknowledges an append only while the node leads
-/// the same epoch as when it appended.
+/// How far the log is durable and committed. An append is acknowledged only while the node still
+/// leads the epoch in which it accepted the append.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AckProgress {
     /// The epoch that this node leads, if it does.
     pub(crate) led: Option<Epoch>,
-    /// Records below it are durable on this node.
+    /// Records below this LSN are durable on this node.
     pub(crate) durable_lsn: Lsn,
-    /// Records below it are durable on a commit quorum.
+    /// Records below this LSN are durable on a commit quorum.
     pub(crate) commit_lsn: Lsn,
     /// On a follower: the leader's `commit_lsn`. `None` until the follower hears from a leader.
-    pub(crate) told_lsn: Option<Lsn>,
-    /// Records below it are committed, and durable on every replica in service.
+    pub(crate) leader_commit_lsn: Option<Lsn>,
+    /// Records below this LSN are committed, and durable on every replica in service.
     pub(crate) all_lsn: Lsn,
-    /// When the leader sent the newest heartbeat that a commit quorum answered; see
+    /// When the leader sent the newest heartbeat to which a commit quorum responded; see
     /// [`Node::confirmed_ms`].
     ///
     /// [`Node::confirmed_ms`]: crate::protocol::node::Node::confirmed_ms
@@ -51,11 +51,12 @@ impl AckProgress {
             && self.durable_lsn >= end
     }
 
-    /// Whether a quorum has confirmed this leader since `requested_ms`, or its lease still holds.
-    /// Then no other node can have committed anything newer before that time.
+    /// Whether no other node can have committed newer records before `requested_ms`. Then
+    /// `commit_lsn` is current enough for a linearizable read. That holds if a quorum has responded
+    /// to a heartbeat that was sent after the request, or if the leader still holds its lease.
     pub(crate) fn is_confirmed(&self, requested_ms: u64, now_ms: u64, lease_ms: u64) -> bool {
-        self.confirmed_ms
-            .is_some_and(|sent_ms| sent_ms >= requested_ms || now_ms < sent_ms + lease_ms)
+        let Some(confirmed_ms) = self.confirmed_ms else { return false };
+        confirmed_ms >= requested_ms || now_ms < confirmed_ms + lease_ms
     }
 
     /// The replicas that have all records below an LSN.

@@ -15,7 +15,9 @@ use super::disk_thread::RETRY_PAUSE;
 use super::event::Event;
 use super::storage::Storage;
 use crate::protocol::anti_entropy::repair::RepairStep;
-use crate::protocol::anti_entropy::{Asked, Job, PART_BYTES_MAX, RANGE_BYTES, RANGE_BYTES_MAX};
+use crate::protocol::anti_entropy::{
+    Job, PART_BYTES_MAX, RANGE_BYTES, RANGE_BYTES_MAX, RangeRequest,
+};
 use crate::protocol::message::Message;
 
 /// A range that a peer fetches in parts.
@@ -26,40 +28,51 @@ struct CachedRange {
     bytes: Vec<u8>,
 }
 
-/// Runs jobs one after the other.
+/// Runs the jobs of the anti-entropy, one after the other.
 #[derive(Debug, Default)]
-pub(crate) struct Mender {
+pub(crate) struct RepairWorker {
     repair: Option<SegmentRepair>,
     cached: Option<CachedRange>,
 }
 
-impl Mender {
+impl RepairWorker {
     /// Runs a job. `None` if it has no result.
     pub(crate) fn run(&mut self, storage: &Storage, job: Job) -> Option<Event> {
         let step = match job {
-            Job::Open(segment) => {
-                let opened = storage.replica().repair_segment(segment);
-                opened.map_or(RepairStep::Failed, |repair| {
-                    let step = repair.wanted().map_or(RepairStep::Complete, RepairStep::Wants);
-                    self.repair = Some(repair);
-                    step
-                })
-            }
+            Job::Open(segment) => self.open(storage, segment),
             Job::Supply(bytes) => self.supply(&bytes),
-            Job::Finish => {
-                let finished = self.repair.take().map(SegmentRepair::finish);
-                let is_done = matches!(finished, Some(Ok(_)));
-                if is_done { RepairStep::Finished } else { RepairStep::Failed }
-            }
-            Job::GiveUp(distrusts) => {
-                if let Some(repair) = self.repair.take().filter(|_| distrusts) {
+            Job::Finish => self.finish(),
+            Job::GiveUp { was_denied } => {
+                if let Some(repair) = self.repair.take()
+                    && was_denied
+                {
                     repair.ignore_local_copy();
                 }
                 return None;
             }
-            Job::Tell(peer, asked) => return Some(Event::Told(peer, self.part(storage, asked))),
+            Job::ReadRange(peer, request) => {
+                let response = self.read_part(storage, request);
+                return Some(Event::RangeRead { peer, response });
+            }
         };
-        Some(Event::Mended(step))
+        Some(Event::RepairAdvanced(step))
+    }
+
+    fn open(&mut self, storage: &Storage, segment: u64) -> RepairStep {
+        let Ok(repair) = storage.replica().repair_segment(segment) else {
+            return RepairStep::Failed;
+        };
+        let step = repair.wanted().map_or(RepairStep::Complete, RepairStep::Wants);
+        self.repair = Some(repair);
+        step
+    }
+
+    fn finish(&mut self) -> RepairStep {
+        let Some(repair) = self.repair.take() else { return RepairStep::Failed };
+        match repair.finish() {
+            Ok(_) => RepairStep::Finished,
+            Err(_) => RepairStep::Failed,
+        }
     }
 
     fn supply(&mut self, bytes: &[u8]) -> RepairStep {
@@ -76,40 +89,51 @@ impl Mender {
         }
     }
 
-    fn part(&mut self, storage: &Storage, asked: Asked) -> Message {
-        let Asked { number, at, to, skip } = asked;
-        let is_cached = |range: &CachedRange| skip > 0 && (range.at, range.to) == (at, to);
-        if !self.cached.as_ref().is_some_and(is_cached) {
-            let read = storage.replica().read_range(at, to, RANGE_BYTES).ok().flatten();
-            let fits = |bytes: &Vec<u8>| bytes.len() as u64 <= RANGE_BYTES_MAX;
-            self.cached = read.filter(fits).map(|bytes| CachedRange { at, to, bytes });
+    /// The response with the next part of a range. It is empty if the range cannot be read.
+    fn read_part(&mut self, storage: &Storage, request: RangeRequest) -> Message {
+        let RangeRequest { number, at, to, skip } = request;
+        // The first part of a range is always read from disk.
+        let is_cached =
+            skip > 0 && self.cached.as_ref().is_some_and(|range| range.at == at && range.to == to);
+        if !is_cached {
+            self.cached = match storage.replica().read_range(at, to, RANGE_BYTES) {
+                Ok(Some(bytes)) if bytes.len() as u64 <= RANGE_BYTES_MAX => {
+                    Some(CachedRange { at, to, bytes })
+                }
+                _ => None,
+            };
         }
-        let all = self.cached.as_ref().map_or(&[][..], |range| &range.bytes);
-        let from = usize::try_from(skip).unwrap_or(usize::MAX).min(all.len());
-        let until = all.len().min(from.saturating_add(PART_BYTES_MAX));
-        let total = all.len() as u64;
-        let bytes = all[from..until].to_vec();
-        if until == all.len() {
+        let Some(range) = &self.cached else {
+            return Message::Range { number, total: 0, bytes: Vec::new() };
+        };
+
+        let total = range.bytes.len();
+        let start = usize::try_from(skip).unwrap_or(usize::MAX).min(total);
+        let end = total.min(start.saturating_add(PART_BYTES_MAX));
+        let bytes = range.bytes[start..end].to_vec();
+        if end == total {
             // The peer has the whole range.
             self.cached = None;
         }
-        Message::Range { number, total, bytes }
+        Message::Range { number, total: total as u64, bytes }
     }
 }
 
+/// Starts the repair thread.
+///
 /// # Errors
 /// The thread cannot be started.
-pub(super) fn spawn_mend(
+pub(super) fn spawn_repair(
     storage: Arc<Storage>,
     jobs: Receiver<Job>,
     events: UnboundedSender<Event>,
 ) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("cairnlog-mend".to_owned());
     thread.spawn(move || {
-        let mut mender = Mender::default();
+        let mut worker = RepairWorker::default();
         for job in jobs {
-            let Some(outcome) = mender.run(&storage, job) else { continue };
-            if matches!(outcome, Event::Mended(RepairStep::Failed)) {
+            let Some(outcome) = worker.run(&storage, job) else { continue };
+            if matches!(outcome, Event::RepairAdvanced(RepairStep::Failed)) {
                 std::thread::sleep(RETRY_PAUSE);
             }
             if events.send(outcome).is_err() {

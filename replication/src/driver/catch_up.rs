@@ -22,40 +22,44 @@ use super::lineage_file;
 use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
 use super::throttle::CatchUpThrottle;
-use crate::protocol::action::{Lookup, ReadAsked};
-use crate::protocol::snapshot_install::PORTION_BYTES_MAX;
+use crate::protocol::action::{Lookup, ReadRequest};
+use crate::protocol::snapshot_install::CHUNK_BYTES_MAX;
 
 /// Open segments are released after this time without requests.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Pause before a change of the superblock is repeated because the disk was full.
+/// Pause before a change of the superblock is retried because the disk was full.
 const FULL_PAUSE: Duration = Duration::from_secs(1);
 
 /// Maximum size of a read while the throttle is active, so that one read delays appends only
 /// briefly.
 const THROTTLED_BYTES: u64 = 1 << 20;
 
+/// The state of the catch-up thread.
 struct CatchUp {
     storage: Arc<Storage>,
     /// The directory of the log.
     directory: PathBuf,
     events: UnboundedSender<Event>,
     /// Waiting reads, oldest first.
-    reads: VecDeque<ReadAsked>,
+    reads: VecDeque<ReadRequest>,
     snapshots: SnapshotSender,
     throttle: CatchUpThrottle,
     started: Instant,
-    /// Time of the next read.
+    /// The next read does not start before this time, in microseconds since `started`.
     not_before_us: u64,
     is_throttled: bool,
-    /// Changes of the superblock that found the disk full, and when to repeat them.
+    /// Changes of the superblock that found the disk full.
     postponed: VecDeque<Lookup>,
-    repeat_at: Instant,
+    /// When to retry the postponed changes.
+    retry_at: Instant,
 }
 
 /// The event loop has ended.
 struct LoopEnded;
 
+/// Starts the catch-up thread.
+///
 /// # Errors
 /// The thread cannot be started.
 pub(super) fn spawn_catch_up(
@@ -76,7 +80,7 @@ pub(super) fn spawn_catch_up(
         not_before_us: 0,
         is_throttled: false,
         postponed: VecDeque::new(),
-        repeat_at: Instant::now(),
+        retry_at: Instant::now(),
     };
     thread.spawn(move || catch_up.run(&requests))?;
     Ok(())
@@ -85,26 +89,39 @@ pub(super) fn spawn_catch_up(
 impl CatchUp {
     fn run(mut self, requests: &Receiver<Lookup>) {
         loop {
-            let wait = match self.reads.is_empty() {
-                true => IDLE,
-                false => Duration::from_micros(self.not_before_us.saturating_sub(self.now_us())),
-            };
-            let wait = if self.postponed.is_empty() { wait } else { wait.min(FULL_PAUSE) };
-            let is_due = self.repeat_at <= Instant::now();
-            let postponed = if is_due { self.postponed.pop_front() } else { None };
-            let done = match postponed.map_or_else(|| requests.recv_timeout(wait), Ok) {
-                Ok(Lookup::Read(asked)) => {
-                    self.reads.push_back(asked);
+            let result = match self.next_lookup(requests) {
+                Ok(Lookup::Read(request)) => {
+                    self.reads.push_back(request);
                     Ok(())
                 }
                 Ok(lookup) => self.look_up(lookup),
                 Err(RecvTimeoutError::Timeout) => self.read_next(),
                 Err(RecvTimeoutError::Disconnected) => Err(LoopEnded),
             };
-            if done.is_err() {
+            if result.is_err() {
                 return;
             }
         }
+    }
+
+    /// A postponed lookup that is due, or else the next request. Times out when the next read is
+    /// due, or when the thread is idle.
+    fn next_lookup(&mut self, requests: &Receiver<Lookup>) -> Result<Lookup, RecvTimeoutError> {
+        if self.retry_at <= Instant::now()
+            && let Some(postponed) = self.postponed.pop_front()
+        {
+            return Ok(postponed);
+        }
+
+        let mut timeout = if self.reads.is_empty() {
+            IDLE
+        } else {
+            Duration::from_micros(self.not_before_us.saturating_sub(self.now_us()))
+        };
+        if !self.postponed.is_empty() {
+            timeout = timeout.min(FULL_PAUSE);
+        }
+        requests.recv_timeout(timeout)
     }
 
     fn now_us(&self) -> u64 {
@@ -113,64 +130,71 @@ impl CatchUp {
 
     fn look_up(&mut self, lookup: Lookup) -> Result<(), LoopEnded> {
         match &lookup {
-            // An older state that waits for room must not replace this one later.
+            // An older state that waits for free space must not replace this one later.
             Lookup::SaveState(_) => {
                 self.postponed.retain(|waiting| !matches!(waiting, Lookup::SaveState(_)));
             }
             Lookup::SaveLineages(lineages) => {
-                // Peers and clients repeat what the file lacks.
+                // A failure is harmless: peers and clients send again what the file lacks.
                 let _ = lineage_file::save(&self.directory, lineages);
             }
             _ => {}
         }
-        match lookup.run(&self.storage, &mut self.snapshots, PORTION_BYTES_MAX) {
-            Some(Event::Ended(Err(error))) if error.is_full() => self.postpone(lookup),
-            found => found.map_or(Ok(()), |found| self.report(found)),
+        match lookup.run(&self.storage, &mut self.snapshots, CHUNK_BYTES_MAX) {
+            Some(Event::OperationEnded(Err(error))) if error.is_full() => self.postpone(lookup),
+            Some(event) => self.report(event),
+            None => Ok(()),
         }
     }
 
-    /// Repeats a change of the superblock when there may be room. Reads go on meanwhile.
+    /// Retries a change of the superblock when there may be free space. Reads continue meanwhile.
     fn postpone(&mut self, lookup: Lookup) -> Result<(), LoopEnded> {
         self.postponed.push_back(lookup);
-        self.repeat_at = Instant::now() + FULL_PAUSE;
+        self.retry_at = Instant::now() + FULL_PAUSE;
         if self.events.is_closed() { Err(LoopEnded) } else { Ok(()) }
     }
 
     /// Serves the oldest waiting read. If there is none, the thread was idle: releases the open
     /// segments.
     fn read_next(&mut self) -> Result<(), LoopEnded> {
-        let Some(asked) = self.reads.pop_front() else {
+        let Some(mut request) = self.reads.pop_front() else {
             self.storage.forget_readers();
             return Ok(());
         };
-        let bytes_max = if self.is_throttled { THROTTLED_BYTES } else { u64::MAX };
-        let asked = ReadAsked { bytes_max: asked.bytes_max.min(bytes_max), ..asked };
+        if self.is_throttled {
+            request.bytes_max = request.bytes_max.min(THROTTLED_BYTES);
+        }
+
         let began_us = self.now_us();
-        let read = Lookup::Read(asked).run(&self.storage, &mut self.snapshots, 0);
-        let read_bytes = match &read {
-            Some(Event::Read(_, Some(piece))) => piece.bytes.len() as u64,
+        let result = Lookup::Read(request).run(&self.storage, &mut self.snapshots, CHUNK_BYTES_MAX);
+        let read_bytes = match &result {
+            Some(Event::PieceRead { piece: Some(piece), .. }) => piece.bytes.len() as u64,
             _ => 0,
         };
-        read.map_or(Ok(()), |read| self.report(read))?;
+        if let Some(event) = result {
+            self.report(event)?;
+        }
+
         let now_us = self.now_us();
-        let appended = self.storage.replica().log().stats().batch_bytes;
+        let appended_bytes = self.storage.replica().log().stats().batch_bytes;
         self.throttle.is_shared = self.storage.is_shared();
-        let pause_us = self.throttle.pause_us(began_us, now_us, appended, read_bytes);
+        let pause_us = self.throttle.pause_us(began_us, now_us, appended_bytes, read_bytes);
         self.is_throttled = pause_us > 0;
         self.not_before_us = now_us + pause_us;
+
         if !self.is_throttled && self.reads.is_empty() && read_bytes > 0 {
-            let bytes_max = usize::try_from(asked.bytes_max).unwrap_or(usize::MAX);
-            self.storage.read_ahead(asked.peer, bytes_max);
+            let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
+            self.storage.read_ahead(request.peer, bytes_max);
         }
         Ok(())
     }
 
-    fn report(&self, found: Event) -> Result<(), LoopEnded> {
-        if matches!(found, Event::Unread(..) | Event::SnapshotFound(_, _, None)) {
-            // Peers ask again at once. Don't load a failing disk with that.
+    fn report(&self, event: Event) -> Result<(), LoopEnded> {
+        if matches!(event, Event::ReadFailed { .. } | Event::CheckpointFound { offer: None, .. }) {
+            // The node retries at once. The pause keeps these retries from loading a failing disk.
             std::thread::sleep(RETRY_PAUSE);
         }
-        self.events.send(found).map_err(|_| LoopEnded)
+        self.events.send(event).map_err(|_| LoopEnded)
     }
 }
 

@@ -9,9 +9,9 @@
 //! The old format is read and never written. It has its own magic and a count (4). For each member
 //! follow node (8), incarnation (16; 0 if the directory has lost data), and its history.
 //!
-//! - C1. Encoding and decoding are inverse. Test: `an_encoded_state_decodes_to_itself`.
+//! Invariant CELL-1: encoding and decoding are inverse. Test: `an_encoded_state_decodes_to_itself`.
 //!
-//! The cell has room for more than [`MEMBERS_MAX`](crate::wire::frame::MEMBERS_MAX) members. Test:
+//! The cell can hold more than [`MEMBERS_MAX`](crate::wire::frame::MEMBERS_MAX) members. Test:
 //! `the_largest_cluster_fits`.
 
 use std::collections::BTreeMap;
@@ -23,63 +23,69 @@ use crate::protocol::rollback_detection::{ClusterState, MemberHistory};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"CLn2");
 const MAGIC_OLD: u32 = u32::from_le_bytes(*b"CLnt");
-const MEMBER_BYTES_OLD: usize = 24 + MemberHistory::BYTES_MIN;
+/// A member in the old format: node, incarnation and history.
+const MEMBER_BYTES_OLD: usize = size_of::<u64>() + size_of::<u128>() + MemberHistory::BYTES_MIN;
 
 /// Encodes the state for the superblock's cell.
 pub(crate) fn encode(state: &ClusterState) -> Vec<u8> {
     let mut cell = MAGIC.to_le_bytes().to_vec();
     put(&state.members, &mut cell);
     for node in state.members.directories.keys() {
-        put(&state.shown.get(node).copied().unwrap_or_default(), &mut cell);
+        put(&state.histories.get(node).copied().unwrap_or_default(), &mut cell);
     }
     cell
 }
 
 /// Decodes a cell. An empty cell is the default state; `None` if the cell contains something else.
 pub(crate) fn decode(cell: &[u8]) -> Option<ClusterState> {
-    if cell.is_empty() { Some(ClusterState::default()) } else { decode_all(cell).ok() }
+    if cell.is_empty() { Some(ClusterState::default()) } else { decode_cell(cell).ok() }
 }
 
-fn decode_all(cell: &[u8]) -> Result<ClusterState, Malformed> {
-    let mut d = Decoder::new(cell);
-    match d.take::<u32>()? {
+fn decode_cell(cell: &[u8]) -> Result<ClusterState, Malformed> {
+    let mut decoder = Decoder::new(cell);
+    match decoder.take::<u32>()? {
         MAGIC => {}
-        MAGIC_OLD => return decode_old(d),
+        MAGIC_OLD => return decode_old(decoder),
         _ => return Err(Malformed::Field),
     }
-    let mut state = ClusterState { members: d.take()?, ..ClusterState::default() };
-    if d.left() != state.members.len() * MemberHistory::BYTES_MIN {
+    let mut state = ClusterState { members: decoder.take()?, ..ClusterState::default() };
+    if decoder.left() != state.members.len() * MemberHistory::BYTES_MIN {
         return Err(Malformed::Short);
     }
     for node in state.members.directories.keys() {
-        insert_history(&mut state.shown, *node, d.take()?);
+        insert_history(&mut state.histories, *node, decoder.take()?);
     }
     Ok(state)
 }
 
-fn decode_old(mut d: Decoder<'_>) -> Result<ClusterState, Malformed> {
-    let count = take_count(&mut d, usize::MAX, MEMBER_BYTES_OLD)?;
-    if d.left() != count * MEMBER_BYTES_OLD {
+fn decode_old(mut decoder: Decoder<'_>) -> Result<ClusterState, Malformed> {
+    let count = take_count(&mut decoder, usize::MAX, MEMBER_BYTES_OLD)?;
+    if decoder.left() != count * MEMBER_BYTES_OLD {
         return Err(Malformed::Short);
     }
     let mut members = Members::default();
     let mut shown = BTreeMap::new();
     for _ in 0..count {
-        let (node, incarnation) = d.take()?;
+        let (node, incarnation) = decoder.take()?;
         if incarnation == 0 {
             members.lost.insert(node);
         }
         if members.directories.insert(node, incarnation).is_some() {
             return Err(Malformed::Field);
         }
-        insert_history(&mut shown, node, d.take()?);
+        insert_history(&mut shown, node, decoder.take()?);
     }
-    Ok(ClusterState { members, shown })
+    Ok(ClusterState { members, histories: shown })
 }
 
-fn insert_history(all: &mut BTreeMap<NodeId, MemberHistory>, node: NodeId, shown: MemberHistory) {
-    if shown != MemberHistory::default() {
-        all.insert(node, shown);
+/// Adds a member's history, unless it has only the zeros that stand for no history.
+fn insert_history(
+    histories: &mut BTreeMap<NodeId, MemberHistory>,
+    node: NodeId,
+    history: MemberHistory,
+) {
+    if history != MemberHistory::default() {
+        histories.insert(node, history);
     }
 }
 
@@ -101,11 +107,11 @@ mod tests {
             nonce: u128::MAX - 1,
             promised: Epoch::new(2),
             acked_epoch: Epoch::new(3),
-            acked: (4, u64::MAX),
+            acked: (4, u64::MAX).into(),
         };
         let directories = [(node(1), u128::MAX), (node(7), 3)].into();
         let members = Members { since: Epoch::new(9), directories, lost: [node(1)].into() };
-        let state = ClusterState { members, shown: [(node(7), shown)].into() };
+        let state = ClusterState { members, histories: [(node(7), shown)].into() };
         let cell = encode(&state);
         crate::golden_tests::assert_kept("cluster-state", [("Cell", cell.clone())]);
         assert_eq!(decode(&cell), Some(state));
@@ -126,7 +132,7 @@ mod tests {
             put(&(number, incarnation, shown), &mut cell);
         }
         let state = decode(&cell).expect("it is one");
-        assert_eq!(state.shown, [(node(2), shown)].into());
+        assert_eq!(state.histories, [(node(2), shown)].into());
         assert!(state.members.counts(node(2), 12) && !state.members.counts(node(1), 0));
         assert_eq!(decode(&cell[..cell.len() - 1]), None);
     }

@@ -7,43 +7,57 @@ use cairnlog_engine::Lsn;
 /// Decides when records are acknowledged without a quorum.
 #[derive(Debug, Default)]
 pub(super) struct Degradation {
-    /// Time without a commit, while records wait for one, until the node stops waiting. `None`:
-    /// never.
-    pub(super) after_ms: Option<u64>,
-    pub(super) commit_lsn: Lsn,
+    /// The node stops waiting for a quorum when records have waited for this time without a commit.
+    /// `None`: never.
+    after_ms: Option<u64>,
+    /// The `commit_lsn` at the last update.
+    commit_lsn: Lsn,
     /// Time of the last commit, or when the first waiting record was appended.
-    pub(super) progress_ms: u64,
-    pub(super) was_complete: bool,
-    /// While degraded: records below it must be committed before the node waits for a quorum again.
-    pub(super) until: Option<Lsn>,
+    progress_ms: u64,
+    /// Whether all durable records were committed at the last update.
+    was_all_committed: bool,
+    /// Set while degraded: records below this LSN must be committed before the node waits for a
+    /// quorum again.
+    target_lsn: Option<Lsn>,
 }
 
 impl Degradation {
-    pub(super) fn note(&mut self, (commit_lsn, durable_lsn): (Lsn, Lsn), now_ms: u64) {
-        let moved = commit_lsn > self.commit_lsn;
-        let is_complete = commit_lsn >= durable_lsn;
-        let was_complete = std::mem::replace(&mut self.was_complete, is_complete);
-        self.commit_lsn = commit_lsn;
-        if moved || was_complete {
+    pub(super) fn new(after_ms: Option<u64>) -> Degradation {
+        Degradation { after_ms, ..Degradation::default() }
+    }
+
+    pub(super) fn is_degraded(&self) -> bool {
+        self.target_lsn.is_some()
+    }
+
+    /// Starts or ends the degraded mode, by the progress of the leader's log.
+    pub(super) fn update(&mut self, commit_lsn: Lsn, durable_lsn: Lsn, now_ms: u64) {
+        if commit_lsn > self.commit_lsn || self.was_all_committed {
             self.progress_ms = now_ms;
         }
-        match self.until {
-            Some(until) if commit_lsn >= until => self.until = None,
-            // The quorum is catching up. Records appended meanwhile don't extend its target.
-            Some(_)
-                if self.after_ms.is_some_and(|after_ms| now_ms < self.progress_ms + after_ms) => {}
-            Some(_) => self.until = Some(durable_lsn),
-            None => {
-                let waits_ms = now_ms.saturating_sub(self.progress_ms);
-                if self.after_ms.is_some_and(|after_ms| !is_complete && waits_ms >= after_ms) {
-                    self.until = Some(durable_lsn);
-                }
-            }
+        let is_all_committed = commit_lsn >= durable_lsn;
+        self.was_all_committed = is_all_committed;
+        self.commit_lsn = commit_lsn;
+
+        let Some(after_ms) = self.after_ms else { return };
+        let is_stalled = now_ms.saturating_sub(self.progress_ms) >= after_ms;
+        match self.target_lsn {
+            Some(target_lsn) if commit_lsn >= target_lsn => self.target_lsn = None,
+            Some(_) if is_stalled => self.target_lsn = Some(durable_lsn),
+            None if is_stalled && !is_all_committed => self.target_lsn = Some(durable_lsn),
+            // While the quorum catches up, new records do not extend its target.
+            Some(_) | None => {}
         }
     }
 
-    pub(super) fn stop(&mut self, now_ms: u64) {
-        self.until = None;
+    /// Does not count a time in which the process was suspended.
+    pub(super) fn skip(&mut self, gap_ms: u64) {
+        self.progress_ms += gap_ms;
+    }
+
+    /// Ends the degraded mode, because the node does not lead.
+    pub(super) fn reset(&mut self, now_ms: u64) {
+        self.target_lsn = None;
         self.progress_ms = now_ms;
     }
 }

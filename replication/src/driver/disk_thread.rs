@@ -13,39 +13,51 @@ use super::event::Event;
 use super::storage::{Done, Storage, StorageError};
 use crate::protocol::action::Operation;
 
-/// Waiting parts of a leader's log are combined into one write up to this size.
+/// Waiting pieces of a leader's log are combined into one write up to this size.
 const GATHER_BYTES: usize = 1 << 20;
 
 /// Pause after a failed operation, so that retries do not load the disk.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// Starts the disk thread.
+///
+/// # Errors
+/// The thread cannot be started.
 pub(super) fn spawn_disk(
     storage: Arc<Storage>,
     operations: Receiver<Operation>,
     events: UnboundedSender<Event>,
 ) -> std::io::Result<()> {
     let thread = std::thread::Builder::new().name("cairnlog-disk".to_owned());
-    thread.spawn(move || {
-        let mut next = None;
-        while let Some(first) = next.take().or_else(|| operations.recv().ok()) {
-            let operation;
-            (operation, next) = gather(first, || operations.try_recv().ok());
-            let result = run_with_room(&storage, operation, &events);
-            let failed = result.is_err();
-            if result.as_ref().is_ok_and(Done::is_refusal) {
-                std::thread::sleep(RETRY_PAUSE);
-            }
-            if events.send(Event::Ended(result)).is_err() || failed {
-                return;
-            }
-        }
-    })?;
+    thread.spawn(move || run_operations(&storage, &operations, &events))?;
     Ok(())
 }
 
-/// Runs an operation. If the superblock cannot be changed because the disk is full, repeats it
-/// until there is room or the loop has ended.
-fn run_with_room(
+fn run_operations(
+    storage: &Storage,
+    operations: &Receiver<Operation>,
+    events: &UnboundedSender<Event>,
+) {
+    // An operation that `gather` has taken from the queue, and could not combine.
+    let mut leftover = None;
+    while let Some(first) = leftover.take().or_else(|| operations.recv().ok()) {
+        let (operation, next) = gather(first, || operations.try_recv().ok());
+        leftover = next;
+
+        let result = run_until_stored(storage, operation, events);
+        let has_failed = result.is_err();
+        if result.as_ref().is_ok_and(Done::is_refusal) {
+            std::thread::sleep(RETRY_PAUSE);
+        }
+        if events.send(Event::OperationEnded(result)).is_err() || has_failed {
+            return;
+        }
+    }
+}
+
+/// Runs an operation. If the superblock cannot be changed because the disk is full, retries the
+/// operation until there is free space or the loop has ended.
+fn run_until_stored(
     storage: &Storage,
     operation: Operation,
     events: &UnboundedSender<Event>,

@@ -6,9 +6,9 @@ use cairnlog_engine::replica::LogPosition;
 use tokio::sync::oneshot;
 
 use super::storage::{Done, Piece, StorageError};
-use crate::protocol::action::ReadAsked;
+use crate::protocol::action::ReadRequest;
 use crate::protocol::anti_entropy::repair::RepairStep;
-use crate::protocol::failover::{ActivationResult, EpochGrant};
+use crate::protocol::grant::{ActivationResult, EpochGrant};
 use crate::protocol::lineages::Lineages;
 use crate::protocol::members::MembershipChange;
 use crate::protocol::message::Message;
@@ -50,43 +50,89 @@ pub(crate) enum Event {
         /// The message.
         message: Message,
     },
-    /// The log has grown, became durable, or failed.
-    Moved,
-    /// An operation on the log ended.
-    Ended(Result<Done, StorageError>),
-    /// Result of looking up a log position: peer, number of the lookup, and the position if a batch
-    /// ends there.
-    Placed(NodeId, u64, Option<LogPosition>),
-    /// Result of looking up a checkpoint to install: peer, number of the lookup, and the checkpoint
-    /// if there is one.
-    SnapshotFound(NodeId, u64, Option<Offer>),
-    /// A chunk of a checkpoint was read for a peer: peer, number of the stream, offset, and
-    /// content.
-    StateRead(NodeId, u64, u64, Vec<u8>),
-    /// A part of the log was read for a peer. `None` at the end of the log.
-    Read(ReadAsked, Option<Piece>),
-    /// A read or lookup for a peer failed: peer, and number of the stream or lookup.
-    Unread(NodeId, u64),
-    /// A job of the repair thread ended.
-    Mended(RepairStep),
+    /// The log has grown, has become durable, or has failed.
+    LogChanged,
+    /// An operation on the log has ended, or the cluster state was stored.
+    OperationEnded(Result<Done, StorageError>),
+    /// Result of `Lookup::Position`.
+    PositionFound {
+        /// The replica that needs the log from there.
+        peer: NodeId,
+        /// Number of the lookup.
+        number: u64,
+        /// `None` if no batch ends at the requested offset.
+        position: Option<LogPosition>,
+    },
+    /// Result of `Lookup::Checkpoint`.
+    CheckpointFound {
+        /// The replica that needs the checkpoint.
+        peer: NodeId,
+        /// Number of the lookup.
+        number: u64,
+        /// `None` if there is no checkpoint to install.
+        offer: Option<Offer>,
+    },
+    /// Result of `Lookup::Chunk`.
+    ChunkRead {
+        /// The receiver.
+        peer: NodeId,
+        /// Number of the flow.
+        flow: u64,
+        /// Offset of the chunk in the checkpoint.
+        offset: u64,
+        /// The content.
+        bytes: Vec<u8>,
+    },
+    /// Result of `Lookup::Read`.
+    PieceRead {
+        /// The request.
+        request: ReadRequest,
+        /// `None` at the end of the log.
+        piece: Option<Piece>,
+    },
+    /// A read or lookup for a peer has failed.
+    ReadFailed {
+        /// The replica for which the log was read.
+        peer: NodeId,
+        /// Number of the flow or the lookup.
+        number: u64,
+    },
+    /// A job of the repair thread has ended.
+    RepairAdvanced(RepairStep),
     /// A part of a range was read for a peer that repairs a segment.
-    Told(NodeId, Message),
-    /// The register answered the request with this number, or did not answer in time.
-    Taken(u64, EpochGrant),
-    /// Result of asking the register to mark an epoch as active, or of a failed check of the
-    /// register.
-    Activated(Epoch, ActivationResult),
+    RangeRead {
+        /// The receiver.
+        peer: NodeId,
+        /// The [`Message::Range`] to send.
+        response: Message,
+    },
+    /// The register has responded to a request for an epoch, or has not responded in time.
+    EpochResponse {
+        /// Number of the request.
+        number: u64,
+        /// The response.
+        grant: EpochGrant,
+    },
+    /// The register has responded to a request to mark an epoch as active, or a check of the
+    /// register has failed.
+    Activated {
+        /// The epoch of this leader.
+        epoch: Epoch,
+        /// The response.
+        result: ActivationResult,
+    },
     /// An operator wants this node to lead. The response is the epoch, or the reason why it does
     /// not lead.
-    Stand(oneshot::Sender<Result<Epoch, String>>),
-    /// A client tells what it knows of the log's lineages, and gets what this node knows.
+    Promote(oneshot::Sender<Result<Epoch, String>>),
+    /// A client reports what it knows of the log's lineages. The response is
+    /// what this node knows.
     Lineages(Lineages, oneshot::Sender<Lineages>),
-    /// The leader of an epoch has committed everything below this LSN. It said so to a program that
-    /// waits for records.
-    Committed(NodeId, Epoch, Lsn),
+    /// The leader of an epoch has committed everything below this LSN. A front end has learned that
+    /// from a response of the leader.
+    LeaderCommitted { leader: NodeId, epoch: Epoch, commit_lsn: Lsn },
     /// An operator wants to change the members.
-    Wish(MembershipChange),
-    /// This node is about to stop. If it leads, it asks other nodes to take over. The response
+    ChangeMembers(MembershipChange),
+    /// This node is about to stop. If it leads, it hands over to another node. The response
     /// comes when another node leads, or none can.
     HandOver(oneshot::Sender<()>),
     /// Ends the loop.
@@ -94,14 +140,14 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    /// Whether the event only says that records were appended, written or acknowledged, or that a
-    /// node is alive.
+    /// Whether the event only reports that records were appended, written or acknowledged, or that
+    /// a node is alive.
     pub(super) fn is_progress(&self) -> bool {
         match self {
-            Event::Moved
-            | Event::Ended(Ok(Done::Durable(_)))
-            | Event::Read(..)
-            | Event::Committed(..) => true,
+            Event::LogChanged
+            | Event::OperationEnded(Ok(Done::Durable(_)))
+            | Event::PieceRead { .. }
+            | Event::LeaderCommitted { .. } => true,
             Event::Message { message, .. } => matches!(
                 message,
                 Message::Batches { .. }

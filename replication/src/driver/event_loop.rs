@@ -13,8 +13,9 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::task::JoinHandle;
 
-use super::anti_entropy::spawn_mend;
+use super::anti_entropy::spawn_repair;
 use super::catch_up::spawn_catch_up;
+use super::clock::Clock;
 use super::disk_thread::spawn_disk;
 use super::event::Event;
 use super::handle::Handle;
@@ -24,8 +25,6 @@ use super::register_client::StoreClient;
 use super::setup::Setup;
 use super::storage::StorageError;
 use crate::protocol::lineages::Lineages;
-
-pub(crate) use super::clock::Clock;
 
 /// Maximum number of events between two publications.
 const EVENTS_MAX: usize = 64;
@@ -38,16 +37,15 @@ const EVENTS_MAX: usize = 64;
 pub(crate) fn start(
     setup: Setup,
 ) -> std::io::Result<(Handle, JoinHandle<Result<(), StorageError>>)> {
-    let (events, received) = unbounded_channel();
+    let (events, inbox) = unbounded_channel();
     let (operations, disk_requests) = channel();
     let (lookups, catch_up_requests) = channel();
-    let (jobs, mend_requests) = channel();
-    let storage = || Arc::clone(&setup.storage);
+    let (jobs, repair_requests) = channel();
     let directory = setup.directory.clone();
     let lineages = lineage_file::load(&directory);
-    spawn_disk(storage(), disk_requests, events.clone())?;
-    spawn_catch_up(storage(), directory, catch_up_requests, events.clone())?;
-    spawn_mend(storage(), mend_requests, events.clone())?;
+    spawn_disk(Arc::clone(&setup.storage), disk_requests, events.clone())?;
+    spawn_catch_up(Arc::clone(&setup.storage), directory, catch_up_requests, events.clone())?;
+    spawn_repair(Arc::clone(&setup.storage), repair_requests, events.clone())?;
     let register = StoreClient::of(&setup, &events);
     // The standard library draws random keys for hash tables.
     let random = Box::new(|| RandomState::new().hash_one(0));
@@ -56,13 +54,13 @@ pub(crate) fn start(
     let outputs = Outputs { operations, lookups, jobs, events, register, random, notices: None };
     let node_loop = NodeLoop::new(setup, outputs, clock.now_ms());
     let handle = node_loop.handle_for(clock, lease_ms);
-    Ok((handle, tokio::spawn(run(node_loop, lineages, received, clock))))
+    Ok((handle, tokio::spawn(run(node_loop, lineages, inbox, clock))))
 }
 
 async fn run(
     mut node_loop: NodeLoop,
     lineages: Lineages,
-    mut received: UnboundedReceiver<Event>,
+    mut inbox: UnboundedReceiver<Event>,
     clock: Clock,
 ) -> Result<(), StorageError> {
     let mut events = Vec::with_capacity(EVENTS_MAX);
@@ -70,22 +68,22 @@ async fn run(
     loop {
         let wait_ms = node_loop.poll_timeout().saturating_sub(clock.now_ms());
         if node_loop.take_appended() {
-            // The tasks of the connections first send the records: an answer of a follower takes
-            // longer than the own disk.
+            // The tasks of the connections first send the records: a follower's acknowledgement
+            // takes longer than this node's own write.
             if node_loop.has_peers() {
                 tokio::task::yield_now().await;
             }
             node_loop.storage.replica().start_write();
         }
-        let received = received.recv_many(&mut events, EVENTS_MAX);
-        let received = tokio::time::timeout(Duration::from_millis(wait_ms), received).await;
+        let next_events = inbox.recv_many(&mut events, EVENTS_MAX);
+        let received = tokio::time::timeout(Duration::from_millis(wait_ms), next_events).await;
         for event in events.drain(..) {
             if matches!(event, Event::Stop) {
                 return Ok(());
             }
             node_loop.handle(clock.now_ms(), event)?;
         }
-        // `recv_many` returns 0 only if all senders are gone. A timeout is no end.
+        // `recv_many` returns 0 only if all senders are gone. A timeout does not end the loop.
         if received == Ok(0) {
             return Ok(());
         }

@@ -9,12 +9,10 @@ use tokio::sync::watch;
 
 use super::ack_progress::AckProgress;
 use super::clock::Clock;
+use super::event::Event;
 use super::log_wakeup::LogWakeup;
 use super::node_status::NodeStatus;
 use crate::protocol::node_id::NodeId;
-
-pub(crate) use super::event::{Event, Link};
-pub(crate) use super::setup::Setup;
 
 /// A handle to a running event loop. Clones control the same loop.
 #[derive(Clone)]
@@ -29,19 +27,19 @@ pub(crate) struct Handle {
     pub(super) lease_ms: u64,
 }
 
-// A panic under the lock leaves the data whole.
+// A panic under the lock leaves the data intact.
 impl std::panic::UnwindSafe for Handle {}
 impl std::panic::RefUnwindSafe for Handle {}
 
 impl Handle {
     /// Sends an event to the loop. Does nothing if the loop has ended.
-    pub(crate) fn tell(&self, event: Event) {
+    pub(crate) fn send(&self, event: Event) {
         // Receivers of `Handle::ack_progress` notice the end of the loop.
         let _ = self.events.send(event);
     }
 
     /// Reports that records were appended, so that the loop sends them to the followers.
-    pub(crate) fn tell_appended(&self) {
+    pub(crate) fn notify_appended(&self) {
         self.log_wakeup.wake();
     }
 
@@ -71,11 +69,10 @@ impl Handle {
         self.clock.now_ms()
     }
 
-    /// Whether no other node can have committed anything newer before `asked_ms`. Then the
-    /// `commit_lsn` of `progress` is current enough for a linearizable read.
-    pub(crate) fn is_confirmed(&self, progress: &AckProgress, asked_ms: u64) -> bool {
-        let is_recent = |sent_ms| sent_ms >= asked_ms || self.now_ms() < sent_ms + self.lease_ms;
-        progress.confirmed_ms.is_some_and(is_recent)
+    /// Whether the `commit_lsn` of `progress` is current enough for a linearizable read that was
+    /// requested at `requested_ms`; see [`AckProgress::is_confirmed`].
+    pub(crate) fn is_confirmed(&self, progress: &AckProgress, requested_ms: u64) -> bool {
+        progress.is_confirmed(requested_ms, self.now_ms(), self.lease_ms)
     }
 
     /// The status that the loop published last.

@@ -4,45 +4,45 @@
 //! and the next step.
 
 use super::node_status::{NodeStatus, list_of};
+use crate::protocol::action::Reason;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::quorum::{commit_quorum, vote_quorum};
 
 impl NodeStatus {
     /// The members that are not connected to this node, `own`.
     pub(crate) fn absent(&self, own: NodeId) -> Vec<NodeId> {
-        let is_there = |node: &NodeId| *node == own || self.connected.contains(node);
-        self.members.iter().copied().filter(|node| !is_there(node)).collect()
+        let members = self.members.iter().copied();
+        members.filter(|node| *node != own && !self.connected.contains(node)).collect()
     }
 
-    /// Why this node, `own`, knows no leader, and the next step. `unreachable`: the configured
-    /// nodes without a connection.
+    /// Why this node, `own`, knows no leader, and the next step. `unreachable` has the
+    /// configured nodes without a connection.
     pub(crate) fn leaderless_because(&self, own: NodeId, unreachable: &[NodeId]) -> String {
         if let Some(conflict) = self.conflict {
             return conflict.to_string();
         }
-        let absent = self.absent(own);
-        let members = self.members.len();
         if !self.register.newest.is_empty() {
             let nodes = list_of(&self.register.newest);
             return format!(
                 "{nodes} continued alone, and has records that this node lacks: start {nodes}"
             );
         }
-        if let Some(lacking) = self.older_copies(&absent) {
-            return lacking;
+        let absent = self.absent(own);
+        if let Some(explanation) = self.older_copies(&absent) {
+            return explanation;
         }
-        let needed = if self.is_manual { vote_quorum(members) } else { commit_quorum(members) };
-        // With a register, one of two replicas can lead.
-        let needed = if members == 2 { 1 } else { needed };
-        if members - absent.len() < needed {
+
+        let members = self.members.len();
+        let connected = members - absent.len();
+        let needed = self.members_needed();
+        if connected < needed {
             let nodes = list_of(&absent);
             return format!(
-                "{} of {members} members are connected, and {needed} are needed: start {nodes}. If they are gone for \
-                 good, continue with `promote --force`",
-                members - absent.len()
+                "{connected} of {members} members are connected, and {needed} are needed: start {nodes}. If they are gone for \
+                 good, continue with `promote --force`"
             );
         }
-        let voters = members - absent.len() - self.lacking.len();
+        let voters = connected - self.lacking.len();
         if voters < needed {
             return format!(
                 "the directories of {} are new or have lost records: {voters} of {members} members can vote, and {needed} \
@@ -70,14 +70,24 @@ impl NodeStatus {
         }
     }
 
-    /// Too many directories were restored from older copies.
+    /// How many members must be connected, so that one of them can lead.
+    fn members_needed(&self) -> usize {
+        match self.members.len() {
+            // One of two replicas needs no other vote.
+            2 => 1,
+            members if self.is_manual => vote_quorum(members),
+            members => commit_quorum(members),
+        }
+    }
+
+    /// The explanation if too many directories were restored from older copies.
     fn older_copies(&self, absent: &[NodeId]) -> Option<String> {
         let members = self.members.len();
         if members <= 2 || self.directories.len() >= commit_quorum(members) {
             return None;
         }
-        let is_older = |node: &NodeId| !self.directories.contains_key(node);
-        let older: Vec<NodeId> = self.members.iter().copied().filter(is_older).collect();
+        let mut older = self.members.clone();
+        older.retain(|node| !self.directories.contains_key(node));
         let step = match absent {
             _ if self.is_manual => {
                 "Continue with the one that has most (`promote --force`)".to_owned()
@@ -91,6 +101,40 @@ impl NodeStatus {
             "the directories of {} are older copies of themselves. {step}",
             list_of(&older)
         ))
+    }
+}
+
+/// Why a campaign has failed, for events and for the operator who requested the promotion. `absent`
+/// has the members that are not connected.
+pub(super) fn explain_failed_campaign(reason: Reason, absent: &[NodeId]) -> String {
+    match reason {
+        Reason::TooFewPromises if absent.is_empty() => {
+            "too few replicas promised in time".to_owned()
+        }
+        Reason::TooFewPromises => {
+            format!("too few replicas promised in time: start {}", list_of(absent))
+        }
+        Reason::TooFarBehind(node) => {
+            format!(
+                "node {node} has newer records that this node cannot fetch: make node {node} lead"
+            )
+        }
+        Reason::Fenced(promise) => {
+            format!("epoch {} is promised to node {}", promise.epoch, promise.leader.node)
+        }
+        Reason::NoMember => {
+            "this node does not vote: it is not a member, or its directory has lost data".to_owned()
+        }
+        Reason::Lineage => "another cluster continues this log".to_owned(),
+        Reason::OldMembers => {
+            "the members of the cluster have changed: the node tries again".to_owned()
+        }
+        Reason::NotBegun => {
+            "the log cannot start the epoch: check whether the disk is full".to_owned()
+        }
+        Reason::NotFetched => {
+            "records that only another replica has could not be fetched in time".to_owned()
+        }
     }
 }
 

@@ -2,10 +2,10 @@
 //! lineages have one.
 //!
 //! Format: magic (4 bytes), the lineages as in messages, and the CRC-32 of all that. The superblock
-//! has no room for it.
+//! is too small for this content.
 //!
-//! Crash: the old file or the new one. A lost or damaged file costs nothing while a peer or client
-//! knows its content.
+//! A crash leaves the old file or the new one. A lost or damaged file costs nothing while a peer or
+//! client knows its content.
 
 use std::fs::File;
 use std::io;
@@ -31,15 +31,17 @@ fn decode(bytes: &[u8]) -> Option<Lineages> {
     if crc32fast::hash(content) != u32::from_le_bytes(*checksum) {
         return None;
     }
-    let mut d = Decoder::new(content);
-    d.take().ok().filter(|magic: &u32| *magic == MAGIC)?;
-    d.take().ok()
+    let mut decoder = Decoder::new(content);
+    if decoder.take::<u32>().ok()? != MAGIC {
+        return None;
+    }
+    decoder.take().ok()
 }
 
 /// Replaces the file, and makes it durable.
 ///
 /// # Errors
-/// Those of the file system. The old file is still there then.
+/// The file system has failed. The old file is still there then.
 pub(crate) fn save(directory: &Path, lineages: &Lineages) -> io::Result<()> {
     let mut content = MAGIC.to_le_bytes().to_vec();
     put(lineages, &mut content);

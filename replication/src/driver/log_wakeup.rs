@@ -9,13 +9,14 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::event::Event;
 use super::storage::Storage;
 
-/// Sends [`Event::Moved`] to the loop. Further calls do nothing until the loop calls
+/// Sends [`Event::LogChanged`] to the loop. Further calls do nothing until the loop calls
 /// [`LogWakeup::rearm`].
 #[derive(Clone)]
 pub(crate) struct LogWakeup {
+    /// Whether an event was sent that the loop has not handled yet.
     is_pending: Arc<AtomicBool>,
     /// Whether changes of the log wake the loop. Off while only operations change the log, because
-    /// their results do that already.
+    /// their results wake the loop already.
     is_listening: Arc<AtomicBool>,
     events: UnboundedSender<Event>,
 }
@@ -28,11 +29,12 @@ impl LogWakeup {
     pub(crate) fn wake(&self) {
         if !self.is_pending.swap(true, Ordering::AcqRel) {
             // Receivers of `Handle::ack_progress` notice the end of the loop.
-            let _ = self.events.send(Event::Moved);
+            let _ = self.events.send(Event::LogChanged);
         }
     }
 
-    /// Lets changes of the log wake the loop, and its failure always.
+    /// Lets changes of the log wake the loop. A failure of the log wakes the loop even while it is
+    /// not listening.
     pub(super) fn listen(&self, storage: &Storage) {
         let wakeup = self.clone();
         storage.replica().notify(Box::new(move |event| {
@@ -50,7 +52,7 @@ impl LogWakeup {
         self.is_listening.store(is_listening, Ordering::Release);
     }
 
-    /// Has the next [`LogWakeup::wake`] send an event again.
+    /// Makes the next [`LogWakeup::wake`] send an event again.
     pub(super) fn rearm(&self) {
         self.is_pending.store(false, Ordering::Release);
     }

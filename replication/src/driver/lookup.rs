@@ -4,21 +4,21 @@
 use super::event::Event;
 use super::snapshot_sender::SnapshotSender;
 use super::storage::Storage;
-use crate::protocol::action::{Lookup, ReadAsked};
+use crate::protocol::action::{Lookup, ReadRequest};
 
 impl Lookup {
-    /// The result if the log cannot be read.
+    /// The result if the log cannot be read. `None` for lookups that report a failure otherwise.
     pub(crate) fn failed(&self) -> Option<Event> {
         match *self {
-            Lookup::Read(ReadAsked { peer, stream: number, .. })
-            | Lookup::Chunk { peer, stream: number, .. }
-            | Lookup::Position { peer, number, .. } => Some(Event::Unread(peer, number)),
-            _ => None,
+            Lookup::Read(ReadRequest { peer, flow: number, .. })
+            | Lookup::Chunk { peer, flow: number, .. }
+            | Lookup::Position { peer, number, .. } => Some(Event::ReadFailed { peer, number }),
+            Lookup::Checkpoint { .. } | Lookup::SaveState(_) | Lookup::SaveLineages(_) => None,
         }
     }
 
-    /// Runs the request. Chunks of checkpoints have at most `chunk_bytes`. `None` if there is no
-    /// result: the caller stores the lineages.
+    /// Runs the lookup. Chunks of checkpoints have at most `chunk_bytes`. `None` for
+    /// [`Lookup::SaveLineages`], which the caller carries out, and which has no result.
     pub(crate) fn run(
         &self,
         storage: &Storage,
@@ -26,26 +26,32 @@ impl Lookup {
         chunk_bytes: usize,
     ) -> Option<Event> {
         match *self {
-            Lookup::SaveState(ref state) => Some(Event::Ended(storage.note(state))),
+            Lookup::SaveState(ref state) => {
+                Some(Event::OperationEnded(storage.save_cluster_state(state)))
+            }
             Lookup::SaveLineages(_) => None,
-            Lookup::Read(asked) => {
-                let bytes_max = usize::try_from(asked.bytes_max).unwrap_or(usize::MAX);
-                let read = storage.read((asked.peer, asked.stream), asked.from, bytes_max);
-                read.map_or_else(|_| self.failed(), |piece| Some(Event::Read(asked, piece)))
+            Lookup::Read(request) => {
+                let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
+                match storage.read(request.peer, request.flow, request.from, bytes_max) {
+                    Ok(piece) => Some(Event::PieceRead { request, piece }),
+                    Err(_) => self.failed(),
+                }
             }
             Lookup::Checkpoint { peer, number } => {
-                let found = snapshots.find(storage, peer, number);
-                Some(Event::SnapshotFound(peer, number, found.ok().flatten()))
+                // An unreadable checkpoint counts as no checkpoint.
+                let offer = snapshots.find(storage, peer, number).unwrap_or(None);
+                Some(Event::CheckpointFound { peer, number, offer })
             }
-            Lookup::Chunk { peer, stream, offset } => {
-                let read = snapshots.read(peer, stream, offset, chunk_bytes);
-                let read = read.map(|bytes| Event::StateRead(peer, stream, offset, bytes));
-                read.or_else(|| self.failed())
+            Lookup::Chunk { peer, flow, offset } => {
+                match snapshots.read(peer, flow, offset, chunk_bytes) {
+                    Some(bytes) => Some(Event::ChunkRead { peer, flow, offset, bytes }),
+                    None => self.failed(),
+                }
             }
-            Lookup::Position { peer, number, at } => {
-                let place = storage.replica().place_at(at);
-                place.map_or_else(|_| self.failed(), |at| Some(Event::Placed(peer, number, at)))
-            }
+            Lookup::Position { peer, number, at } => match storage.replica().place_at(at.into()) {
+                Ok(position) => Some(Event::PositionFound { peer, number, position }),
+                Err(_) => self.failed(),
+            },
         }
     }
 }

@@ -36,11 +36,3 @@ mod status_source;
 pub(crate) mod storage;
 mod throttle;
 mod watcher;
-
-#[cfg(feature = "sim")]
-pub(crate) use self::{
-    anti_entropy::Mender, disk_thread::gather, event::Link, node_loop::NodeLoop,
-    node_loop::Outputs, node_status::RegisterState, register_client::RegisterClient, setup::Setup,
-    snapshot_sender::SnapshotSender, storage::Done, storage::Storage, storage::StorageError,
-    storage::is_final,
-};

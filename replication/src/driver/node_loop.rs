@@ -6,9 +6,11 @@
 //! acknowledged. It needs no runtime, thread or socket: time and random numbers are passed in,
 //! requests leave through [`Outputs`] and [`Link`]s, and their results come back as events.
 //!
-//! - V1. Operations reach the disk in the order in which the node requested them: they use one
+//! Invariants
+//!
+//! - LOOP-1. Operations reach the disk in the order in which the node requested them: they use one
 //!   queue and one thread. Exception: the catch-up thread stores the cluster state.
-//! - V2. Events of a replaced connection are ignored. They are recognized by the connection's
+//! - LOOP-2. Events of a replaced connection are ignored. They are recognized by the connection's
 //!   number.
 //!
 //! Limits: the windows of the node bound the data in flight to a peer, and those of the sender the
@@ -42,11 +44,11 @@ use super::node_status::NodeStatus;
 use super::register_client::RegisterClient;
 use super::setup::Setup;
 use super::status_source::StatusSource;
+use super::storage::reading::MemoryRead;
 use super::storage::{Done, Piece, Storage, StorageError};
 use super::watcher::Watcher;
 use crate::events::queue::EventSink;
-use crate::protocol::action::{Action, Lookup, Notice, Operation, ReadAsked};
-use crate::protocol::anti_entropy::repair::RepairStep;
+use crate::protocol::action::{Action, Lookup, Notice, Operation, ReadRequest, SentPiece};
 use crate::protocol::anti_entropy::{AntiEntropy, Job};
 use crate::protocol::bootstrap;
 use crate::protocol::divergence::Summary;
@@ -57,6 +59,7 @@ use crate::protocol::message::Message;
 use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
+use crate::protocol::segment_offset::SegmentOffset;
 
 /// Maximum time between two checks of the node and its log.
 const CHECK_MS: u64 = 100;
@@ -67,11 +70,13 @@ const PIECE_BYTES_MAX: u64 = 1 << 20;
 
 /// Where the loop sends its requests. Their results come back as [`Event`]s.
 pub(crate) struct Outputs {
-    /// For the log. They must run in this order.
+    /// The operations on the log, which must run in the order of this queue.
     pub(crate) operations: Sender<Operation>,
+    /// The requests for the catch-up thread.
     pub(crate) lookups: Sender<Lookup>,
+    /// The requests for the repair thread.
     pub(crate) jobs: Sender<Job>,
-    /// Receives [`Event::Moved`] when the log has changed.
+    /// Receives [`Event::LogChanged`] when the log has changed.
     pub(crate) events: UnboundedSender<Event>,
     /// `None`: an operator chooses the leader.
     pub(crate) register: Option<Box<dyn RegisterClient>>,
@@ -81,17 +86,25 @@ pub(crate) struct Outputs {
     pub(crate) notices: Option<Sender<Notice>>,
 }
 
-/// See the description of this file. Call [`NodeLoop::begin`] first. Then pass each event to
-/// [`NodeLoop::handle`], and call [`NodeLoop::advance`] after the last one that is there, and when
-/// [`NodeLoop::poll_timeout`] is due.
+/// The present connection to a peer.
+struct Connection {
+    number: u64,
+    link: Box<dyn Link>,
+}
+
+/// The event loop of one node.
+///
+/// Call [`NodeLoop::begin`] first. Then pass each event to [`NodeLoop::handle`]. Call
+/// [`NodeLoop::advance`] when no more events are waiting, and when [`NodeLoop::poll_timeout`] is
+/// due.
 pub(crate) struct NodeLoop {
     now_ms: u64,
     pub(crate) node: Node,
-    own: NodeId,
+
     pub(crate) storage: Arc<Storage>,
     /// This replica, as its peers see it.
     summary: Summary,
-    links: BTreeMap<NodeId, (u64, Box<dyn Link>)>,
+    links: BTreeMap<NodeId, Connection>,
     outputs: Outputs,
     anti_entropy: AntiEntropy,
     pub(crate) log_wakeup: LogWakeup,
@@ -101,6 +114,7 @@ pub(crate) struct NodeLoop {
     has_appended: bool,
     /// When to check the log for such records, even if no event reports them.
     check_ms: u64,
+    /// The end of the durable log, as the node last learned it.
     durable: LogPosition,
     pub(crate) ack_progress: watch::Sender<AckProgress>,
     leaders: watch::Sender<Option<(Epoch, NodeId)>>,
@@ -115,8 +129,8 @@ pub(crate) struct NodeLoop {
     event_sink: Arc<EventSink>,
     configured: BTreeSet<NodeId>,
     retain_for_followers_bytes: u64,
-    /// The first LSN of the log that the followers were told.
-    told_first_lsn: Lsn,
+    /// The first LSN of the log as it was last sent to the followers.
+    announced_first_lsn: Lsn,
     /// Waits for the outcome of an operator's promotion of this node.
     promotion: Option<oneshot::Sender<Result<Epoch, String>>>,
     /// Waits until another node leads, because this one is about to stop.
@@ -140,12 +154,12 @@ impl NodeLoop {
         failover.manual = outputs.register.is_none().then(ManualElection::default);
         let watcher = Watcher::new(&settings, summary.end, now_ms);
         let node = Node::new(settings, &summary, now_ms);
-        // Published before the loop runs: a default would say that the node belongs to no cluster.
+        // Published before the loop runs: a default would report that the node belongs to no
+        // cluster.
         let status = status_source.status(&node, now_ms, summary.end);
         NodeLoop {
             now_ms,
             node,
-            own,
             storage,
             durable: summary.end,
             summary,
@@ -164,10 +178,10 @@ impl NodeLoop {
             is_status_late: false,
             watcher,
             refusal_pause: RefusalPause::default(),
-            event_sink: setup.teller,
+            event_sink: setup.event_sink,
             configured: setup.configured,
             retain_for_followers_bytes: setup.retain_for_followers_bytes,
-            told_first_lsn: Lsn::FIRST,
+            announced_first_lsn: Lsn::FIRST,
             promotion: None,
             stop: None,
             failover,
@@ -189,13 +203,13 @@ impl NodeLoop {
         }
     }
 
-    /// Starts the node. `stored` is what it has stored of the log's lineages.
+    /// Starts the node. `stored` is the content of its lineage file.
     pub(crate) fn begin(&mut self, stored: &Lineages) -> Result<(), StorageError> {
         self.storage.replica().defer_writes(true);
         self.node.set_configured(&self.configured);
         self.node.handle_lineages(stored);
         if self.node.lineages.has_given_up() && self.node.lineages != *stored {
-            // Retention may delete the epochs that show it.
+            // Retention may delete the epochs that show the given-up lineages.
             self.look_up(Lookup::SaveLineages(self.node.lineages.clone()))?;
         }
         self.try_bootstrap()?;
@@ -206,11 +220,17 @@ impl NodeLoop {
 
     /// When to call [`NodeLoop::advance`] if no event arrives before.
     pub(crate) fn poll_timeout(&self) -> u64 {
-        let node_ms = self.node.poll_timeout().unwrap_or(u64::MAX);
-        let status_ms = if self.is_status_late { self.status_due_ms } else { u64::MAX };
-        let election_ms = self.failover.poll_timeout(&self.node);
-        let due_ms = node_ms.min(self.anti_entropy.poll_timeout()).min(status_ms);
-        due_ms.min(election_ms).min(self.check_ms)
+        let mut due_ms = self
+            .check_ms
+            .min(self.anti_entropy.poll_timeout())
+            .min(self.failover.poll_timeout(&self.node));
+        if let Some(node_ms) = self.node.poll_timeout() {
+            due_ms = due_ms.min(node_ms);
+        }
+        if self.is_status_late {
+            due_ms = due_ms.min(self.status_due_ms);
+        }
+        due_ms
     }
 
     /// Handles what is due, and publishes the state after the last events.
@@ -227,6 +247,7 @@ impl NodeLoop {
             self.check_ms = now_ms + CHECK_MS;
             self.has_appended = true;
         }
+
         self.run_election();
         self.run_actions()?;
         self.publish(now_ms);
@@ -237,8 +258,8 @@ impl NodeLoop {
         Ok(())
     }
 
-    /// Whether records may have been appended since the last call whose write the caller must start
-    /// now.
+    /// Whether records may have been appended since the last call. The caller must then start their
+    /// write.
     pub(crate) fn take_appended(&mut self) -> bool {
         std::mem::take(&mut self.has_appended)
     }
@@ -261,22 +282,11 @@ impl NodeLoop {
     fn handle_event(&mut self, event: Event) -> Result<(), StorageError> {
         match event {
             Event::Connected { peer, number, link } => {
-                self.note_acked();
-                self.summary = self.storage.summary();
-                if let Some((_, replaced)) = self.links.insert(peer, (number, link)) {
-                    replaced.close();
-                    self.node.handle_disconnected(peer, &self.summary);
-                    self.anti_entropy.handle_disconnected(self.now_ms, peer);
-                }
-                self.node.handle_connected(peer, &self.summary);
+                self.handle_connected(peer, Connection { number, link });
             }
             Event::Disconnected { peer, number } => {
                 if self.is_current(peer, number) {
-                    self.note_acked();
-                    self.links.remove(&peer);
-                    self.summary = self.storage.summary();
-                    self.node.handle_disconnected(peer, &self.summary);
-                    self.anti_entropy.handle_disconnected(self.now_ms, peer);
+                    self.handle_disconnected(peer);
                 }
             }
             Event::Message { peer, number, message } => {
@@ -284,72 +294,100 @@ impl NodeLoop {
                     self.handle_message(peer, message)?;
                 }
             }
-            Event::Moved => self.handle_log_event()?,
-            Event::Ended(ended) => self.handle_ended(ended?),
-            Event::Placed(peer, number, place) => self.node.handle_place(peer, number, place),
-            Event::SnapshotFound(peer, number, offer) => {
-                let whole = self.storage.whole_summary();
-                self.node.handle_beginning(peer, number, offer, &whole);
+
+            Event::LogChanged => self.handle_log_change()?,
+            Event::OperationEnded(result) => self.handle_operation_ended(result?),
+            Event::PositionFound { peer, number, position } => {
+                self.node.handle_position(peer, number, position);
             }
-            Event::StateRead(peer, stream, offset, bytes) => {
-                self.node.handle_state_read(peer, stream, offset, bytes);
+            Event::CheckpointFound { peer, number, offer } => {
+                let summary = self.storage.summary_with_all_epochs();
+                self.node.handle_checkpoint_found(peer, number, offer, &summary);
             }
-            Event::Read(asked, piece) => self.handle_read(asked, piece),
-            Event::Unread(peer, number) => self.node.handle_unread(peer, number, &self.summary),
-            Event::Stand(answer) => self.campaign(answer),
-            Event::Lineages(theirs, answer) => self.answer_lineages(&theirs, answer),
-            Event::Committed(from, epoch, lsn) => self.node.handle_committed(from, epoch, lsn),
-            Event::Wish(wish) => self.node.wish(wish),
-            Event::HandOver(answer) => {
-                self.stop = Some(answer);
+            Event::ChunkRead { peer, flow, offset, bytes } => {
+                self.node.handle_chunk_read(peer, flow, offset, bytes);
+            }
+            Event::PieceRead { request, piece } => self.send_piece(request, piece),
+            Event::ReadFailed { peer, number } => {
+                self.node.handle_read_failed(peer, number, &self.summary);
+            }
+
+            Event::Promote(response) => self.campaign(response),
+            Event::Lineages(reported, response) => self.exchange_lineages(&reported, response),
+            Event::LeaderCommitted { leader, epoch, commit_lsn } => {
+                self.node.handle_committed(leader, epoch, commit_lsn);
+            }
+            Event::ChangeMembers(change) => self.node.request_change(change),
+            Event::HandOver(response) => {
+                self.stop = Some(response);
                 self.failover.prepare_stop(self.now_ms, &self.node);
             }
-            Event::Taken(number, given) => self.handle_taken(number, given),
-            Event::Activated(epoch, active) => {
-                self.failover.handle_activated(self.now_ms, epoch, active, &self.node);
+
+            Event::EpochResponse { number, grant } => self.handle_epoch_response(number, grant),
+            Event::Activated { epoch, result } => {
+                self.failover.handle_activated(self.now_ms, epoch, result, &self.node);
             }
-            Event::Mended(step) => {
-                if let Some(segment) =
-                    self.anti_entropy.mending().filter(|_| step == RepairStep::Finished)
-                {
-                    self.watcher.handle_repaired(segment);
-                }
-                self.anti_entropy.handle_step(self.now_ms, step);
+
+            Event::RepairAdvanced(step) => self.handle_repair_step(step),
+            Event::RangeRead { peer, response } => {
+                self.send(peer, response);
+                self.anti_entropy.handle_range_read(peer);
             }
-            Event::Told(peer, part) => {
-                self.send(peer, part);
-                self.anti_entropy.handle_told(peer);
-            }
+            // The caller ends the loop.
             Event::Stop => {}
         }
         Ok(())
     }
 
+    /// Registers a connection, which replaces an earlier one to the same peer.
+    fn handle_connected(&mut self, peer: NodeId, connection: Connection) {
+        self.note_acked();
+        self.summary = self.storage.summary();
+        if let Some(replaced) = self.links.insert(peer, connection) {
+            replaced.link.close();
+            self.node.handle_disconnected(peer, &self.summary);
+            self.anti_entropy.handle_disconnected(self.now_ms, peer);
+        }
+        self.node.handle_connected(peer, &self.summary);
+    }
+
+    fn handle_disconnected(&mut self, peer: NodeId) {
+        self.note_acked();
+        self.links.remove(&peer);
+        self.summary = self.storage.summary();
+        self.node.handle_disconnected(peer, &self.summary);
+        self.anti_entropy.handle_disconnected(self.now_ms, peer);
+    }
+
+    /// Records the followers' progress, which the node forgets when a connection ends.
     fn note_acked(&mut self) {
-        self.status_source.note_acked(&self.node, (self.own, self.durable), self.now_ms);
+        self.status_source.note_acked(&self.node, self.durable, self.now_ms);
     }
 
     fn send(&self, to: NodeId, message: Message) {
-        if let Some((_, link)) = self.links.get(&to) {
-            link.send(message);
+        if let Some(connection) = self.links.get(&to) {
+            connection.link.send(message);
         }
     }
 
+    /// Whether the present connection to a peer has this number (LOOP-2).
     fn is_current(&self, peer: NodeId, number: u64) -> bool {
-        self.links.get(&peer).is_some_and(|(current, _)| *current == number)
+        self.links.get(&peer).is_some_and(|connection| connection.number == number)
     }
 
+    /// Passes a message to the state machine that handles it.
     fn handle_message(&mut self, peer: NodeId, message: Message) -> Result<(), StorageError> {
         let now_ms = self.now_ms;
-        if message.is_of_upkeep() {
+        if message.is_for_anti_entropy() {
             self.anti_entropy.handle_message(now_ms, peer, message);
             return Ok(());
         }
         if message == Message::HandOver && !self.storage.replica().has_room() {
+            // A node without free space cannot lead.
             return Ok(());
         }
         self.failover.note_message(now_ms, &message);
-        if message.is_of_failover() {
+        if message.is_for_failover() {
             self.failover.handle_message(now_ms, peer, &message, &self.node);
             return Ok(());
         }
@@ -370,9 +408,12 @@ impl NodeLoop {
             self.status_source.heard_ms = Some(now_ms);
         }
         if is_hello {
-            let has_same_log = self.node.has_same_log(peer, &self.summary);
-            self.anti_entropy.handle_hello(now_ms, peer, has_same_log);
-            self.anti_entropy.counting = self.node.counting();
+            if self.node.has_same_log(peer, &self.summary) {
+                self.anti_entropy.add_peer(now_ms, peer);
+            } else {
+                self.anti_entropy.handle_disconnected(now_ms, peer);
+            }
+            self.anti_entropy.set_voters(self.node.voters());
             self.try_bootstrap()?;
         }
         Ok(())
@@ -384,9 +425,13 @@ impl NodeLoop {
         if self.is_bootstrapping || !self.summary.members.is_empty() {
             return Ok(());
         }
-        let summary = |peer: &NodeId| Some((*peer, self.node.summary_of(*peer)?.clone()));
-        let peers = self.links.keys().filter_map(summary).collect();
-        let members = bootstrap::members(self.own, &self.summary, &self.configured, &peers);
+        let mut peers = BTreeMap::new();
+        for &peer in self.links.keys() {
+            if let Some(summary) = self.node.summary_of(peer) {
+                peers.insert(peer, summary.clone());
+            }
+        }
+        let members = bootstrap::members(self.node.own(), &self.summary, &self.configured, &peers);
         if let Some(members) = members {
             self.is_bootstrapping = true;
             self.look_up(Lookup::SaveState(ClusterState { members, ..ClusterState::default() }))?;
@@ -394,7 +439,7 @@ impl NodeLoop {
         Ok(())
     }
 
-    fn handle_ended(&mut self, done: Done) {
+    fn handle_operation_ended(&mut self, done: Done) {
         if !matches!(done, Done::Durable(_)) {
             self.summary = self.storage.summary();
         }
@@ -403,54 +448,61 @@ impl NodeLoop {
                 self.durable = self.summary.end;
                 self.node.handle_promised(promise, &self.summary);
             }
-            Done::Cut(number, done) => {
+            Done::Truncated { number, outcome } => {
                 self.durable = self.summary.end;
-                self.node.handle_cut(number, done);
+                self.node.handle_truncated(number, outcome);
             }
-            Done::StateTaken(number, done) => self.node.handle_state_taken(number, done),
+            Done::ChunkWritten { number, outcome } => {
+                self.node.handle_chunk_written(number, outcome)
+            }
             // Use the current position. The one in the result may be older than what the node
             // already knows.
             Done::Durable(_) => self.note_durable(),
             Done::Refused => self.node.handle_append_failed(),
-            Done::Began(promise, place) => {
-                self.durable = place;
+            Done::Began(promise, durable) => {
+                self.durable = durable;
                 self.node.handle_began(self.now_ms, promise, &self.summary);
-                self.node.handle_durable(place, &self.summary);
-                self.node.handle_more();
+                self.node.handle_durable(durable, &self.summary);
+                self.node.handle_log_growth();
             }
             Done::NotBegun => self.node.handle_not_begun(),
-            Done::Noted => {
+            Done::StateSaved => {
                 if !self.node.is_made() && !self.summary.members.is_empty() {
                     self.node.set_members(self.summary.members.clone());
-                    self.node.broadcast_summary(&self.summary, false);
+                    self.node.broadcast_summary(&self.summary);
                 }
-                self.node.handle_noted(&self.summary);
+                self.node.handle_state_saved(&self.summary);
             }
             Done::Refilled => self.node.handle_refilled(&self.summary),
         }
     }
 
-    fn handle_read(&mut self, asked: ReadAsked, piece: Option<Piece>) {
-        let ReadAsked { peer, stream, from, commit_lsn, .. } = asked;
-        let sent = piece.as_ref().map(|piece| (piece.end, piece.bytes.len() as u64));
-        if let (Some(piece), Some((_, link))) = (piece, self.links.get(&peer)) {
-            let after = (from.segment, from.offset);
-            let Piece { end, bytes } = piece;
-            link.send(Message::Batches { stream, after, end, commit_lsn, bytes });
-        }
-        self.node.handle_sent(peer, stream, sent);
+    /// Sends a piece that was read for a peer. `None` if the log has no more data.
+    fn send_piece(&mut self, request: ReadRequest, piece: Option<Piece>) {
+        let ReadRequest { peer, flow, from, commit_lsn, .. } = request;
+        let Some(Piece { end, bytes }) = piece else {
+            self.node.handle_sent(peer, flow, None);
+            return;
+        };
+
+        let sent = SentPiece { end, bytes: bytes.len() as u64 };
+        self.send(
+            peer,
+            Message::Batches { flow, after: SegmentOffset::of(&from), end, commit_lsn, bytes },
+        );
+        self.node.handle_sent(peer, flow, Some(sent));
     }
 
     /// Runs the actions of the node, and the tasks of the anti-entropy.
     fn run_actions(&mut self) -> Result<(), StorageError> {
         while let Some(action) = self.node.poll_action() {
             match action {
-                Action::Send { to, message: Message::Unready { stream } } => {
-                    self.refuse(to, stream);
+                Action::Send { to, message: Message::Unready { flow } } => {
+                    self.refuse(to, flow);
                 }
                 Action::Send { to, message } => self.send(to, message),
                 Action::Run(operation) => self.submit(operation)?,
-                Action::LookUp(Lookup::Read(asked)) => self.read(asked)?,
+                Action::LookUp(Lookup::Read(request)) => self.read(request)?,
                 Action::LookUp(lookup) => self.look_up(lookup)?,
                 Action::StopLeading => self.storage.replica().follow(),
                 Action::Commit(lsn) => self.storage.replica().set_commit_lsn(lsn),
@@ -463,9 +515,12 @@ impl NodeLoop {
         Ok(())
     }
 
+    /// Passes an operation to the disk thread, and decides whether changes of the log must wake the
+    /// loop from now on.
     fn submit(&self, operation: Operation) -> Result<(), StorageError> {
         match operation {
-            // Records that were appended here may still be written.
+            // A follower needs no wakeups, unless records that it appended as leader are still
+            // being written.
             Operation::Append(_) if self.log_wakeup.is_listening() => {
                 let log = self.storage.replica().log();
                 self.log_wakeup.set_listening(log.durable_lsn() != log.end_lsn());
@@ -482,31 +537,35 @@ impl NodeLoop {
 
     /// Sends a part of the log: at once if it is in memory, otherwise after the catch-up thread has
     /// read it.
-    fn read(&mut self, asked: ReadAsked) -> Result<(), StorageError> {
-        let asked = ReadAsked { bytes_max: asked.bytes_max.min(PIECE_BYTES_MAX), ..asked };
-        let bytes_max = usize::try_from(asked.bytes_max).unwrap_or(usize::MAX);
-        match self.storage.read_memory(asked.from, bytes_max) {
-            Some(piece) => self.handle_read(asked, piece),
-            None => self.look_up(Lookup::Read(asked))?,
+    fn read(&mut self, mut request: ReadRequest) -> Result<(), StorageError> {
+        request.bytes_max = request.bytes_max.min(PIECE_BYTES_MAX);
+        let bytes_max = usize::try_from(request.bytes_max).unwrap_or(usize::MAX);
+        match self.storage.read_memory(request.from, bytes_max) {
+            MemoryRead::Piece(piece) => self.send_piece(request, Some(piece)),
+            MemoryRead::AtEnd => self.send_piece(request, None),
+            MemoryRead::OnlyOnDisk => self.look_up(Lookup::Read(request))?,
         }
         Ok(())
     }
 
-    /// The log has grown or became durable.
-    fn handle_log_event(&mut self) -> Result<(), StorageError> {
+    /// The log has grown, has become durable, or has failed.
+    fn handle_log_change(&mut self) -> Result<(), StorageError> {
         // Rearm first, so that later changes send another event.
         self.log_wakeup.rearm();
         self.storage.check()?;
+
         // Send new records to the peers before this node writes them.
         self.storage.replica().place_if_idle();
-        self.node.handle_more();
+        self.node.handle_log_growth();
         self.note_durable();
+
         let log = self.storage.replica().log();
         self.has_appended = log.durable_lsn() != log.end_lsn();
         self.append_checks.send_modify(|checks| *checks += 1);
         Ok(())
     }
 
+    /// Passes the end of the durable log to the node, if that end has moved.
     fn note_durable(&mut self) {
         let durable = self.storage.replica().durable_place();
         if durable != self.durable {
@@ -526,7 +585,8 @@ impl Drop for NodeLoop {
     }
 }
 
-/// The error if a thread of the loop has ended. It panicked, or has already reported its own error.
+/// The error if a thread of the loop has ended. That thread has panicked, or has already reported
+/// its own error.
 pub(super) fn thread_ended() -> StorageError {
     StorageError::Append(AppendError::Closed)
 }

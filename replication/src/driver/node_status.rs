@@ -13,8 +13,6 @@ use crate::protocol::lineages::Conflict;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::view::RoleKind;
 
-pub(crate) use super::ack_progress::AckProgress;
-
 /// After this many missed heartbeats, the leader counts as lost.
 pub(crate) const MISSED_HEARTBEATS: u32 = 25;
 
@@ -41,12 +39,12 @@ pub struct FollowerStatus {
     pub retained: bool,
 }
 
-/// What the register of epochs says to a node without a leader.
+/// What the last requests to the register of epochs have shown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RegisterState {
-    /// Why it does not answer, if it does not.
+    /// Why the register does not respond, if it does not.
     pub(crate) failure: Option<String>,
-    /// The members of its newest set, if this node is not one of them.
+    /// The members of the register's newest set, if this node is not one of them.
     pub(crate) newest: Vec<NodeId>,
 }
 
@@ -84,23 +82,24 @@ pub(crate) struct NodeStatus {
     pub(crate) is_made: bool,
     /// The members of the cluster.
     pub(crate) members: Vec<NodeId>,
-    /// Connected ones, or this node, whose directory is new or has lost records. They cannot vote.
+    /// The members, this node or connected ones, whose directory is new or has lost records. They
+    /// cannot vote.
     pub(crate) lacking: Vec<NodeId>,
     /// The directories that count, by node.
     pub(crate) directories: BTreeMap<NodeId, u128>,
     /// Sealed segments whose digests differ between replicas.
     pub(crate) mismatches: Vec<Mismatch>,
-    /// Records below it were durable in this directory, and some of them are lost.
+    /// Records below this LSN were durable in this directory, and some of them are lost.
     pub(crate) missing_lsn: Option<Lsn>,
-    /// Records below it were committed when this process first had a leader, and some of them are
-    /// still missing here.
+    /// Records below this LSN were committed when this process first had a leader, and some of them
+    /// are still missing here.
     pub(crate) lacks_lsn: Option<Lsn>,
     /// Why this node has stopped, if another lineage continues its log.
     pub(crate) conflict: Option<Conflict>,
     /// Why the log refused records. `None` as soon as a record becomes durable again, or there is
-    /// room.
+    /// free space.
     pub(crate) refused: Option<String>,
-    /// What the register of epochs says while no node leads.
+    /// The state of the register of epochs, which may explain why no node leads.
     pub(crate) register: RegisterState,
     /// Whether an operator chooses the leader.
     pub(crate) is_manual: bool,
@@ -120,19 +119,19 @@ impl NodeStatus {
                 "only this node counts for a quorum: appends at `quorum` and `all` are acknowledged at `local`",
             );
         }
-        match (self.is_alone, self.degraded) {
-            (true, _) => {
-                Some("the other node is unavailable: records are stored on this node only")
-            }
-            (_, true) => Some(
-                "too few followers keep up: appends at `quorum` and `all` are acknowledged at `local`",
-            ),
-            _ => None,
+        if self.is_alone {
+            return Some("the other node is unavailable: records are stored on this node only");
         }
+        if self.degraded {
+            return Some(
+                "too few followers keep up: appends at `quorum` and `all` are acknowledged at `local`",
+            );
+        }
+        None
     }
 }
 
-/// Nodes as text.
+/// Formats nodes for a message: "node 2", or "nodes 2, 3".
 pub(crate) fn list_of(nodes: &[NodeId]) -> String {
     let numbers: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };

@@ -1,4 +1,5 @@
-//! Asks the register that the nodes share, and reports when it stops or resumes answering.
+//! Sends requests to the register that the nodes share, and reports when the register stops or
+//! resumes responding.
 //!
 //! Limits: one pending request of each kind, with a time limit. Times are milliseconds of the
 //! loop's clock.
@@ -20,39 +21,40 @@ use crate::coordination::{ConfigStore, StoreError, acquire, activate, check_regi
 use crate::events;
 use crate::events::EventKind;
 use crate::events::queue::EventSink;
-use crate::protocol::failover::{ActivationResult, EpochGrant, EpochRequest};
+use crate::protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
 use crate::protocol::members::Members;
 use crate::protocol::node::Node;
-use crate::protocol::node_id::NodeId;
-use crate::protocol::timeouts::{REGISTER_MS_MIN, REGISTER_ROUND_TRIPS};
+use crate::protocol::timeouts::register_ms_for;
 use crate::protocol::view::RoleKind;
 
-/// Milliseconds between two checks of the register, and the same after a request to it has failed.
+/// The time between two checks of the register.
 const CHECK_MS: u64 = 10_000;
+/// The time between two checks after a request to the register has failed.
 const CHECK_AGAIN_MS: u64 = 2000;
 
-/// After this many failures in a row, an event reports that the register does not answer. A
+/// After this many failures in a row, an event reports that the register does not respond. A
 /// register that the nodes keep themselves may fail briefly while it elects its own leader.
 const FAILURES_REPORTED: u32 = 3;
 
-/// Asks the register that grants epochs. Never blocks: results arrive as events.
+/// A client of the register that grants epochs. Never blocks: results arrive as events.
 pub(crate) trait RegisterClient: Send {
-    /// Takes the current state of the node. Returns whether the register is kept on this node, so
-    /// that another one should lead.
+    /// Observes the current state of the node. Returns whether the register is kept on this node,
+    /// so that another node should lead.
     fn note_node(&mut self, node: &Node, now_ms: u64) -> bool;
 
-    /// Requests an epoch. Result: [`Event::Taken`](super::handle::Event::Taken).
-    fn acquire_epoch(&self, number: u64, claim: EpochRequest, promised: Promise, limit: Duration);
+    /// Requests an epoch. Result: [`Event::EpochResponse`].
+    fn acquire_epoch(&self, number: u64, request: EpochRequest, promised: Promise, limit: Duration);
 
-    /// Marks an epoch as active. Result: [`Event::Activated`](super::handle::Event::Activated).
+    /// Marks an epoch as active. Result: [`Event::Activated`].
     fn activate(&self, epoch: Epoch, limit: Duration);
 
-    /// What the register said last, and how long it took to mark an epoch as active the last time,
-    /// in milliseconds. `None` if it has not done so yet, or does not answer.
+    /// What the last requests have shown, and the milliseconds that the last activation of an epoch
+    /// took. That time is `None` before the first activation, and while the register does not
+    /// respond.
     fn state(&self) -> (RegisterState, Option<u64>);
 }
 
-/// Uses a [`ConfigStore`]. Each request is a task of the runtime.
+/// The client for a register in a [`ConfigStore`]. Each request is a task of the runtime.
 pub(super) struct StoreClient {
     store: Arc<dyn ConfigStore>,
     lineage_id: u128,
@@ -63,34 +65,41 @@ pub(super) struct StoreClient {
     check_ms: u64,
     /// Time limit of a check. It does not back off, so that operators learn of an outage early.
     check_limit: Duration,
-    /// Whether the node leads, as the store was told last.
+    /// Whether the node leads, as it was last reported to the store.
     leads: bool,
+    /// The members, as they were last reported to the store.
     members: Members,
 }
-/// Counts failures of the register, and reports when it stops or resumes answering.
+
+/// The value of [`RegisterHealth::activation_ms`] before the first activation.
+const UNKNOWN_MS: u64 = u64::MAX;
+
+/// Counts failures of the register, and reports when it stops or resumes responding.
 struct RegisterHealth {
     event_sink: Arc<EventSink>,
     /// Failures in a row.
     failures: AtomicU32,
-    /// How long the register took to mark an epoch as active, in milliseconds. [`u64::MAX`] if
-    /// unknown.
-    change_ms: AtomicU64,
+    /// How long the register took to mark an epoch as active, in milliseconds. [`UNKNOWN_MS`]
+    /// before the first activation.
+    activation_ms: AtomicU64,
+    /// Whether a periodic check is in flight.
     is_checking: AtomicBool,
-    /// What it said last.
     state: Mutex<RegisterState>,
 }
 
 impl RegisterHealth {
-    /// Waits for the register's answer, up to the time limit. Counts failures, and reports when the
-    /// register stops or resumes answering.
+    /// Waits for the register's response, up to the time limit. Counts failures, and reports when
+    /// the register stops or resumes responding.
     async fn wait<T>(
         &self,
         limit: Duration,
-        asked: impl Future<Output = Result<T, StoreError>>,
+        request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let late = |_| Err(StoreError(format!("no answer within {limit:?}")));
-        let answered = tokio::time::timeout(limit, asked).await.unwrap_or_else(late);
-        match &answered {
+        let response = match tokio::time::timeout(limit, request).await {
+            Ok(response) => response,
+            Err(_) => Err(StoreError(format!("no answer within {limit:?}"))),
+        };
+        match &response {
             Ok(_) => {
                 self.state.lock().failure = None;
                 if self.failures.swap(0, Ordering::Relaxed) >= FAILURES_REPORTED {
@@ -105,27 +114,27 @@ impl RegisterHealth {
                 }
             }
         }
-        answered
+        response
     }
 }
 
 impl StoreClient {
-    /// `None` without a store.
+    /// The client of a node. `None` if an operator chooses the leader, so that there is no
+    /// register.
     pub(super) fn of(
         setup: &Setup,
         events: &UnboundedSender<Event>,
     ) -> Option<Box<dyn RegisterClient>> {
-        let limit_ms =
-            setup.round_trip_ms.saturating_mul(REGISTER_ROUND_TRIPS).max(REGISTER_MS_MIN);
+        let limit_ms = register_ms_for(setup.round_trip_ms);
         let client = StoreClient {
             store: Arc::clone(setup.store.as_ref()?),
             lineage_id: setup.storage.identity().lineage_id,
             leader: setup.settings.leader,
             events: events.clone(),
             health: Arc::new(RegisterHealth {
-                event_sink: Arc::clone(&setup.teller),
+                event_sink: Arc::clone(&setup.event_sink),
                 failures: AtomicU32::new(0),
-                change_ms: AtomicU64::new(u64::MAX),
+                activation_ms: AtomicU64::new(UNKNOWN_MS),
                 is_checking: AtomicBool::new(false),
                 state: Mutex::default(),
             }),
@@ -145,31 +154,37 @@ impl StoreClient {
         if !is_due || self.health.is_checking.swap(true, Ordering::Relaxed) {
             return;
         }
-        let fails = self.health.failures.load(Ordering::Relaxed) > 0;
-        self.check_ms = now_ms + if fails { CHECK_AGAIN_MS } else { CHECK_MS };
+        let is_failing = self.health.failures.load(Ordering::Relaxed) > 0;
+        self.check_ms = now_ms + if is_failing { CHECK_AGAIN_MS } else { CHECK_MS };
+
         let store = Arc::clone(&self.store);
         let lineage_id = self.lineage_id;
         let health = Arc::clone(&self.health);
         let promised = node.promised();
         let led = node.led_epoch();
         let events = self.events.clone();
-        let known = node.settings.members.since;
+        let known_since = node.settings.members.since;
         let leader = self.leader;
+        let own = node.own();
         let limit = self.check_limit;
         tokio::spawn(async move {
             let checked = health.wait(limit, check_register(&*store, lineage_id, promised)).await;
             health.is_checking.store(false, Ordering::Relaxed);
             if let Ok(members) = &checked {
-                let own = NodeId::new(leader.node);
-                let is_left_out = members.since > known
-                    && own.is_some_and(|own| !members.counts(own, leader.incarnation));
-                let newest = members.directories.keys().copied().filter(|_| is_left_out);
-                health.state.lock().newest = newest.collect();
+                let is_left_out =
+                    members.since > known_since && !members.counts(own, leader.incarnation);
+                health.state.lock().newest = if is_left_out {
+                    members.directories.keys().copied().collect()
+                } else {
+                    Vec::new()
+                };
             }
             // The register may be lost or restored from a backup. So the leader marks its epoch as
             // active again. It requests a new epoch if the register no longer knows this one.
-            if let (Err(_), Some(epoch)) = (checked, led) {
-                let _ = events.send(Event::Activated(epoch, ActivationResult::Unknown));
+            if checked.is_err()
+                && let Some(epoch) = led
+            {
+                let _ = events.send(Event::Activated { epoch, result: ActivationResult::Unknown });
             }
         });
     }
@@ -189,17 +204,23 @@ impl RegisterClient for StoreClient {
         self.store.is_kept_here()
     }
 
-    fn acquire_epoch(&self, number: u64, claim: EpochRequest, promised: Promise, limit: Duration) {
+    fn acquire_epoch(
+        &self,
+        number: u64,
+        request: EpochRequest,
+        promised: Promise,
+        limit: Duration,
+    ) {
         let store = Arc::clone(&self.store);
         let lineage_id = self.lineage_id;
         let leader = self.leader;
         let events = self.events.clone();
         let health = Arc::clone(&self.health);
         tokio::spawn(async move {
-            let taken =
-                health.wait(limit, acquire(&*store, lineage_id, &claim, leader, promised)).await;
+            let acquisition = acquire(&*store, lineage_id, &request, leader, promised);
+            let grant = health.wait(limit, acquisition).await.unwrap_or(EpochGrant::Nothing);
             // The send fails only if the loop has ended.
-            let _ = events.send(Event::Taken(number, taken.unwrap_or(EpochGrant::Nothing)));
+            let _ = events.send(Event::EpochResponse { number, grant });
         });
     }
 
@@ -210,22 +231,22 @@ impl RegisterClient for StoreClient {
         let events = self.events.clone();
         let health = Arc::clone(&self.health);
         tokio::spawn(async move {
-            let asked = Instant::now();
-            let active = health.wait(limit, activate(&*store, lineage_id, epoch, leader)).await;
-            let active = active.unwrap_or(ActivationResult::Unknown);
-            if active == ActivationResult::Noted {
-                let ms = u64::try_from(asked.elapsed().as_millis()).unwrap_or(u64::MAX);
-                health.change_ms.store(ms, Ordering::Relaxed);
+            let started = Instant::now();
+            let activation = activate(&*store, lineage_id, epoch, leader);
+            let result = health.wait(limit, activation).await.unwrap_or(ActivationResult::Unknown);
+            if result == ActivationResult::Noted {
+                let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+                health.activation_ms.store(ms, Ordering::Relaxed);
             }
-            let _ = events.send(Event::Activated(epoch, active));
+            let _ = events.send(Event::Activated { epoch, result });
         });
     }
 
     fn state(&self) -> (RegisterState, Option<u64>) {
         let health = &self.health;
-        let is_answering = health.failures.load(Ordering::Relaxed) < FAILURES_REPORTED;
-        let change_ms = Some(health.change_ms.load(Ordering::Relaxed));
-        let change_ms = change_ms.filter(|ms| is_answering && *ms < u64::MAX);
-        (health.state.lock().clone(), change_ms)
+        let is_responding = health.failures.load(Ordering::Relaxed) < FAILURES_REPORTED;
+        let activation_ms = health.activation_ms.load(Ordering::Relaxed);
+        let is_known = is_responding && activation_ms != UNKNOWN_MS;
+        (health.state.lock().clone(), is_known.then_some(activation_ms))
     }
 }

@@ -34,5 +34,5 @@ pub(crate) struct Setup {
     /// The register that grants epochs. `None`: an operator chooses the leader.
     pub(crate) store: Option<Arc<dyn ConfigStore>>,
     /// Receives the events of the node.
-    pub(crate) teller: Arc<EventSink>,
+    pub(crate) event_sink: Arc<EventSink>,
 }

@@ -17,13 +17,14 @@ use crate::protocol::snapshot_install::Offer;
 /// The checkpoints that are being sent, one for each peer.
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotSender {
-    open: BTreeMap<NodeId, Open>,
+    open: BTreeMap<NodeId, OpenCheckpoint>,
 }
 
 #[derive(Debug)]
-struct Open {
-    stream: u64,
+struct OpenCheckpoint {
+    flow: u64,
     reader: CheckpointReader,
+    /// The offset of the next chunk.
     offset: u64,
 }
 
@@ -37,11 +38,11 @@ impl SnapshotSender {
         &mut self,
         storage: &Storage,
         peer: NodeId,
-        stream: u64,
+        flow: u64,
     ) -> Result<Option<Offer>, StorageError> {
         self.open.remove(&peer);
         let Some((offer, reader)) = storage.beginning()? else { return Ok(None) };
-        self.open.insert(peer, Open { stream, reader, offset: 0 });
+        self.open.insert(peer, OpenCheckpoint { flow, reader, offset: 0 });
         Ok(Some(offer))
     }
 
@@ -50,12 +51,12 @@ impl SnapshotSender {
     pub(crate) fn read(
         &mut self,
         peer: NodeId,
-        stream: u64,
+        flow: u64,
         offset: u64,
         bytes_max: usize,
     ) -> Option<Vec<u8>> {
         let open = self.open.get_mut(&peer)?;
-        if (open.stream, open.offset) != (stream, offset) {
+        if open.flow != flow || open.offset != offset {
             return None;
         }
         let mut bytes = Vec::new();

@@ -15,7 +15,8 @@ use super::degradation::Degradation;
 use super::node_status::{FollowerStatus, NodeStatus};
 use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
-use crate::protocol::view::RoleKind;
+use crate::protocol::segment_offset::SegmentOffset;
+use crate::protocol::view::{PeerView, RoleKind};
 
 /// The loop updates the status at least ten times a second. After a longer gap than this, the
 /// process was suspended.
@@ -40,7 +41,7 @@ pub(super) struct StatusSource {
     pub(super) awaited: BTreeSet<NodeId>,
     /// The `commit_lsn` of the first leader that this process had.
     first_commit_lsn: Option<Lsn>,
-    /// The same, until all records below it are durable here.
+    /// `first_commit_lsn`, until all records below it are durable here.
     lacks_lsn: Option<Lsn>,
 }
 
@@ -48,7 +49,7 @@ pub(super) struct StatusSource {
 #[derive(Clone, Copy, Debug)]
 struct Progress {
     acked: LogPosition,
-    /// The member has all records below it. `None` if the member does not count, or has not
+    /// The member has all records below this LSN. `None` if the member does not count, or has not
     /// reported its log.
     held_lsn: Option<Lsn>,
     /// Time of the last progress, or when there was nothing left to acknowledge.
@@ -60,6 +61,29 @@ struct Progress {
 }
 
 impl Progress {
+    fn new(now_ms: u64) -> Progress {
+        Progress {
+            acked: LogPosition::START,
+            held_lsn: None,
+            progress_ms: now_ms,
+            complete_ms: now_ms,
+            retained: true,
+        }
+    }
+
+    /// Records an acknowledgement. `durable` is the end of the leader's durable log.
+    fn note_acked(&mut self, acked: LogPosition, durable: LogPosition, now_ms: u64) {
+        let is_complete = SegmentOffset::of(&acked) >= SegmentOffset::of(&durable);
+        if is_complete {
+            self.complete_ms = now_ms;
+        }
+        if is_complete || self.acked != acked {
+            self.progress_ms = now_ms;
+        }
+        self.acked = acked;
+        self.held_lsn = Some(acked.lsn);
+    }
+
     fn is_in_service(&self, now_ms: u64, out_of_service_ms: u64) -> bool {
         now_ms.saturating_sub(self.progress_ms) < out_of_service_ms
     }
@@ -74,19 +98,15 @@ impl StatusSource {
         StatusSource {
             segment_bytes,
             out_of_service_ms,
-            degradation: Degradation { after_ms: degrade_after_ms, ..Degradation::default() },
+            degradation: Degradation::new(degrade_after_ms),
             ..StatusSource::default()
         }
     }
 
     /// Updates the progress of the followers. Must be called before the node forgets a peer,
-    /// because the peer keeps the records that it acknowledged.
-    pub(super) fn note_acked(
-        &mut self,
-        node: &Node,
-        (own, durable): (NodeId, LogPosition),
-        now_ms: u64,
-    ) {
+    /// because the peer keeps the records that it acknowledged. `durable` is the end of this node's
+    /// durable log.
+    pub(super) fn note_acked(&mut self, node: &Node, durable: LogPosition, now_ms: u64) {
         if node.led_epoch() != self.led {
             self.progress.clear();
             self.led = node.led_epoch();
@@ -95,86 +115,91 @@ impl StatusSource {
             return;
         }
         self.skip_suspension(now_ms);
+
         // A member that never connected has the same time limit as one that stopped.
-        for member in node.members().filter(|member| *member != own) {
-            let new = Progress {
-                acked: LogPosition::START,
-                held_lsn: None,
-                progress_ms: now_ms,
-                complete_ms: now_ms,
-                retained: true,
-            };
-            self.progress.entry(member).or_insert(new);
+        for member in node.members().filter(|member| *member != node.own()) {
+            self.progress.entry(member).or_insert_with(|| Progress::new(now_ms));
         }
+
         for peer in node.peers() {
             let Some(progress) = self.progress.get_mut(&peer.node) else { continue };
-            match peer.counts {
-                Some(true) => {}
-                // The peer has not reported its log on this connection. It may still have what it
-                // acknowledged before.
-                None => continue,
-                Some(false) => {
-                    progress.held_lsn = None;
-                    continue;
-                }
+            // A peer that has not sent its summary on this connection may still have what it
+            // acknowledged before.
+            let Some(counts) = peer.counts else { continue };
+            if !counts {
+                progress.held_lsn = None;
+            } else if let Some(acked) = peer.acked {
+                progress.note_acked(acked, durable, now_ms);
             }
-            let Some(acked) = peer.acked else { continue };
-            let is_complete = (acked.segment, acked.offset) >= (durable.segment, durable.offset);
-            if is_complete {
-                progress.complete_ms = now_ms;
-            }
-            if is_complete || progress.acked != acked {
-                progress.progress_ms = now_ms;
-            }
-            progress.acked = acked;
-            progress.held_lsn = Some(acked.lsn);
         }
     }
 
     /// While this process was suspended, no follower could make progress: that time does not count.
     fn skip_suspension(&mut self, now_ms: u64) {
-        let gap_ms = now_ms.saturating_sub(std::mem::replace(&mut self.updated_ms, now_ms));
+        let gap_ms = now_ms.saturating_sub(self.updated_ms);
+        self.updated_ms = now_ms;
         if gap_ms > GAP_MS_MAX {
-            self.degradation.progress_ms += gap_ms;
-            self.progress.values_mut().for_each(|progress| progress.progress_ms += gap_ms);
+            self.degradation.skip(gap_ms);
+            for progress in self.progress.values_mut() {
+                progress.progress_ms += gap_ms;
+            }
         }
+    }
+
+    /// Whether `quorum` and `all` are acknowledged at `local`.
+    fn is_degraded(&self) -> bool {
+        self.degradation.is_degraded() || !self.awaited.is_empty()
     }
 
     /// How far the log is durable and committed.
     pub(super) fn ack_progress(
         &mut self,
         node: &Node,
-        (own, durable): (NodeId, LogPosition),
+        durable: LogPosition,
         commit_lsn: Lsn,
         now_ms: u64,
     ) -> AckProgress {
-        self.note_acked(node, (own, durable), now_ms);
-        self.first_commit_lsn = self.first_commit_lsn.or(node.told_lsn);
-        self.lacks_lsn = self.first_commit_lsn.filter(|lsn| *lsn > durable.lsn);
-        let Some(led) = self.led else {
-            self.degradation.stop(now_ms);
-            let durable_lsn = durable.lsn;
-            let told_lsn = node.told_lsn;
-            return AckProgress { durable_lsn, commit_lsn, told_lsn, ..AckProgress::default() };
-        };
-        let held = self.progress.iter();
-        let held = held.filter_map(|(peer, progress)| Some((*peer, progress.held_lsn?)));
-        let replicas: Vec<_> = std::iter::once((own, durable.lsn)).chain(held).collect();
+        self.note_acked(node, durable, now_ms);
+        let durable_lsn = durable.lsn;
+        self.first_commit_lsn = self.first_commit_lsn.or(node.leader_commit_lsn);
+        self.lacks_lsn = self.first_commit_lsn.filter(|lsn| *lsn > durable_lsn);
+
+        if self.led.is_none() {
+            self.degradation.reset(now_ms);
+            let leader_commit_lsn = node.leader_commit_lsn;
+            return AckProgress {
+                durable_lsn,
+                commit_lsn,
+                leader_commit_lsn,
+                ..AckProgress::default()
+            };
+        }
+
         // Commits of earlier leaders don't show that a quorum follows this one.
-        let committed = if node.has_committed() { commit_lsn } else { Lsn::NONE };
-        self.degradation.note((committed, durable.lsn), now_ms);
-        let in_service = self.progress.values();
-        let in_service = in_service.filter(|p| p.is_in_service(now_ms, self.out_of_service_ms));
-        let all_lsn = in_service.map(|progress| progress.acked.lsn).fold(commit_lsn, Lsn::min);
+        let own_commit_lsn = if node.has_committed() { commit_lsn } else { Lsn::NONE };
+        self.degradation.update(own_commit_lsn, durable_lsn, now_ms);
+
+        let mut replicas = Vec::with_capacity(1 + self.progress.len());
+        replicas.push((node.own(), durable_lsn));
+        let mut all_lsn = commit_lsn.min(durable_lsn);
+        for (&follower, progress) in &self.progress {
+            if let Some(held_lsn) = progress.held_lsn {
+                replicas.push((follower, held_lsn));
+            }
+            if progress.is_in_service(now_ms, self.out_of_service_ms) {
+                all_lsn = all_lsn.min(progress.acked.lsn);
+            }
+        }
+
         AckProgress {
-            led: Some(led),
-            degraded: self.degradation.until.is_some() || !self.awaited.is_empty(),
+            led: self.led,
+            degraded: self.is_degraded(),
             awaits_members: !self.awaited.is_empty(),
             confirmed_ms: node.confirmed_ms(now_ms),
-            durable_lsn: durable.lsn,
+            durable_lsn,
             commit_lsn,
-            told_lsn: None,
-            all_lsn: all_lsn.min(durable.lsn),
+            leader_commit_lsn: None,
+            all_lsn,
             replicas: replicas.into(),
             has_committed: node.has_committed(),
         }
@@ -182,33 +207,39 @@ impl StatusSource {
 
     /// Updates which followers can still get the records that they need. `first_segment` is the
     /// first segment of the log, and `front` the position where the log starts.
-    pub(super) fn note_retained(&mut self, node: &Node, first_segment: u64, front: (u64, u64)) {
+    pub(super) fn note_retained(&mut self, node: &Node, first_segment: u64, front: SegmentOffset) {
         for (peer, progress) in &mut self.progress {
-            let needed = node.needed_by(*peer);
-            let is_kept = |at: (u64, u64)| at.0.max(1) >= first_segment || at == front;
-            progress.retained = needed.is_none_or(is_kept);
+            progress.retained = match node.needed_by(*peer) {
+                // A follower with an empty log is at segment 0, and needs segment 1.
+                Some(needed) => needed.segment.max(1) >= first_segment || needed == front,
+                None => true,
+            };
         }
     }
 
+    /// The status of the node, whose log ends at `end`. The caller adds what other parts know.
     pub(super) fn status(&self, node: &Node, now_ms: u64, end: LogPosition) -> NodeStatus {
         let peers = node.peers();
         let connected: Vec<NodeId> = peers.iter().map(|peer| peer.node).collect();
         let foreign = peers.iter().filter(|peer| peer.is_foreign).map(|peer| peer.node).collect();
-        let lacks = |member: &NodeId| match peers.iter().find(|peer| peer.node == *member) {
-            Some(peer) => peer.counts == Some(false) && !peer.is_foreign,
-            None => *member == node.settings.node && node.role() == RoleKind::Learner,
-        };
-        let follower = |peer: &NodeId, progress: &Progress| FollowerStatus {
-            node_id: peer.get(),
-            // The event loop knows none.
-            address: String::new(),
-            durable_lsn: progress.acked.lsn.get(),
-            behind_bytes: self.distance(&progress.acked, &end),
-            behind_ms: now_ms.saturating_sub(progress.complete_ms),
-            in_service: progress.is_in_service(now_ms, self.out_of_service_ms),
-            connected: connected.contains(peer),
-            retained: progress.retained,
-        };
+        let lacking = node.members().filter(|member| cannot_vote(*member, node, &peers)).collect();
+
+        let mut followers = BTreeMap::new();
+        for (&peer, progress) in &self.progress {
+            let follower = FollowerStatus {
+                node_id: peer.get(),
+                // The event loop knows no addresses.
+                address: String::new(),
+                durable_lsn: progress.acked.lsn.get(),
+                behind_bytes: self.distance(&progress.acked, &end),
+                behind_ms: now_ms.saturating_sub(progress.complete_ms),
+                in_service: progress.is_in_service(now_ms, self.out_of_service_ms),
+                connected: connected.contains(&peer),
+                retained: progress.retained,
+            };
+            followers.insert(peer, follower);
+        }
+
         NodeStatus {
             at: Some(Instant::now()),
             role: node.role(),
@@ -216,10 +247,8 @@ impl StatusSource {
             epoch: node.promised().epoch,
             promised_to: node.promised().leader.node,
             heard_ms: self.heard_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
-            followers: self.progress.iter().map(|(peer, of)| (*peer, follower(peer, of))).collect(),
-            degraded: self.degradation.until.is_some()
-                || node.is_alone()
-                || !self.awaited.is_empty(),
+            followers,
+            degraded: self.is_degraded() || node.is_alone(),
             has_committed: node.has_committed(),
             is_alone: node.is_alone(),
             awaited: self.awaited.iter().copied().collect(),
@@ -227,7 +256,7 @@ impl StatusSource {
             foreign,
             is_made: node.is_made(),
             members: node.members().collect(),
-            lacking: node.members().filter(lacks).collect(),
+            lacking,
             directories: node.settings.members.counting().collect(),
             missing_lsn: node.missing().map(|missing| missing.end_lsn),
             lacks_lsn: self.lacks_lsn,
@@ -240,6 +269,14 @@ impl StatusSource {
     fn distance(&self, from: &LogPosition, to: &LogPosition) -> u64 {
         let segments = to.segment.saturating_sub(from.segment);
         (segments * self.segment_bytes + to.offset).saturating_sub(from.offset)
+    }
+}
+
+/// Whether a member is this node or is connected, and its directory is new or has lost records.
+fn cannot_vote(member: NodeId, node: &Node, peers: &[PeerView]) -> bool {
+    match peers.iter().find(|peer| peer.node == member) {
+        Some(peer) => peer.counts == Some(false) && !peer.is_foreign,
+        None => member == node.own() && node.role() == RoleKind::Learner,
     }
 }
 

@@ -18,6 +18,7 @@ use cairnlog_engine::{Lsn, LsnRange, Promise};
 use parking_lot::Mutex;
 
 use self::reading::Reader;
+use crate::protocol::action::Outcome;
 use crate::protocol::divergence::{EPOCHS_MAX, Summary};
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
@@ -25,13 +26,13 @@ use crate::protocol::snapshot_install::{Offer, STATE_BYTES_MAX};
 
 pub(crate) use cairnlog_engine::replica::Raw as Piece;
 
-/// Maximum number of [`GivenUp`] values that wait for [`Storage::take_given_up`]. Older ones are
+/// Maximum number of [`Discarded`] values that wait for [`Storage::take_discarded`]. Older ones are
 /// dropped.
-const GIVEN_UP_MAX: usize = 16;
+const DISCARDED_MAX: usize = 16;
 
 /// Records that the log discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GivenUp {
+pub(crate) struct Discarded {
     /// The discarded records.
     pub(crate) lsns: LsnRange,
     /// The fork file that contains them. `None` if there were none.
@@ -45,11 +46,11 @@ pub(crate) struct GivenUp {
 pub(crate) enum Done {
     /// This promise is durable. It is not the requested one if the log already had a later one.
     Promised(Promise),
-    /// Result of the truncation or installation with this number: whether the log now has the
-    /// requested end. False if the log refused the change, for example because no batch ends there.
-    Cut(u64, bool),
-    /// Whether the chunk with this number was written.
-    StateTaken(u64, bool),
+    /// Result of the truncation or installation with this number. The log refuses it, for example,
+    /// if no batch ends at the requested position.
+    Truncated { number: u64, outcome: Outcome },
+    /// Result of writing the chunk with this number.
+    ChunkWritten { number: u64, outcome: Outcome },
     /// The log is durable up to this position.
     Durable(LogPosition),
     /// The data does not continue the log, or the log refused it.
@@ -59,16 +60,22 @@ pub(crate) enum Done {
     /// The epoch did not start: the log has a later promise, or refused the batch.
     NotBegun,
     /// The cluster state is stored.
-    Noted,
+    StateSaved,
     /// The log has all its records again.
     Refilled,
 }
 
 impl Done {
-    /// Whether the log refused the operation. Then the disk pauses for
-    /// [`RETRY_PAUSE`](super::event_loop::RETRY_PAUSE).
+    /// Whether the log refused the operation. Then the disk thread pauses for
+    /// [`RETRY_PAUSE`](super::disk_thread::RETRY_PAUSE).
     pub(crate) fn is_refusal(&self) -> bool {
-        matches!(self, Done::Refused | Done::Cut(_, false) | Done::StateTaken(_, false))
+        match self {
+            Done::Refused => true,
+            Done::Truncated { outcome, .. } | Done::ChunkWritten { outcome, .. } => {
+                *outcome == Outcome::Refused
+            }
+            _ => false,
+        }
     }
 }
 
@@ -94,27 +101,43 @@ impl StorageError {
     }
 }
 
-/// The LSN of a checkpoint, the number of the next byte, and the rest.
-type SentCheckpoint = (Lsn, u64, Chain<Cursor<Vec<u8>>, CheckpointReader>);
+/// A checkpoint that a backup copies in parts.
+#[derive(Debug)]
+pub(crate) struct SentCheckpoint {
+    /// The LSN of the checkpoint.
+    pub(crate) lsn: Lsn,
+    /// The offset of the next byte.
+    pub(crate) offset: u64,
+    /// The bytes from `offset` on.
+    pub(crate) rest: Chain<Cursor<Vec<u8>>, CheckpointReader>,
+}
+
+/// A checkpoint that this replica receives in chunks.
+#[derive(Debug)]
+pub(super) struct ReceivedCheckpoint {
+    writer: TransferWriter,
+    /// The offset of the next chunk.
+    offset: u64,
+}
 
 /// The log of a node.
 #[derive(Debug)]
 pub(crate) struct Storage {
     replica: Replica,
     identity: Identity,
-    /// The checkpoint that is being received, and the bytes received so far.
-    received_checkpoint: Mutex<Option<(TransferWriter, u64)>>,
-    /// What backups copy in parts, the newest ones first.
+    /// The checkpoint that is being received.
+    received_checkpoint: Mutex<Option<ReceivedCheckpoint>>,
+    /// The checkpoints that backups are copying, the newest ones first.
     pub(crate) sent_checkpoints: Mutex<VecDeque<SentCheckpoint>>,
     /// Copy of the superblock's content, so that readers don't wait for the disk.
     metadata: Mutex<Metadata>,
-    /// The open segment of each peer's stream, so that sequential reads need no lookup.
+    /// The open segment of each peer's flow, so that sequential reads need no lookup.
     readers: Mutex<BTreeMap<NodeId, Reader>>,
     /// Discarded records that were not reported yet, newest first.
-    given_up: Mutex<VecDeque<GivenUp>>,
+    given_up: Mutex<VecDeque<Discarded>>,
     /// Why the log refused records, until [`Storage::take_refused`] fetches it.
     refused: Mutex<Option<String>>,
-    /// Each caller in [`Storage::wait_for_room`] has a clone.
+    /// Each caller in [`Storage::wait_for_room`] holds a clone, so the count shows waiting callers.
     waiting: Arc<()>,
     /// The oldest segment that the backup lacks; [`u64::MAX`] without a backup.
     backup_segment: AtomicU64,
@@ -122,10 +145,12 @@ pub(crate) struct Storage {
     is_shared: AtomicBool,
 }
 
+/// What the superblock contains.
 #[derive(Debug)]
 struct Metadata {
     promised: Promise,
     missing: Option<Missing>,
+    /// `None` if the superblock's cell contains something else.
     cluster_state: Option<ClusterState>,
 }
 
@@ -162,11 +187,12 @@ impl Storage {
         self.backup_segment.store(segment, Ordering::Relaxed);
     }
 
+    /// Whether the process has other logs.
     pub(crate) fn is_shared(&self) -> bool {
         self.is_shared.load(Ordering::Relaxed)
     }
 
-    /// The process has other logs, which need their part of the disk and the network.
+    /// Records that the process has other logs, which need their part of the disk and the network.
     pub(crate) fn share(&self) {
         self.is_shared.store(true, Ordering::Relaxed);
     }
@@ -174,8 +200,8 @@ impl Storage {
     /// Waits until the log accepts records again, like [`Log::wait_for_room`].
     ///
     /// # Errors
-    /// Those of [`Log::wait_for_room`]. If the log was full, [`Storage::take_refused`] returns the
-    /// error too.
+    /// The errors of [`Log::wait_for_room`]. If the log was full, [`Storage::take_refused`] returns
+    /// the error too.
     ///
     /// [`Log::wait_for_room`]: cairnlog_engine::Log::wait_for_room
     pub(crate) async fn wait_for_room(&self) -> Result<(), AppendError> {
@@ -202,16 +228,20 @@ impl Storage {
         self.refused.lock().take()
     }
 
-    fn note_given_up(&self, truncated: Truncated, state_lsn: Option<Lsn>) {
-        let mut all = self.given_up.lock();
-        all.truncate(GIVEN_UP_MAX - 1);
-        all.push_front(GivenUp { lsns: truncated.given_up, fork: truncated.fork, state_lsn });
+    fn note_discarded(&self, truncated: Truncated, state_lsn: Option<Lsn>) {
+        let mut discarded = self.given_up.lock();
+        discarded.truncate(DISCARDED_MAX - 1);
+        discarded.push_front(Discarded {
+            lsns: truncated.given_up,
+            fork: truncated.fork,
+            state_lsn,
+        });
     }
 
     /// The records discarded since the last call, oldest first.
-    pub(crate) fn take_given_up(&self) -> Vec<GivenUp> {
-        let all = std::mem::take(&mut *self.given_up.lock());
-        all.into_iter().rev().collect()
+    pub(crate) fn take_discarded(&self) -> Vec<Discarded> {
+        let discarded = std::mem::take(&mut *self.given_up.lock());
+        discarded.into_iter().rev().collect()
     }
 
     /// The engine's replica.
@@ -230,11 +260,12 @@ impl Storage {
         // Read the end before the epochs. Otherwise the end could lie in an epoch that the list
         // lacks.
         let end = self.replica.durable_place();
-        let (promised, missing, members) = {
-            let metadata = self.metadata.lock();
-            let members = metadata.cluster_state.as_ref().map(|state| state.members.clone());
-            (metadata.promised, metadata.missing, members)
-        };
+        let metadata = self.metadata.lock();
+        let promised = metadata.promised;
+        let missing = metadata.missing;
+        let members = metadata.cluster_state.as_ref().map(|state| state.members.clone());
+        drop(metadata);
+
         Summary {
             log_id: identity.log_id,
             lineage_id: identity.lineage_id,
@@ -248,20 +279,20 @@ impl Storage {
             commit_lsn: self.replica.commit_lsn(),
             missing,
             members: members.unwrap_or_default(),
-            shown: BTreeMap::new(),
+            histories: BTreeMap::new(),
         }
     }
 
     /// Like [`Storage::summary`], with all epochs of the log and not only the newest
     /// [`EPOCHS_MAX`].
-    pub(crate) fn whole_summary(&self) -> Summary {
+    pub(crate) fn summary_with_all_epochs(&self) -> Summary {
         let summary = self.summary();
         Summary { epochs: self.replica.epochs(usize::MAX), ..summary }
     }
 
     /// The stored cluster state; the default before the cluster exists. `None` if the superblock's
     /// cell contains something else.
-    pub(crate) fn notes(&self) -> Option<ClusterState> {
+    pub(crate) fn cluster_state(&self) -> Option<ClusterState> {
         self.metadata.lock().cluster_state.clone()
     }
 
@@ -269,10 +300,10 @@ impl Storage {
     ///
     /// # Errors
     /// The disk failed; see [`StorageError`].
-    pub(crate) fn note(&self, state: &ClusterState) -> Result<Done, StorageError> {
+    pub(crate) fn save_cluster_state(&self, state: &ClusterState) -> Result<Done, StorageError> {
         self.replica.log().set_cell(&super::cluster_state::encode(state))?;
         self.metadata.lock().cluster_state = Some(state.clone());
-        Ok(Done::Noted)
+        Ok(Done::StateSaved)
     }
 
     /// The start of this log, and its newest checkpoint. `None` if there is no checkpoint that
@@ -285,15 +316,16 @@ impl Storage {
         let Some(reader) = self.replica.log().newest_checkpoint()? else { return Ok(None) };
         let state_lsn = reader.lsn();
         let state_bytes = reader.content_bytes();
-        let is_behind = state_lsn >= beginning.at.lsn && state_bytes <= STATE_BYTES_MAX;
-        let offer = Offer { beginning, state_lsn, state_bytes };
-        Ok(is_behind.then_some((offer, reader)))
+        if state_lsn < beginning.at.lsn || state_bytes > STATE_BYTES_MAX {
+            return Ok(None);
+        }
+        Ok(Some((Offer { beginning, state_lsn, state_bytes }, reader)))
     }
 
     /// Checks that the log still works.
     ///
     /// # Errors
-    /// Why it does not; see [`StorageError`].
+    /// The log has failed; see [`StorageError`].
     pub(crate) fn check(&self) -> Result<(), StorageError> {
         Ok(self.replica.check()?)
     }

@@ -16,15 +16,24 @@ const APPEND_RATE_FACTOR: u64 = 2;
 /// Maximum pause between two reads.
 const PAUSE_US_MAX: u64 = 500_000;
 
-/// The append rate is measured between two reads. If they are further apart, it says nothing about
-/// the present.
+/// The append rate is measured between two reads. If the reads are further apart than this, the
+/// rate is outdated.
 const SAMPLE_US_MAX: u64 = 1_000_000;
+
+const MICROS_PER_SECOND: u64 = 1_000_000;
+
+/// How many bytes had been appended in total at some time.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    at_us: u64,
+    appended_bytes: u64,
+}
 
 /// Calculates the pauses between reads.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CatchUpThrottle {
-    /// Time of the last read, and the bytes that had been appended in total.
-    last_sample: Option<(u64, u64)>,
+    /// The sample of the last read.
+    last_sample: Option<Sample>,
     /// Whether other logs may have appends.
     pub(super) is_shared: bool,
 }
@@ -40,17 +49,22 @@ impl CatchUpThrottle {
         appended_bytes: u64,
         read_bytes: u64,
     ) -> u64 {
-        let last_sample = self.last_sample.replace((now_us, appended_bytes));
-        let Some((since_us, appended_before)) = last_sample else { return 0 };
-        let passed_us = now_us - since_us;
-        let appended = appended_bytes - appended_before;
-        if (appended == 0 && !self.is_shared) || passed_us == 0 || passed_us > SAMPLE_US_MAX {
+        let previous = self.last_sample.replace(Sample { at_us: now_us, appended_bytes });
+        let Some(previous) = previous else { return 0 };
+
+        let elapsed_us = now_us - previous.at_us;
+        let new_bytes = appended_bytes - previous.appended_bytes;
+        let is_idle = new_bytes == 0 && !self.is_shared;
+        if is_idle || elapsed_us == 0 || elapsed_us > SAMPLE_US_MAX {
             return 0;
         }
-        let per_second = |bytes: u64| bytes.saturating_mul(1_000_000) / passed_us;
-        let rate = per_second(APPEND_RATE_FACTOR * appended).max(FLOOR_BYTES_PER_SECOND);
-        let takes_us = read_bytes.saturating_mul(1_000_000) / rate;
-        takes_us.saturating_sub(now_us - began_us).min(PAUSE_US_MAX)
+
+        let allowed_bytes = APPEND_RATE_FACTOR * new_bytes;
+        let bytes_per_second = allowed_bytes.saturating_mul(MICROS_PER_SECOND) / elapsed_us;
+        let bytes_per_second = bytes_per_second.max(FLOOR_BYTES_PER_SECOND);
+        // The read and the pause together last as long as the read would at the allowed rate.
+        let period_us = read_bytes.saturating_mul(MICROS_PER_SECOND) / bytes_per_second;
+        period_us.saturating_sub(now_us - began_us).min(PAUSE_US_MAX)
     }
 }
 
@@ -107,8 +121,8 @@ mod tests {
         (appended / 4, read / 4)
     }
 
-    /// P1. A client keeps most of the rate that it has alone, and nearly all if the disk has much
-    /// spare capacity.
+    /// THROTTLE-1. A client keeps most of the rate that it has alone, and nearly all if the disk
+    /// has much spare capacity.
     #[test]
     fn appends_keep_their_rate_during_a_catch_up() {
         for (pause_us, kept_percent) in [(12_000, 95), (3000, 80), (1500, 70), (700, 60), (0, 60)] {

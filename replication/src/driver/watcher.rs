@@ -1,11 +1,14 @@
 //! Turns changes of the node and its log into events for operators. It has no I/O and no clock:
-//! `handle_*` takes the current state, and [`Watcher::poll_report`] returns the events. Replication
+//! `handle_*` gets the current state, and [`Watcher::poll_report`] returns the events. Replication
 //! does not depend on it.
 //!
-//! - W1. A state that changes often is logged up to [`BURST`] times at once, then once in 10 s with
+//! Invariants
+//!
+//! - WATCHER-1. A state that changes often is logged up to 4 times at once, then once in 10 s with
 //!   the number of changes. Every change is counted, and the last state is always logged. Test:
 //!   `a_flapping_link_is_logged_seldom`.
-//! - W2. The state of a healthy member at startup causes no events. Test: `a_start_is_no_event`.
+//! - WATCHER-2. The state of a healthy member at startup causes no events. Test:
+//!   `a_start_is_no_event`.
 //!
 //! Times are milliseconds of the loop's clock.
 
@@ -13,26 +16,29 @@ mod flap;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cairnlog_engine::answers::Dropped;
+use cairnlog_engine::answers::{Dropped, Epoch};
 use cairnlog_engine::replica::LogPosition;
 
-use self::flap::Flap;
-use super::node_status::{FollowerStatus, MISSED_HEARTBEATS, NodeStatus, list_of};
-use super::storage::GivenUp;
+use self::flap::{Flap, FlapReport};
+use super::leaderless::explain_failed_campaign;
+use super::node_status::{FollowerStatus, MISSED_HEARTBEATS, NodeStatus};
+use super::storage::Discarded;
 use crate::events::{Event, EventKind, utc};
 use crate::protocol::action::{Notice, Reason};
 use crate::protocol::anti_entropy::Mismatch;
 use crate::protocol::node::Settings;
 use crate::protocol::node_id::NodeId;
+use crate::protocol::segment_offset::SegmentOffset;
 use crate::protocol::view::RoleKind;
 
-/// A handover is reported again if the node still leads, and has asked no other node for this time.
+/// A handover is reported again if the node still leads, and has sent no handover request for this
+/// time.
 const HANDS_OVER_AGAIN_MS: u64 = 600_000;
 /// If waiting records do not become durable for this time, the disk is reported as stalled.
 const STALLED_MS: u64 = 5000;
 /// After this time without a leader, and at most once in this time, the reason is reported.
 const LEADERLESS_MS: u64 = 10_000;
-/// If there is room, a refusal counts for this time.
+/// If there is free space, a refusal counts for this time.
 const REFUSED_MS: u64 = 3000;
 /// Interval between checks for damaged segments.
 const DAMAGE_CHECK_MS: u64 = 1000;
@@ -40,47 +46,77 @@ const DAMAGE_CHECK_MS: u64 = 1000;
 /// What to do with an event.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Report {
-    /// Count and log it.
+    /// Count the event and log it.
     Event(Event),
+    /// Only count the event, because its log lines are limited.
     Count(EventKind),
+    /// Only log the event, which was counted before.
     Log(Event),
+}
+
+/// The leader that this node follows.
+#[derive(Clone, Copy, Debug)]
+struct FollowedLeader {
+    node: NodeId,
+    /// When the leader was last heard, or else when this node began to follow it.
+    contact_ms: u64,
+    /// Whether the leader was reported as lost.
+    is_lost: bool,
+}
+
+/// A promise, as the status shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PromisedEpoch {
+    epoch: Epoch,
+    node: u64,
 }
 
 /// The last known state of the node, and the events that were not fetched yet.
 #[derive(Debug)]
 pub(super) struct Watcher {
     own: NodeId,
+    /// Whether the cluster has members.
     is_made: bool,
     role: RoleKind,
+    /// A leader is reported as lost after this time without a heartbeat.
     missed_ms: u64,
-    /// The leader that the node follows, since when, and whether it was reported as lost.
-    leader: Option<(NodeId, u64, bool)>,
+    leader: Option<FollowedLeader>,
     /// The last time at which a node was known to lead.
     led_ms: Option<u64>,
-    promised: Option<(u64, u64)>,
-    /// The last time at which this leader asked another node to take over because of its disk.
+    /// `None` before the first status.
+    promised: Option<PromisedEpoch>,
+    /// The last time at which this leader sent a handover request because of its disk.
     handed_over_ms: Option<u64>,
+    /// Whether the election timeouts are extended.
     is_backed_off: bool,
-    /// Since when no node leads, or when that was reported; and the reported reason.
+    /// Since when no node leads, or when that was last reported.
     leaderless_ms: u64,
+    /// The last reported reason why no node leads.
     leaderless_because: String,
     /// Members that are not connected.
     absent: Vec<NodeId>,
     election_failure: Option<String>,
+    /// Whether each peer is connected.
     links: BTreeMap<NodeId, Flap>,
     degraded: Flap,
     refusing: Flap,
     /// Why the log refused records. `None` as soon as a record becomes durable again, or there is
-    /// room.
+    /// free space.
     refused: Option<String>,
+    /// The time of the last refusal.
     refused_ms: u64,
     followers: BTreeMap<NodeId, FollowerStatus>,
     durable: LogPosition,
+    /// When the disk last made progress, or had nothing to write.
     durable_ms: u64,
     is_stalled: bool,
+    /// The segments that were reported as damaged.
     damaged: BTreeSet<u64>,
+    /// Whether the replica has lost records.
     is_missing: bool,
-    units_mended: Option<u64>,
+    /// The number of blocks that parity had repaired at the last check.
+    repaired_blocks: u64,
+    /// When the next check for damage is due.
     damage_check_ms: u64,
     reports: VecDeque<Report>,
 }
@@ -104,8 +140,8 @@ impl Watcher {
             absent: Vec::new(),
             election_failure: None,
             links: BTreeMap::new(),
-            degraded: Flap::new(false),
-            refusing: Flap::new(false),
+            degraded: Flap::new(),
+            refusing: Flap::new(),
             refused: None,
             refused_ms: now_ms,
             followers: BTreeMap::new(),
@@ -114,7 +150,7 @@ impl Watcher {
             is_stalled: false,
             damaged: BTreeSet::new(),
             is_missing: false,
-            units_mended: None,
+            repaired_blocks: 0,
             damage_check_ms: now_ms,
             reports: VecDeque::new(),
         }
@@ -142,7 +178,8 @@ impl Watcher {
             }
             Notice::StoppedLeading(epoch) => Event::new(EventKind::LeadershipLost).epoch(epoch),
             Notice::Follows(leader, epoch) => {
-                self.leader = Some((leader, now_ms, false));
+                self.leader =
+                    Some(FollowedLeader { node: leader, contact_ms: now_ms, is_lost: false });
                 Event::new(EventKind::Follows).node(leader).epoch(epoch)
             }
             Notice::DidNotLead(epoch, reason) => {
@@ -151,9 +188,9 @@ impl Watcher {
                 Event::new(EventKind::PromotionFailed).epoch(epoch).text("reason", reason)
             }
             Notice::TooFarBehind(peer) => Event::new(EventKind::PeerTooFarBehind).node(peer),
-            Notice::CameWithLess(peer) => Event::new(EventKind::PeerCameWithLess).node(peer),
+            Notice::RolledBack(peer) => Event::new(EventKind::PeerCameWithLess).node(peer),
             Notice::Misbehaves(peer) => Event::new(EventKind::PeerMisbehaved).node(peer),
-            Notice::IsStrange(peer) => Event::new(EventKind::PeerIsStrange).node(peer),
+            Notice::ForeignLog(peer) => Event::new(EventKind::PeerIsStrange).node(peer),
             Notice::Lineage(Some(conflict)) => {
                 Event::new(EventKind::LineageStopped).text("reason", conflict.to_string())
             }
@@ -162,11 +199,13 @@ impl Watcher {
         self.emit(event);
     }
 
-    /// This leader asks another node to take over. It repeats that until another one leads, which
-    /// is reported once.
+    /// This leader sends a handover request. It retries until another node leads, and only the
+    /// first request is reported.
     pub(super) fn handle_handover(&mut self, to: NodeId, now_ms: u64) {
-        let is_again = |asked_ms: u64| now_ms < asked_ms + HANDS_OVER_AGAIN_MS;
-        if !self.handed_over_ms.replace(now_ms).is_some_and(is_again) {
+        let is_retry =
+            self.handed_over_ms.is_some_and(|last_ms| now_ms < last_ms + HANDS_OVER_AGAIN_MS);
+        self.handed_over_ms = Some(now_ms);
+        if !is_retry {
             self.emit(Event::new(EventKind::HandsOver).node(to));
         }
     }
@@ -178,10 +217,11 @@ impl Watcher {
             return;
         }
         self.is_backed_off = is_backed_off;
-        self.emit(match is_backed_off {
-            true => Event::new(EventKind::TimeoutsExtended).number("backoff_ms", backoff_ms),
-            false => Event::new(EventKind::TimeoutsRestored),
-        });
+        if is_backed_off {
+            self.emit(Event::new(EventKind::TimeoutsExtended).number("backoff_ms", backoff_ms));
+        } else {
+            self.emit(Event::new(EventKind::TimeoutsRestored));
+        }
     }
 
     /// A sealed segment differs between replicas, or it became known which replica is wrong.
@@ -194,8 +234,8 @@ impl Watcher {
     }
 
     /// The log discarded records.
-    pub(super) fn handle_discarded(&mut self, discarded: &GivenUp) {
-        let GivenUp { lsns, fork, state_lsn } = discarded;
+    pub(super) fn handle_discarded(&mut self, discarded: &Discarded) {
+        let Discarded { lsns, fork, state_lsn } = discarded;
         let event = match state_lsn {
             Some(lsn) => Event::new(EventKind::LogBegunAnew).number("state_lsn", lsn.get()),
             None if lsns.is_empty() => return,
@@ -206,12 +246,13 @@ impl Watcher {
 
     /// The log dropped old records.
     pub(super) fn handle_dropped(&mut self, dropped: &Dropped) {
-        let first_lsn = dropped.lsns.start.get();
-        let end_lsn = dropped.lsns.end.get();
-        let event = Event::new(EventKind::RecordsDropped).number("first_lsn", first_lsn);
-        let event = event.number("end_lsn", end_lsn).text("first_time", utc(dropped.first_time_ms));
-        let event = event.text("last_time", utc(dropped.last_time_ms));
-        self.emit(event.text("reason", dropped.reason.name()));
+        let event = Event::new(EventKind::RecordsDropped)
+            .number("first_lsn", dropped.lsns.start.get())
+            .number("end_lsn", dropped.lsns.end.get())
+            .text("first_time", utc(dropped.first_time_ms))
+            .text("last_time", utc(dropped.last_time_ms))
+            .text("reason", dropped.reason.name());
+        self.emit(event);
     }
 
     /// A segment was repaired with data of a peer.
@@ -233,9 +274,9 @@ impl Watcher {
         is_due
     }
 
-    /// Takes the segments that parity cannot repair, and the number of blocks that parity has
-    /// repaired since the log was opened.
-    pub(super) fn handle_damaged(&mut self, segments: &[u64], units_mended: u64) {
+    /// Reports new damage. Gets the segments that parity cannot repair, and the number of blocks
+    /// that parity has repaired since the log was opened.
+    pub(super) fn handle_damaged(&mut self, segments: &[u64], repaired_blocks: u64) {
         // Forget segments that were trimmed or are intact again, so that new damage is reported.
         self.damaged.retain(|segment| segments.contains(segment));
         for segment in segments {
@@ -243,21 +284,25 @@ impl Watcher {
                 self.emit(Event::new(EventKind::SegmentDamaged).number("segment", *segment));
             }
         }
-        let before = self.units_mended.replace(units_mended).unwrap_or(0);
-        if units_mended > before {
-            self.emit(Event::new(EventKind::BlocksMended).number("blocks", units_mended - before));
+        let new_blocks = repaired_blocks.saturating_sub(self.repaired_blocks);
+        self.repaired_blocks = repaired_blocks;
+        if new_blocks > 0 {
+            self.emit(Event::new(EventKind::BlocksMended).number("blocks", new_blocks));
         }
     }
 
     /// The log refused records, for example because the disk is full.
     pub(super) fn handle_refused(&mut self, reason: String, now_ms: u64) {
-        (self.refused, self.refused_ms) = (Some(reason), now_ms);
+        self.refused = Some(reason);
+        self.refused_ms = now_ms;
     }
 
-    /// The log has room for more records. It may get none while the node is not ready, so the
-    /// refusal is forgotten unless it is repeated.
-    pub(super) fn handle_room(&mut self, now_ms: u64) {
-        self.refused.take_if(|_| now_ms >= self.refused_ms + REFUSED_MS);
+    /// The log has free space. It may get no records while the node is not ready, so a refusal is
+    /// forgotten after [`REFUSED_MS`] even without progress.
+    pub(super) fn handle_free_space(&mut self, now_ms: u64) {
+        if now_ms >= self.refused_ms + REFUSED_MS {
+            self.refused = None;
+        }
     }
 
     /// Why the log refuses records, if it does.
@@ -265,15 +310,16 @@ impl Watcher {
         self.refused.as_deref()
     }
 
-    /// Takes the durable end and the end of the log.
+    /// Reports when the disk stalls or resumes, by the durable end and the end of the log.
     pub(super) fn handle_log(&mut self, durable: LogPosition, end: LogPosition, now_ms: u64) {
         if durable != self.durable {
             self.refused = None;
         }
-        let is_complete = (durable.segment, durable.offset) >= (end.segment, end.offset);
+        let is_complete = SegmentOffset::of(&durable) >= SegmentOffset::of(&end);
         let waits_ms = now_ms.saturating_sub(self.durable_ms);
         if is_complete || durable != self.durable {
-            (self.durable, self.durable_ms) = (durable, now_ms);
+            self.durable = durable;
+            self.durable_ms = now_ms;
             if std::mem::take(&mut self.is_stalled) {
                 self.emit(Event::new(EventKind::DiskAnswers).number("stalled_ms", waits_ms));
             }
@@ -283,7 +329,7 @@ impl Watcher {
         }
     }
 
-    /// Takes the current status of the node.
+    /// Reports what has changed since the previous status of the node.
     pub(super) fn handle_status(&mut self, status: &NodeStatus, now_ms: u64) {
         self.check_cluster(status);
         self.check_role(status);
@@ -293,49 +339,53 @@ impl Watcher {
         self.check_links(status, now_ms);
         self.check_followers(status);
         self.check_missing(status);
-        let (changed, log_changes) = self.degraded.update(status.degraded, now_ms);
-        let kind = match status.degraded {
-            true => EventKind::DegradedBegan,
-            false => EventKind::DegradedEnded,
-        };
+        self.check_degraded(status, now_ms);
+        self.check_refused(now_ms);
+    }
+
+    fn check_degraded(&mut self, status: &NodeStatus, now_ms: u64) {
+        let report = self.degraded.set(status.degraded, now_ms);
+        let kind =
+            if status.degraded { EventKind::DegradedBegan } else { EventKind::DegradedEnded };
         let mut event = Event::new(kind);
         if let Some(reason) = status.degraded_because() {
             event = event.text("reason", reason);
         }
-        self.emit_flap(event, changed, log_changes);
-        self.check_refused(now_ms);
+        self.emit_flap(event, report);
     }
 
     fn check_refused(&mut self, now_ms: u64) {
-        let (changed, log_changes) = self.refusing.update(self.refused.is_some(), now_ms);
+        let report = self.refusing.set(self.refused.is_some(), now_ms);
         let event = match &self.refused {
             Some(reason) => Event::new(EventKind::StorageRefuses).text("reason", reason.clone()),
             None => Event::new(EventKind::StorageTakes),
         };
-        self.emit_flap(event, changed, log_changes);
+        self.emit_flap(event, report);
     }
 
     fn check_cluster(&mut self, status: &NodeStatus) {
-        if status.is_made && !std::mem::replace(&mut self.is_made, true) {
+        if status.is_made && !self.is_made {
+            self.is_made = true;
             let members: Vec<String> = status.members.iter().map(NodeId::to_string).collect();
             self.emit(Event::new(EventKind::ClusterFounded).text("members", members.join(",")));
         }
     }
 
     fn check_missing(&mut self, status: &NodeStatus) {
-        let was = std::mem::replace(&mut self.is_missing, status.missing_lsn.is_some());
+        let was_missing = self.is_missing;
+        self.is_missing = status.missing_lsn.is_some();
         match status.missing_lsn {
-            Some(lsn) if !was => {
+            Some(lsn) if !was_missing => {
                 self.emit(Event::new(EventKind::RecordsMissing).number("lsn", lsn.get()));
             }
-            None if was => self.emit(Event::new(EventKind::RecordsRefilled)),
+            None if was_missing => self.emit(Event::new(EventKind::RecordsRefilled)),
             _ => {}
         }
     }
 
     fn check_role(&mut self, status: &NodeStatus) {
-        let was = std::mem::replace(&mut self.role, status.role);
-        let is_new = was != status.role;
+        let is_new = self.role != status.role;
+        self.role = status.role;
         match status.role {
             // Before the cluster exists, every node is a learner.
             RoleKind::Learner if !status.is_made => self.role = RoleKind::Follower,
@@ -350,8 +400,9 @@ impl Watcher {
     /// Reports why no node leads, if that lasts, and again when the reason changes.
     fn check_leaderless(&mut self, status: &NodeStatus, now_ms: u64) {
         self.absent = status.absent(self.own);
-        let is_silent = self.leader.is_some_and(|(.., is_missed)| is_missed);
-        if status.leader.is_some() && !is_silent || status.members.is_empty() {
+        let is_leader_lost = self.leader.is_some_and(|leader| leader.is_lost);
+        let has_leader = status.leader.is_some() && !is_leader_lost;
+        if has_leader || status.members.is_empty() {
             self.leaderless_ms = now_ms;
             self.leaderless_because = String::new();
             self.election_failure = None;
@@ -370,7 +421,7 @@ impl Watcher {
 
     /// Why this node did not become the leader.
     pub(super) fn text_of(&self, reason: Reason) -> String {
-        text_of(reason, &self.absent)
+        explain_failed_campaign(reason, &self.absent)
     }
 
     /// Why this node did not become the leader the last time, if no node has led since.
@@ -381,115 +432,102 @@ impl Watcher {
     /// Reports a lost leader, and when it is heard again. A new leader may not have sent a
     /// heartbeat yet, so its silence counts from when the node began to follow it.
     fn check_leader(&mut self, status: &NodeStatus, now_ms: u64) {
-        let heard_ms = if status.role == RoleKind::Leader { Some(0) } else { status.heard_ms };
-        self.led_ms = self.led_ms.max(heard_ms.map(|heard_ms| now_ms.saturating_sub(heard_ms)));
-        let Some((leader, since_ms, was_missed)) =
-            self.leader.take_if(|(leader, ..)| status.leader == Some(*leader))
-        else {
+        if status.role == RoleKind::Leader {
+            self.note_led(now_ms);
+        } else if let Some(age_ms) = status.heard_ms {
+            self.note_led(now_ms.saturating_sub(age_ms));
+        }
+
+        let Some(mut leader) = self.leader else { return };
+        if status.leader != Some(leader.node) {
             // A new promise, or that this node leads, has its own event.
             self.leader = None;
             return;
-        };
-        let followed_ms = now_ms.saturating_sub(since_ms);
-        let silent_ms = status.heard_ms.map_or(followed_ms, |heard_ms| heard_ms.min(followed_ms));
-        let is_missed = silent_ms > self.missed_ms;
-        let since_ms = if is_missed { since_ms } else { now_ms - silent_ms };
-        self.leader = Some((leader, since_ms, is_missed));
-        match (was_missed, is_missed) {
-            (false, true) => self.emit(
-                Event::new(EventKind::LeaderLost).node(leader).number("silent_ms", silent_ms),
-            ),
-            (true, false) => self.emit(Event::new(EventKind::LeaderHeard).node(leader)),
-            _ => {}
+        }
+
+        let mut silent_ms = now_ms.saturating_sub(leader.contact_ms);
+        if let Some(age_ms) = status.heard_ms {
+            silent_ms = silent_ms.min(age_ms);
+        }
+        let is_lost = silent_ms > self.missed_ms;
+        if is_lost && !leader.is_lost {
+            let event = Event::new(EventKind::LeaderLost).node(leader.node);
+            self.emit(event.number("silent_ms", silent_ms));
+        } else if !is_lost && leader.is_lost {
+            self.emit(Event::new(EventKind::LeaderHeard).node(leader.node));
+        }
+
+        leader.is_lost = is_lost;
+        if !is_lost {
+            leader.contact_ms = now_ms - silent_ms;
+        }
+        self.leader = Some(leader);
+    }
+
+    /// Records that some node was the leader at this time.
+    fn note_led(&mut self, at_ms: u64) {
+        if self.led_ms.is_none_or(|led_ms| led_ms < at_ms) {
+            self.led_ms = Some(at_ms);
         }
     }
 
+    /// Reports a new promise to another node.
     fn check_promise(&mut self, status: &NodeStatus) {
-        let promised = (status.epoch.get(), status.promised_to);
-        let is_new = self.promised.replace(promised).is_some_and(|before| before != promised);
-        if let Some(node) =
-            NodeId::new(status.promised_to).filter(|node| is_new && *node != self.own)
+        let promised = PromisedEpoch { epoch: status.epoch, node: status.promised_to };
+        let is_new = self.promised.is_some_and(|previous| previous != promised);
+        self.promised = Some(promised);
+        if is_new
+            && let Some(node) = NodeId::new(promised.node)
+            && node != self.own
         {
-            self.emit(Event::new(EventKind::Promised).node(node).epoch(status.epoch));
+            self.emit(Event::new(EventKind::Promised).node(node).epoch(promised.epoch));
         }
     }
 
     fn check_links(&mut self, status: &NodeStatus, now_ms: u64) {
         for peer in &status.connected {
-            self.links.entry(*peer).or_insert_with(|| Flap::new(false));
+            self.links.entry(*peer).or_insert_with(Flap::new);
         }
+
         let mut reports = Vec::new();
         for (peer, link) in &mut self.links {
-            let is_on = status.connected.contains(peer);
-            let kind = if is_on { EventKind::Connected } else { EventKind::ConnectionLost };
-            let (changed, log_changes) = link.update(is_on, now_ms);
-            reports.push((Event::new(kind).node(*peer), changed, log_changes));
+            let is_connected = status.connected.contains(peer);
+            let kind = if is_connected { EventKind::Connected } else { EventKind::ConnectionLost };
+            reports.push((Event::new(kind).node(*peer), link.set(is_connected, now_ms)));
         }
-        for (event, changed, log_changes) in reports {
-            self.emit_flap(event, changed, log_changes);
+        for (event, report) in reports {
+            self.emit_flap(event, report);
         }
     }
 
-    fn emit_flap(&mut self, event: Event, changed: bool, log_changes: Option<u64>) {
-        if changed {
+    fn emit_flap(&mut self, event: Event, report: FlapReport) {
+        if report.has_changed {
             self.reports.push_back(Report::Count(event.kind));
         }
-        if let Some(changes) = log_changes {
+        if let Some(changes) = report.changes_to_log {
             let event = if changes > 1 { event.number("changes", changes) } else { event };
             self.reports.push_back(Report::Log(event));
         }
     }
 
     fn check_followers(&mut self, status: &NodeStatus) {
-        for (&node, is) in &status.followers {
+        for (&node, follower) in &status.followers {
             // A new follower counts as in service, with all records that it needs. So only a
             // problem causes an event.
-            let was = self.followers.get(&node);
-            let was_retained = was.is_none_or(|was| was.retained);
-            match (was.is_none_or(|was| was.in_service), is.in_service) {
-                (true, false) => self.emit(Event::new(EventKind::FollowerOutOfService).node(node)),
-                (false, true) => self.emit(Event::new(EventKind::FollowerInService).node(node)),
-                _ => {}
+            let previous = self.followers.get(&node);
+            let was_in_service = previous.is_none_or(|previous| previous.in_service);
+            let was_retained = previous.is_none_or(|previous| previous.retained);
+
+            if was_in_service && !follower.in_service {
+                self.emit(Event::new(EventKind::FollowerOutOfService).node(node));
+            } else if !was_in_service && follower.in_service {
+                self.emit(Event::new(EventKind::FollowerInService).node(node));
             }
-            if was_retained && !is.retained {
+            if was_retained && !follower.retained {
                 self.emit(Event::new(EventKind::FollowerLetGo).node(node));
             }
         }
         self.followers.clone_from(&status.followers);
-    }
-}
-
-/// The reason as text, for events and for the operator who requested the promotion. `absent`:
-/// members that are not connected.
-fn text_of(reason: Reason, absent: &[NodeId]) -> String {
-    match reason {
-        Reason::TooFewPromises if absent.is_empty() => {
-            "too few replicas promised in time".to_owned()
-        }
-        Reason::TooFewPromises => {
-            format!("too few replicas promised in time: start {}", list_of(absent))
-        }
-        Reason::TooFarBehind(node) => {
-            format!(
-                "node {node} has newer records that this node cannot fetch: make node {node} lead"
-            )
-        }
-        Reason::Fenced(promise) => {
-            format!("epoch {} is promised to node {}", promise.epoch, promise.leader.node)
-        }
-        Reason::NoMember => {
-            "this node does not vote: it is not a member, or its directory has lost data".to_owned()
-        }
-        Reason::Lineage => "another cluster continues this log".to_owned(),
-        Reason::OldMembers => {
-            "the members of the cluster have changed: the node tries again".to_owned()
-        }
-        Reason::NotBegun => {
-            "the log cannot start the epoch: check whether the disk is full".to_owned()
-        }
-        Reason::NotFetched => {
-            "records that only another replica has could not be fetched in time".to_owned()
-        }
     }
 }
 

@@ -143,14 +143,14 @@ impl Log {
 
     /// Notifies a follower that the leader of `epoch` has committed the records before `lsn`.
     pub(crate) fn note_committed(&self, leader: NodeId, epoch: Epoch, lsn: Lsn) {
-        self.handle.tell(Event::Committed(leader, epoch, lsn));
+        self.handle.send(Event::LeaderCommitted { leader, epoch, commit_lsn: lsn });
     }
 
     /// Passes the lineages that a client knows to the event loop, and returns those that this node
     /// knows. `None` if the event loop has ended.
     pub(crate) async fn exchange_lineages(&self, lineages: Lineages) -> Option<Lineages> {
         let (sender, response) = oneshot::channel();
-        self.handle.tell(Event::Lineages(lineages, sender));
+        self.handle.send(Event::Lineages(lineages, sender));
         response.await.ok()
     }
 
@@ -158,13 +158,13 @@ impl Log {
     /// returned channel closes when the handover has ended, or if there is none.
     pub(crate) fn begin_handover(&self) -> oneshot::Receiver<()> {
         let (sender, ended) = oneshot::channel();
-        self.handle.tell(Event::HandOver(sender));
+        self.handle.send(Event::HandOver(sender));
         ended
     }
 
     /// Ends the event loop.
     pub(crate) fn stop(&self) {
-        self.handle.tell(Event::Stop);
+        self.handle.send(Event::Stop);
     }
 
     /// The failure for a request that only the leader can serve.

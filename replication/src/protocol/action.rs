@@ -1,4 +1,4 @@
-//! What a node asks its driver to do, and the events that it reports.
+//! What a node requests from its driver, and the events that it reports.
 //!
 //! The driver carries out actions in their order and reports their results to the node.
 
@@ -10,12 +10,13 @@ use super::lineages::{Conflict, Lineages};
 use super::message::Message;
 use super::node_id::NodeId;
 use super::rollback_detection::ClusterState;
+use super::segment_offset::SegmentOffset;
 
 /// A task for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly all of them are messages")]
 pub enum Action {
-    /// Send a message.
+    /// Sends a message.
     Send {
         /// The receiver.
         to: NodeId,
@@ -24,7 +25,7 @@ pub enum Action {
     },
     /// Changes the log. Operations run in their order.
     Run(Operation),
-    /// Reads the log, or stores something beside it.
+    /// Reads the log, or stores the cluster state or the lineages.
     LookUp(Lookup),
     /// Refuses appends from now on.
     StopLeading,
@@ -41,9 +42,9 @@ pub enum Operation {
     /// [`Node::handle_promised`](super::node::Node::handle_promised).
     Promise(Promise),
     /// Truncates the log at a position. Result:
-    /// [`Node::handle_cut`](super::node::Node::handle_cut).
-    Cut {
-        /// Number of the operation, repeated in its result.
+    /// [`Node::handle_truncated`](super::node::Node::handle_truncated).
+    Truncate {
+        /// Number of the operation, returned with its result.
         number: u64,
         /// The new end of the log.
         at: LogPosition,
@@ -52,19 +53,19 @@ pub enum Operation {
     /// [`Node::handle_durable`](super::node::Node::handle_durable) reports when it is durable.
     Append(Vec<u8>),
     /// Writes a chunk of another replica's checkpoint. The last chunk makes the checkpoint durable.
-    /// Result: [`Node::handle_state_taken`](super::node::Node::handle_state_taken).
-    TakeState(SnapshotChunk),
+    /// Result: [`Node::handle_chunk_written`](super::node::Node::handle_chunk_written).
+    WriteChunk(SnapshotChunk),
     /// Installs the received checkpoint and starts the log at another position. Records that the
     /// other log may lack go to a fork file. Result:
-    /// [`Node::handle_cut`](super::node::Node::handle_cut).
+    /// [`Node::handle_truncated`](super::node::Node::handle_truncated).
     InstallSnapshot {
-        /// Number of the operation, repeated in its result.
+        /// Number of the operation, returned with its result.
         number: u64,
         /// Where the log starts.
         beginning: LogStart,
-        /// Where both logs diverge: segment and offset. If that is unknown (`None`), all records
-        /// above `commit_lsn` go to the fork file.
-        kept: Option<(u64, u64)>,
+        /// Where both logs diverge. If that is unknown (`None`), all records above `commit_lsn` go
+        /// to the fork file.
+        kept: Option<SegmentOffset>,
         /// The LSN of the checkpoint.
         state_lsn: Lsn,
     },
@@ -72,15 +73,24 @@ pub enum Operation {
     /// [`Node::handle_began`](super::node::Node::handle_began) or
     /// [`Node::handle_not_begun`](super::node::Node::handle_not_begun).
     Begin(Promise),
-    /// Notes on disk that the log has all its records again. Result:
+    /// Records on disk that the log has all its records again. Result:
     /// [`Node::handle_refilled`](super::node::Node::handle_refilled).
     Refilled,
+}
+
+/// Whether the log carried out an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The operation is complete.
+    Completed,
+    /// The log refused the operation, and remains usable.
+    Refused,
 }
 
 /// A chunk of another replica's checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotChunk {
-    /// Number of the operation, repeated in its result.
+    /// Number of the operation, returned with its result.
     pub number: u64,
     /// The LSN of the checkpoint.
     pub state_lsn: Lsn,
@@ -93,61 +103,61 @@ pub struct SnapshotChunk {
     pub is_last: bool,
 }
 
-/// What can be done beside the operations on the log.
+/// Disk work that does not change the log's records, and need not wait for an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lookup {
     /// Looks up the log position at a segment and offset, if a batch ends there. Result:
-    /// [`Node::handle_place`](super::node::Node::handle_place).
+    /// [`Node::handle_position`](super::node::Node::handle_position).
     Position {
         /// The replica that needs the log from there.
         peer: NodeId,
-        /// Number of the lookup, repeated in its result.
+        /// Number of the lookup, returned with its result.
         number: u64,
-        /// Segment and offset.
-        at: (u64, u64),
+        /// Where the peer's log diverges from this one.
+        at: SegmentOffset,
     },
     /// Reads the log and sends it as [`Message::Batches`]. Result:
     /// [`Node::handle_sent`](super::node::Node::handle_sent).
-    Read(ReadAsked),
+    Read(ReadRequest),
     /// Looks up where this log starts, and its newest checkpoint. Result:
-    /// [`Node::handle_beginning`](super::node::Node::handle_beginning).
+    /// [`Node::handle_checkpoint_found`](super::node::Node::handle_checkpoint_found).
     Checkpoint {
         /// The replica that needs them.
         peer: NodeId,
-        /// Number of the lookup, repeated in its result. [`Lookup::Chunk`] names the checkpoint by
-        /// it.
+        /// Number of the lookup, returned with its result. [`Lookup::Chunk`] names the checkpoint
+        /// by it.
         number: u64,
     },
     /// Reads a chunk of the checkpoint that was found. Result:
-    /// [`Node::handle_state_read`](super::node::Node::handle_state_read).
+    /// [`Node::handle_chunk_read`](super::node::Node::handle_chunk_read).
     Chunk {
         /// The receiver.
         peer: NodeId,
         /// Number of the [`Lookup::Checkpoint`] that found the checkpoint.
-        stream: u64,
+        flow: u64,
         /// Offset of the chunk in the checkpoint.
         offset: u64,
     },
     /// Stores the members and their history. Result:
-    /// [`Node::handle_noted`](super::node::Node::handle_noted).
+    /// [`Node::handle_state_saved`](super::node::Node::handle_state_saved).
     SaveState(ClusterState),
-    /// Stores what is known of the log's lineages. It has no result: if the disk refuses it, peers
-    /// repeat it after a restart.
+    /// Stores what is known of the log's lineages. It has no result: if the disk refuses the
+    /// write, peers send the lineages again after a restart.
     SaveLineages(Lineages),
 }
 
 /// A part of the log that a peer needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadAsked {
+pub struct ReadRequest {
     /// The receiver.
     pub peer: NodeId,
-    /// Number of the stream.
-    pub stream: u64,
+    /// Number of the flow.
+    pub flow: u64,
     /// Where to read.
     pub from: LogPosition,
     /// Limit of the bytes to read. A single batch may exceed it.
     pub bytes_max: u64,
-    /// The `commit_lsn` to send with them.
+    /// The `commit_lsn` to send with the bytes.
     pub commit_lsn: Lsn,
 }
 
@@ -166,12 +176,13 @@ pub enum Notice {
     /// A peer needs records that this log has trimmed, and there is no checkpoint to install yet.
     TooFarBehind(NodeId),
     /// A peer's directory is an older copy of itself, so it no longer counts.
-    CameWithLess(NodeId),
+    RolledBack(NodeId),
     /// A peer violated the protocol.
     Misbehaves(NodeId),
     /// A peer has another log, or another lineage.
-    IsStrange(NodeId),
-    /// Another lineage continues this log, so the node has stopped. `None`: it may continue.
+    ForeignLog(NodeId),
+    /// Another lineage continues this log, so the node has stopped. `None` reports that the
+    /// conflict is resolved.
     Lineage(Option<Conflict>),
 }
 
@@ -196,4 +207,13 @@ pub enum Reason {
     OldMembers,
     /// Another lineage continues this log.
     Lineage,
+}
+
+/// A piece of the log that was sent: whole segment headers and batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SentPiece {
+    /// The position after the piece.
+    pub end: LogPosition,
+    /// The length of the piece.
+    pub bytes: u64,
 }

@@ -8,7 +8,7 @@
 //! Invariants
 //!
 //! - ALONE-1. A leader continues alone only in two cases: the other replica has not responded for
-//!   `alone_after_ms`, or it has stored nothing for `STORES_NOTHING` times as long. Tests:
+//!   `alone_after_ms`, or it has stored nothing for `STALL_FACTOR` times as long. Tests:
 //!   `one_of_two_continues_alone`, `a_replica_that_stores_nothing_is_left_out`.
 //! - ALONE-2. The other replica counts again only when it has all records that were committed two
 //!   heartbeats ago. No other node is added automatically. Tests: `both_replicas_count_again`,
@@ -21,15 +21,16 @@ use super::members::is_same_directory;
 use super::node::{Node, Role};
 use super::node_id::NodeId;
 
-/// A disk may be slower than the network by this factor.
-const STORES_NOTHING: u64 = 5;
+/// A replica that responds but stores nothing gets this many times `alone_after_ms`, because a disk
+/// may be slower than the network.
+const STALL_FACTOR: u64 = 5;
 
 /// The other one of two replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherReplica {
-    /// Its number.
+    /// The number of the other replica's node.
     pub node: NodeId,
-    /// The leader continues alone when the other replica has not answered for this time.
+    /// The leader continues alone when the other replica has not responded for this time.
     pub alone_after_ms: u64,
 }
 
@@ -39,34 +40,41 @@ impl Node {
         self.settings.partner.is_some() && self.set().len() == 1 && self.leads()
     }
 
-    /// Whether the leader's set contains the other replica, so that it can continue without it.
+    /// Whether the leader's set consists of this node and the other replica, so that the leader may
+    /// continue without that replica.
     pub(super) fn may_continue_alone(&self, leader: &Leader) -> bool {
+        let Some(partner) = self.settings.partner else { return false };
         let directories = &leader.members.directories;
-        let is_there = |partner: OtherReplica| directories.contains_key(&partner.node);
-        directories.len() == 2 && self.settings.partner.is_some_and(is_there)
+        directories.len() == 2 && directories.contains_key(&partner.node)
     }
 
     /// When this leader should continue alone; [`u64::MAX`] if never.
     pub(crate) fn alone_from_ms(&self) -> u64 {
-        match (&self.role, self.settings.partner) {
-            (Role::Leader(leader), Some(OtherReplica { alone_after_ms: after_ms, .. }))
-                if self.may_continue_alone(leader) =>
-            {
-                let heard_until_ms = leader.heard_ms().saturating_add(after_ms);
-                let waits_ms = leader.waits_ms.map(|ms| ms + STORES_NOTHING * after_ms);
-                waits_ms.map_or(heard_until_ms, |until_ms| until_ms.min(heard_until_ms))
+        let Role::Leader(leader) = &self.role else { return u64::MAX };
+        let Some(partner) = self.settings.partner else { return u64::MAX };
+        if !self.may_continue_alone(leader) {
+            return u64::MAX;
+        }
+
+        let silence_deadline_ms = leader.heard_ms().saturating_add(partner.alone_after_ms);
+        match leader.stalled_since_ms() {
+            Some(since_ms) => {
+                silence_deadline_ms.min(since_ms + STALL_FACTOR * partner.alone_after_ms)
             }
-            _ => u64::MAX,
+            None => silence_deadline_ms,
         }
     }
 
     /// This node's own directory: the set of a leader that continues alone.
     pub(crate) fn own_directory(&self) -> BTreeMap<NodeId, u128> {
         let node = self.settings.node;
-        let own = self.settings.leader.incarnation;
-        let named = self.settings.members.directories.get(&node).copied();
-        let named = named.filter(|named| is_same_directory(*named, own));
-        BTreeMap::from([(node, named.unwrap_or(own))])
+        let incarnation = self.settings.leader.incarnation;
+        // The name in the present set also counts the readmissions of the directory.
+        let name = match self.settings.members.directories.get(&node) {
+            Some(name) if is_same_directory(*name, incarnation) => *name,
+            _ => incarnation,
+        };
+        BTreeMap::from([(node, name)])
     }
 }
 

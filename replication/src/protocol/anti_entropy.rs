@@ -22,7 +22,7 @@
 
 pub(crate) mod repair;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, SealedDigest};
@@ -30,6 +30,7 @@ use cairnlog_engine::{Lsn, SealedDigest};
 use self::repair::PeerRepair;
 use super::message::Message;
 use super::node_id::NodeId;
+use super::view::Voters;
 
 /// Maximum number of digests in a message.
 pub(crate) const DIGESTS_MAX: usize = 128;
@@ -39,7 +40,7 @@ pub(crate) const PART_BYTES_MAX: usize = 32 << 10;
 pub(crate) const RANGE_BYTES: usize = 256 << 10;
 /// Maximum size of any range: the largest batch, and [`RANGE_BYTES`].
 pub(crate) const RANGE_BYTES_MAX: u64 = (32 << 20) + RANGE_BYTES as u64;
-/// Maximum number of peers to compare with.
+/// Maximum number of peers whose digests are compared.
 const PEERS_MAX: usize = 64;
 /// Pause before the next request to a peer, if there is nothing more to compare at the moment.
 const CHECK_MS: u64 = 1000;
@@ -52,21 +53,21 @@ const DISPUTES_MAX: usize = 64;
 pub(crate) enum RepairTask {
     /// Sends a message.
     Send(NodeId, Message),
-    /// Sends the digests of the segments from this number on, as [`Message::Digests`].
-    TellDigests(NodeId, u64),
-    /// Looks up this replica's digests of the same segments. Result:
-    /// [`AntiEntropy::handle_compared`].
-    Compare(NodeId, u64, Vec<SealedDigest>),
+    /// Sends the digests of the segments from `first_segment` on, as [`Message::Digests`].
+    SendDigests { peer: NodeId, first_segment: u64 },
+    /// Looks up this replica's digests of the segments in a peer's `digests`, which start at
+    /// `first_segment`. Result: [`AntiEntropy::handle_compared`].
+    Compare { peer: NodeId, first_segment: u64, digests: Vec<SealedDigest> },
     /// Looks up which segments are damaged. Result: [`AntiEntropy::handle_damaged`].
     LookForDamage,
     /// Reads or repairs a segment.
-    Mend(Job),
-    /// Reports a new mismatch, or another node that differs.
+    RunJob(Job),
+    /// Reports a new mismatch, or that another node differs in a known mismatch.
     Mismatched(Mismatch),
 }
 
-/// What needs the disk for longer. The result is [`AntiEntropy::handle_step`], unless stated
-/// otherwise.
+/// Work for the repair thread, which may wait for the disk. The result is
+/// [`AntiEntropy::handle_step`], unless stated otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Job {
     /// Starts the repair of a segment.
@@ -75,17 +76,20 @@ pub(crate) enum Job {
     Supply(Vec<u8>),
     /// Replaces the damaged segment by the repaired one.
     Finish,
-    /// Ends the repair, because no peer has the missing bytes. If true, a peer has denied them, so
-    /// the local copy may be wrong: the next repair fetches the whole segment. It has no result.
-    GiveUp(bool),
+    /// Ends the repair, because no peer has the missing bytes. It has no result.
+    GiveUp {
+        /// Whether a peer lacked the range or sent wrong bytes. The local copy may then be wrong,
+        /// so the next repair fetches the whole segment.
+        was_denied: bool,
+    },
     /// Reads a part of a range and sends it as [`Message::Range`]. Result:
-    /// [`AntiEntropy::handle_told`].
-    Tell(NodeId, Asked),
+    /// [`AntiEntropy::handle_range_read`].
+    ReadRange(NodeId, RangeRequest),
 }
 
 /// A range that a peer requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct RangeRequest {
     /// Number of the request.
     pub(crate) number: u64,
     /// Where the range starts.
@@ -98,13 +102,13 @@ pub(crate) struct Asked {
 
 /// This replica's version of a segment whose digest a peer has sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Own {
-    /// The same segment, sealed and committed.
+pub(crate) enum OwnDigest {
+    /// This replica has sealed the segment, and all its records are committed.
     Known(SealedDigest),
     /// The segment is not sealed or not committed yet, or has no digest.
     NotYet,
     /// The segment was trimmed.
-    Gone,
+    Trimmed,
 }
 
 /// A segment whose digest differs between replicas.
@@ -117,44 +121,51 @@ pub(crate) struct Mismatch {
     pub(crate) node: Option<NodeId>,
 }
 
-type Content = (Lsn, [u8; 32]);
-
-fn content(digest: &SealedDigest) -> Content {
-    (digest.end_lsn, digest.digest)
+/// What a segment contains, as far as replicas compare it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Content {
+    end_lsn: Lsn,
+    digest: [u8; 32],
 }
 
+impl Content {
+    fn of(sealed: &SealedDigest) -> Content {
+        Content { end_lsn: sealed.end_lsn, digest: sealed.digest }
+    }
+}
+
+/// The versions of a segment whose digest differs between replicas.
 #[derive(Debug)]
 struct Dispute {
     own: Content,
     others: BTreeMap<NodeId, Content>,
-    /// The node that was reported last, `Some(None)` if none could be named. `None` before the
-    /// first report.
-    reported: Option<Option<NodeId>>,
+    /// The last report about this segment; `None` before the first one.
+    reported: Option<Mismatch>,
 }
 
 /// How far the digests of a peer were compared.
 #[derive(Debug)]
-pub(super) struct Compared {
+struct PeerProgress {
     /// The next segment to compare.
     next: u64,
     /// When to request it; `None` while a request is in flight.
     due_ms: Option<u64>,
 }
 
-/// See the module's documentation.
+/// The state machine that compares and repairs the sealed segments of one replica.
 #[derive(Debug)]
 pub(crate) struct AntiEntropy {
     own: NodeId,
     /// Connected peers with the same log.
-    pub(super) peers: BTreeMap<NodeId, Compared>,
-    /// Number of voting members, and those that are connected and count for a quorum, this replica
-    /// included.
-    pub(crate) counting: (usize, BTreeSet<NodeId>),
+    peers: BTreeMap<NodeId, PeerProgress>,
+    /// The members whose digests decide which replica is wrong.
+    voters: Voters,
+    /// The mismatches, by segment.
     disputes: BTreeMap<u64, Dispute>,
     repair: PeerRepair,
-    /// Peers for which a range is being read, with their next request.
-    telling: BTreeMap<NodeId, Option<Asked>>,
-    pub(super) tasks: VecDeque<RepairTask>,
+    /// Peers for which a range is being read, each with the request that waits for that read.
+    range_reads: BTreeMap<NodeId, Option<RangeRequest>>,
+    tasks: VecDeque<RepairTask>,
 }
 
 impl AntiEntropy {
@@ -163,10 +174,10 @@ impl AntiEntropy {
         AntiEntropy {
             own,
             peers: BTreeMap::new(),
-            counting: (0, BTreeSet::new()),
+            voters: Voters::default(),
             disputes: BTreeMap::new(),
             repair: PeerRepair::new(now_ms),
-            telling: BTreeMap::new(),
+            range_reads: BTreeMap::new(),
             tasks: VecDeque::new(),
         }
     }
@@ -176,117 +187,128 @@ impl AntiEntropy {
         self.tasks.pop_front()
     }
 
-    /// A peer has sent its summary.
-    pub(crate) fn handle_hello(&mut self, now_ms: u64, peer: NodeId, has_same_log: bool) {
-        if !has_same_log {
-            self.handle_disconnected(now_ms, peer);
-        } else if self.peers.len() < PEERS_MAX {
-            let new = Compared { next: 0, due_ms: Some(now_ms) };
-            self.peers.entry(peer).or_insert(new);
+    /// Sets the members whose digests decide which replica is wrong.
+    pub(crate) fn set_voters(&mut self, voters: Voters) {
+        self.voters = voters;
+    }
+
+    /// Starts to compare digests with a peer whose summary shows the same log.
+    pub(crate) fn add_peer(&mut self, now_ms: u64, peer: NodeId) {
+        if self.peers.len() < PEERS_MAX {
+            self.peers.entry(peer).or_insert(PeerProgress { next: 0, due_ms: Some(now_ms) });
         }
     }
 
-    /// A peer has disconnected.
+    /// Forgets a peer that has disconnected, or whose summary shows another log.
     pub(crate) fn handle_disconnected(&mut self, now_ms: u64, peer: NodeId) {
         if self.peers.remove(&peer).is_some() {
-            self.telling.remove(&peer);
-            self.ask_instead_of(now_ms, peer);
+            self.range_reads.remove(&peer);
+            self.replace_peer(now_ms, peer);
         }
     }
 
-    /// Handles a message of [`Message::is_of_upkeep`].
+    /// Handles a message of [`Message::is_for_anti_entropy`].
     pub(crate) fn handle_message(&mut self, now_ms: u64, from: NodeId, message: Message) {
         if !self.peers.contains_key(&from) {
             return;
         }
         match message {
-            Message::AskDigests { from: segment } => {
-                self.tasks.push_back(RepairTask::TellDigests(from, segment));
+            Message::AskDigests { from: first_segment } => {
+                self.tasks.push_back(RepairTask::SendDigests { peer: from, first_segment });
             }
-            Message::Digests { from: segment, digests } => {
-                self.tasks.push_back(RepairTask::Compare(from, segment, digests));
+            Message::Digests { from: first_segment, digests } => {
+                self.tasks.push_back(RepairTask::Compare { peer: from, first_segment, digests });
             }
             Message::AskRange { number, at, to, skip } => {
-                self.handle_asked(from, Asked { number, at, to, skip });
+                self.handle_range_request(from, RangeRequest { number, at, to, skip });
             }
             Message::Range { number, total, bytes } => {
-                self.handle_range(now_ms, from, (number, total, bytes));
+                self.handle_range(now_ms, from, number, total, bytes);
             }
             _ => {}
         }
     }
 
-    fn handle_asked(&mut self, from: NodeId, asked: Asked) {
-        if let Some(next) = self.telling.get_mut(&from) {
+    fn handle_range_request(&mut self, from: NodeId, request: RangeRequest) {
+        if let Some(waiting) = self.range_reads.get_mut(&from) {
             // The peer no longer waits for its earlier request.
-            *next = Some(asked);
+            *waiting = Some(request);
         } else {
-            self.telling.insert(from, None);
-            self.tasks.push_back(RepairTask::Mend(Job::Tell(from, asked)));
+            self.range_reads.insert(from, None);
+            self.tasks.push_back(RepairTask::RunJob(Job::ReadRange(from, request)));
         }
     }
 
-    /// Result of [`Job::Tell`].
-    pub(crate) fn handle_told(&mut self, peer: NodeId) {
-        if let Some(Some(next)) = self.telling.remove(&peer) {
-            self.handle_asked(peer, next);
+    /// Result of [`Job::ReadRange`].
+    pub(crate) fn handle_range_read(&mut self, peer: NodeId) {
+        if let Some(waiting) = self.range_reads.remove(&peer).flatten() {
+            self.handle_range_request(peer, waiting);
         }
     }
 
-    /// Result of [`RepairTask::Compare`]: the peer's digests, and those of this replica.
+    /// Result of [`RepairTask::Compare`]: each digest of the peer, with this replica's version.
     pub(crate) fn handle_compared(
         &mut self,
         now_ms: u64,
         peer: NodeId,
-        from: u64,
-        compared: &[(SealedDigest, Own)],
+        first_segment: u64,
+        compared: &[(SealedDigest, OwnDigest)],
     ) {
         if !self.peers.contains_key(&peer) {
             return;
         }
-        let mut next = from;
-        let mut is_stopped = false;
-        for (theirs, own) in compared {
-            match own {
-                Own::NotYet => is_stopped = true,
-                Own::Known(own) => self.compare(peer, theirs, own),
-                Own::Gone => {}
+
+        let mut next_segment = first_segment;
+        let mut has_more = compared.len() == DIGESTS_MAX;
+        for (peer_digest, own_digest) in compared {
+            match own_digest {
+                OwnDigest::Known(own_digest) => self.compare(peer, peer_digest, own_digest),
+                OwnDigest::Trimmed => {}
+                OwnDigest::NotYet => {
+                    has_more = false;
+                    break;
+                }
             }
-            if is_stopped {
-                break;
-            }
-            next = next.max(theirs.segment.saturating_add(1));
+            next_segment = next_segment.max(peer_digest.segment.saturating_add(1));
         }
-        if let Some(known) = self.peers.get_mut(&peer)
-            && known.due_ms.is_none()
-            && known.next == from
+
+        // The digests may instead be the response to a request about a mismatch.
+        if let Some(progress) = self.peers.get_mut(&peer)
+            && progress.due_ms.is_none()
+            && progress.next == first_segment
         {
-            let has_more = compared.len() == DIGESTS_MAX && !is_stopped;
-            known.next = next;
-            known.due_ms = Some(if has_more { now_ms } else { now_ms + CHECK_MS });
+            progress.next = next_segment;
+            progress.due_ms = Some(if has_more { now_ms } else { now_ms + CHECK_MS });
         }
-        let (size, counting) = &self.counting;
-        for (segment, dispute) in &mut self.disputes {
-            let node = dispute.minority(self.own, *size, counting);
-            if dispute.reported.replace(node) != Some(node) {
-                self.tasks.push_back(RepairTask::Mismatched(Mismatch { segment: *segment, node }));
+        self.report_mismatches();
+    }
+
+    /// Reports each mismatch that is new, or in which another node differs than in the last report.
+    fn report_mismatches(&mut self) {
+        for (&segment, dispute) in &mut self.disputes {
+            let mismatch = Mismatch { segment, node: dispute.minority(self.own, &self.voters) };
+            if dispute.reported != Some(mismatch) {
+                dispute.reported = Some(mismatch);
+                self.tasks.push_back(RepairTask::Mismatched(mismatch));
             }
         }
     }
 
-    /// Compares the digests of one segment. If they differ, asks the other peers for theirs.
-    fn compare(&mut self, peer: NodeId, theirs: &SealedDigest, own: &SealedDigest) {
-        let segment = own.segment;
-        let is_same = content(theirs) == content(own);
+    /// Compares the digests of one segment. If they differ, requests those of the other peers.
+    fn compare(&mut self, peer: NodeId, peer_digest: &SealedDigest, own_digest: &SealedDigest) {
+        let segment = own_digest.segment;
+        let own = Content::of(own_digest);
+        let peer_content = Content::of(peer_digest);
+
         if let Some(dispute) = self.disputes.get_mut(&segment) {
-            dispute.others.insert(peer, content(theirs));
-            dispute.own = content(own);
-            if dispute.others.values().all(|other| *other == dispute.own) {
+            dispute.others.insert(peer, peer_content);
+            dispute.own = own;
+            if dispute.others.values().all(|other| *other == own) {
                 self.disputes.remove(&segment);
             }
-        } else if !is_same && self.disputes.len() < DISPUTES_MAX {
-            let others = BTreeMap::from([(peer, content(theirs))]);
-            self.disputes.insert(segment, Dispute { own: content(own), others, reported: None });
+        } else if peer_content != own && self.disputes.len() < DISPUTES_MAX {
+            let others = BTreeMap::from([(peer, peer_content)]);
+            self.disputes.insert(segment, Dispute { own, others, reported: None });
             for other in self.peers.keys().filter(|other| **other != peer) {
                 let message = Message::AskDigests { from: segment };
                 self.tasks.push_back(RepairTask::Send(*other, message));
@@ -294,11 +316,12 @@ impl AntiEntropy {
         }
     }
 
-    /// Does what is due at `now_ms`.
+    /// Requests the digests that are due, and continues the repair.
     pub(crate) fn handle_timeout(&mut self, now_ms: u64) {
-        for (peer, compared) in &mut self.peers {
-            if compared.due_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
-                let message = Message::AskDigests { from: compared.next };
+        for (peer, progress) in &mut self.peers {
+            if progress.due_ms.is_some_and(|due_ms| due_ms <= now_ms) {
+                progress.due_ms = None;
+                let message = Message::AskDigests { from: progress.next };
                 self.tasks.push_back(RepairTask::Send(*peer, message));
             }
         }
@@ -307,32 +330,35 @@ impl AntiEntropy {
 
     /// When [`AntiEntropy::handle_timeout`] is due.
     pub(crate) fn poll_timeout(&self) -> u64 {
-        let due_ms = self.peers.values().filter_map(|compared| compared.due_ms).min();
+        let due_ms = self.peers.values().filter_map(|progress| progress.due_ms).min();
         due_ms.unwrap_or(u64::MAX).min(self.repair.due_ms())
     }
 
     /// Segments whose digest differs between replicas.
     pub(crate) fn mismatches(&self) -> Vec<Mismatch> {
-        let (size, counting) = &self.counting;
-        let mismatch = |(segment, dispute): (&u64, &Dispute)| Mismatch {
-            segment: *segment,
-            node: dispute.minority(self.own, *size, counting),
-        };
-        self.disputes.iter().map(mismatch).collect()
+        let mut mismatches = Vec::new();
+        for (&segment, dispute) in &self.disputes {
+            mismatches.push(Mismatch { segment, node: dispute.minority(self.own, &self.voters) });
+        }
+        mismatches
     }
 }
 
 impl Dispute {
-    /// The first node that differs from the majority of the members.
-    fn minority(&self, own: NodeId, size: usize, counting: &BTreeSet<NodeId>) -> Option<NodeId> {
-        let all =
-            || self.others.iter().map(|(node, content)| (*node, *content)).chain([(own, self.own)]);
+    /// The first node that differs from the majority of the members. `None` without a majority.
+    fn minority(&self, own: NodeId, voters: &Voters) -> Option<NodeId> {
+        let mut versions = self.others.clone();
+        versions.insert(own, self.own);
+
         let mut votes: BTreeMap<Content, usize> = BTreeMap::new();
-        for (node, content) in all() {
-            *votes.entry(content).or_default() += usize::from(counting.contains(&node));
+        for (node, content) in &versions {
+            if voters.connected.contains(node) {
+                *votes.entry(*content).or_default() += 1;
+            }
         }
-        let (most, _) = votes.into_iter().find(|(_, votes)| *votes > size / 2)?;
-        all().filter(|(_, content)| *content != most).map(|(node, _)| node).min()
+        let (majority, _) = votes.into_iter().find(|(_, votes)| *votes > voters.set_size / 2)?;
+        let (node, _) = versions.into_iter().find(|(_, content)| *content != majority)?;
+        Some(node)
     }
 }
 

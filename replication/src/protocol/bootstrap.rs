@@ -7,13 +7,13 @@
 //! Directories that appear later are not members.
 //!
 //! One of the nodes may have a log with records already, which no server has opened before. That
-//! node is then the only member, and adds the others when they have these records (see `alone`).
+//! node is then the only member, and adds the others when they have these records (see `growth`).
 //!
 //! Invariants
 //!
-//! - F1. A node with an empty directory creates a log with a new id only together with all other
-//!   nodes. Test: `a_cluster_needs_all_configured_nodes`.
-//! - F2. A directory is a member only if it existed when the cluster was created. Test:
+//! - BOOTSTRAP-1. A node with an empty directory creates a log with a new id only together with all
+//!   other nodes. Test: `a_cluster_needs_all_configured_nodes`.
+//! - BOOTSTRAP-2. A directory is a member only if it existed when the cluster was created. Test:
 //!   `a_new_directory_is_not_a_member`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,9 +66,7 @@ impl Bootstrap {
         match message {
             Message::Empty { configured } if *configured == self.configured => {
                 self.empty.insert(from);
-                let others = self.configured.iter().filter(|node| **node != self.own);
-                let all = others.into_iter().all(|node| self.empty.contains(node));
-                (all && self.configured.first() == Some(&self.own)).then_some(Step::Found)
+                if self.is_founder() { Some(Step::Found) } else { None }
             }
             Message::Empty { .. } => Some(Step::Disagrees(from)),
             Message::Found { log_id, lineage_id } => {
@@ -82,7 +80,13 @@ impl Bootstrap {
         }
     }
 
-    /// A peer has disconnected.
+    /// Whether this node has the lowest number, and all others are connected and have no log.
+    fn is_founder(&self) -> bool {
+        let mut others = self.configured.iter().filter(|node| **node != self.own);
+        self.configured.first() == Some(&self.own) && others.all(|node| self.empty.contains(node))
+    }
+
+    /// Forgets a peer that has disconnected.
     pub(crate) fn handle_disconnected(&mut self, peer: NodeId) {
         self.empty.remove(&peer);
     }
@@ -93,25 +97,30 @@ impl Bootstrap {
 /// member at first.
 pub(crate) fn members(
     own: NodeId,
-    mine: &Summary,
+    own_summary: &Summary,
     configured: &BTreeSet<NodeId>,
     peers: &BTreeMap<NodeId, Summary>,
 ) -> Option<Members> {
-    let same = |summary: &&Summary| summary.log_id == mine.log_id;
-    let mut known = peers.values().filter(same).map(|summary| &summary.members);
-    if let Some(members) = known.find(|members| !members.is_empty()) {
-        // This directory need not be one of them.
-        return Some(members.clone());
+    for summary in peers.values() {
+        if summary.log_id == own_summary.log_id && !summary.members.is_empty() {
+            // This node's directory need not be one of these members.
+            return Some(summary.members.clone());
+        }
     }
-    let mut directories = BTreeMap::from([(own, mine.incarnation)]);
+
+    let mut directories = BTreeMap::from([(own, own_summary.incarnation)]);
     for node in configured.iter().filter(|node| **node != own) {
-        let summary = peers.get(node).filter(same)?;
+        let summary = peers.get(node)?;
+        if summary.log_id != own_summary.log_id {
+            return None;
+        }
         directories.insert(*node, summary.incarnation);
     }
+
     if peers.values().any(|summary| summary.end != LogPosition::START) {
         return None;
     }
-    if mine.end != LogPosition::START {
+    if own_summary.end != LogPosition::START {
         directories.retain(|node, _| *node == own);
     }
     Some(directories.into_iter().collect())
@@ -150,36 +159,40 @@ mod tests {
         let found = Message::Found { log_id: 7, lineage_id: 8 };
         let join = Some(Step::Join { log_id: 7, lineage_id: 8 });
         assert_eq!(second.handle_message(node(1), &found), join);
-        let hello = Message::Hello { summary: Summary::empty(5), asks: false };
+        let hello = Message::Hello { summary: Summary::empty(5), wants_summary: false };
         let join = Some(Step::Join { log_id: 1, lineage_id: 2 });
         assert_eq!(second.handle_message(node(3), &hello), join);
     }
 
     #[test]
     fn a_new_directory_is_not_a_member() {
-        let mine = Summary::empty(11);
+        let own_summary = Summary::empty(11);
         let set = nodes(3);
         let mut peers = BTreeMap::from([(node(2), Summary::empty(12))]);
-        assert_eq!(members(node(1), &mine, &set, &peers), None, "a node is missing");
+        assert_eq!(members(node(1), &own_summary, &set, &peers), None, "a node is missing");
         peers.insert(node(3), Summary::empty(13));
         let all = Members::from([(node(1), 11), (node(2), 12), (node(3), 13)]);
-        assert_eq!(members(node(1), &mine, &set, &peers), Some(all.clone()));
+        assert_eq!(members(node(1), &own_summary, &set, &peers), Some(all.clone()));
         peers.insert(node(3), Summary { log_id: 9, ..Summary::empty(13) });
-        assert_eq!(members(node(1), &mine, &set, &peers), None, "node 3 has another log");
+        assert_eq!(members(node(1), &own_summary, &set, &peers), None, "node 3 has another log");
         let end =
             LogPosition { segment: 1, offset: 512, epoch: Epoch::new(1), ..LogPosition::START };
         peers.insert(node(3), Summary { end, ..Summary::empty(13) });
-        assert_eq!(members(node(1), &mine, &set, &peers), None, "a log with batches is not new");
+        assert_eq!(
+            members(node(1), &own_summary, &set, &peers),
+            None,
+            "a log with batches is not new"
+        );
         // The peers know another directory of this node.
         peers.insert(node(3), Summary { members: all.clone(), end, ..Summary::empty(13) });
         assert_eq!(members(node(1), &Summary::empty(99), &set, &peers), Some(all));
         let alone = members(node(1), &Summary::empty(4), &nodes(1), &BTreeMap::new());
         assert_eq!(alone, Some([(node(1), 4)].into()));
         // Only this node has records.
-        let mine = Summary { end, ..mine };
+        let own_summary = Summary { end, ..own_summary };
         let mut peers = BTreeMap::from([(node(2), Summary::empty(12))]);
-        assert_eq!(members(node(1), &mine, &set, &peers), None, "node 3 may have more");
+        assert_eq!(members(node(1), &own_summary, &set, &peers), None, "node 3 may have more");
         peers.insert(node(3), Summary::empty(13));
-        assert_eq!(members(node(1), &mine, &set, &peers), Some([(node(1), 11)].into()));
+        assert_eq!(members(node(1), &own_summary, &set, &peers), Some([(node(1), 11)].into()));
     }
 }

@@ -11,6 +11,7 @@ use super::members::{Members, Sets};
 use super::message::Message;
 use super::node::{Node, Settings};
 use super::node_id::NodeId;
+use crate::protocol::action::SentPiece;
 
 impl Summary {
     /// The summary of an empty log.
@@ -28,7 +29,7 @@ impl Summary {
             commit_lsn: Lsn::NONE,
             missing: None,
             members: Members::default(),
-            shown: BTreeMap::new(),
+            histories: BTreeMap::new(),
         }
     }
 }
@@ -62,17 +63,17 @@ pub(super) fn new_node(number: u64, mine: &Summary, members: &[(u64, u128)]) -> 
         node: node_id(number),
         leader,
         members: members.iter().map(|(number, directory)| (node_id(*number), *directory)).collect(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     };
     Node::new(settings, mine, 0)
 }
 
-/// Node 1 leads alone in the epoch that `mine` promises. Node 2 is connected.
+/// Node 1 leads alone in the epoch that `own_summary` promises. Node 2 is connected.
 pub(super) fn new_leader(before: &Summary, mine: &Summary) -> Node {
     let promised = mine.promised;
     let mut node = new_node(1, before, &[(1, LEADERS)]);
@@ -97,14 +98,14 @@ pub(super) fn new_leader_of(set: &[(u64, u128)]) -> Node {
     let mine = Summary { promised: promise(1), ..before.clone() };
     for (peer, directory) in &set[1..] {
         node.handle_connected(node_id(*peer), &before);
-        let hello = Message::Hello { summary: Summary::empty(*directory), asks: false };
+        let hello = Message::Hello { summary: Summary::empty(*directory), wants_summary: false };
         node.handle_message(0, node_id(*peer), hello, &before);
     }
     let members = set.iter().map(|(number, directory)| (node_id(*number), *directory));
     node.campaign_for(0, Epoch::new(1), Sets::of(members.collect()));
     node.handle_promised(promise(1), &mine);
     let summary = Summary { promised: promise(1), ..Summary::empty(12) };
-    let sealed = Message::Vote { promised: promise(1), summary, heard: None };
+    let sealed = Message::Vote { promised: promise(1), summary, leader_lease: None };
     node.handle_message(0, node_id(2), sealed, &mine);
     node.handle_began(1000, promise(1), &Summary { end: end(1, 1), ..mine });
     assert_eq!(node.led_epoch(), Some(Epoch::new(1)));
@@ -128,15 +129,15 @@ pub(super) fn takes_all(node: &mut Node, peer: u64, end: LogPosition, mine: &Sum
         Action::LookUp(Lookup::Position { peer: of, number, .. }) if of == peer => Some(number),
         _ => None,
     });
-    node.handle_place(peer, asked.expect("the stream is looked up"), Some(LogPosition::START));
-    let stream = sent(&actions(node)).into_iter().find_map(|message| match message {
-        Message::Stream { stream, .. } => Some(stream),
+    node.handle_position(peer, asked.expect("the flow is looked up"), Some(LogPosition::START));
+    let flow = sent(&actions(node)).into_iter().find_map(|message| match message {
+        Message::StartFlow { flow, .. } => Some(flow),
         _ => None,
     });
-    let stream = stream.expect("the stream starts");
-    node.handle_message(1001, peer, Message::Ready { stream }, mine);
-    node.handle_sent(peer, stream, Some((end, 512)));
-    node.handle_message(1002, peer, Message::Ack { stream, durable: end }, mine);
+    let flow = flow.expect("the flow starts");
+    node.handle_message(1001, peer, Message::Ready { flow }, mine);
+    node.handle_sent(peer, flow, Some(SentPiece { end, bytes: 512 }));
+    node.handle_message(1002, peer, Message::Ack { flow, durable: end }, mine);
     actions(node);
 }
 

@@ -22,7 +22,7 @@ use cairnlog_engine::replica::Missing;
 use super::action::{Action, Operation};
 use super::divergence::Summary;
 use super::node::{Node, Role};
-use super::quorum::position;
+use super::segment_offset::SegmentOffset;
 
 /// The records that a replica has lost.
 #[derive(Clone, Copy, Debug)]
@@ -33,8 +33,8 @@ pub(super) struct DataLoss {
 }
 
 impl DataLoss {
-    pub(super) fn of(mine: &Summary) -> Option<DataLoss> {
-        mine.missing.map(|missing| DataLoss { missing, is_ending: false })
+    pub(super) fn of(own_summary: &Summary) -> Option<DataLoss> {
+        own_summary.missing.map(|missing| DataLoss { missing, is_ending: false })
     }
 }
 
@@ -46,7 +46,7 @@ impl Node {
     }
 
     /// Ends the data loss if the replica has recovered.
-    pub(super) fn check_resync(&mut self) {
+    pub(super) fn check_recovery(&mut self) {
         let Some(DataLoss { missing, is_ending: false }) = self.data_loss else { return };
         if self.has_recovered() {
             self.data_loss = Some(DataLoss { missing, is_ending: true });
@@ -54,26 +54,31 @@ impl Node {
         }
     }
 
+    /// Whether this replica has, on disk, every record that it may have acknowledged (LOSS-2).
     fn has_recovered(&self) -> bool {
-        let promised = self.promised();
         let Role::Follower { leader: Some(leader) } = self.role else { return false };
-        let Some(theirs) = self.summary_of(leader).filter(|_| self.promising.is_none()) else {
+        let Some(promised) = self.settled_promise() else { return false };
+        let Some(leader_summary) = self.summary_of(leader) else { return false };
+
+        let is_summary_of_epoch =
+            leader_summary.promised == promised && leader_summary.end.epoch == promised.epoch;
+        let follows_in_epoch =
+            promised.leader.node == leader.get() && self.durable.epoch == promised.epoch;
+        if !is_summary_of_epoch || !follows_in_epoch {
             return false;
+        }
+
+        let acked = match leader_summary.histories.get(&self.settings.node) {
+            Some(history) if history.acked_epoch == promised.epoch => history.acked,
+            _ => SegmentOffset::START,
         };
-        let leads = theirs.promised == promised && theirs.end.epoch == promised.epoch;
-        let is_of_leader = self.durable.epoch == promised.epoch;
-        let follows = promised.leader.node == leader.get() && is_of_leader;
-        let own = theirs.shown.get(&self.settings.node);
-        let acked = own.filter(|shown| shown.acked_epoch == promised.epoch);
-        let acked = acked.map_or((0, 0), |shown| shown.acked);
-        let has_all = position(&self.durable) >= position(&theirs.end).max(acked);
-        leads && follows && has_all
+        SegmentOffset::of(&self.durable) >= SegmentOffset::of(&leader_summary.end).max(acked)
     }
 
-    /// Result of [`Operation::Refilled`]. `mine` reports no data loss any more.
-    pub fn handle_refilled(&mut self, mine: &Summary) {
+    /// Result of [`Operation::Refilled`]. `own_summary` reports no data loss any more.
+    pub fn handle_refilled(&mut self, own_summary: &Summary) {
         self.data_loss = None;
-        self.broadcast_summary(mine, false);
+        self.broadcast_summary(own_summary);
     }
 }
 

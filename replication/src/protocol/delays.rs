@@ -6,9 +6,9 @@
 //!
 //! Invariants
 //!
-//! - B1. One stall causes no backoff, however many messages it delays. Test:
+//! - DELAYS-1. One stall causes no backoff, however many messages it delays. Test:
 //!   `one_stall_causes_no_backoff`.
-//! - B2. The estimate is at most [`DELAY_MS_MAX`], and 0 after [`WINDOW_MS`] without a late
+//! - DELAYS-2. The estimate is at most [`DELAY_MS_MAX`], and 0 after [`WINDOW_MS`] without a late
 //!   message. Test: `the_estimate_is_bounded_and_expires`.
 //!
 //! Times are milliseconds of a monotonic clock.

@@ -4,8 +4,8 @@
 //! prefix of the other. The logs diverge in the last epoch that both contain, where the shorter one
 //! ends. The checksum at that position confirms that the bytes before it are equal.
 //!
-//! Invariant H1: all batches that only one of the logs has are behind the returned position. Test:
-//! `logs_diverge_in_their_last_common_epoch`.
+//! Invariant DIVERGENCE-1: all batches that only one of the logs has are after the returned
+//! position. Test: `logs_diverge_in_their_last_common_epoch`.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,13 @@ use cairnlog_engine::{EpochBoundary, Lsn, Promise};
 use super::members::{MEMBERS_MAX, Members};
 use super::node_id::NodeId;
 use super::rollback_detection::MemberHistory;
+use super::segment_offset::SegmentOffset;
 use crate::layout::{Newest, UpTo, layout};
 
 /// Maximum number of epochs in a summary.
 pub const EPOCHS_MAX: usize = 1024;
 
-/// Zeros stand for no data loss.
+/// The encoding of [`Summary::missing`], in which zeros stand for no data loss.
 struct OrZeros;
 
 layout! {
@@ -59,52 +60,86 @@ layout! {
         pub members: Members,
         /// What the replica knows of the members' directories. The node fills this in when it sends
         /// the summary.
-        pub shown: BTreeMap<NodeId, MemberHistory> as UpTo<MEMBERS_MAX>,
+        pub histories: BTreeMap<NodeId, MemberHistory> as UpTo<MEMBERS_MAX>,
     }
+}
+
+/// Orders logs by completeness: the epoch of the last batch decides, then the end of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Rank {
+    // The derived order compares the fields from the first to the last.
+    epoch: Epoch,
+    lsn: Lsn,
+    end: SegmentOffset,
 }
 
 impl Summary {
-    fn position(&self) -> (u64, u64) {
-        (self.end.segment, self.end.offset)
+    /// Where the epoch with this index in `epochs` ends.
+    fn end_of_epoch(&self, index: usize) -> SegmentOffset {
+        match self.epochs.get(index + 1) {
+            Some(next) => next.after.into(),
+            None => SegmentOffset::of(&self.end),
+        }
     }
 
-    /// Segment and offset where an epoch ends.
-    fn end_of(&self, index: usize) -> (u64, u64) {
-        self.epochs.get(index + 1).map_or(self.position(), |next| next.after)
+    /// Whether `epochs` goes back to the start of the log.
+    fn has_first_epoch(&self) -> bool {
+        let Some(oldest) = self.epochs.first() else { return false };
+        SegmentOffset::from(oldest.after) == SegmentOffset::START
     }
 
-    /// A key that orders logs by completeness: the epoch of the last batch decides, then the end of
-    /// the log.
+    /// Whether the log has no batch. It may contain a segment header nevertheless.
+    fn has_no_batches(&self) -> bool {
+        self.end.epoch == Epoch::NONE
+    }
+
+    /// How complete the log is, compared with other logs.
     #[must_use]
-    pub fn rank(&self) -> (u64, u64, u64, u64) {
-        let LogPosition { segment, offset, lsn, epoch, .. } = self.end;
-        (epoch.get(), lsn.get(), segment, offset)
+    pub fn rank(&self) -> Rank {
+        Rank { epoch: self.end.epoch, lsn: self.end.lsn, end: SegmentOffset::of(&self.end) }
     }
 }
 
-/// The last position, as segment and offset, that two logs have in common.
+/// The last position that two logs have in common.
 ///
 /// `None` if the logs are different, or diverged before the oldest epoch in a summary. Logs whose
 /// summaries go back to the start share at least the start, and so does an empty log.
-pub(crate) fn common_place(one: &Summary, other: &Summary) -> Option<(u64, u64)> {
-    if one.log_id != other.log_id {
+pub(crate) fn common_position(left: &Summary, right: &Summary) -> Option<SegmentOffset> {
+    if left.log_id != right.log_id {
         return None;
     }
-    // An empty log may contain a segment header.
-    let is_empty = |summary: &Summary| summary.end.epoch == Epoch::NONE;
-    if is_empty(one) || is_empty(other) {
-        return Some((0, 0));
+    if left.has_no_batches() || right.has_no_batches() {
+        return Some(SegmentOffset::START);
     }
-    for (index, begun) in one.epochs.iter().enumerate().rev() {
+
+    for (left_index, boundary) in left.epochs.iter().enumerate().rev() {
         // `after` is unknown if the batch before the epoch was trimmed, so it is not compared.
-        let is_same =
-            |theirs: &EpochBoundary| (theirs.epoch, theirs.start) == (begun.epoch, begun.start);
-        if let Some(same) = other.epochs.iter().rposition(is_same) {
-            return Some(one.end_of(index).min(other.end_of(same)));
+        let right_index = right
+            .epochs
+            .iter()
+            .rposition(|other| other.epoch == boundary.epoch && other.start == boundary.start);
+        if let Some(right_index) = right_index {
+            return Some(left.end_of_epoch(left_index).min(right.end_of_epoch(right_index)));
         }
     }
-    let begins = |summary: &Summary| summary.epochs.first().is_some_and(|e| e.after == (0, 0));
-    (begins(one) && begins(other)).then_some((0, 0))
+
+    let have_common_start = left.has_first_epoch() && right.has_first_epoch();
+    have_common_start.then_some(SegmentOffset::START)
+}
+
+/// A replica that lacks at most this many bytes catches up quickly enough to campaign.
+const CLOSE_BYTES: u64 = 1 << 20;
+
+/// Whether the log that ends at `own` lacks so many records of the log that ends at `other` that
+/// fetching them takes long.
+pub(super) fn lags_far(own: &LogPosition, other: &LogPosition) -> bool {
+    if own.epoch != other.epoch {
+        return own.epoch < other.epoch;
+    }
+    if own.segment != other.segment {
+        return own.segment < other.segment;
+    }
+    own.offset + CLOSE_BYTES < other.offset
 }
 
 #[cfg(test)]
@@ -118,7 +153,11 @@ mod tests {
         for (epoch, leader, blocks) in epochs {
             let start = EpochStart { lineage_id: 2, incarnation: *leader, nonce: 9 };
             let epoch = Epoch::new(*epoch);
-            summary.epochs.push(EpochBoundary { epoch, start, after: summary.position() });
+            summary.epochs.push(EpochBoundary {
+                epoch,
+                start,
+                after: SegmentOffset::of(&summary.end).into(),
+            });
             let offset = summary.end.offset.max(512) + blocks * 512;
             summary.end = LogPosition { segment: 1, offset, lsn: Lsn::new(offset), epoch, link: 1 };
         }
@@ -126,9 +165,9 @@ mod tests {
     }
 
     fn common(one: &Summary, other: &Summary) -> Option<u64> {
-        let place = common_place(one, other);
-        assert_eq!(place, common_place(other, one), "the comparison is symmetric");
-        place.map(|(_, offset)| offset)
+        let place = common_position(one, other);
+        assert_eq!(place, common_position(other, one), "the comparison is symmetric");
+        place.map(|at| at.offset)
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! What a candidate does: it promises itself an epoch, collects votes, fetches the records that it
 //! lacks, and starts the epoch. `failover` or an operator decides when it campaigns.
 //!
-//! Invariant S1: An epoch starts only after two conditions hold. A vote quorum of each set that may
-//! have committed records has promised it. And this log contains, on disk, every record that one of
-//! these voters had. Test: `no_promise_is_broken` in `tests/cluster.rs`.
+//! Invariant ELECTION-1: an epoch starts only after two conditions hold. A vote quorum of each set
+//! that may have committed records has promised the epoch. And this log contains, on disk, every
+//! record that one of these voters had. Test: `no_promise_is_broken` in `tests/cluster.rs`.
 
 use std::collections::BTreeMap;
 
@@ -12,28 +12,40 @@ use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, Promise};
 
 use super::action::{Action, Notice, Operation, Reason};
-use super::divergence::{Summary, common_place};
-use super::failover::is_behind_of;
+use super::divergence::{Summary, common_position, lags_far};
 use super::lease::LeaderLease;
 use super::members::{Members, Sets};
 use super::message::Message;
 use super::node::{Node, PromiseReason, Role, Settings};
 use super::node_id::NodeId;
+use super::segment_offset::SegmentOffset;
 
+/// The steps of a campaign, in their order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Step {
     /// The candidate's own promise is being written.
     Promising,
     /// The candidate collects votes.
     Collecting,
-    /// The candidate fetches records from this voter, up to this position.
-    Fetching(NodeId, LogPosition),
+    /// The candidate fetches records from a voter, up to the end of that voter's log.
+    Fetching { voter: NodeId, end: LogPosition },
     /// The log is complete, but an earlier leader may still hold a lease.
     Waiting,
     /// The first batch of the epoch is being written.
     Beginning,
 }
 
+/// The content of a [`Message::Vote`].
+pub(super) struct Vote {
+    pub(super) promised: Promise,
+    pub(super) summary: Summary,
+    pub(super) leader_lease: Option<LeaderLease>,
+}
+
+/// The end of the lease of a leader that has voted, and so has given up its lease.
+const LEASE_RELEASED: u64 = 0;
+
+/// The state of a campaign.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     pub(super) promise: Promise,
@@ -41,19 +53,20 @@ pub(super) struct Candidate {
     step: Step,
     /// The voters' summaries.
     votes: BTreeMap<NodeId, Summary>,
-    /// When the lease of each earlier leader ends at the latest; 0 if that leader has voted.
+    /// When the lease of each earlier leader ends at the latest, or [`LEASE_RELEASED`]. The key
+    /// `None` stands for an unknown leader.
     leases: BTreeMap<Option<NodeId>, u64>,
     /// When the candidate gives up unless it makes progress.
-    until_ms: u64,
-    /// When to repeat the vote requests. A voter does not answer while it writes another promise.
-    ask_ms: u64,
-    /// Whether there was progress since `until_ms` was set.
+    deadline_ms: u64,
+    /// When to retry the vote requests. A voter does not respond while it writes another promise.
+    retry_ms: u64,
+    /// Whether there was progress since `deadline_ms` was set.
     has_progress: bool,
 }
 
 impl Candidate {
     /// Whether the candidate collects votes.
-    pub(super) fn asks(&self) -> bool {
+    pub(super) fn is_collecting_votes(&self) -> bool {
         self.step == Step::Collecting
     }
 
@@ -63,42 +76,44 @@ impl Candidate {
     }
 
     pub(super) fn fetches_from(&self, node: NodeId) -> bool {
-        matches!(self.step, Step::Fetching(from, _) if from == node)
+        matches!(self.step, Step::Fetching { voter, .. } if voter == node)
     }
 
     fn due_ms(&self) -> u64 {
         match self.step {
-            Step::Collecting => self.until_ms.min(self.ask_ms),
-            Step::Waiting => self.until_ms.min(self.lease_ms()),
-            _ => self.until_ms,
+            Step::Collecting => self.deadline_ms.min(self.retry_ms),
+            Step::Waiting => self.deadline_ms.min(self.leases_end_ms()),
+            _ => self.deadline_ms,
         }
     }
 
     /// When the last lease of an earlier leader ends. A leader that voted holds no lease.
-    fn lease_ms(&self) -> u64 {
-        self.leases.values().max().copied().unwrap_or(0)
+    fn leases_end_ms(&self) -> u64 {
+        self.leases.values().max().copied().unwrap_or(LEASE_RELEASED)
     }
 
-    /// Notes a vote, and the lease that the voter reports. Its end is a time of this node's clock.
-    fn note_lease(&mut self, sealed: NodeId, heard: Option<LeaderLease>) {
-        if let Some(LeaderLease { leader, lease_ms }) = heard {
-            let until_ms = self.leases.entry(leader).or_insert(lease_ms);
-            if *until_ms > 0 {
-                *until_ms = lease_ms.max(*until_ms);
+    /// Records the lease that a voter reports, and that the voter itself holds no lease any more.
+    /// The end of the lease is a time of this node's clock.
+    fn note_lease(&mut self, voter: NodeId, reported: Option<LeaderLease>) {
+        if let Some(LeaderLease { leader, lease_ms }) = reported {
+            let end_ms = self.leases.entry(leader).or_insert(lease_ms);
+            if *end_ms != LEASE_RELEASED {
+                *end_ms = lease_ms.max(*end_ms);
             }
         }
-        self.leases.insert(Some(sealed), 0);
+        self.leases.insert(Some(voter), LEASE_RELEASED);
     }
 
     fn is_elected(&self) -> bool {
-        let promised = self.votes.iter();
-        let promised: Vec<_> =
-            promised.map(|(node, mine)| (*node, mine.incarnation, mine.end.epoch)).collect();
-        self.sets.is_elected_by(&promised)
+        let mut votes = Vec::new();
+        for (voter, summary) in &self.votes {
+            votes.push((*voter, summary.incarnation, summary.end.epoch));
+        }
+        self.sets.is_elected_by(&votes)
     }
 
     fn may_begin(&self, now_ms: u64) -> bool {
-        self.step == Step::Waiting && now_ms >= self.lease_ms()
+        self.step == Step::Waiting && now_ms >= self.leases_end_ms()
     }
 
     /// Records progress, so that the candidate does not time out.
@@ -120,20 +135,22 @@ impl Node {
     /// nothing if the node is a candidate, lacks data, or does not count in the new set. The epoch
     /// must be later than all that the node knows.
     pub(crate) fn campaign_for(&mut self, now_ms: u64, epoch: Epoch, mut sets: Sets) {
-        let is_free = !matches!(self.role, Role::Candidate(_))
+        let may_campaign = !matches!(self.role, Role::Candidate(_))
             && self.data_loss.is_none()
             && self.lineage_conflict().is_none();
-        let before = self.settings.members.clone();
-        if !is_free || epoch < self.next_epoch() {
+        if !may_campaign || epoch < self.next_epoch() {
             return;
         }
-        sets.lose(&before);
+
+        let previous = self.settings.members.clone();
+        sets.adopt_losses(&previous);
         if !sets.members.counts(self.settings.node, self.settings.leader.incarnation) {
             return;
         }
         if self.settings.members.merge(&sets.members) {
-            self.handle_new_members(&before);
+            self.handle_new_members(&previous);
         }
+
         self.note_epoch(epoch);
         self.start_campaign(now_ms, epoch, sets);
     }
@@ -144,56 +161,64 @@ impl Node {
     /// the node campaigns.
     pub(crate) fn campaign_with_replaced(&mut self, now_ms: u64) -> bool {
         let Some((node, directory)) = self.replaced_directory(now_ms) else { return false };
+
         let epoch = self.next_epoch();
-        let before = self.settings.members.clone();
-        let mut directories = before.directories.clone();
+        let previous = self.settings.members.clone();
+        let mut directories = previous.directories.clone();
         directories.insert(node, directory);
         let mut members = Members { since: epoch, directories, ..Members::default() };
-        members.lose(&before);
+        members.adopt_losses(&previous);
+
         self.note_epoch(epoch);
-        self.start_campaign(now_ms, epoch, Sets { members, earlier: vec![before] });
+        self.start_campaign(now_ms, epoch, Sets { members, earlier: vec![previous] });
         true
     }
 
+    /// The first epoch after all that this node knows.
     pub(super) fn next_epoch(&self) -> Epoch {
         self.max_known_epoch.max(self.promised().epoch).next()
     }
 
     fn start_campaign(&mut self, now_ms: u64, epoch: Epoch, sets: Sets) {
+        self.assert_may_lead();
         let promise = Promise { epoch, leader: self.settings.leader };
-        let heard = self.heard;
         self.start_promise(promise, PromiseReason::Campaign);
-        let until_ms = now_ms + self.settings.standing_ms_max;
-        let ask_ms = now_ms + self.settings.heartbeat_interval_ms;
-        let step = Step::Promising;
-        let votes = BTreeMap::new();
-        let leases = BTreeMap::new();
-        let mut candidate =
-            Candidate { promise, sets, step, votes, leases, until_ms, ask_ms, has_progress: false };
-        candidate.note_lease(self.settings.node, heard);
+
+        let mut candidate = Candidate {
+            promise,
+            sets,
+            step: Step::Promising,
+            votes: BTreeMap::new(),
+            leases: BTreeMap::new(),
+            deadline_ms: now_ms + self.settings.campaign_ms_max,
+            retry_ms: now_ms + self.settings.heartbeat_interval_ms,
+            has_progress: false,
+        };
+        candidate.note_lease(self.settings.node, self.leader_lease);
         self.role = Role::Candidate(candidate);
     }
 
-    pub(super) fn handle_own_promise(&mut self, mine: &Summary) {
+    /// The candidate's promise to itself is durable. That promise is the first vote.
+    pub(super) fn handle_own_promise(&mut self, own_summary: &Summary) {
         let own = self.settings.node;
         let Role::Candidate(candidate) = &mut self.role else { return };
         candidate.step = Step::Collecting;
-        candidate.votes.insert(own, mine.clone());
+        candidate.votes.insert(own, own_summary.clone());
         if self.settings.members.since > Epoch::NONE {
             // A member that does not know the newest set might refuse to vote.
-            self.broadcast_summary(mine, false);
+            self.broadcast_summary(own_summary);
         }
         self.request_votes();
-        self.fetch_or_begin(mine);
+        self.fetch_or_begin(own_summary);
     }
 
     /// Requests the votes that are still missing.
     fn request_votes(&mut self) {
         let Role::Candidate(candidate) = &self.role else { return };
         let promise = candidate.promise;
-        let asked = self.peers.keys().filter(|peer| !candidate.votes.contains_key(peer));
-        let asked: Vec<NodeId> = asked.copied().collect();
-        for peer in asked {
+        let mut missing_voters: Vec<NodeId> = self.peers.keys().copied().collect();
+        missing_voters.retain(|peer| !candidate.votes.contains_key(peer));
+        for peer in missing_voters {
             self.send(peer, Message::RequestVote(promise));
         }
     }
@@ -203,14 +228,14 @@ impl Node {
     ///
     /// The candidate may have truncated records since its own vote. They were not committed: the
     /// most complete log of a vote quorum lacked them.
-    pub(super) fn fetch_elsewhere(&mut self, gone: NodeId, mine: &Summary) {
+    pub(super) fn fetch_elsewhere(&mut self, disconnected: NodeId, own_summary: &Summary) {
         let own = self.settings.node;
         let Role::Candidate(candidate) = &mut self.role else { return };
-        candidate.votes.remove(&gone);
-        if candidate.fetches_from(gone) {
+        candidate.votes.remove(&disconnected);
+        if candidate.fetches_from(disconnected) {
             candidate.step = Step::Collecting;
-            candidate.votes.insert(own, mine.clone());
-            self.fetch_or_begin(mine);
+            candidate.votes.insert(own, own_summary.clone());
+            self.fetch_or_begin(own_summary);
         }
     }
 
@@ -218,78 +243,83 @@ impl Node {
         &mut self,
         now_ms: u64,
         from: NodeId,
-        promised: Promise,
-        (summary, heard): (Summary, Option<LeaderLease>),
-        mine: &Summary,
+        vote: Vote,
+        own_summary: &Summary,
     ) {
-        self.check_summary(from, &summary, mine);
-        let is_whole = summary.missing.is_none() && !self.is_suspected(from);
+        let Vote { promised, summary, leader_lease } = vote;
+        self.check_summary(from, &summary, own_summary);
+        let is_intact = summary.missing.is_none() && !self.is_suspected(from);
         let Role::Candidate(candidate) = &mut self.role else { return };
+
         if self.settings.members.since > candidate.sets.members.since {
             self.abort_campaign(Reason::OldMembers);
             return;
         }
-        let counts = candidate.sets.iter().any(|set| set.counts(from, summary.incarnation));
         if promised != candidate.promise {
             if promised.epoch >= candidate.promise.epoch {
                 self.abort_campaign(Reason::Fenced(promised));
             }
             return;
         }
-        if !counts || !is_whole {
+        let counts = candidate.sets.iter().any(|set| set.counts(from, summary.incarnation));
+        if !counts || !is_intact {
             return;
         }
-        // The lease ends no later than this, because the voter measured it before it sent the vote.
-        let until = |heard: LeaderLease| LeaderLease {
-            lease_ms: now_ms.saturating_add(heard.lease_ms),
-            ..heard
-        };
-        candidate.note_lease(from, heard.map(until));
+
+        // The vote has the remaining time of the lease. The voter measured that time before it sent
+        // the vote, so the lease ends no later than computed here.
+        let lease = leader_lease.map(|remaining| LeaderLease {
+            leader: remaining.leader,
+            lease_ms: now_ms.saturating_add(remaining.lease_ms),
+        });
+        candidate.note_lease(from, lease);
+
         // The old leader may vote last. Its last records may be acknowledged at `local`, so they
         // stay in the log if there are few.
-        let is_late = candidate.step == Step::Waiting && !is_behind_of(&mine.end, &summary.end);
-        if candidate.step == Step::Collecting || is_late {
+        let is_useful_late_vote =
+            candidate.step == Step::Waiting && !lags_far(&own_summary.end, &summary.end);
+        if candidate.step == Step::Collecting || is_useful_late_vote {
             candidate.votes.insert(from, summary);
             candidate.note_progress();
-            self.fetch_or_begin(mine);
+            self.fetch_or_begin(own_summary);
         }
     }
 
-    /// With enough votes, fetches from the most complete log, or starts the epoch if that is this
-    /// one.
-    fn fetch_or_begin(&mut self, mine: &Summary) {
+    /// With enough votes, fetches from the voter with the most complete log. Starts the epoch if no
+    /// voter has more than this replica.
+    fn fetch_or_begin(&mut self, own_summary: &Summary) {
         let Role::Candidate(candidate) = &mut self.role else { return };
         if !candidate.is_elected() {
             return;
         }
-        let promise = candidate.promise;
+
         let best = candidate.votes.iter().max_by_key(|(_, summary)| summary.rank());
-        let (best, theirs) = best.expect("the candidate has voted for itself");
-        if theirs.rank() <= mine.rank() {
+        let (&voter, best_summary) = best.expect("the candidate has voted for itself");
+        if best_summary.rank() <= own_summary.rank() {
             self.begin_after_leases();
             return;
         }
-        let best = *best;
-        let end = theirs.end;
-        // If the voter has trimmed the position where both logs diverge, it sends its checkpoint
-        // instead.
-        let is_trimmed = theirs.first_lsn > Lsn::FIRST;
-        match common_place(mine, theirs).or_else(|| is_trimmed.then_some((0, 0))) {
-            Some(from) => {
-                candidate.step = Step::Fetching(best, end);
-                self.send(best, Message::Fetch { promised: promise, from });
-            }
+
+        let from = match common_position(own_summary, best_summary) {
+            Some(common) => common,
+            // The voter has trimmed the position where both logs diverge, so it will send its
+            // checkpoint instead.
+            None if best_summary.first_lsn > Lsn::FIRST => SegmentOffset::START,
             None => {
-                self.abort_campaign(Reason::TooFarBehind(best));
+                self.abort_campaign(Reason::TooFarBehind(voter));
+                return;
             }
-        }
+        };
+        candidate.step = Step::Fetching { voter, end: best_summary.end };
+        let promised = candidate.promise;
+        self.send(voter, Message::Fetch { promised, from });
     }
 
     /// Fetched records are durable up to `durable`; the log ends at `end_of_log`.
     pub(super) fn handle_fetched(&mut self, durable: LogPosition, end_of_log: LogPosition) {
         let Role::Candidate(candidate) = &mut self.role else { return };
         candidate.note_progress();
-        if matches!(candidate.step, Step::Fetching(_, end) if end == durable) {
+        if matches!(candidate.step, Step::Fetching { end, .. } if end == durable) {
             if end_of_log != durable {
                 // The peer sent more records than it had when it voted.
                 self.abort_campaign(Reason::NotFetched);
@@ -303,17 +333,29 @@ impl Node {
     /// Starts the epoch when no other leader can hold a lease.
     fn begin_after_leases(&mut self) {
         let Role::Candidate(candidate) = &mut self.role else { return };
-        if candidate.lease_ms() > 0 {
+        if candidate.leases_end_ms() != LEASE_RELEASED {
             candidate.step = Step::Waiting;
         } else {
             self.begin();
         }
     }
 
+    /// Writes the first batch of the epoch.
     fn begin(&mut self) {
+        self.assert_may_lead();
         let Role::Candidate(candidate) = &mut self.role else { return };
+        assert!(
+            !matches!(candidate.step, Step::Promising | Step::Beginning),
+            "ELECTION-1: an epoch starts once, and after the votes were collected"
+        );
+        assert!(
+            candidate.step == Step::Waiting || candidate.leases_end_ms() == LEASE_RELEASED,
+            "LEASE-1: a candidate waits for the leases of earlier leaders"
+        );
+
         candidate.step = Step::Beginning;
         let promise = candidate.promise;
+        assert_eq!(Some(promise), self.settled_promise(), "ELECTION-1: the own vote is durable");
         self.act(Action::Run(Operation::Begin(promise)));
     }
 
@@ -321,16 +363,6 @@ impl Node {
     pub fn handle_not_begun(&mut self) {
         if let Role::Candidate(Candidate { step: Step::Beginning, .. }) = self.role {
             self.abort_campaign(Reason::NotBegun);
-        }
-    }
-
-    /// Refuses a stream. A candidate that was fetching gives up, because the same stream would be
-    /// refused again, and other candidates should get their chance.
-    pub(super) fn refuse_stream(&mut self, from: NodeId, stream: u64) {
-        self.inbound = None;
-        self.send(from, Message::Unready { stream });
-        if matches!(&self.role, Role::Candidate(candidate) if candidate.fetches_from(from)) {
-            self.abort_campaign(Reason::NotFetched);
         }
     }
 
@@ -346,7 +378,8 @@ impl Node {
         self.inbound = None;
     }
 
-    /// Does what is due at `now_ms`.
+    /// Does what is due at `now_ms`: stores the members' history, sends heartbeats, or advances the
+    /// campaign.
     pub fn handle_timeout(&mut self, now_ms: u64) {
         self.store_when_due(now_ms);
         match &self.role {
@@ -357,11 +390,11 @@ impl Node {
             Role::Leader(leader) if now_ms >= leader.due_ms() => self.send_heartbeats(now_ms),
             Role::Candidate(candidate) if candidate.may_begin(now_ms) => self.begin(),
             Role::Candidate(candidate)
-                if now_ms >= candidate.until_ms && !candidate.has_progress =>
+                if now_ms >= candidate.deadline_ms && !candidate.has_progress =>
             {
                 let reason = match candidate.step {
                     Step::Promising | Step::Collecting => Reason::TooFewPromises,
-                    Step::Fetching(..) | Step::Waiting | Step::Beginning => Reason::NotFetched,
+                    Step::Fetching { .. } | Step::Waiting | Step::Beginning => Reason::NotFetched,
                 };
                 self.abort_campaign(reason);
             }
@@ -370,15 +403,16 @@ impl Node {
         }
     }
 
+    /// Extends the deadline of a campaign that has made progress, and retries the vote requests.
     fn continue_campaign(&mut self, now_ms: u64) {
-        let Settings { standing_ms_max, heartbeat_interval_ms, .. } = self.settings;
+        let Settings { campaign_ms_max, heartbeat_interval_ms, .. } = self.settings;
         let Role::Candidate(candidate) = &mut self.role else { return };
-        if now_ms >= candidate.until_ms {
+        if now_ms >= candidate.deadline_ms {
             candidate.has_progress = false;
-            candidate.until_ms = now_ms + standing_ms_max;
+            candidate.deadline_ms = now_ms + campaign_ms_max;
         }
-        if candidate.asks() && now_ms >= candidate.ask_ms {
-            candidate.ask_ms = now_ms + heartbeat_interval_ms;
+        if candidate.is_collecting_votes() && now_ms >= candidate.retry_ms {
+            candidate.retry_ms = now_ms + heartbeat_interval_ms;
             self.request_votes();
         }
     }
@@ -386,12 +420,12 @@ impl Node {
     /// When [`Node::handle_timeout`] is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<u64> {
-        let of_role = match &self.role {
+        let role_due_ms = match &self.role {
             Role::Leader(leader) => Some(leader.due_ms()),
             Role::Candidate(candidate) => Some(candidate.due_ms()),
             Role::Follower { .. } => None,
         };
-        of_role.into_iter().chain(self.store_due_ms()).min()
+        role_due_ms.into_iter().chain(self.store_due_ms()).min()
     }
 }
 

@@ -8,188 +8,204 @@
 use cairnlog_engine::Promise;
 use cairnlog_engine::replica::LogPosition;
 
-use super::action::{Action, Lookup, Notice, ReadAsked};
-use super::divergence::{Summary, common_place};
+use super::action::{Action, Lookup, Notice, ReadRequest, SentPiece};
+use super::divergence::{Summary, common_position};
 use super::leader::Leader;
 use super::message::Message;
 use super::node::{Node, Role};
 use super::node_id::NodeId;
 use super::outbound::Outbound;
-use super::quorum::position;
+use super::segment_offset::SegmentOffset;
 
-/// A stream whose start is being looked up.
+/// A flow whose start is being looked up.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct StreamLookup {
-    pub(super) at: (u64, u64),
+pub(super) struct FlowLookup {
+    /// Where the peer's log diverges from this one; [`SegmentOffset::START`] if that is unknown.
+    pub(super) at: SegmentOffset,
+    /// The epoch in which the flow is sent, and its leader.
     pub(super) promised: Promise,
+    /// The end of a flow to a candidate. The flows of a leader have no end.
     pub(super) until: Option<LogPosition>,
 }
 
+/// A lookup that the driver has not finished yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct PendingLookup {
+    number: u64,
+    lookup: FlowLookup,
+}
+
 impl Node {
-    /// Prepares a stream to a peer: looks up the position where both logs diverge. If the peer has
-    /// records that are not durable here yet, the stream waits for them.
-    pub(super) fn start_stream(&mut self, peer: NodeId, mine: &Summary) {
+    /// Prepares a flow to a peer: looks up the position where both logs diverge. If the peer has
+    /// records that are not durable here yet, the flow waits for them.
+    pub(super) fn start_flow(&mut self, peer: NodeId, own_summary: &Summary) {
         let Role::Leader(Leader { promise, .. }) = self.role else { return };
-        let Some(known) = self.peers.get_mut(&peer) else { return };
-        let Some(summary) = &known.summary else { return };
+        let Some(state) = self.peers.get_mut(&peer) else { return };
+        let Some(summary) = &state.summary else { return };
         // The peer has records of this epoch that are not durable here yet. They may count as
-        // acknowledged, so the peer must keep them. The stream starts when this log has them too.
-        known.is_delayed =
-            summary.end.epoch == promise.epoch && position(&summary.end) > position(&mine.end);
-        if known.is_delayed {
+        // acknowledged, so the peer must keep them. The flow starts when this log has them too.
+        state.is_delayed = summary.end.epoch == promise.epoch
+            && SegmentOffset::of(&summary.end) > SegmentOffset::of(&own_summary.end);
+        if state.is_delayed {
             return;
         }
-        let common = common_place(mine, summary);
-        let lookup =
-            StreamLookup { at: common.unwrap_or_default(), promised: promise, until: None };
+        let common = common_position(own_summary, summary);
+        let at = common.unwrap_or(SegmentOffset::START);
+        let lookup = FlowLookup { at, promised: promise, until: None };
         match common {
-            Some(_) => self.find_place(peer, lookup),
-            None => self.find_log_start(peer, lookup),
+            Some(_) => self.look_up_position(peer, lookup),
+            None => self.look_up_log_start(peer, lookup),
         }
     }
 
-    /// Starts the streams that waited for this log.
-    pub(super) fn start_delayed_streams(&mut self, mine: &Summary) {
-        let waiting = self.peers.iter().filter(|(_, peer)| peer.is_delayed);
-        let waiting: Vec<NodeId> = waiting.map(|(node, _)| *node).collect();
-        for peer in waiting {
-            self.start_stream(peer, mine);
+    /// Starts the flows that waited for this log.
+    pub(super) fn start_delayed_flows(&mut self, own_summary: &Summary) {
+        let delayed: Vec<NodeId> =
+            self.peers.iter().filter(|(_, peer)| peer.is_delayed).map(|(node, _)| *node).collect();
+        for peer in delayed {
+            self.start_flow(peer, own_summary);
         }
     }
 
-    /// Registers a stream that was offered to a peer.
-    pub(super) fn register_stream(
+    /// Registers a flow that was offered to a peer.
+    pub(super) fn register_flow(
         &mut self,
         peer: NodeId,
-        stream: u64,
+        flow: u64,
         at: LogPosition,
         until: Option<LogPosition>,
     ) {
-        let mut outbound = Outbound::new(stream, at, until, self.settings.window_bytes);
-        let known = self.peers.entry(peer).or_default();
-        if std::mem::take(&mut known.has_refused) {
+        let mut outbound = Outbound::new(flow, at, until, self.settings.window_bytes);
+        let state = self.peers.entry(peer).or_default();
+        if std::mem::take(&mut state.has_refused) {
             outbound.shrink_window();
         }
-        known.outbound = Some(outbound);
+        state.outbound = Some(outbound);
     }
 
-    /// A peer refused a stream. Both exchange summaries. If this node leads, a new stream starts
-    /// then.
-    pub(super) fn handle_unready(&mut self, from: NodeId, stream: u64, mine: &Summary) {
-        let is_current = self.outbound(from).is_some_and(|outbound| outbound.stream == stream);
-        if is_current {
-            let known = self.peers.entry(from).or_default();
-            known.outbound = None;
-            known.has_refused = true;
-            self.send(from, Message::Hello { summary: mine.clone(), asks: true });
+    /// A peer has refused a flow. Both nodes exchange summaries. If this node leads, a new flow
+    /// starts then.
+    pub(super) fn handle_unready(&mut self, from: NodeId, flow: u64, own_summary: &Summary) {
+        if self.current_outbound(from, flow).is_none() {
+            return;
+        }
+        let state = self.peers.entry(from).or_default();
+        state.outbound = None;
+        state.has_refused = true;
+        self.exchange_summaries(from, own_summary);
+    }
+
+    /// The driver could not read the log for this flow or lookup. If this node leads, both nodes
+    /// exchange summaries, then a new flow starts. Failures of older flows are ignored.
+    pub fn handle_read_failed(&mut self, peer: NodeId, number: u64, own_summary: &Summary) {
+        let Some(state) = self.peers.get(&peer) else { return };
+        let is_current_flow = state.outbound.as_ref().is_some_and(|sent| sent.flow() == number);
+        let is_current_lookup = state.lookup.is_some_and(|pending| pending.number == number);
+        if is_current_flow || is_current_lookup {
+            self.restart_flow(peer, own_summary);
         }
     }
 
-    /// The driver could not read the log for this stream or lookup. If this node leads, both nodes
-    /// exchange summaries, then a new stream starts. Failures of older streams are ignored.
-    pub fn handle_unread(&mut self, peer: NodeId, number: u64, mine: &Summary) {
-        let is_current = self.peers.get(&peer).is_some_and(|known| {
-            let stream = known.outbound.as_ref().map(|outbound| outbound.stream);
-            stream == Some(number) || known.lookup.is_some_and(|(own, _)| own == number)
-        });
-        if is_current {
-            self.restart_stream(peer, mine);
-        }
-    }
-
-    pub(super) fn restart_stream(&mut self, peer: NodeId, mine: &Summary) {
-        if let Some(known) = self.peers.get_mut(&peer) {
-            known.outbound = None;
-            known.lookup = None;
+    /// Ends the flow to a peer. A leader starts a new flow when the peer's summary arrives.
+    pub(super) fn restart_flow(&mut self, peer: NodeId, own_summary: &Summary) {
+        if let Some(state) = self.peers.get_mut(&peer) {
+            state.outbound = None;
+            state.lookup = None;
         }
         if self.leads() {
-            self.send(peer, Message::Hello { summary: mine.clone(), asks: true });
+            self.exchange_summaries(peer, own_summary);
         }
     }
 
-    /// Looks up the position at which a stream to a peer starts.
-    pub(super) fn find_place(&mut self, peer: NodeId, lookup: StreamLookup) {
+    /// Looks up the position at which a flow to a peer starts.
+    pub(super) fn look_up_position(&mut self, peer: NodeId, lookup: FlowLookup) {
         let number = self.start_lookup(peer, lookup);
         let at = lookup.at;
         self.act(Action::LookUp(Lookup::Position { peer, number, at }));
     }
 
-    /// Looks up where this log starts. The peer's log diverges at `lookup.at`, or at an unknown
-    /// position if that is (0, 0).
-    pub(super) fn find_log_start(&mut self, peer: NodeId, lookup: StreamLookup) {
+    /// Looks up where this log starts, and its newest checkpoint, because the peer's log diverges
+    /// at a position that this log may have trimmed.
+    pub(super) fn look_up_log_start(&mut self, peer: NodeId, lookup: FlowLookup) {
         let number = self.start_lookup(peer, lookup);
         self.act(Action::LookUp(Lookup::Checkpoint { peer, number }));
     }
 
-    fn start_lookup(&mut self, peer: NodeId, lookup: StreamLookup) -> u64 {
+    /// Ends the present flow to a peer, and registers the lookup for the next one. Returns the
+    /// number of the lookup.
+    fn start_lookup(&mut self, peer: NodeId, lookup: FlowLookup) -> u64 {
         let number = self.next_number();
-        let known = self.peers.entry(peer).or_default();
-        known.outbound = None;
-        known.lookup = Some((number, lookup));
+        let state = self.peers.entry(peer).or_default();
+        state.outbound = None;
+        state.lookup = Some(PendingLookup { number, lookup });
         number
     }
 
     /// Ends the lookup with this number. `None` for an older one: the log may have been truncated
     /// since.
-    pub(super) fn take_lookup(&mut self, peer: NodeId, number: u64) -> Option<StreamLookup> {
-        let (_, lookup) = self.peers.get_mut(&peer)?.lookup.take_if(|(own, _)| *own == number)?;
-        Some(lookup)
+    pub(super) fn take_lookup(&mut self, peer: NodeId, number: u64) -> Option<FlowLookup> {
+        let state = self.peers.get_mut(&peer)?;
+        let pending = state.lookup.take_if(|pending| pending.number == number)?;
+        Some(pending.lookup)
     }
 
-    /// Result of [`Lookup::Position`]: the position for a peer's stream, or `None` if the log does
+    /// Result of [`Lookup::Position`]: the position for a peer's flow, or `None` if the log does
     /// not contain it.
-    pub fn handle_place(&mut self, peer: NodeId, number: u64, place: Option<LogPosition>) {
+    pub fn handle_position(&mut self, peer: NodeId, number: u64, found: Option<LogPosition>) {
         let Some(lookup) = self.take_lookup(peer, number) else { return };
-        let Some(at) = place.filter(|at| (at.segment, at.offset) == lookup.at) else {
-            self.find_log_start(peer, lookup);
-            return;
+        let at = match found {
+            Some(at) if SegmentOffset::of(&at) == lookup.at => at,
+            _ => {
+                self.look_up_log_start(peer, lookup);
+                return;
+            }
         };
-        if lookup.promised != self.promised {
+        if lookup.promised != self.durable_promise() {
             return;
         }
-        let stream = self.next_number();
-        self.register_stream(peer, stream, at, lookup.until);
-        self.send(peer, Message::Stream { stream, promised: lookup.promised, at });
+
+        let flow = self.next_number();
+        self.register_flow(peer, flow, at, lookup.until);
+        self.send(peer, Message::StartFlow { flow, promised: lookup.promised, at });
     }
 
-    pub(super) fn handle_ready(&mut self, from: NodeId, stream: u64) {
-        let Some(outbound) = self.outbound(from).filter(|out| out.stream == stream) else { return };
+    pub(super) fn handle_ready(&mut self, from: NodeId, flow: u64) {
+        let Some(outbound) = self.current_outbound(from, flow) else { return };
         outbound.handle_ready();
         self.read_for(from);
         self.advance_commit();
     }
 
     /// The log has new batches, durable or not.
-    pub fn handle_more(&mut self) {
-        let peers: Vec<NodeId> = self.peers.keys().copied().collect();
-        for peer in peers {
+    pub fn handle_log_growth(&mut self) {
+        for peer in self.peer_ids() {
             if let Some(outbound) = self.outbound(peer) {
-                outbound.handle_more();
+                outbound.handle_log_growth();
                 self.read_for(peer);
             }
         }
     }
 
+    /// Requests the next read for a peer's flow, if the window has capacity.
     pub(super) fn read_for(&mut self, peer: NodeId) {
         let commit_lsn = self.commit_lsn;
         let Some(outbound) = self.outbound(peer) else { return };
-        let stream = outbound.stream;
+        let flow = outbound.flow();
         if let Some((from, bytes_max)) = outbound.poll_read() {
-            let asked = ReadAsked { peer, stream, from, bytes_max, commit_lsn };
-            self.act(Action::LookUp(Lookup::Read(asked)));
+            let request = ReadRequest { peer, flow, from, bytes_max, commit_lsn };
+            self.act(Action::LookUp(Lookup::Read(request)));
         }
     }
 
-    /// Result of [`Lookup::Read`]: the end and the length of what was sent, or `None` if the log
-    /// has no more.
-    pub fn handle_sent(&mut self, peer: NodeId, stream: u64, sent: Option<(LogPosition, u64)>) {
-        let Some(outbound) = self.outbound(peer).filter(|out| out.stream == stream) else { return };
+    /// Result of [`Lookup::Read`]: the piece that was sent, or `None` if the log has no more data.
+    pub fn handle_sent(&mut self, peer: NodeId, flow: u64, sent: Option<SentPiece>) {
+        let Some(outbound) = self.current_outbound(peer, flow) else { return };
         outbound.handle_sent(sent);
         self.read_for(peer);
     }
 
-    pub(super) fn handle_ack(&mut self, from: NodeId, stream: u64, durable: LogPosition) {
-        let Some(outbound) = self.outbound(from).filter(|out| out.stream == stream) else { return };
+    pub(super) fn handle_ack(&mut self, from: NodeId, flow: u64, durable: LogPosition) {
+        let Some(outbound) = self.current_outbound(from, flow) else { return };
         if !outbound.handle_ack(durable) {
             self.act(Action::Notice(Notice::Misbehaves(from)));
             return;
@@ -198,13 +214,18 @@ impl Node {
             && self.counts(from)
         {
             let epoch = leader.promise.epoch;
-            self.note_acked(from, epoch, position(&durable));
+            self.note_acked(from, epoch, SegmentOffset::of(&durable));
         }
         self.read_for(from);
         self.advance_commit();
     }
 
-    pub(super) fn outbound(&mut self, peer: NodeId) -> Option<&mut Outbound> {
+    fn outbound(&mut self, peer: NodeId) -> Option<&mut Outbound> {
         self.peers.get_mut(&peer)?.outbound.as_mut()
+    }
+
+    /// The flow to a peer if it has this number. `None` if the flow has ended or was replaced.
+    pub(super) fn current_outbound(&mut self, peer: NodeId, flow: u64) -> Option<&mut Outbound> {
+        self.outbound(peer).filter(|outbound| outbound.flow() == flow)
     }
 }

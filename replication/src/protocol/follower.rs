@@ -7,121 +7,138 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, Promise};
 
-use super::action::{Action, Notice, Operation};
-use super::flows::StreamLookup;
+use super::action::{Action, Notice, Operation, Outcome, Reason};
+use super::flows::FlowLookup;
 use super::inbound::Inbound;
 use super::message::Message;
 use super::node::{Node, PromiseReason, Role};
 use super::node_id::NodeId;
-use super::quorum::position;
+use super::segment_offset::SegmentOffset;
 
 impl Node {
-    /// A peer offers a stream. The node accepts it from the leader that it promised to, or from the
+    /// A peer offers a flow. The node accepts it from the leader that it promised to, or from the
     /// replica that it fetches from as a candidate. A leader of a later epoch gets a promise first.
-    pub(super) fn handle_stream(
+    pub(super) fn handle_flow_offer(
         &mut self,
         from: NodeId,
-        stream: u64,
+        flow: u64,
         promised: Promise,
         at: LogPosition,
     ) {
-        if !self.accepts_stream(from, promised) {
+        if !self.accepts_flow(from, promised) {
             return;
         }
-        if self.durable.epoch == promised.epoch && position(&at) < position(&self.durable) {
-            // This leader may count the acknowledged records behind the position, so they must
+        if self.durable.epoch == promised.epoch
+            && SegmentOffset::of(&at) < SegmentOffset::of(&self.durable)
+        {
+            // This leader may count the acknowledged records after the position, so they must
             // stay.
-            self.send(from, Message::Unready { stream });
+            self.send(from, Message::Unready { flow });
             return;
         }
+
+        assert!(!self.leads(), "NODE-2: a leader never truncates its log");
         let number = self.next_number();
-        self.inbound = Some(Inbound::new((from, stream), promised, at, number));
-        self.act(Action::Run(Operation::Cut { number, at }));
+        self.inbound = Some(Inbound::new(from, flow, promised, at, number));
+        self.act(Action::Run(Operation::Truncate { number, at }));
     }
 
-    /// Whether the node accepts a stream from this peer. If an earlier promise forbids it, the node
-    /// tells the peer. If the peer leads a later epoch, the node promises that epoch first, and
-    /// returns false.
-    pub(super) fn accepts_stream(&mut self, from: NodeId, promised: Promise) -> bool {
+    /// Whether this node has promised a later epoch, or the same epoch to another leader.
+    fn is_fenced_off(&self, promised: Promise) -> bool {
         let newest = self.promised();
-        if promised.epoch < newest.epoch || (promised.epoch == newest.epoch && promised != newest) {
+        promised.epoch < newest.epoch || (promised.epoch == newest.epoch && promised != newest)
+    }
+
+    /// Whether the node accepts a flow from this peer. If the node's promise forbids the flow, the
+    /// node sends that promise to the peer. If the peer leads a later epoch, the node promises that
+    /// epoch first, and returns false.
+    pub(super) fn accepts_flow(&mut self, from: NodeId, promised: Promise) -> bool {
+        if self.is_fenced_off(promised) {
             self.fence(from);
             return false;
         }
-        if promised.epoch > newest.epoch {
-            // The leader offers the stream again when it gets the new summary.
+        if promised.epoch > self.promised().epoch {
+            // The leader offers the flow again when it gets the new summary.
             self.start_promise(promised, PromiseReason::Follow(from));
             return false;
         }
-        let is_leader = promised.leader.node == from.get();
+
         match &self.role {
-            // A former candidate no longer needs the stream that it requested.
             Role::Candidate(candidate) => candidate.fetches_from(from),
-            Role::Follower { .. } => is_leader,
+            // A former candidate no longer needs the flow that it requested from a voter.
+            Role::Follower { .. } => promised.leader.node == from.get(),
             Role::Leader(_) => false,
         }
     }
 
-    /// Result of [`Operation::Cut`] or [`Operation::InstallSnapshot`]: whether the log now ends
-    /// where the stream starts.
+    /// Result of [`Operation::Truncate`] or [`Operation::InstallSnapshot`]. If the operation is
+    /// complete, the log now ends where the flow starts.
     ///
-    /// `number` is this node's own. Stream numbers of two senders may be equal, so a late result
-    /// could match the wrong stream.
-    pub fn handle_cut(&mut self, number: u64, done: bool) {
+    /// `number` is that of the operation, not of the flow. The flows of two senders may have the
+    /// same number, so a late result could match the wrong flow.
+    pub fn handle_truncated(&mut self, number: u64, outcome: Outcome) {
         let Some(inbound) = &mut self.inbound else { return };
-        if !inbound.awaits_cut(number) {
+        if !inbound.awaits_truncation(number) {
             return;
         }
-        let from = inbound.from;
-        let stream = inbound.stream;
-        if done {
-            inbound.handle_cut();
-            let at = inbound.at();
-            let starts_anew = inbound.starts_anew();
-            self.durable = at;
-            if starts_anew {
-                // Replicas trim only committed records.
-                self.commit(at.lsn.max(self.commit_lsn));
-            }
-            self.send(from, Message::Ready { stream });
-            // The stream may be empty.
-            self.handle_fetched(at, at);
-        } else {
-            self.refuse_stream(from, stream);
+        let from = inbound.sender();
+        let flow = inbound.flow();
+        if outcome == Outcome::Refused {
+            self.refuse_flow(from, flow);
+            return;
         }
+
+        inbound.start_receiving();
+        let start = inbound.start();
+        self.durable = start;
+        if inbound.starts_with_checkpoint() {
+            // The sender has trimmed the records before the start, and replicas trim only committed
+            // records.
+            self.commit(start.lsn.max(self.commit_lsn));
+        }
+        self.send(from, Message::Ready { flow });
+        // A candidate may have nothing more to fetch.
+        self.handle_fetched(start, start);
     }
 
+    /// Appends a piece of the flow, which lies between `after` and `end`.
     pub(super) fn handle_batches(
         &mut self,
         from: NodeId,
-        stream: u64,
-        after: (u64, u64),
+        flow: u64,
+        after: SegmentOffset,
         end: LogPosition,
         bytes: Vec<u8>,
     ) {
         let promised = self.promised();
         let Some(inbound) = &mut self.inbound else { return };
-        if (inbound.from, inbound.stream, inbound.promised) != (from, stream, promised) {
+        if !inbound.is_flow(from, flow) || inbound.promised() != promised {
             return;
         }
-        if inbound.take(after, end) {
-            self.act(Action::Run(Operation::Append(bytes)));
-        } else {
-            self.refuse_stream(from, stream);
+        if !inbound.accept_piece(after, end) {
+            self.refuse_flow(from, flow);
             self.act(Action::Notice(Notice::Misbehaves(from)));
+            return;
         }
+
+        assert!(
+            promised.leader.node == from.get() || promised.leader == self.settings.leader,
+            "NODE-2: records come from the promised leader, or for this node's own campaign"
+        );
+        assert!(!self.leads(), "NODE-2: a leader appends no records of other nodes");
+        self.act(Action::Run(Operation::Append(bytes)));
     }
 
-    /// The log refused the last batches, so the stream must start again.
+    /// The log refused the last batches, so the flow must start again.
     pub fn handle_append_failed(&mut self) {
-        if let Some(Inbound { from, stream, .. }) = self.inbound {
-            self.refuse_stream(from, stream);
+        if let Some(inbound) = &self.inbound {
+            self.refuse_flow(inbound.sender(), inbound.flow());
         }
     }
 
     /// Handles a heartbeat. Returns whether it came from the leader that this node follows.
     ///
-    /// The node answers only when its promise to that leader is durable. Otherwise, after a
+    /// The node responds only when its promise to that leader is durable. Otherwise, after a
     /// restart, it would not know whose lease it must respect.
     pub(super) fn handle_heartbeat(
         &mut self,
@@ -129,38 +146,42 @@ impl Node {
         promised: Promise,
         sequence: u64,
     ) -> bool {
-        let newest = self.promised();
-        let is_leader = promised.leader.node == from.get();
-        if promised.epoch < newest.epoch || (promised.epoch == newest.epoch && promised != newest) {
+        if self.is_fenced_off(promised) {
             self.fence(from);
-        } else if !is_leader {
-            self.act(Action::Notice(Notice::Misbehaves(from)));
-        } else if promised.epoch > newest.epoch {
-            self.start_promise(promised, PromiseReason::Follow(from));
-        } else if !self.leads() {
-            self.follow(from);
-            if self.promising.is_none() {
-                self.send(from, Message::Heard { epoch: promised.epoch, sequence });
-            }
-            return true;
+            return false;
         }
-        false
+        if promised.leader.node != from.get() {
+            self.act(Action::Notice(Notice::Misbehaves(from)));
+            return false;
+        }
+        if promised.epoch > self.promised().epoch {
+            self.start_promise(promised, PromiseReason::Follow(from));
+            return false;
+        }
+        if self.leads() {
+            return false;
+        }
+
+        self.follow(from);
+        if self.settled_promise().is_some() {
+            self.send(from, Message::Heard { epoch: promised.epoch, sequence });
+        }
+        true
     }
 
+    /// Becomes a follower of this leader, and reports a change of the leader.
     pub(super) fn follow(&mut self, leader: NodeId) {
-        let before = match &self.role {
-            Role::Follower { leader, .. } => *leader,
-            _ => None,
-        };
+        let is_unchanged =
+            matches!(self.role, Role::Follower { leader: Some(previous) } if previous == leader);
         self.role = Role::Follower { leader: Some(leader) };
-        if before != Some(leader) {
+        if !is_unchanged {
             let epoch = self.promised().epoch;
             self.act(Action::Notice(Notice::Follows(leader, epoch)));
         }
     }
 
-    /// The leader of an epoch has committed everything below this LSN. Its next heartbeat would say
-    /// the same.
+    /// The leader of an epoch has committed everything below this LSN. The node learns that from a
+    /// response of the leader, and so need not wait for the next heartbeat.
     pub(crate) fn handle_committed(&mut self, leader: NodeId, epoch: Epoch, commit_lsn: Lsn) {
         if self.promised().epoch == epoch {
             self.adopt_commit_lsn(leader, commit_lsn);
@@ -173,9 +194,10 @@ impl Node {
         if promised.leader.node != from.get() {
             return;
         }
-        self.told_lsn = self.told_lsn.max(Some(commit_lsn));
+        self.leader_commit_lsn = self.leader_commit_lsn.max(Some(commit_lsn));
         let Some(inbound) = &mut self.inbound else { return };
-        if (inbound.from, inbound.promised) == (from, promised)
+        if inbound.sender() == from
+            && inbound.promised() == promised
             && let Some(lsn) = inbound.commit(commit_lsn)
         {
             self.commit(lsn.max(self.commit_lsn));
@@ -183,21 +205,29 @@ impl Node {
     }
 
     /// A candidate that this replica voted for requests records.
-    pub(super) fn handle_fetch(&mut self, from: NodeId, promised: Promise, at: (u64, u64)) {
-        let newest = self.promised();
-        if promised == newest && promised.leader.node == from.get() {
-            let until = Some(self.durable);
-            self.find_place(from, StreamLookup { at, promised, until });
+    pub(super) fn handle_fetch(&mut self, from: NodeId, promised: Promise, at: SegmentOffset) {
+        if promised == self.promised() && promised.leader.node == from.get() {
+            self.look_up_position(from, FlowLookup { at, promised, until: Some(self.durable) });
         } else {
             self.fence(from);
         }
     }
 
-    /// Tells a peer which promise prevents its request. The node sends nothing while that promise
-    /// is being written, and the peer asks again.
-    fn fence(&mut self, from: NodeId) {
-        if self.promising.is_none() {
-            self.send(from, Message::Fenced(self.promised()));
+    /// Sends a peer the promise that prevents its request. The node sends nothing while that
+    /// promise is being written, and the peer retries.
+    fn fence(&mut self, peer: NodeId) {
+        if let Some(promised) = self.settled_promise() {
+            self.send(peer, Message::Fenced(promised));
+        }
+    }
+
+    /// Refuses a flow. A candidate that was fetching gives up, because the same flow would be
+    /// refused again, and other candidates should get their chance.
+    pub(super) fn refuse_flow(&mut self, from: NodeId, flow: u64) {
+        self.inbound = None;
+        self.send(from, Message::Unready { flow });
+        if matches!(&self.role, Role::Candidate(candidate) if candidate.fetches_from(from)) {
+            self.abort_campaign(Reason::NotFetched);
         }
     }
 }

@@ -26,8 +26,8 @@ impl Node {
         self.configured.clone_from(nodes);
     }
 
-    /// The configured nodes that do not count, while this leader is the only member. Of two
-    /// replicas with a register, one may continue alone: see `alone`.
+    /// The configured nodes that do not count, while this leader is the only member. Empty for one
+    /// of two replicas that continues alone (see `alone`).
     pub(crate) fn awaited_members(&self) -> BTreeSet<NodeId> {
         if !self.leads() || self.set().len() != 1 || self.settings.partner.is_some() {
             return BTreeSet::new();
@@ -38,12 +38,19 @@ impl Node {
     /// The directories of all configured nodes, if this leader should make them members.
     pub(super) fn grown_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let awaited = self.awaited_members();
-        let caught_up = |node: NodeId| Some((node, self.caught_up_directory(node)?));
-        let mut all: BTreeMap<_, _> = awaited.into_iter().map(caught_up).collect::<Option<_>>()?;
-        (!all.is_empty()).then(|| {
-            all.extend(self.own_directory());
-            all
-        })
+        if awaited.is_empty() {
+            return None;
+        }
+
+        let mut directories = self.own_directory();
+        for node in awaited {
+            directories.insert(node, self.caught_up_directory(node)?);
+        }
+        assert!(
+            self.configured.iter().all(|node| directories.contains_key(node)),
+            "GROWTH-2: all configured nodes become members together"
+        );
+        Some(directories)
     }
 }
 
@@ -61,28 +68,28 @@ mod tests {
     /// Node 1 leads alone. Nodes 2 and 3 are connected.
     fn sole_member(configured: &[u64]) -> (Node, Summary) {
         let end = LogPosition { segment: END.segment, offset: END.offset, ..end(1, 5) };
-        let mine = Summary { promised: promise(1), end, ..Summary::empty(LEADERS) };
-        let mut node = new_leader(&Summary::empty(LEADERS), &mine);
+        let own_summary = Summary { promised: promise(1), end, ..Summary::empty(LEADERS) };
+        let mut node = new_leader(&Summary::empty(LEADERS), &own_summary);
         node.set_configured(&configured.iter().copied().map(node_id).collect());
-        node.handle_durable(end, &mine);
-        node.handle_connected(node_id(3), &mine);
-        (node, mine)
+        node.handle_durable(end, &own_summary);
+        node.handle_connected(node_id(3), &own_summary);
+        (node, own_summary)
     }
 
-    fn joins(node: &mut Node, number: u64, mine: &Summary) {
+    fn joins(node: &mut Node, number: u64, own_summary: &Summary) {
         let summary = Summary::empty(10 + u128::from(number));
-        let hello = Message::Hello { summary, asks: false };
-        node.handle_message(1000, node_id(number), hello, mine);
-        takes_all(node, number, mine.end, mine);
+        let hello = Message::Hello { summary, wants_summary: false };
+        node.handle_message(1000, node_id(number), hello, own_summary);
+        takes_all(node, number, own_summary.end, own_summary);
     }
 
     #[test]
     fn configured_nodes_become_members_together() {
-        let (mut node, mine) = sole_member(&[1, 2, 3]);
+        let (mut node, own_summary) = sole_member(&[1, 2, 3]);
         assert_eq!(node.awaited_members(), [node_id(2), node_id(3)].into());
-        joins(&mut node, 2, &mine);
+        joins(&mut node, 2, &own_summary);
         assert_eq!(node.wanted_directories(), None, "node 3 has no records yet");
-        joins(&mut node, 3, &mine);
+        joins(&mut node, 3, &own_summary);
         let all = [(node_id(1), LEADERS), (node_id(2), 12), (node_id(3), 13)].into();
         assert_eq!(node.wanted_directories(), Some(all));
     }
@@ -90,14 +97,14 @@ mod tests {
     #[test]
     fn only_a_sole_member_adds_the_configured_nodes() {
         // A standby has the others in its configuration, and they do not have it.
-        let (mut node, mine) = sole_member(&[1]);
-        joins(&mut node, 2, &mine);
+        let (mut node, own_summary) = sole_member(&[1]);
+        joins(&mut node, 2, &own_summary);
         assert_eq!((node.awaited_members(), node.wanted_directories()), (BTreeSet::new(), None));
         // An operator has added node 2 alone.
-        let (mut node, mine) = sole_member(&[1, 2, 3]);
+        let (mut node, own_summary) = sole_member(&[1, 2, 3]);
         node.set_members([(node_id(1), LEADERS), (node_id(2), 12)].into());
-        joins(&mut node, 2, &mine);
-        joins(&mut node, 3, &mine);
+        joins(&mut node, 2, &own_summary);
+        joins(&mut node, 3, &own_summary);
         assert_eq!((node.awaited_members(), node.wanted_directories()), (BTreeSet::new(), None));
     }
 }

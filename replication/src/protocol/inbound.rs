@@ -15,130 +15,175 @@ use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::{Lsn, Promise};
 
 use super::node_id::NodeId;
+use super::segment_offset::SegmentOffset;
 use super::snapshot_install::IncomingCheckpoint;
 
+/// The phases of a flow, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReceivePhase {
-    /// Receives the checkpoint that replaces the log.
+    /// Receives the checkpoint that replaces the log. Most flows have none, and skip this phase.
     Checkpoint,
-    /// Waits for the truncation with this number.
-    Cutting(u64),
+    /// Waits until the operation with this number has made the log end where the flow starts.
+    Truncating(u64),
+    /// Receives pieces of the log.
     Receiving,
 }
 
+/// The replication flow that this node receives.
 #[derive(Clone, Debug)]
 pub(super) struct Inbound {
-    pub(super) from: NodeId,
-    pub(super) stream: u64,
-    /// The epoch of the stream, and its leader.
-    pub(super) promised: Promise,
-    state: ReceivePhase,
-    at: LogPosition,
-    /// The checkpoint that replaces the log.
-    anew: Option<IncomingCheckpoint>,
+    sender: NodeId,
+    /// The number that the sender has given to the flow.
+    flow: u64,
+    /// The epoch of the flow, and its leader.
+    promised: Promise,
+    phase: ReceivePhase,
+    start: LogPosition,
+    /// The checkpoint that replaces the log, if the flow starts with one.
+    checkpoint: Option<IncomingCheckpoint>,
     /// The end of the received pieces.
-    taken: LogPosition,
-    /// Ends of the pieces that are not durable yet.
-    ends: VecDeque<LogPosition>,
+    received_end: LogPosition,
+    /// The ends of the pieces that are not durable yet, oldest first.
+    pending_ends: VecDeque<LogPosition>,
     /// The newest `commit_lsn` of the leader.
     commit_lsn: Lsn,
 }
 
 impl Inbound {
-    /// `cut` is the number of the truncation before the stream.
+    /// A flow that starts at `start`, after the truncation with the number `truncation`.
     pub(super) fn new(
-        (from, stream): (NodeId, u64),
+        sender: NodeId,
+        flow: u64,
         promised: Promise,
-        at: LogPosition,
-        cut: u64,
+        start: LogPosition,
+        truncation: u64,
     ) -> Inbound {
         Inbound {
-            from,
-            stream,
+            sender,
+            flow,
             promised,
-            state: ReceivePhase::Cutting(cut),
-            at,
-            anew: None,
-            taken: at,
-            ends: VecDeque::new(),
+            phase: ReceivePhase::Truncating(truncation),
+            start,
+            checkpoint: None,
+            received_end: start,
+            pending_ends: VecDeque::new(),
             commit_lsn: Lsn::NONE,
         }
     }
 
-    /// A stream that starts with a checkpoint.
+    /// A flow that starts with a checkpoint.
     pub(super) fn with_checkpoint(
-        of: (NodeId, u64),
+        sender: NodeId,
+        flow: u64,
         promised: Promise,
-        anew: IncomingCheckpoint,
+        checkpoint: IncomingCheckpoint,
     ) -> Inbound {
-        let inbound = Inbound::new(of, promised, anew.at(), 0);
-        Inbound { state: ReceivePhase::Checkpoint, anew: Some(anew), ..inbound }
+        let start = checkpoint.log_start();
+        Inbound {
+            sender,
+            flow,
+            promised,
+            phase: ReceivePhase::Checkpoint,
+            start,
+            checkpoint: Some(checkpoint),
+            received_end: start,
+            pending_ends: VecDeque::new(),
+            commit_lsn: Lsn::NONE,
+        }
+    }
+
+    pub(super) fn sender(&self) -> NodeId {
+        self.sender
+    }
+
+    pub(super) fn flow(&self) -> u64 {
+        self.flow
+    }
+
+    pub(super) fn promised(&self) -> Promise {
+        self.promised
+    }
+
+    pub(super) fn start(&self) -> LogPosition {
+        self.start
+    }
+
+    /// Whether this is the flow with this sender and number.
+    pub(super) fn is_flow(&self, sender: NodeId, flow: u64) -> bool {
+        self.sender == sender && self.flow == flow
+    }
+
+    pub(super) fn starts_with_checkpoint(&self) -> bool {
+        self.checkpoint.is_some()
+    }
+
+    pub(super) fn awaits_truncation(&self, number: u64) -> bool {
+        self.phase == ReceivePhase::Truncating(number)
+    }
+
+    pub(super) fn is_receiving(&self) -> bool {
+        self.phase == ReceivePhase::Receiving
     }
 
     /// The checkpoint, while it is being received.
     pub(super) fn incoming_checkpoint(&mut self) -> Option<&mut IncomingCheckpoint> {
-        self.anew.as_mut().filter(|_| self.state == ReceivePhase::Checkpoint)
+        if self.phase == ReceivePhase::Checkpoint { self.checkpoint.as_mut() } else { None }
     }
 
-    /// The checkpoint is complete. The truncation with this number replaces the log with it.
-    pub(super) fn begin(&mut self, number: u64) {
-        assert_eq!(self.state, ReceivePhase::Checkpoint, "the log starts anew once");
-        self.state = ReceivePhase::Cutting(number);
+    /// The checkpoint is complete. The operation with this number replaces the log with it.
+    pub(super) fn start_installing(&mut self, number: u64) {
+        assert_eq!(self.phase, ReceivePhase::Checkpoint, "SNAPSHOT-1: one installation per flow");
+        self.phase = ReceivePhase::Truncating(number);
     }
 
-    /// Whether the stream starts with a checkpoint.
-    pub(super) fn starts_anew(&self) -> bool {
-        self.anew.is_some()
+    /// The log now ends where the flow starts.
+    pub(super) fn start_receiving(&mut self) {
+        assert!(
+            matches!(self.phase, ReceivePhase::Truncating(_)),
+            "SNAPSHOT-2: a flow starts once, after the log was truncated or replaced"
+        );
+        self.phase = ReceivePhase::Receiving;
     }
 
-    /// The log now ends where the stream starts.
-    pub(super) fn handle_cut(&mut self) {
-        assert!(!self.is_receiving(), "a stream starts once");
-        self.state = ReceivePhase::Receiving;
-    }
-
-    pub(super) fn awaits_cut(&self, cut: u64) -> bool {
-        self.state == ReceivePhase::Cutting(cut)
-    }
-
-    pub(super) fn is_receiving(&self) -> bool {
-        self.state == ReceivePhase::Receiving
-    }
-
-    /// Where the stream starts.
-    pub(super) fn at(&self) -> LogPosition {
-        self.at
-    }
-
-    /// Accepts a piece if it continues the previous one.
-    pub(super) fn take(&mut self, after: (u64, u64), end: LogPosition) -> bool {
-        let goes_on = (end.segment, end.offset) > after;
-        let is_next = after == (self.taken.segment, self.taken.offset) && goes_on;
-        if is_next && self.is_receiving() {
-            self.taken = end;
-            self.ends.push_back(end);
-            return true;
+    /// Accepts the piece between `after` and `end` if it continues the previous piece. Returns
+    /// whether the piece was accepted.
+    pub(super) fn accept_piece(&mut self, after: SegmentOffset, end: LogPosition) -> bool {
+        let is_next =
+            after == SegmentOffset::of(&self.received_end) && SegmentOffset::of(&end) > after;
+        if !is_next || !self.is_receiving() {
+            return false;
         }
-        false
+        self.received_end = end;
+        self.pending_ends.push_back(end);
+        true
     }
 
     /// The log is durable up to this position. Returns the end of the last piece that became
-    /// durable, which is to be acknowledged; `None` if there is none.
+    /// durable, which is to be acknowledged; `None` if there is no such piece.
     pub(super) fn handle_durable(&mut self, durable: LogPosition) -> Option<LogPosition> {
-        let reached =
-            |end: &LogPosition| (end.segment, end.offset) <= (durable.segment, durable.offset);
-        let count = self.ends.iter().take_while(|end| reached(end)).count();
-        self.ends.drain(..count).next_back()
+        let mut last_durable = None;
+        while let Some(end) = self.pending_ends.front()
+            && SegmentOffset::of(end) <= SegmentOffset::of(&durable)
+        {
+            last_durable = self.pending_ends.pop_front();
+        }
+
+        assert!(
+            last_durable
+                .is_none_or(|end| SegmentOffset::of(&end) <= SegmentOffset::of(&self.received_end)),
+            "INBOUND-2: only received pieces are acknowledged"
+        );
+        last_durable
     }
 
-    /// Notes the leader's `commit_lsn`. Returns up to where the received records are committed;
-    /// `None` before the stream has started.
+    /// Records the leader's `commit_lsn`. Returns the LSN below which the received records are
+    /// committed; `None` before the flow has started.
     pub(super) fn commit(&mut self, commit_lsn: Lsn) -> Option<Lsn> {
         if !self.is_receiving() {
             return None;
         }
         self.commit_lsn = self.commit_lsn.max(commit_lsn);
-        Some(self.commit_lsn.min(self.taken.lsn))
+        Some(self.commit_lsn.min(self.received_end.lsn))
     }
 }
 
@@ -154,25 +199,25 @@ mod tests {
     #[test]
     fn only_continuous_pieces_are_accepted() {
         let from = NodeId::new(1).expect("not 0");
-        let mut stream = Inbound::new((from, 1), Promise::default(), place(512), 7);
-        assert!(stream.awaits_cut(7) && !stream.awaits_cut(1));
-        assert!(!stream.take((1, 512), place(1024)), "the log is not truncated yet");
-        assert_eq!(stream.commit(Lsn::new(9999)), None);
-        stream.handle_cut();
-        assert!(!stream.take((1, 511), place(1024)));
-        assert!(!stream.take((1, 512), place(512)));
-        assert!(stream.take((1, 512), place(1024)));
-        assert!(!stream.take((1, 512), place(1024)), "the piece was accepted before");
-        assert!(stream.take((1, 1024), place(2048)));
+        let mut flow = Inbound::new(from, 1, Promise::default(), place(512), 7);
+        assert!(flow.awaits_truncation(7) && !flow.awaits_truncation(1));
+        assert!(!flow.accept_piece((1, 512).into(), place(1024)), "the log is not truncated yet");
+        assert_eq!(flow.commit(Lsn::new(9999)), None);
+        flow.start_receiving();
+        assert!(!flow.accept_piece((1, 511).into(), place(1024)));
+        assert!(!flow.accept_piece((1, 512).into(), place(512)));
+        assert!(flow.accept_piece((1, 512).into(), place(1024)));
+        assert!(!flow.accept_piece((1, 512).into(), place(1024)), "the piece was accepted before");
+        assert!(flow.accept_piece((1, 1024).into(), place(2048)));
         assert_eq!(
-            stream.commit(Lsn::new(9999)),
+            flow.commit(Lsn::new(9999)),
             Some(Lsn::new(2048)),
             "limited to the received records"
         );
-        assert_eq!(stream.commit(Lsn::new(600)), Some(Lsn::new(2048)));
-        assert_eq!(stream.handle_durable(place(800)), None);
-        assert_eq!(stream.handle_durable(place(1500)), Some(place(1024)));
-        assert_eq!(stream.handle_durable(place(2048)), Some(place(2048)));
-        assert_eq!(stream.handle_durable(place(2048)), None);
+        assert_eq!(flow.commit(Lsn::new(600)), Some(Lsn::new(2048)));
+        assert_eq!(flow.handle_durable(place(800)), None);
+        assert_eq!(flow.handle_durable(place(1500)), Some(place(1024)));
+        assert_eq!(flow.handle_durable(place(2048)), Some(place(2048)));
+        assert_eq!(flow.handle_durable(place(2048)), None);
     }
 }

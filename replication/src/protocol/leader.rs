@@ -10,30 +10,35 @@ use super::divergence::Summary;
 use super::lease::Rounds;
 use super::members::{Members, MembershipChange};
 use super::message::Message;
-use super::node::{Node, Role};
+use super::node::{Node, Peer, Role};
 use super::node_id::NodeId;
-use super::quorum::{commit_place, position};
+use super::quorum::commit_position;
+use super::segment_offset::SegmentOffset;
 
+/// The state of a node while it leads an epoch.
 #[derive(Clone, Debug)]
 pub(super) struct Leader {
     pub(super) promise: Promise,
     /// The replicas that count in this epoch.
     pub(super) members: Members,
-    /// Whether a batch of this epoch is committed.
-    pub(super) has_committed: bool,
     pub(super) rounds: Rounds,
-    pub(super) began_ms: u64,
-    /// The `commit_lsn` at the last two heartbeats, older first.
-    pub(super) committed: [Lsn; 2],
+    /// The change of members that an operator requested in this epoch.
+    pub(super) requested_change: Option<MembershipChange>,
+    /// Whether a batch of this epoch is committed.
+    has_committed: bool,
+    began_ms: u64,
+    /// The `commit_lsn` at the last heartbeat.
+    last_commit_lsn: Lsn,
+    /// The `commit_lsn` at the heartbeat before the last one.
+    earlier_commit_lsn: Lsn,
     /// Since when records wait and none are committed. Updated with each heartbeat.
-    pub(super) waits_ms: Option<u64>,
-    /// The change of members that an operator requested, until it is done.
-    pub(super) wish: Option<MembershipChange>,
-    /// Number of the next heartbeat, and when it is due.
+    stalled_since_ms: Option<u64>,
+    /// The number of the next heartbeat.
     sequence: u64,
+    /// When the next heartbeat is due.
     heartbeat_ms: u64,
     /// When to campaign for a later epoch, because a replica has promised this one to another node.
-    again_ms: Option<u64>,
+    campaign_ms: Option<u64>,
 }
 
 impl Leader {
@@ -44,68 +49,103 @@ impl Leader {
             has_committed: false,
             rounds: Rounds::default(),
             began_ms: now_ms,
-            committed: [commit_lsn; 2],
-            waits_ms: None,
-            wish: None,
+            last_commit_lsn: commit_lsn,
+            earlier_commit_lsn: commit_lsn,
+            stalled_since_ms: None,
+            requested_change: None,
             sequence: 1,
             heartbeat_ms: now_ms,
-            again_ms: None,
+            campaign_ms: None,
         }
     }
 
-    /// When the last heartbeat was sent that a quorum answered, or else the start of the epoch.
+    /// When the last heartbeat was sent to which a quorum responded, or else the start of the
+    /// epoch.
     pub(super) fn heard_ms(&self) -> u64 {
-        self.rounds.confirmed_ms.unwrap_or(self.began_ms)
+        self.rounds.confirmed_ms().unwrap_or(self.began_ms)
     }
 
-    fn check_commits(&mut self, now_ms: u64, commit_lsn: Lsn, durable_lsn: Lsn) {
-        let goes_on = commit_lsn > self.committed[1] || commit_lsn >= durable_lsn;
-        self.waits_ms = if goes_on { None } else { self.waits_ms.or(Some(now_ms)) };
-        self.committed = [self.committed[1], commit_lsn];
+    /// Whether a batch of this epoch is committed.
+    pub(super) fn has_committed(&self) -> bool {
+        self.has_committed
     }
 
+    /// The `commit_lsn` two heartbeats ago.
+    pub(super) fn earlier_commit_lsn(&self) -> Lsn {
+        self.earlier_commit_lsn
+    }
+
+    /// Since when records wait and none are committed.
+    pub(super) fn stalled_since_ms(&self) -> Option<u64> {
+        self.stalled_since_ms
+    }
+
+    /// Records whether commits have made progress since the last heartbeat.
+    fn sample_commits(&mut self, now_ms: u64, commit_lsn: Lsn, durable_lsn: Lsn) {
+        let is_stalled = commit_lsn <= self.last_commit_lsn && commit_lsn < durable_lsn;
+        if is_stalled {
+            self.stalled_since_ms.get_or_insert(now_ms);
+        } else {
+            self.stalled_since_ms = None;
+        }
+        self.earlier_commit_lsn = self.last_commit_lsn;
+        self.last_commit_lsn = commit_lsn;
+    }
+
+    /// When the next heartbeat or campaign is due.
     pub(super) fn due_ms(&self) -> u64 {
-        self.again_ms.map_or(self.heartbeat_ms, |again_ms| again_ms.min(self.heartbeat_ms))
+        self.campaign_ms.map_or(self.heartbeat_ms, |campaign_ms| campaign_ms.min(self.heartbeat_ms))
     }
 
+    /// Schedules a campaign for a later epoch, unless one is scheduled already.
     pub(super) fn campaign_again_at(&mut self, at_ms: u64) {
-        self.again_ms.get_or_insert(at_ms);
+        self.campaign_ms.get_or_insert(at_ms);
     }
 
     pub(super) fn is_campaign_due(&self, now_ms: u64) -> bool {
-        self.again_ms.is_some_and(|again_ms| again_ms <= now_ms)
+        self.campaign_ms.is_some_and(|campaign_ms| campaign_ms <= now_ms)
     }
 }
 
 impl Node {
     /// What each member has acknowledged in this epoch. Heartbeats contain it.
-    pub(super) fn acked_by_members(&self) -> Vec<(NodeId, (u64, u64))> {
-        let members = self.set().directories.keys();
-        let acked = members.filter_map(|node| Some((*node, position(&self.acked_by(*node)?))));
-        acked.collect()
+    fn acked_by_members(&self) -> Vec<(NodeId, SegmentOffset)> {
+        let mut acked = Vec::new();
+        for &node in self.set().directories.keys() {
+            if let Some(end) = self.acked_by(node) {
+                acked.push((node, SegmentOffset::of(&end)));
+            }
+        }
+        acked
     }
 
     /// How much of this leader's log a member has. `None` if the member does not count, or its
-    /// stream has not started.
+    /// flow has not started.
     pub(super) fn acked_by(&self, node: NodeId) -> Option<LogPosition> {
         if node == self.settings.node {
             return Some(self.durable);
         }
-        let peer = self.peers.get(&node).filter(|_| self.counts(node))?;
-        peer.outbound.as_ref()?.acked()
+        if !self.counts(node) {
+            return None;
+        }
+        self.peers.get(&node)?.acked()
     }
 
-    /// Segment and offset from which a replica still needs this leader's log. They follow from its
-    /// acknowledgements in this epoch, also on an earlier connection. `None` if it has acknowledged
-    /// nothing, or this node does not lead.
-    pub(crate) fn needed_by(&self, node: NodeId) -> Option<(u64, u64)> {
+    /// The position from which a replica still needs this leader's log. It follows from the
+    /// replica's acknowledgements in this epoch, also on an earlier connection. `None` if the
+    /// replica has acknowledged nothing, or this node does not lead.
+    pub(crate) fn needed_by(&self, node: NodeId) -> Option<SegmentOffset> {
         let Role::Leader(leader) = &self.role else { return None };
-        let outbound = self.peers.get(&node).and_then(|peer| peer.outbound.as_ref());
-        let acked = outbound.and_then(|outbound| outbound.acked());
-        // An older copy lacks records that it had acknowledged.
-        let shown = self.shown.get(&node).filter(|_| !self.set().lost.contains(&node));
-        let before = shown.filter(|shown| shown.acked_epoch == leader.promise.epoch);
-        acked.map(|place| position(&place)).or_else(|| before.map(|shown| shown.acked))
+        if let Some(acked) = self.peers.get(&node).and_then(Peer::acked) {
+            return Some(SegmentOffset::of(&acked));
+        }
+
+        // A directory that was restored from an older copy lacks records that it had acknowledged.
+        if leader.members.lost.contains(&node) {
+            return None;
+        }
+        let history = self.histories.get(&node)?;
+        (history.acked_epoch == leader.promise.epoch).then_some(history.acked)
     }
 
     /// The first segment that a member or another connected replica still needs. 0 if one of them
@@ -115,29 +155,41 @@ impl Node {
         if !self.leads() {
             return u64::MAX;
         }
+
+        let members = self.set().directories.keys();
         let peers = self.peers.iter().filter(|(_, peer)| !peer.is_foreign).map(|(node, _)| node);
-        let all = self.set().directories.keys().chain(peers);
-        let others = all.filter(|node| **node != self.settings.node);
-        others.map(|node| self.needed_by(*node).unwrap_or((0, 0)).0).min().unwrap_or(u64::MAX)
+        let mut first_segment = u64::MAX;
+        for &node in members.chain(peers) {
+            if node != self.settings.node {
+                let needed = self.needed_by(node).unwrap_or(SegmentOffset::START);
+                first_segment = first_segment.min(needed.segment);
+            }
+        }
+        first_segment
     }
 
     /// Commits what a commit quorum has on disk.
     pub(super) fn advance_commit(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
-        let epoch = leader.promise.epoch;
-        let durable = |node: &NodeId| self.acked_by(*node).unwrap_or(LogPosition::START);
-        let places: Vec<LogPosition> = leader.members.directories.keys().map(durable).collect();
-        if let Some(place) = commit_place(&places, epoch) {
-            if let Role::Leader(leader) = &mut self.role {
-                leader.has_committed = true;
-            }
-            self.commit(place.lsn.max(self.commit_lsn));
+        let members = leader.members.directories.keys();
+        let acked: Vec<LogPosition> =
+            members.map(|node| self.acked_by(*node).unwrap_or(LogPosition::START)).collect();
+        let Some(committed) = commit_position(&acked, leader.promise.epoch) else { return };
+
+        assert_eq!(leader.promise, self.promised(), "NODE-1: a fenced leader commits nothing");
+        let holders =
+            acked.iter().filter(|end| SegmentOffset::of(end) >= SegmentOffset::of(&committed));
+        assert!(2 * holders.count() > acked.len(), "QUORUM-1: a majority has each commit");
+
+        if let Role::Leader(leader) = &mut self.role {
+            leader.has_committed = true;
         }
+        self.commit(committed.lsn.max(self.commit_lsn));
     }
 
     /// Result of [`Operation::Begin`](super::action::Operation::Begin): the first batch of the
     /// epoch is being written.
-    pub fn handle_began(&mut self, now_ms: u64, promise: Promise, mine: &Summary) {
+    pub fn handle_began(&mut self, now_ms: u64, promise: Promise, own_summary: &Summary) {
         let members = match &self.role {
             Role::Candidate(candidate)
                 if candidate.promise == promise && self.promised() == promise =>
@@ -150,32 +202,38 @@ impl Node {
                 return;
             }
         };
+        self.assert_may_lead();
+
         self.inbound = None;
-        let before = self.settings.members.clone();
-        let is_new = self.settings.members.merge(&members);
+        let previous = self.settings.members.clone();
+        let has_new_members = self.settings.members.merge(&members);
         self.role = Role::Leader(Leader::new(promise, members, now_ms, self.commit_lsn));
-        if is_new {
-            self.handle_new_members(&before);
+        if has_new_members {
+            self.handle_new_members(&previous);
         }
+
         self.act(Action::Notice(Notice::Leads(promise.epoch)));
-        self.broadcast_summary(mine, true);
+        // The peers' summaries show where their flows must start.
+
+        for peer in self.peer_ids() {
+            self.exchange_summaries(peer, own_summary);
+        }
         self.advance_commit();
     }
 
     pub(super) fn send_heartbeats(&mut self, now_ms: u64) {
-        let interval_ms = self.settings.heartbeat_interval_ms;
         let commit_lsn = self.commit_lsn;
         let acked = self.acked_by_members();
-        let durable_lsn = self.durable.lsn;
         let Role::Leader(leader) = &mut self.role else { return };
-        leader.check_commits(now_ms, commit_lsn, durable_lsn);
+        leader.sample_commits(now_ms, commit_lsn, self.durable.lsn);
+
         let promised = leader.promise;
         let sequence = leader.sequence;
         leader.sequence += 1;
-        leader.rounds.send(sequence, now_ms);
-        leader.heartbeat_ms = now_ms + interval_ms;
-        let peers: Vec<NodeId> = self.peers.keys().copied().collect();
-        for peer in peers {
+        leader.rounds.note_sent(sequence, now_ms);
+        leader.heartbeat_ms = now_ms + self.settings.heartbeat_interval_ms;
+
+        for peer in self.peer_ids() {
             let acked = acked.clone();
             self.send(peer, Message::Heartbeat { promised, commit_lsn, sequence, acked });
         }

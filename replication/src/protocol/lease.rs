@@ -1,6 +1,7 @@
 //! Leases: how long a leader knows that no other node leads.
 //!
-//! A lease starts when the leader sends a heartbeat that a commit quorum answers, itself included.
+//! A lease starts when the leader sends a heartbeat to which a commit quorum responds, the
+//! leader included.
 //! A replica that votes reports how long the last known leader may still hold a lease. The
 //! candidate starts its epoch only after that time, or when the old leader has voted too.
 //!
@@ -8,9 +9,9 @@
 //! replica that received the heartbeat. A restart erases the memory of heartbeats, so a restarted
 //! replica assumes that it heard a leader just now.
 //!
-//! Invariant E1: while a leader holds a lease, no other node starts an epoch. This requires that
-//! clock speeds differ by less than one part in [`DRIFT`]. Simulated clusters and `lease_tests`
-//! check it.
+//! Invariant LEASE-1: while a leader holds a lease, no other node starts an epoch. This requires
+//! that clock speeds differ by less than one part in [`DRIFT`]. Simulated clusters and the tests of
+//! this module check it.
 //!
 //! Times are milliseconds of a clock that continues while the machine sleeps.
 
@@ -23,11 +24,12 @@ use super::node::{Node, Role};
 use super::node_id::NodeId;
 use super::quorum::commit_quorum;
 
-/// A leader steps down when no quorum has answered its heartbeats for this many leases. A leader
-/// that may continue without the other one of two replicas waits twice as long.
-const LEASES_UNHEARD: u64 = 4;
+/// A leader steps down when no quorum has responded to its heartbeats for this many leases. A
+/// leader that may continue without the other one of two replicas waits twice as long.
+const LEASES_WITHOUT_QUORUM: u64 = 4;
 /// Other nodes wait longer than a lease by one part in `DRIFT`, because clock speeds differ.
 pub const DRIFT: u64 = 8;
+/// Maximum number of unconfirmed heartbeats that a leader remembers.
 const ROUNDS_MAX: usize = 64;
 
 /// The last known leader, and its lease.
@@ -41,57 +43,73 @@ pub struct LeaderLease {
 }
 
 /// The heartbeats of a leader, and their responses.
+#[derive(Clone, Copy, Debug)]
+struct SentHeartbeat {
+    sequence: u64,
+    sent_ms: u64,
+}
+
+/// The heartbeats of a leader, and their responses.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rounds {
-    /// The last heartbeat that each member answered.
-    heard: BTreeMap<NodeId, u64>,
-    /// Heartbeats without a quorum of responses: number, and time of sending.
-    sent: VecDeque<(u64, u64)>,
-    /// When the last heartbeat was sent that a quorum answered.
-    pub(super) confirmed_ms: Option<u64>,
+    /// For each member, the number of the last heartbeat to which it responded.
+    responses: BTreeMap<NodeId, u64>,
+    /// Heartbeats without a quorum of responses, oldest first.
+    unconfirmed: VecDeque<SentHeartbeat>,
+    /// When the last heartbeat was sent to which a quorum responded.
+    confirmed_ms: Option<u64>,
 }
 
 impl Rounds {
-    pub(super) fn send(&mut self, sequence: u64, now_ms: u64) {
-        // With long round trips the queue is full before the first response. That one must still be
-        // in it.
-        if self.sent.len() < ROUNDS_MAX {
-            self.sent.push_back((sequence, now_ms));
+    /// When the last heartbeat was sent to which a quorum responded.
+    pub(super) fn confirmed_ms(&self) -> Option<u64> {
+        self.confirmed_ms
+    }
+
+    pub(super) fn note_sent(&mut self, sequence: u64, now_ms: u64) {
+        // With long round trips the queue is full before the first response arrives. So a full
+        // queue keeps its oldest heartbeats, to which the next responses belong.
+        if self.unconfirmed.len() < ROUNDS_MAX {
+            self.unconfirmed.push_back(SentHeartbeat { sequence, sent_ms: now_ms });
         }
     }
 
-    /// Handles a response. `others` is the size of a commit quorum without the leader.
-    fn note_response(&mut self, node: NodeId, sequence: u64, others: usize) {
-        let last = self.heard.entry(node).or_default();
+    /// Handles a response. `needed` is the size of a commit quorum without the leader.
+    fn note_response(&mut self, node: NodeId, sequence: u64, needed: usize) {
+        let last = self.responses.entry(node).or_default();
         *last = sequence.max(*last);
-        let mut heard: Vec<u64> = self.heard.values().copied().collect();
-        heard.sort_unstable_by(|one, other| other.cmp(one));
-        let Some(by_quorum) = others.checked_sub(1).and_then(|index| heard.get(index)) else {
+        if needed == 0 || self.responses.len() < needed {
             return;
-        };
-        while let Some((number, sent_ms)) = self.sent.front().copied()
-            && number <= *by_quorum
+        }
+
+        let mut sequences: Vec<u64> = self.responses.values().copied().collect();
+        sequences.sort_unstable();
+        let confirmed_sequence = sequences[sequences.len() - needed];
+        while let Some(heartbeat) = self.unconfirmed.front().copied()
+            && heartbeat.sequence <= confirmed_sequence
         {
-            self.sent.pop_front();
-            self.confirmed_ms = Some(sent_ms);
+            self.unconfirmed.pop_front();
+            self.confirmed_ms = Some(heartbeat.sent_ms);
         }
     }
 }
 
 impl Node {
-    /// When the last heartbeat was sent that a commit quorum answered. No other node led at that
-    /// time. A leader that needs no other replica returns `now_ms`. `None` if this node does not
-    /// lead, no batch of its epoch is committed, or no quorum has answered yet.
+    /// When the last heartbeat was sent to which a commit quorum responded. No other node led at
+    /// that time. A leader that needs no other replica returns `now_ms`. `None` if this node does
+    /// not lead, no batch of its epoch is committed, or no quorum has responded yet.
     pub(crate) fn confirmed_ms(&self, now_ms: u64) -> Option<u64> {
         let Role::Leader(leader) = &self.role else { return None };
-        match commit_quorum(leader.members.len()) {
-            _ if !leader.has_committed => None,
-            1 => Some(now_ms),
-            _ => leader.rounds.confirmed_ms,
+        if !leader.has_committed() {
+            return None;
         }
+        if commit_quorum(leader.members.len()) == 1 {
+            return Some(now_ms);
+        }
+        leader.rounds.confirmed_ms()
     }
 
-    /// When this leader steps down because no quorum answers. [`u64::MAX`] if it does not lead, or
+    /// When this leader steps down because no quorum responds. [`u64::MAX`] if it does not lead, or
     /// needs no other replica.
     pub(crate) fn quorum_until_ms(&self) -> u64 {
         let Role::Leader(leader) = &self.role else { return u64::MAX };
@@ -99,22 +117,26 @@ impl Node {
             return u64::MAX;
         }
         // A leader that may continue alone needs time to request an epoch for that.
-        let leases =
-            if self.may_continue_alone(leader) { 2 * LEASES_UNHEARD } else { LEASES_UNHEARD };
+        let leases = if self.may_continue_alone(leader) {
+            2 * LEASES_WITHOUT_QUORUM
+        } else {
+            LEASES_WITHOUT_QUORUM
+        };
         leader.heard_ms() + leases * self.settings.lease_ms
     }
 
     /// Whether this node leads, and a batch of its epoch is committed.
     pub(crate) fn has_committed(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.has_committed)
+        matches!(&self.role, Role::Leader(leader) if leader.has_committed())
     }
 
+    /// Handles the response to a heartbeat.
     pub(super) fn handle_heard(&mut self, from: NodeId, epoch: Epoch, sequence: u64) {
-        let others = commit_quorum(self.set().len()).saturating_sub(1);
+        let needed = commit_quorum(self.set().len()).saturating_sub(1);
         let counts = self.counts(from);
         let Role::Leader(leader) = &mut self.role else { return };
         if counts && epoch == leader.promise.epoch {
-            leader.rounds.note_response(from, sequence, others);
+            leader.rounds.note_response(from, sequence, needed);
         }
     }
 
@@ -127,26 +149,26 @@ impl Node {
     /// no later than the noted time.
     pub(super) fn note_leader(&mut self, leader: NodeId, now_ms: u64) {
         let lease_ms = now_ms + self.guard_ms();
-        self.heard = Some(LeaderLease { leader: Some(leader), lease_ms });
+        self.leader_lease = Some(LeaderLease { leader: Some(leader), lease_ms });
     }
 
     /// Assumes that a leader was heard just before the start. Exceptions: this replica has promised
     /// nothing, or the cluster has only one member. If the promised epoch has started in this log,
     /// its leader is the only one possible: all earlier leases had ended by then.
-    pub(super) fn restart(&mut self, mine: &Summary, now_ms: u64) {
-        if mine.promised.epoch == Epoch::NONE || self.settings.members.len() == 1 {
+    pub(super) fn assume_recent_leader(&mut self, own_summary: &Summary, now_ms: u64) {
+        if own_summary.promised.epoch == Epoch::NONE || self.settings.members.len() == 1 {
             return;
         }
-        let has_begun = mine.end.epoch == mine.promised.epoch;
-        let leader = NodeId::new(mine.promised.leader.node).filter(|_| has_begun);
-        self.heard = Some(LeaderLease { leader, lease_ms: now_ms + self.guard_ms() });
+        let has_begun = own_summary.end.epoch == own_summary.promised.epoch;
+        let leader = if has_begun { NodeId::new(own_summary.promised.leader.node) } else { None };
+        self.leader_lease = Some(LeaderLease { leader, lease_ms: now_ms + self.guard_ms() });
     }
 
     /// The last known leader, and how long it may still hold a lease. `None` if that time is over.
     pub(super) fn lease_left(&self, now_ms: u64) -> Option<LeaderLease> {
-        let heard = self.heard?;
-        let lease_ms = heard.lease_ms.saturating_sub(now_ms);
-        (lease_ms > 0).then_some(LeaderLease { lease_ms, ..heard })
+        let lease = self.leader_lease?;
+        let remaining_ms = lease.lease_ms.saturating_sub(now_ms);
+        (remaining_ms > 0).then_some(LeaderLease { leader: lease.leader, lease_ms: remaining_ms })
     }
 }
 

@@ -10,13 +10,13 @@
 //!
 //! Invariants
 //!
-//! - G1. A node in a given-up or disputed lineage neither leads, votes nor acknowledges. Test:
-//!   `a_leader_stops_when_its_lineage_was_given_up`.
-//! - G2. Only a claim with a common history stops a node: it names the node's own lineage, or both
-//!   sides gave up the same one. Test: `a_claim_without_a_common_history_is_ignored`.
-//! - G3. A directory whose superblock was rebuilt by a repair has a lineage of its own, and stops
-//!   no node. Test: `a_new_superblock_gives_up_no_lineage`.
-//! - G4. Knowledge only grows, and its order does not matter. Test:
+//! - LINEAGE-1. A node in a given-up or disputed lineage neither leads, votes nor acknowledges.
+//!   Test: `a_leader_stops_when_its_lineage_was_given_up`.
+//! - LINEAGE-2. Only a claim with a common history stops a node: it names the node's own lineage,
+//!   or both sides gave up the same one. Test: `a_claim_without_a_common_history_is_ignored`.
+//! - LINEAGE-3. A directory whose superblock was rebuilt by a repair has a lineage of its own, and
+//!   stops no node. Test: `a_new_superblock_gives_up_no_lineage`.
+//! - LINEAGE-4. Knowledge only grows, and its order does not matter. Test:
 //!   `knowledge_merges_in_any_order`.
 //!
 //! Bounds: [`LINEAGES_MAX`] lineages.
@@ -48,18 +48,20 @@ layout! {
     }
 }
 
-/// A lineage in eight digits, for positions that readers keep. 0 is an unknown one.
+/// A digest of a lineage in at most eight digits, for positions that readers keep. It is never 0,
+/// which stands for an unknown lineage.
 pub(crate) fn lineage_digest(lineage_id: u128) -> u32 {
     1 + u32::try_from(lineage_id % 99_999_999).expect("eight digits")
 }
 
-/// Where a log with these epochs left an earlier lineage: below this LSN, both have the same
-/// records. If the log does not know the lineage, it keeps at most what is older than all its
-/// epochs.
-pub(crate) fn end_of_common(epochs: &[EpochEntry], mark: u32) -> Lsn {
-    let is_of_it = |started: &EpochEntry| lineage_digest(started.start.lineage_id) == mark;
-    let next = epochs.iter().rposition(is_of_it).map_or(0, |last| last + 1);
-    epochs.get(next).map_or(Lsn::MAX, |started| started.lsn)
+/// Where a log with these epochs left the earlier lineage that has this digest: below the returned
+/// LSN, both lineages have the same records. If the log does not know the lineage, it shares at
+/// most the records that are older than all its epochs.
+pub(crate) fn end_of_common(epochs: &[EpochEntry], digest: u32) -> Lsn {
+    let last_of_lineage =
+        epochs.iter().rposition(|entry| lineage_digest(entry.start.lineage_id) == digest);
+    let first_after = last_of_lineage.map_or(0, |index| index + 1);
+    epochs.get(first_after).map_or(Lsn::MAX, |entry| entry.lsn)
 }
 
 /// Why a lineage must not continue.
@@ -72,7 +74,7 @@ pub enum Conflict {
 }
 
 impl fmt::Display for Conflict {
-    /// The cause, and the ways out.
+    /// Writes the cause, and what an operator can do.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Conflict::GivenUp => {
@@ -104,7 +106,7 @@ impl Lineages {
     /// directory a new lineage.
     pub(crate) fn of_log(log_id: u128, own: u128, epochs: &[EpochBoundary]) -> Lineages {
         let mut lineages = Lineages { log_id, known: [(own, false)].into() };
-        if epochs.iter().any(|begun| begun.start.lineage_id == own) {
+        if epochs.iter().any(|boundary| boundary.start.lineage_id == own) {
             lineages.give_up_epochs(epochs);
             lineages.known.insert(own, false);
         }
@@ -113,16 +115,32 @@ impl Lineages {
 
     /// Notes that the lineages of these epochs were given up.
     pub(crate) fn give_up_epochs(&mut self, epochs: &[EpochBoundary]) {
-        epochs.iter().rev().for_each(|begun| self.note(begun.start.lineage_id, true));
+        for boundary in epochs.iter().rev() {
+            self.give_up(boundary.start.lineage_id);
+        }
     }
 
-    /// Notes a lineage. One that was given up stays so.
+    /// Adds a lineage, unless it is known already or [`LINEAGES_MAX`] lineages are known.
+    pub fn add(&mut self, lineage_id: u128) {
+        if self.known.len() < LINEAGES_MAX {
+            self.known.entry(lineage_id).or_insert(false);
+        }
+    }
+
+    /// Adds a lineage, and marks it as given up for good.
+    pub fn give_up(&mut self, lineage_id: u128) {
+        self.add(lineage_id);
+        if let Some(is_given_up) = self.known.get_mut(&lineage_id) {
+            *is_given_up = true;
+        }
+    }
+
+    /// Adds a lineage with the state that another node reports. A given-up lineage stays so.
     pub fn note(&mut self, lineage_id: u128, is_given_up: bool) {
-        let has_room = self.known.len() < LINEAGES_MAX;
-        match self.known.get_mut(&lineage_id) {
-            Some(known) => *known |= is_given_up,
-            None if has_room => _ = self.known.insert(lineage_id, is_given_up),
-            None => {}
+        if is_given_up {
+            self.give_up(lineage_id);
+        } else {
+            self.add(lineage_id);
         }
     }
 
@@ -130,10 +148,14 @@ impl Lineages {
     /// what the directory knows of them.
     pub(crate) fn continue_in(&mut self, new: u128, stored: &Lineages) {
         if stored.log_id == self.log_id {
-            stored.known.keys().for_each(|known| self.note(*known, true));
+            for lineage_id in stored.known.keys() {
+                self.add(*lineage_id);
+            }
         }
-        self.known.values_mut().for_each(|is_given_up| *is_given_up = true);
-        self.note(new, false);
+        for is_given_up in self.known.values_mut() {
+            *is_given_up = true;
+        }
+        self.add(new);
     }
 
     /// Whether an operator has continued the log after a disaster (`promote --force`).
@@ -151,25 +173,35 @@ impl Lineages {
         if self.is_given_up(own) {
             return Some(Conflict::GivenUp);
         }
-        let is_disputed = self.known.iter().any(|(known, given_up)| !given_up && *known != own);
+        let is_disputed = self.known.iter().any(|(id, is_given_up)| !is_given_up && *id != own);
         is_disputed.then_some(Conflict::Disputed)
     }
 
-    /// Whether `theirs` is about this log, and has a common history with the lineage `own` (G2).
-    fn is_related(&self, own: u128, theirs: &Lineages) -> bool {
-        let is_shared = |(known, given_up): (&u128, &bool)| *given_up && self.is_given_up(*known);
-        self.log_id == theirs.log_id
-            && (theirs.known.contains_key(&own) || theirs.known.iter().any(is_shared))
-    }
-
-    /// Adds what another node or a client knows. Returns whether that was news.
-    pub fn merge(&mut self, own: u128, theirs: &Lineages) -> bool {
-        if !self.is_related(own, theirs) {
+    /// Whether `other` is about this log, and has a common history with the lineage `own`
+    /// (LINEAGE-2).
+    fn is_related(&self, own: u128, other: &Lineages) -> bool {
+        if self.log_id != other.log_id {
             return false;
         }
-        let before = self.known.clone();
-        theirs.known.iter().for_each(|(known, given_up)| self.note(*known, *given_up));
-        self.known != before
+        other.known.contains_key(&own)
+            || other.known.keys().any(|id| other.is_given_up(*id) && self.is_given_up(*id))
+    }
+
+    /// Adds what another node or a client knows. Returns whether anything has changed.
+    pub fn merge(&mut self, own: u128, other: &Lineages) -> bool {
+        if !self.is_related(own, other) {
+            return false;
+        }
+
+        let previous = self.known.clone();
+        for (lineage_id, is_given_up) in &other.known {
+            self.note(*lineage_id, *is_given_up);
+        }
+        assert!(
+            previous.iter().all(|(id, was_given_up)| !was_given_up || self.is_given_up(*id)),
+            "LINEAGE-4: a lineage that was given up stays so"
+        );
+        self.known != previous
     }
 }
 
@@ -179,17 +211,19 @@ impl Node {
         self.lineages.conflict(self.lineage_id)
     }
 
-    /// Takes what a peer, a client or this node's own file knows of the lineages. Passes news on to
-    /// all peers.
-    pub(crate) fn handle_lineages(&mut self, theirs: &Lineages) {
-        let before = self.lineage_conflict();
-        if self.lineages.merge(self.lineage_id, theirs) {
+    /// Merges what a peer, a client or this node's own file knows of the lineages. Stores changes,
+    /// and sends them to all peers.
+    pub(crate) fn handle_lineages(&mut self, reported: &Lineages) {
+        let previous_conflict = self.lineage_conflict();
+        if self.lineages.merge(self.lineage_id, reported) {
             self.act(Action::LookUp(Lookup::SaveLineages(self.lineages.clone())));
-            let peers: Vec<NodeId> = self.peers.keys().copied().collect();
-            peers.into_iter().for_each(|peer| self.send_lineages(peer));
+            for peer in self.peer_ids() {
+                self.send_lineages(peer);
+            }
         }
+
         let conflict = self.lineage_conflict();
-        if conflict == before {
+        if conflict == previous_conflict {
             return;
         }
         self.act(Action::Notice(Notice::Lineage(conflict)));
@@ -197,29 +231,71 @@ impl Node {
             self.stop_leading();
             self.abort_campaign(Reason::Lineage);
         } else {
-            // It was silent meanwhile.
+            // The node sent no summaries during the conflict, so the peers need a new one.
             self.announce();
         }
     }
 
-    /// Takes the lineage of a peer, and what it knows of others. A peer whose lineage must not
-    /// continue sends no summary.
-    pub(super) fn handle_lineages_of(&mut self, from: NodeId, lineage_id: u128, theirs: &Lineages) {
-        if let Some(peer) = self.peers.get_mut(&from)
-            && lineage_id != self.lineage_id
-            && !std::mem::replace(&mut peer.is_foreign, true)
-        {
-            self.act(Action::Notice(Notice::IsStrange(from)));
+    /// Handles the lineage of a peer, and what the peer knows of others. A peer whose lineage must
+    /// not continue sends no summary.
+    pub(super) fn handle_lineages_of(
+        &mut self,
+        from: NodeId,
+        lineage_id: u128,
+        reported: &Lineages,
+    ) {
+        if lineage_id != self.lineage_id {
+            self.mark_foreign(from);
         }
-        self.handle_lineages(theirs);
+        self.handle_lineages(reported);
     }
 
-    /// Tells a peer of the lineages, if there are several.
+    /// Sends the known lineages to a peer, if there are several.
     pub(super) fn send_lineages(&mut self, peer: NodeId) {
         if self.lineages.known.len() > 1 {
             let lineage_id = self.lineage_id;
             let lineages = self.lineages.clone();
             self.send(peer, Message::Lineages { lineage_id, lineages });
+        }
+    }
+
+    /// Whether the node should handle a message. It ignores peers with another log or lineage
+    /// (NODE-4), and heartbeats before the peer's first summary. This function itself merges what
+    /// any connected peer reports of lineages.
+    pub(super) fn admit_message(
+        &mut self,
+        from: NodeId,
+        message: &Message,
+        own_summary: &Summary,
+    ) -> bool {
+        let Some(peer) = self.peers.get(&from) else { return false };
+        match message {
+            Message::Lineages { lineage_id, lineages } => {
+                self.handle_lineages_of(from, *lineage_id, lineages);
+                false
+            }
+            Message::Hello { summary, .. } => {
+                if summary.log_id == own_summary.log_id
+                    && summary.lineage_id == own_summary.lineage_id
+                {
+                    return true;
+                }
+                self.mark_foreign(from);
+                self.handle_lineages(&Lineages::of(summary));
+                false
+            }
+            Message::Heartbeat { .. } if peer.summary.is_none() => false,
+            _ => !peer.is_foreign,
+        }
+    }
+
+    /// Records that a peer has another log or lineage, and reports that once for each connection.
+    pub(super) fn mark_foreign(&mut self, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node)
+            && !peer.is_foreign
+        {
+            peer.is_foreign = true;
+            self.act(Action::Notice(Notice::ForeignLog(node)));
         }
     }
 }

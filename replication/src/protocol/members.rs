@@ -3,10 +3,10 @@
 //!
 //! Invariants
 //!
-//! - M1. Nodes that learn of the same sets in different order end with the same set. Test:
+//! - MEMBERS-1. Nodes that learn of the same sets in different order end with the same set. Test:
 //!   `sets_merge_in_any_order`.
-//! - M2. A directory that has lost promises or records does not count before a later set readmits
-//!   it. Tests: `a_lost_directory_does_not_count`, `a_readmitted_directory_counts`.
+//! - MEMBERS-2. A directory that has lost promises or records does not count before a later set
+//!   readmits it. Tests: `a_lost_directory_does_not_count`, `a_readmitted_directory_counts`.
 //!
 //! A set names a directory by its incarnation. The highest 8 bits also count how often the
 //! directory was readmitted. So nodes can tell whether a loss was before or after that.
@@ -24,7 +24,7 @@ pub use super::quorum::{commit_quorum, vote_quorum};
 #[doc(hidden)]
 pub use self::MembershipChange as Wish;
 
-/// Most nodes of a cluster, which is what a node can store beside its log.
+/// Maximum number of nodes in a cluster. A node cannot store more members beside its log.
 pub const MEMBERS_MAX: usize = 12;
 /// Members that must remain after a removal. Two would be too few: they have no majority without
 /// each other.
@@ -35,8 +35,9 @@ const READMITTED: u128 = 1 << 120;
 
 /// Whether this name in a set is that of the directory.
 #[must_use]
-pub fn is_same_directory(named: u128, incarnation: u128) -> bool {
-    (named ^ incarnation).is_multiple_of(READMITTED)
+pub fn is_same_directory(name: u128, incarnation: u128) -> bool {
+    // Both values may differ only in the count of readmissions, which is in the highest bits.
+    (name ^ incarnation).is_multiple_of(READMITTED)
 }
 
 /// A set of replicas.
@@ -60,8 +61,7 @@ impl Members {
     /// The node that has this directory.
     #[must_use]
     pub fn node_of(&self, incarnation: u128) -> Option<NodeId> {
-        let has_it = |(_, named): &(&NodeId, &u128)| is_same_directory(**named, incarnation);
-        self.directories.iter().find(has_it).map(|(node, _)| *node)
+        self.directories.keys().copied().find(|node| self.has(*node, incarnation))
     }
 
     /// Whether the set is unknown, because the cluster is not created yet.
@@ -74,8 +74,8 @@ impl Members {
     /// of them may fail. The directory must not be in `lost`, because that would be forgotten.
     #[must_use]
     pub fn can_spare(&self, node: NodeId) -> bool {
-        let is_whole = self.directories.contains_key(&node) && !self.lost.contains(&node);
-        is_whole && self.len() > MEMBERS_MIN
+        let is_intact = self.directories.contains_key(&node) && !self.lost.contains(&node);
+        is_intact && self.len() > MEMBERS_MIN
     }
 
     /// Whether the votes and acknowledgements of this directory count.
@@ -87,14 +87,14 @@ impl Members {
     /// Whether this directory is in the set. It does not count if it has lost data.
     #[must_use]
     pub fn has(&self, node: NodeId, incarnation: u128) -> bool {
-        self.directories.get(&node).is_some_and(|named| is_same_directory(*named, incarnation))
+        self.directories.get(&node).is_some_and(|name| is_same_directory(*name, incarnation))
     }
 
     /// The name of this directory in a later set in which it counts. `None` if it counts already.
     pub(super) fn admitted(&self, node: NodeId, incarnation: u128) -> Option<u128> {
         match self.directories.get(&node) {
-            Some(named) if is_same_directory(*named, incarnation) => {
-                self.lost.contains(&node).then(|| named.wrapping_add(READMITTED))
+            Some(name) if is_same_directory(*name, incarnation) => {
+                self.lost.contains(&node).then(|| name.wrapping_add(READMITTED))
             }
             _ => Some(incarnation),
         }
@@ -102,50 +102,56 @@ impl Members {
 
     /// The directories that count.
     pub fn counting(&self) -> impl Iterator<Item = (NodeId, u128)> {
-        let all = self.directories.iter().map(|(node, directory)| (*node, *directory));
-        all.filter(|(node, _)| !self.lost.contains(node))
+        self.directories
+            .iter()
+            .filter(|(node, _)| !self.lost.contains(node))
+            .map(|(node, name)| (*node, *name))
     }
 
-    /// Adopts the entries of `lost` that concern the same directories.
-    pub(crate) fn lose(&mut self, theirs: &Members) {
-        let lost = theirs.lost.iter().filter(|node| {
-            self.directories.get(node).is_some_and(|own| theirs.directories.get(node) == Some(own))
-        });
-        self.lost.extend(lost.copied().collect::<Vec<_>>());
+    /// Adopts the entries of `other.lost` that concern the same directories.
+    pub(crate) fn adopt_losses(&mut self, other: &Members) {
+        for node in &other.lost {
+            if let Some(name) = self.directories.get(node)
+                && other.directories.get(node) == Some(name)
+            {
+                self.lost.insert(*node);
+            }
+        }
     }
 
     /// Merges a set that another node knows. Returns whether this set changed.
-    pub(super) fn merge(&mut self, theirs: &Members) -> bool {
-        if self.is_empty() || theirs.is_empty() {
+    pub(super) fn merge(&mut self, other: &Members) -> bool {
+        if self.is_empty() || other.is_empty() {
             return false;
         }
-        let (newer, older) =
-            if theirs.since > self.since { (theirs, &*self) } else { (&*self, theirs) };
-        let mut heard = newer.clone();
-        heard.lose(older);
-        let is_news = heard != *self;
-        *self = heard;
-        is_news
+
+        let is_other_newer = other.since > self.since;
+        let mut merged = if is_other_newer { other.clone() } else { self.clone() };
+        let older = if is_other_newer { &*self } else { other };
+        merged.adopt_losses(older);
+
+        let has_changed = merged != *self;
+        *self = merged;
+        has_changed
     }
 }
 
 layout! {
-    /// The bytes of a set: for each member its directory, and whether that is lost.
+    /// The bytes of one member of a set.
+    struct StoredMember {
+        directory: u128,
+        is_lost: bool,
+    }
+
+    /// The bytes of a set.
     struct Stored {
         since: Epoch as PromisedEpoch,
-        members: BTreeMap<NodeId, (u128, bool)> as UpTo<MEMBERS_MAX>,
+        members: BTreeMap<NodeId, StoredMember> as UpTo<MEMBERS_MAX>,
     }
 
     impl Layout<Members> for Members as Stored {
-        |set| {
-            let member = |(node, directory): (&NodeId, &u128)| (*node, (*directory, set.lost.contains(node)));
-            Stored { since: set.since, members: set.directories.iter().map(member).collect() }
-        },
-        |Stored { since, members }| {
-            let lost = members.iter().filter(|(_, (_, is_lost))| *is_lost).map(|(node, _)| *node).collect();
-            let directories = members.into_iter().map(|(node, (directory, _))| (node, directory)).collect();
-            Ok(Members { since, directories, lost })
-        }
+        Stored::of,
+        |stored| Ok(Stored::into_members(stored))
     }
 
     /// A change of the members that an operator requests.
@@ -158,12 +164,33 @@ layout! {
     }
 }
 
+impl Stored {
+    fn of(set: &Members) -> Stored {
+        let mut members = BTreeMap::new();
+        for (&node, &directory) in &set.directories {
+            members.insert(node, StoredMember { directory, is_lost: set.lost.contains(&node) });
+        }
+        Stored { since: set.since, members }
+    }
+
+    fn into_members(self) -> Members {
+        let mut set = Members { since: self.since, ..Members::default() };
+        for (node, member) in self.members {
+            set.directories.insert(node, member.directory);
+            if member.is_lost {
+                set.lost.insert(node);
+            }
+        }
+        set
+    }
+}
+
 /// The sets that must vote for an epoch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Sets {
     /// The set whose acknowledgements count in the epoch.
     pub members: Members,
-    /// Other sets since the last active epoch, that one's included. Each of them may have committed
+    /// The other sets from the last active epoch on. Each of them may have committed
     /// records.
     pub earlier: Vec<Members>,
 }
@@ -185,28 +212,43 @@ impl Sets {
     /// If too many directories of a set have lost data, all of them must vote, these included. Then
     /// no copy of the log is left out.
     #[must_use]
-    pub fn is_elected_by(&self, promised: &[(NodeId, u128, Epoch)]) -> bool {
-        let begun = promised.iter().map(|(.., epoch)| *epoch).max();
-        let is_replaced = |set: &&Members| {
-            self.iter().any(|next| next.since > set.since && Some(next.since) <= begun)
-        };
-        self.iter().filter(|set| !is_replaced(set)).all(|set| {
-            let counts =
-                promised.iter().filter(|(node, directory, _)| set.counts(*node, *directory));
-            let has_voted = |(node, named): (&NodeId, &u128)| {
-                promised.iter().any(|(of, its, _)| of == node && is_same_directory(*named, *its))
-            };
-            counts.count() >= vote_quorum(set.len()) || set.directories.iter().all(has_voted)
-        })
+    pub fn is_elected_by(&self, votes: &[(NodeId, u128, Epoch)]) -> bool {
+        let newest_batch_epoch = votes.iter().map(|(_, _, epoch)| *epoch).max();
+        for set in self.iter() {
+            if newest_batch_epoch.is_some_and(|epoch| self.is_superseded(set, epoch)) {
+                continue;
+            }
+
+            let counting_votes =
+                votes.iter().filter(|(node, incarnation, _)| set.counts(*node, *incarnation));
+            let have_all_voted = set.directories.keys().all(|member| {
+                votes
+                    .iter()
+                    .any(|(node, incarnation, _)| node == member && set.has(*node, *incarnation))
+            });
+            if counting_votes.count() < vote_quorum(set.len()) && !have_all_voted {
+                return false;
+            }
+        }
+        true
     }
 
+    /// Whether a later set than `set` had begun when a batch of this epoch was written.
+    fn is_superseded(&self, set: &Members, batch_epoch: Epoch) -> bool {
+        self.iter().any(|later| later.since > set.since && later.since <= batch_epoch)
+    }
+
+    /// All sets that must vote, the newest first.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Members> {
         std::iter::once(&self.members).chain(&self.earlier)
     }
 
-    pub(crate) fn lose(&mut self, theirs: &Members) {
-        self.members.lose(theirs);
-        self.earlier.iter_mut().for_each(|set| set.lose(theirs));
+    /// Adopts, in each set, the entries of `other.lost` that concern the same directories.
+    pub(crate) fn adopt_losses(&mut self, other: &Members) {
+        self.members.adopt_losses(other);
+        for set in &mut self.earlier {
+            set.adopt_losses(other);
+        }
     }
 }
 
@@ -240,12 +282,12 @@ mod tests {
         for first in 0..all.len() {
             for step in [1, 3] {
                 let order = (0..all.len()).map(|nth| &all[(first + nth * step) % all.len()]);
-                let mut heard = all[first].clone();
+                let mut merged = all[first].clone();
                 for theirs in order {
-                    heard.merge(theirs);
+                    merged.merge(theirs);
                 }
-                assert_eq!(heard, expected, "from {first} by {step}");
-                assert!(!heard.merge(&expected));
+                assert_eq!(merged, expected, "from {first} by {step}");
+                assert!(!merged.merge(&expected));
             }
         }
         let mut nothing = Members::default();

@@ -15,14 +15,15 @@ use super::lease::LeaderLease;
 use super::lineages::Lineages;
 use super::members::MEMBERS_MAX;
 use super::node_id::NodeId;
+use super::segment_offset::SegmentOffset;
 use super::snapshot_install::Offer;
 use crate::layout::{CheckedRest, Rest, Text, UpTo, layout};
 
 /// Longest address of a node in a message, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 256;
-/// Most facts in [`Message::About`].
+/// Maximum number of facts in [`Message::About`].
 const FACTS_MAX: usize = 64;
-/// A name and its value.
+/// The encoding of a name and its value.
 type Fact = (Text<256>, Text<256>);
 
 layout! {
@@ -34,8 +35,8 @@ layout! {
         ///
         /// Durable before: the log and the promise of the summary.
         1 => Hello {
-            /// Whether the receiver must answer with its own summary.
-            asks: bool,
+            /// Whether the receiver must respond with its own summary.
+            wants_summary: bool,
             /// What the sender has.
             summary: Summary,
         },
@@ -48,7 +49,7 @@ layout! {
             address: String as Text<ADDRESS_BYTES_MAX>,
         },
         /// Facts about the sender: names and values. It comes before [`Message::Here`], and only
-        /// between nodes that know it. Unknown names are ignored. The owner of the connections
+        /// between nodes that support it. Unknown names are ignored. The owner of the connections
         /// handles it, not the node.
         31 => About(Vec<(String, String)> as UpTo<FACTS_MAX, Fact>),
         /// The sender's wall clock. The owner of the connections handles it, not the node.
@@ -56,7 +57,7 @@ layout! {
             /// Milliseconds since 1970.
             time_ms: u64,
         },
-        /// Bootstrap: the sender has no log yet. A node that has one answers with
+        /// Bootstrap: the sender has no log yet. A node that has a log responds with
         /// [`Message::Hello`].
         13 => Empty {
             /// The nodes of the new cluster, as the operator configured them.
@@ -69,11 +70,11 @@ layout! {
             /// The id of the cluster's history.
             lineage_id: u128,
         },
-        /// RequestVote: promise this epoch to its leader, and send your summary.
+        /// RequestVote: the receiver should promise this epoch to the sender, and send its summary.
         ///
         /// Durable before: the candidate's own promise.
         2 => RequestVote(Promise),
-        /// The response to [`Message::RequestVote`] . If `promised` is the requested promise,
+        /// The response to [`Message::RequestVote`]. If `promised` is the requested promise,
         /// this is a vote.
         ///
         /// Durable before: the promise, and all records of the summary.
@@ -82,7 +83,7 @@ layout! {
             promised: Promise,
             /// The last leader that the sender heard, and for how many more milliseconds it may
             /// hold a lease.
-            heard: Option<LeaderLease> as Lease,
+            leader_lease: Option<LeaderLease> as Lease,
             /// The sender's log. It accepts no more batches of earlier epochs.
             summary: Summary,
         },
@@ -91,30 +92,31 @@ layout! {
         4 => Fetch {
             /// The promise that the receiver gave to this candidate.
             promised: Promise,
-            /// Where both logs diverge: segment and offset.
-            from: (u64, u64),
+            /// Where both logs diverge.
+            from: SegmentOffset,
         },
-        /// AppendEntries, first probe: batches follow from this position. Remove what your log has
-        /// behind it.
+        /// AppendEntries, first probe: batches follow from this position. The receiver removes
+        /// what its log has after the position.
         ///
         /// Durable before: everything before the position.
-        5 => Stream {
-            /// Number of the stream. It tells late messages of an older stream apart.
-            stream: u64,
-            /// The epoch in which the stream is sent, and its leader.
+        5 => StartFlow {
+            /// Number of the flow. It distinguishes late messages of an older flow.
+            flow: u64,
+            /// The epoch in which the flow is sent, and its leader.
             promised: Promise,
-            /// Where the stream starts.
+            /// Where the flow starts.
             at: LogPosition,
         },
-        /// InstallSnapshot: the log has trimmed the records that you need next. Start your log
-        /// where mine starts, with my checkpoint. Batches follow from there.
+        /// InstallSnapshot: the sender has trimmed the records that the receiver needs next. The
+        /// receiver starts its log where the sender's log starts, with the sender's checkpoint.
+        /// Batches follow from there.
         ///
         /// Durable before: everything before that position. All of it is committed, and so is the
         /// content of the checkpoint.
         17 => InstallSnapshot {
-            /// Number of the stream.
-            stream: u64,
-            /// The epoch in which the stream is sent, and its leader.
+            /// Number of the flow.
+            flow: u64,
+            /// The epoch in which the flow is sent, and its leader.
             promised: Promise,
             /// Where the log starts, and the checkpoint.
             offer: Offer,
@@ -123,53 +125,53 @@ layout! {
         ///
         /// Written before: everything before the offset.
         18 => RequestChunk {
-            /// Number of the stream.
-            stream: u64,
+            /// Number of the flow.
+            flow: u64,
             /// Offset of the chunk in the checkpoint.
             offset: u64,
         },
         /// A chunk of the snapshot (checkpoint). It has a checksum on the wire.
         19 => Chunk {
-            /// Number of the stream.
-            stream: u64,
+            /// Number of the flow.
+            flow: u64,
             /// Offset of the chunk in the checkpoint.
             offset: u64,
             /// The content.
             bytes: Vec<u8> as CheckedRest,
         },
-        /// The stream can start: the sender's log ends where the stream starts.
+        /// The flow can start: the sender's log ends where the flow starts.
         ///
-        /// Durable before: the promise that came with the stream, the truncation or the installed
+        /// Durable before: the promise that came with the flow, the truncation or the installed
         /// checkpoint, and everything before the position.
         6 => Ready {
-            /// Number of the stream.
-            stream: u64,
+            /// Number of the flow.
+            flow: u64,
         },
-        /// The stream cannot start or continue. The sender's log does not contain its position,
+        /// The flow cannot start or continue. The sender's log does not contain its position,
         /// must not be truncated there, or did not accept the data.
         7 => Unready {
-            /// Number of the stream.
-            stream: u64,
+            /// Number of the flow.
+            flow: u64,
         },
         /// AppendEntries: a part of the log, byte for byte.
         8 => Batches {
-            /// Number of the stream.
-            stream: u64,
-            /// The position before these bytes: segment and offset.
-            after: (u64, u64),
-            /// The position behind these bytes.
+            /// Number of the flow.
+            flow: u64,
+            /// The position before these bytes.
+            after: SegmentOffset,
+            /// The position after these bytes.
             end: LogPosition,
             /// The sender's `commit_lsn`.
             commit_lsn: Lsn,
             /// Whole segment headers and batches.
             bytes: Vec<u8> as Rest<{ usize::MAX }>,
         },
-        /// The response to [`Message::Batches`]: how much of the stream is durable.
+        /// The response to [`Message::Batches`]: how much of the flow is durable.
         ///
         /// Durable before: everything before the position.
         9 => Ack {
-            /// Number of the stream.
-            stream: u64,
+            /// Number of the flow.
+            flow: u64,
             /// The end of the last durable piece.
             durable: LogPosition,
         },
@@ -181,9 +183,9 @@ layout! {
             commit_lsn: Lsn,
             /// Number of the heartbeat in this epoch.
             sequence: u64,
-            /// Segment and offset up to which each member has acknowledged the log. The receivers
-            /// remember them, see [`rollback_detection`](super::rollback_detection).
-            acked: Vec<(NodeId, (u64, u64))> as UpTo<MEMBERS_MAX>,
+            /// The position up to which each member has acknowledged the log. The receivers
+            /// remember these positions, see [`rollback_detection`](super::rollback_detection).
+            acked: Vec<(NodeId, SegmentOffset)> as UpTo<MEMBERS_MAX>,
         },
         /// The heartbeat response.
         ///
@@ -194,17 +196,17 @@ layout! {
             /// Number of the heartbeat.
             sequence: u64,
         },
-        /// The receiver's summary shows less than it had before: send it again. The first one may
-        /// have been overtaken by reports of other nodes.
+        /// Requests the receiver's summary again, because the last summary showed less than the
+        /// receiver had before. Reports of other nodes may have overtaken that summary.
         15 => Question {
-            /// Number of the question.
+            /// Number of the request.
             number: u64,
         },
         /// The response to [`Message::Question`]: the summary at that time.
         ///
         /// Durable before: the log and the promise of the summary.
         16 => Answer {
-            /// Number of the question.
+            /// Number of the request.
             number: u64,
             /// What the sender has.
             summary: Summary,
@@ -243,10 +245,11 @@ layout! {
             /// Length of the whole response. 0 if the sender's log does not contain the position,
             /// or cannot be read there.
             total: u64,
-            /// The bytes behind those that the receiver already has.
+            /// The bytes after those that the receiver already has.
             bytes: Vec<u8> as Rest<PART_BYTES_MAX>,
         },
-        /// PreVote: do you miss the leader too? [`Failover`](super::failover::Failover) handles
+        /// PreVote: checks whether the receiver misses the leader too.
+        /// [`Failover`](super::failover::Failover) handles
         /// this message and its response.
         24 => PreVote {
             /// Number of the request.
@@ -267,10 +270,11 @@ layout! {
         30 => Lineages {
             /// The lineage of the sender.
             lineage_id: u128,
-            /// All that it knows.
+            /// The lineages that the sender knows.
             lineages: Lineages,
         },
-        /// TimeoutNow: lead in my place, because my disk is full or too slow.
+        /// TimeoutNow: the receiver should take over, because the sender is about to stop, or its
+        /// disk is full or too slow.
         /// [`Failover`](super::failover::Failover) handles it.
         29 => HandOver,
         /// A request between the voters that keep the register. `coordination::quorum` handles it
@@ -297,8 +301,22 @@ layout! {
 }
 
 impl Message {
+    /// The promise by which the message may reveal a later epoch to the receiver.
+    pub(super) fn promise_of_sender(&self) -> Option<Promise> {
+        match self {
+            Message::Hello { summary, .. } => Some(summary.promised),
+            Message::RequestVote(promised)
+            | Message::Vote { promised, .. }
+            | Message::StartFlow { promised, .. }
+            | Message::InstallSnapshot { promised, .. }
+            | Message::Heartbeat { promised, .. }
+            | Message::Fenced(promised) => Some(*promised),
+            _ => None,
+        }
+    }
+
     /// Whether [`Failover`](super::failover::Failover) handles this message.
-    pub(crate) fn is_of_failover(&self) -> bool {
+    pub(crate) fn is_for_failover(&self) -> bool {
         matches!(self, Message::PreVote { .. } | Message::PreVoteAnswer { .. } | Message::HandOver)
     }
 
@@ -308,22 +326,23 @@ impl Message {
     }
 
     /// Whether [`AntiEntropy`](super::anti_entropy::AntiEntropy) handles this message.
-    pub(crate) fn is_of_upkeep(&self) -> bool {
+    pub(crate) fn is_for_anti_entropy(&self) -> bool {
         use Message::{AskDigests, AskRange, Digests, Range};
         matches!(self, AskDigests { .. } | Digests { .. } | AskRange { .. } | Range { .. })
     }
 }
 
-/// The leader (0 if it is unknown) and its lease. Both are 0 if no lease is left.
+/// The encoding of a lease in a vote: the leader (0 if it is unknown), then the remaining time.
+/// Both are 0 if no lease is left.
 struct Lease;
 
 layout! {
     impl Layout<Option<LeaderLease>> for Lease as (u64, u64) {
-        |heard| {
-            let leader = heard.and_then(|heard| heard.leader);
-            (leader.map_or(0, NodeId::get), heard.map_or(0, |heard| heard.lease_ms))
+        |lease| match lease {
+            Some(lease) => (lease.leader.map_or(0, NodeId::get), lease.lease_ms),
+            None => (0, 0),
         },
-        |heard| match heard {
+        |encoded| match encoded {
             (0, 0) => Ok(None),
             (_, 0) => Err(Malformed::Field),
             (leader, lease_ms) => Ok(Some(LeaderLease { leader: NodeId::new(leader), lease_ms })),

@@ -20,9 +20,11 @@ mod election;
 pub mod failover;
 mod flows;
 mod follower;
+pub mod grant;
 mod growth;
 mod handover;
 mod inbound;
+mod invariants;
 mod leader;
 pub mod lease;
 pub mod lineages;
@@ -36,22 +38,7 @@ pub(crate) mod quorum;
 mod reconfiguration;
 pub mod register;
 pub mod rollback_detection;
+pub mod segment_offset;
 pub mod snapshot_install;
 pub(crate) mod timeouts;
 pub mod view;
-
-#[allow(unused_imports)]
-pub(crate) use self::{
-    action::{Lookup, Notice, Operation, Reason},
-    alone::OtherReplica,
-    anti_entropy::Job,
-    divergence::EPOCHS_MAX,
-    failover::{ActivationResult, EpochGrant, EpochRequest},
-    lineages::Lineages,
-    members::{Members, MembershipChange, Sets},
-    message::Message,
-    node::{Node, Settings},
-    node_id::NodeId,
-    rollback_detection::ClusterState,
-    view::RoleKind,
-};

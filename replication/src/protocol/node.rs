@@ -1,19 +1,20 @@
 //! The node: role, promises, and the dispatch of messages and results. What each role does is in
-//! `election`, `leader` and `follower`. Inputs arrive through `handle_*`, actions leave through
-//! [`Node::poll_action`].
+//! `election`, `leader` and `follower`, and `flows` sends the log to peers. Inputs arrive through
+//! `handle_*`, actions leave through [`Node::poll_action`].
 //!
-//! Invariants. Simulated clusters check them (`no_promise_is_broken` in `tests/cluster.rs`), and so
-//! do the named tests.
+//! Invariants. Handlers assert them before the node writes or sends (see `invariants`). Simulated
+//! clusters check them (`no_promise_is_broken` in `tests/cluster.rs`), and so do the named tests.
 //!
-//! - N1. The node sends a promise only after it is durable. From the moment when the promise is
+//! - NODE-1. The node sends a promise only after it is durable. From the moment when the promise is
 //!   requested, it accepts nothing of an earlier epoch. Tests:
 //!   `a_vote_follows_a_durable_promise`, `nothing_of_an_earlier_epoch_is_accepted`.
-//! - N2. The node follows only the leader that its newest promise names.
-//! - N3. `commit_lsn` never decreases. `commit` asserts it.
-//! - N4. Nodes with another log or lineage have no influence. Test:
+//! - NODE-2. The node accepts records only from the leader that its newest promise names or, as a
+//!   candidate, from one of its voters.
+//! - NODE-3. `commit_lsn` never decreases. `commit` asserts it.
+//! - NODE-4. Nodes with another log or lineage have no influence. Test:
 //!   `nodes_of_other_logs_are_ignored`.
 //!
-//! Times are milliseconds of a monotonic clock. Each peer has at most one stream in each direction.
+//! Times are milliseconds of a monotonic clock. Each peer has at most one flow in each direction.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -25,8 +26,8 @@ use super::action::{Action, Notice, Operation, Reason};
 use super::alone::OtherReplica;
 use super::data_loss::DataLoss;
 use super::divergence::Summary;
-use super::election::Candidate;
-use super::flows::StreamLookup;
+use super::election::{Candidate, Vote};
+use super::flows::PendingLookup;
 use super::inbound::Inbound;
 use super::leader::Leader;
 use super::lease::LeaderLease;
@@ -36,6 +37,7 @@ use super::message::Message;
 use super::node_id::NodeId;
 use super::outbound::Outbound;
 use super::rollback_detection::{MemberHistory, StoreSchedule, SuspectedRollback};
+use super::segment_offset::SegmentOffset;
 
 /// The parameters of a node.
 #[derive(Clone, Debug)]
@@ -48,19 +50,21 @@ pub struct Settings {
     /// directory.
     pub members: Members,
     /// What is known of the members' directories, as last stored.
-    pub shown: BTreeMap<NodeId, MemberHistory>,
+    pub histories: BTreeMap<NodeId, MemberHistory>,
     /// Limit of the bytes that are sent to one peer and not acknowledged.
     pub window_bytes: u64,
     /// Time between two heartbeats.
     pub heartbeat_interval_ms: u64,
-    /// How long a leader holds a lease after it sent a heartbeat that a commit quorum answered.
+    /// How long a leader holds a lease after it sent a heartbeat to which a commit quorum
+    /// responded.
     pub lease_ms: u64,
     /// The other one of two replicas, if one may continue without the other.
     pub partner: Option<OtherReplica>,
     /// A candidate gives up after a period of this length in which it made no progress.
-    pub standing_ms_max: u64,
+    pub campaign_ms_max: u64,
 }
 
+/// The role of a node, with the state that belongs to that role.
 #[derive(Clone, Debug)]
 pub(super) enum Role {
     Follower { leader: Option<NodeId> },
@@ -71,35 +75,60 @@ pub(super) enum Role {
 /// Why a promise is being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PromiseReason {
-    /// Another node requested a vote. The vote contains the lease of the last known leader.
-    Asked(NodeId, Option<LeaderLease>),
+    /// Another node requested a vote. The vote reports the lease of the last known leader.
+    Vote { candidate: NodeId, leader_lease: Option<LeaderLease> },
     /// Another node leads in this epoch.
     Follow(NodeId),
     /// This node campaigns.
     Campaign,
 }
 
+/// A promise that is being written.
+#[derive(Clone, Copy, Debug)]
+struct PendingPromise {
+    promise: Promise,
+    reason: PromiseReason,
+}
+
+/// The state of the present connection to a peer.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Peer {
     /// The newest summary on this connection.
     pub(super) summary: Option<Summary>,
+    /// The flow that this node sends to the peer.
     pub(super) outbound: Option<Outbound>,
-    /// Whether it refused the previous stream.
+    /// Whether the peer refused the previous flow.
     pub(super) has_refused: bool,
     /// Whether the peer has records of this leader's epoch that are not durable here yet, which
-    /// delays its stream.
+    /// delays its flow.
     pub(super) is_delayed: bool,
-    /// The stream whose start is being looked up, and the number of the lookup.
-    pub(super) lookup: Option<(u64, StreamLookup)>,
-    /// Set while the peer must repeat a summary that showed less than before.
+    /// The flow whose start is being looked up.
+    pub(super) lookup: Option<PendingLookup>,
+    /// Set while the peer must confirm a summary that showed less than before.
     pub(super) suspicion: Option<SuspectedRollback>,
-    /// Whether it has another log or lineage.
+    /// Whether the peer has another log or lineage.
     pub(super) is_foreign: bool,
     /// The `commit_lsn` of this node when the peer connected.
     pub(super) connected_lsn: Lsn,
 }
 
-/// See the module's documentation.
+impl Peer {
+    /// How much of this node's log the peer has on disk; `None` before its flow has started.
+    pub(super) fn acked(&self) -> Option<LogPosition> {
+        self.outbound.as_ref()?.acked()
+    }
+
+    /// The peer's summary, unless the peer has lost data or is suspected of a rollback.
+    pub(super) fn intact_summary(&self) -> Option<&Summary> {
+        let summary = self.summary.as_ref()?;
+        let is_intact = self.suspicion.is_none() && summary.missing.is_none();
+        is_intact.then_some(summary)
+    }
+}
+
+/// One replica of a log, as a state machine without I/O.
+///
+/// Many handlers get `own_summary`: the summary of this replica's log, as the driver last read it.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) settings: Settings,
@@ -107,59 +136,62 @@ pub struct Node {
     pub(super) configured: BTreeSet<NodeId>,
     pub(super) role: Role,
     pub(super) peers: BTreeMap<NodeId, Peer>,
+    /// The flow that this node receives.
     pub(super) inbound: Option<Inbound>,
-    /// The newest durable promise, and the one that is being written.
-    pub(super) promised: Promise,
-    pub(super) promising: Option<(Promise, PromiseReason)>,
+    /// The newest durable promise.
+    promised: Promise,
+    promising: Option<PendingPromise>,
     /// The greatest epoch that any node has mentioned.
     pub(super) max_known_epoch: Epoch,
     /// The end of the durable log.
     pub(super) durable: LogPosition,
     pub(super) commit_lsn: Lsn,
     /// The greatest `commit_lsn` that a leader has sent since the process started.
-    pub(crate) told_lsn: Option<Lsn>,
+    pub(crate) leader_commit_lsn: Option<Lsn>,
     /// What is known of the other members' directories.
-    pub(super) shown: BTreeMap<NodeId, MemberHistory>,
+    pub(super) histories: BTreeMap<NodeId, MemberHistory>,
     pub(super) store_schedule: StoreSchedule,
     /// Set while this replica lacks records that it had.
     pub(super) data_loss: Option<DataLoss>,
     /// The last known leader, and when its lease ends at the latest.
-    pub(super) heard: Option<LeaderLease>,
-    pub(super) last_number: u64,
-    /// The lineage of this log, and what is known of others.
+    pub(super) leader_lease: Option<LeaderLease>,
+    /// The last result of [`Node::next_number`].
+    last_number: u64,
+    /// The lineage of this log.
     pub(super) lineage_id: u128,
+    /// What is known of all lineages of this log.
     pub(crate) lineages: Lineages,
     actions: VecDeque<Action>,
 }
 
 impl Node {
-    /// Creates a follower with the log and the promise of `mine`. It knows no leader yet, but
-    /// assumes that it heard one just now. Exceptions: it has promised nothing, or the cluster has
-    /// only one member.
+    /// Creates a follower with the log and the promise of `own_summary`. It knows no leader yet,
+    /// but assumes that it heard one just now. Exceptions: it has promised nothing, or the cluster
+    /// has only one member.
     #[must_use]
-    pub fn new(mut settings: Settings, mine: &Summary, now_ms: u64) -> Node {
+    pub fn new(mut settings: Settings, own_summary: &Summary, now_ms: u64) -> Node {
         let mut node = Node {
-            heard: None,
-            data_loss: DataLoss::of(mine),
-            shown: std::mem::take(&mut settings.shown),
+            leader_lease: None,
+            data_loss: DataLoss::of(own_summary),
+            histories: std::mem::take(&mut settings.histories),
             store_schedule: StoreSchedule::default(),
             settings,
             configured: BTreeSet::new(),
             role: Role::Follower { leader: None },
             peers: BTreeMap::new(),
             inbound: None,
-            promised: mine.promised,
+            promised: own_summary.promised,
             promising: None,
-            max_known_epoch: mine.promised.epoch,
-            durable: mine.end,
-            commit_lsn: mine.commit_lsn,
-            told_lsn: None,
+            max_known_epoch: own_summary.promised.epoch,
+            durable: own_summary.end,
+            commit_lsn: own_summary.commit_lsn,
+            leader_commit_lsn: None,
             last_number: 0,
-            lineage_id: mine.lineage_id,
-            lineages: Lineages::of(mine),
+            lineage_id: own_summary.lineage_id,
+            lineages: Lineages::of(own_summary),
             actions: VecDeque::new(),
         };
-        node.restart(mine, now_ms);
+        node.assume_recent_leader(own_summary, now_ms);
         node
     }
 
@@ -170,8 +202,9 @@ impl Node {
 
     /// Whether this replica's directory counts in the newest set. Data loss is not considered here.
     pub(super) fn is_member(&self) -> bool {
-        let own = &self.settings;
-        own.members.counts(own.node, own.leader.incarnation) && self.lineage_conflict().is_none()
+        let settings = &self.settings;
+        settings.members.counts(settings.node, settings.leader.incarnation)
+            && self.lineage_conflict().is_none()
     }
 
     /// The set whose acknowledgements count. A leader uses the set of its own epoch, even if a
@@ -189,11 +222,8 @@ impl Node {
     }
 
     fn counts_in(&self, set: &Members, node: NodeId) -> bool {
-        let peer = self.peers.get(&node).filter(|peer| peer.suspicion.is_none());
-        let summary = peer.and_then(|peer| peer.summary.as_ref());
-        summary.is_some_and(|summary| {
-            set.counts(node, summary.incarnation) && summary.missing.is_none()
-        })
+        let summary = self.peers.get(&node).and_then(Peer::intact_summary);
+        summary.is_some_and(|summary| set.counts(node, summary.incarnation))
     }
 
     /// Whether the peer's directory counts in the newest set.
@@ -210,7 +240,8 @@ impl Node {
         self.advance_commit();
     }
 
-    pub(super) fn own(&self) -> NodeId {
+    /// The number of this node.
+    pub(crate) fn own(&self) -> NodeId {
         self.settings.node
     }
 
@@ -218,35 +249,103 @@ impl Node {
     /// epoch.
     #[must_use]
     pub fn promised(&self) -> Promise {
-        self.promising.map_or(self.promised, |(promise, _)| promise)
+        self.promising.map_or(self.promised, |pending| pending.promise)
+    }
+
+    /// The newest promise that is on disk.
+    pub(super) fn durable_promise(&self) -> Promise {
+        self.promised
+    }
+
+    /// The greatest promise if it is durable; `None` while a promise is being written.
+    pub(super) fn settled_promise(&self) -> Option<Promise> {
+        self.promising.is_none().then_some(self.promised)
+    }
+
+    /// The connected peers.
+    pub(super) fn peer_ids(&self) -> Vec<NodeId> {
+        self.peers.keys().copied().collect()
     }
 
     /// A peer has connected.
-    pub fn handle_connected(&mut self, peer: NodeId, mine: &Summary) {
+    pub fn handle_connected(&mut self, peer: NodeId, own_summary: &Summary) {
         self.peers.insert(peer, Peer { connected_lsn: self.commit_lsn, ..Peer::default() });
         self.send_lineages(peer);
-        self.send(peer, Message::Hello { summary: mine.clone(), asks: false });
+        self.send_summary(peer, own_summary);
     }
 
     /// A peer has disconnected.
-    pub fn handle_disconnected(&mut self, peer: NodeId, mine: &Summary) {
+    pub fn handle_disconnected(&mut self, peer: NodeId, own_summary: &Summary) {
         self.peers.remove(&peer);
-        self.inbound.take_if(|inbound| inbound.from == peer);
-        self.fetch_elsewhere(peer, mine);
+        if self.inbound.as_ref().is_some_and(|inbound| inbound.sender() == peer) {
+            self.inbound = None;
+        }
+        self.fetch_elsewhere(peer, own_summary);
     }
 
-    /// Handles a message from a connected peer. `mine` is the current summary of this replica.
-    pub fn handle_message(&mut self, now_ms: u64, from: NodeId, message: Message, mine: &Summary) {
-        if !self.peers.contains_key(&from) || self.is_foreign(from, &message, mine) {
+    /// Handles a message from a connected peer.
+    pub fn handle_message(
+        &mut self,
+        now_ms: u64,
+        from: NodeId,
+        message: Message,
+        own_summary: &Summary,
+    ) {
+        if !self.admit_message(from, &message, own_summary) {
             return;
         }
+        if let Some(promise) = message.promise_of_sender() {
+            self.note_epoch(promise.epoch);
+        }
+
         match message {
-            Message::Hello { summary, asks } => {
-                self.handle_hello(now_ms, from, summary, asks, mine);
+            Message::Hello { summary, wants_summary } => {
+                if wants_summary {
+                    self.send_summary(from, own_summary);
+                }
+                self.handle_summary(now_ms, from, summary, own_summary);
             }
-            Message::Empty { .. } => {
-                self.send(from, Message::Hello { summary: mine.clone(), asks: false });
+            Message::Empty { .. } => self.send_summary(from, own_summary),
+            Message::RequestVote(promise) => {
+                self.handle_vote_request(now_ms, from, promise, own_summary)
             }
+            Message::Vote { promised, summary, leader_lease } => {
+                self.handle_vote(
+                    now_ms,
+                    from,
+                    Vote { promised, summary, leader_lease },
+                    own_summary,
+                );
+            }
+            Message::Fetch { promised, from: at } => self.handle_fetch(from, promised, at),
+            Message::StartFlow { flow, promised, at } => {
+                self.handle_flow_offer(from, flow, promised, at);
+            }
+            Message::InstallSnapshot { flow, promised, offer } => {
+                self.handle_snapshot(from, flow, promised, offer, own_summary);
+            }
+            Message::RequestChunk { flow, offset } => self.send_chunk(from, flow, offset),
+            Message::Chunk { flow, offset, bytes } => self.handle_chunk(from, flow, offset, bytes),
+            Message::Ready { flow } => self.handle_ready(from, flow),
+            Message::Unready { flow } => self.handle_unready(from, flow, own_summary),
+            Message::Batches { flow, after, end, commit_lsn, bytes } => {
+                self.handle_batches(from, flow, after, end, bytes);
+                self.adopt_commit_lsn(from, commit_lsn);
+            }
+            Message::Ack { flow, durable } => self.handle_ack(from, flow, durable),
+            Message::Heartbeat { promised, commit_lsn, sequence, acked } => {
+                if self.handle_heartbeat(from, promised, sequence) {
+                    self.note_leader(from, now_ms);
+                    self.note_acks_of_members(promised.epoch, &acked);
+                }
+                self.adopt_commit_lsn(from, commit_lsn);
+            }
+            Message::Heard { epoch, sequence } => self.handle_heard(from, epoch, sequence),
+            Message::Question { number } => {
+                self.send(from, Message::Answer { number, summary: own_summary.clone() });
+            }
+            Message::Answer { number, summary } => self.handle_answer(from, number, &summary),
+            Message::Fenced(promised) => self.handle_fenced(now_ms, promised),
             // Ignored: this node already has a log, or another part handles the message.
             Message::Here { .. }
             | Message::About(_)
@@ -262,166 +361,132 @@ impl Node {
             | Message::Digests { .. }
             | Message::AskRange { .. }
             | Message::Range { .. } => {}
-            Message::RequestVote(promise) => self.handle_vote_request(now_ms, from, promise, mine),
-            Message::Vote { promised, summary, heard } => {
-                self.note_epoch(promised.epoch);
-                self.handle_vote(now_ms, from, promised, (summary, heard), mine);
-            }
-            Message::Fetch { promised, from: at } => self.handle_fetch(from, promised, at),
-            Message::Stream { stream, promised, at } => {
-                self.note_epoch(promised.epoch);
-                self.handle_stream(from, stream, promised, at);
-            }
-            Message::InstallSnapshot { stream, promised, offer } => {
-                self.note_epoch(promised.epoch);
-                self.handle_snapshot(from, stream, promised, offer, mine);
-            }
-            Message::RequestChunk { stream, offset } => self.send_chunk(from, stream, offset),
-            Message::Chunk { stream, offset, bytes } => {
-                self.handle_chunk(from, stream, offset, bytes);
-            }
-            Message::Ready { stream } => self.handle_ready(from, stream),
-            Message::Unready { stream } => self.handle_unready(from, stream, mine),
-            Message::Batches { stream, after, end, commit_lsn, bytes } => {
-                self.handle_batches(from, stream, after, end, bytes);
-                self.adopt_commit_lsn(from, commit_lsn);
-            }
-            Message::Ack { stream, durable } => self.handle_ack(from, stream, durable),
-            Message::Heartbeat { promised, commit_lsn, sequence, acked } => {
-                self.note_epoch(promised.epoch);
-                if self.handle_heartbeat(from, promised, sequence) {
-                    self.note_leader(from, now_ms);
-                    for (node, to) in acked {
-                        self.note_acked(node, promised.epoch, to);
-                    }
-                    self.check_resync();
-                }
-                self.adopt_commit_lsn(from, commit_lsn);
-            }
-            Message::Heard { epoch, sequence } => self.handle_heard(from, epoch, sequence),
-            Message::Question { number } => {
-                self.send(from, Message::Answer { number, summary: mine.clone() });
-            }
-            Message::Answer { number, summary } => self.handle_answer(from, number, &summary),
-            Message::Fenced(promised) => {
-                self.note_epoch(promised.epoch);
-                self.handle_fenced(now_ms, promised);
-            }
         }
     }
 
-    fn handle_hello(
+    /// Records what the members have acknowledged, as the heartbeat of an epoch reports it.
+    fn note_acks_of_members(&mut self, epoch: Epoch, acked: &[(NodeId, SegmentOffset)]) {
+        for &(member, end) in acked {
+            self.note_acked(member, epoch, end);
+        }
+        self.check_recovery();
+    }
+
+    fn handle_summary(
         &mut self,
         now_ms: u64,
         from: NodeId,
         summary: Summary,
-        asks: bool,
-        mine: &Summary,
+        own_summary: &Summary,
     ) {
-        self.note_epoch(summary.promised.epoch);
-        if asks {
-            self.send(from, Message::Hello { summary: mine.clone(), asks: false });
-        }
-        self.check_summary(from, &summary, mine);
+        self.check_summary(from, &summary, own_summary);
         let promised = summary.promised;
         self.peers.entry(from).or_default().summary = Some(summary);
+
         match &self.role {
             Role::Leader(leader) if promised.epoch > leader.promise.epoch => {
                 self.handle_fenced(now_ms, promised);
             }
-            Role::Leader(_) => self.start_stream(from, mine),
+            Role::Leader(_) => self.start_flow(from, own_summary),
             Role::Candidate(candidate) => {
-                let promise = candidate.promise;
-                if candidate.asks() {
-                    self.send(from, Message::RequestVote(promise));
+                if candidate.is_collecting_votes() {
+                    self.send(from, Message::RequestVote(candidate.promise));
                 }
             }
-            Role::Follower { .. } => self.check_resync(),
+            Role::Follower { .. } => self.check_recovery(),
         }
     }
 
-    fn handle_vote_request(&mut self, now_ms: u64, from: NodeId, promise: Promise, mine: &Summary) {
-        self.note_epoch(promise.epoch);
+    fn handle_vote_request(
+        &mut self,
+        now_ms: u64,
+        from: NodeId,
+        promise: Promise,
+        own_summary: &Summary,
+    ) {
         if !self.is_member() {
             // An unknown directory may have forgotten earlier promises.
             return;
         }
-        let theirs = self.peers.get(&from).and_then(|peer| peer.summary.as_ref());
-        let counts = self.counts_in(&self.settings.members, from);
-        if theirs.is_none_or(|summary| summary.log_id != mine.log_id) || !counts {
+        let has_same_log =
+            self.summary_of(from).is_some_and(|peer| peer.log_id == own_summary.log_id);
+        if !has_same_log || !self.counts_in(&self.settings.members, from) {
             // Only a member with the same log can become leader.
             return;
         }
-        let newest = self.promised();
+
         if promise == self.promised {
-            self.send_vote(from, mine, self.lease_left(now_ms));
-        } else if promise.epoch > newest.epoch {
-            // From here on the node answers no heartbeat of an earlier epoch.
-            let heard = self.lease_left(now_ms);
-            self.start_promise(promise, PromiseReason::Asked(from, heard));
+            // The candidate has retried its request.
+            self.send_vote(from, own_summary, self.lease_left(now_ms));
+        } else if promise.epoch > self.promised().epoch {
+            // From here on the node responds to no heartbeat of an earlier epoch.
+            let leader_lease = self.lease_left(now_ms);
+            self.start_promise(promise, PromiseReason::Vote { candidate: from, leader_lease });
         } else if self.promising.is_none() {
-            self.send_vote(from, mine, None);
+            // The response carries the promise that prevents the requested one.
+            self.send_vote(from, own_summary, None);
         }
         // Otherwise a promise of this epoch or a later one is still being written. The candidate
-        // will ask again.
+        // will retry.
     }
 
-    fn send_vote(&mut self, to: NodeId, mine: &Summary, heard: Option<LeaderLease>) {
+    fn send_vote(&mut self, to: NodeId, own_summary: &Summary, leader_lease: Option<LeaderLease>) {
         let promised = self.promised;
-        self.send(to, Message::Vote { promised, summary: mine.clone(), heard });
+        self.send(to, Message::Vote { promised, summary: own_summary.clone(), leader_lease });
     }
 
-    /// From here on the node accepts, sends and acknowledges nothing of an earlier epoch.
-    pub(super) fn start_promise(&mut self, promise: Promise, why: PromiseReason) {
-        assert!(promise.epoch > self.promised().epoch, "promises increase");
+    /// Starts to write a promise. From here on the node accepts, sends and acknowledges nothing of
+    /// an earlier epoch.
+    pub(super) fn start_promise(&mut self, promise: Promise, reason: PromiseReason) {
+        assert!(promise.epoch > self.promised().epoch, "NODE-1: promises increase");
         if matches!(self.role, Role::Candidate(_)) {
             self.abort_campaign(Reason::Fenced(promise));
         }
         self.stop_leading();
         self.inbound = None;
-        self.promising = Some((promise, why));
+        self.promising = Some(PendingPromise { promise, reason });
         self.act(Action::Run(Operation::Promise(promise)));
     }
 
-    /// A promise is durable. `mine` is the summary after it was written.
-    pub fn handle_promised(&mut self, promise: Promise, mine: &Summary) {
+    /// A promise is durable. `own_summary` is the summary after it was written.
+    pub fn handle_promised(&mut self, promise: Promise, own_summary: &Summary) {
         self.promised = promise;
-        self.durable = mine.end;
-        let Some((_, why)) = self.promising.take_if(|(promising, _)| *promising == promise) else {
-            // A greater promise is being written, so this one gets no answer. A candidate that
-            // waits for it will ask again.
+        self.durable = own_summary.end;
+        let Some(pending) = self.promising.take_if(|pending| pending.promise == promise) else {
+            // A greater promise is being written, so this one gets no response. A candidate that
+            // waits for it will retry.
             return;
         };
-        match why {
-            PromiseReason::Asked(peer, heard) => {
+        match pending.reason {
+            PromiseReason::Vote { candidate, leader_lease } => {
                 self.role = Role::Follower { leader: None };
-                self.send_vote(peer, mine, heard);
+                self.send_vote(candidate, own_summary, leader_lease);
             }
             PromiseReason::Follow(leader) => {
                 self.follow(leader);
-                self.send(leader, Message::Hello { summary: mine.clone(), asks: false });
+                self.send_summary(leader, own_summary);
             }
-            PromiseReason::Campaign => self.handle_own_promise(mine),
+            PromiseReason::Campaign => self.handle_own_promise(own_summary),
         }
     }
 
     /// The durable end of the log has moved.
-    pub fn handle_durable(&mut self, place: LogPosition, mine: &Summary) {
-        self.durable = place;
+    pub fn handle_durable(&mut self, durable: LogPosition, own_summary: &Summary) {
+        self.durable = durable;
         if let Some(inbound) = &mut self.inbound
-            && let Some(acked) = inbound.handle_durable(place)
+            && let Some(acked) = inbound.handle_durable(durable)
         {
-            let to = inbound.from;
-            let stream = inbound.stream;
-            self.send(to, Message::Ack { stream, durable: acked });
-            self.handle_fetched(acked, mine.end);
+            let sender = inbound.sender();
+            let flow = inbound.flow();
+            self.send(sender, Message::Ack { flow, durable: acked });
+            self.handle_fetched(acked, own_summary.end);
         }
-        self.check_resync();
-        self.start_delayed_streams(mine);
+        self.check_recovery();
+        self.start_delayed_flows(own_summary);
         self.advance_commit();
     }
 
-    /// The next number for a stream, a truncation, a lookup, or a chunk that is being written.
+    /// The next number for a flow, a truncation, a lookup, or a chunk that is being written.
     pub(super) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -440,16 +505,17 @@ impl Node {
         } else if promised.epoch == own.epoch && promised != own {
             // The peer cannot follow in this epoch, but in a later one. If the number of members is
             // even, two nodes can lead the same epoch, but neither can commit. They wait for
-            // different times, so that one of them asks first.
-            let nodes = &self.settings.members.directories;
-            let earlier = nodes.range(..self.settings.node).count() as u64;
-            let waits_ms = self.settings.heartbeat_interval_ms * (earlier + 1);
+            // different times, so that one of them campaigns first.
+            let members = &self.settings.members.directories;
+            let lower_nodes = members.range(..self.settings.node).count() as u64;
+            let delay_ms = self.settings.heartbeat_interval_ms * (lower_nodes + 1);
             if let Role::Leader(leader) = &mut self.role {
-                leader.campaign_again_at(now_ms + waits_ms);
+                leader.campaign_again_at(now_ms + delay_ms);
             }
         }
     }
 
+    /// Steps down if this node leads. In any role, ends all flows that the node sends.
     pub(crate) fn stop_leading(&mut self) {
         if let Role::Leader(leader) = &self.role {
             let epoch = leader.promise.epoch;
@@ -469,22 +535,42 @@ impl Node {
     }
 
     pub(super) fn commit(&mut self, lsn: Lsn) {
-        assert!(lsn >= self.commit_lsn, "N3");
+        assert!(lsn >= self.commit_lsn, "NODE-3: `commit_lsn` never decreases");
         if lsn > self.commit_lsn {
             self.commit_lsn = lsn;
             self.act(Action::Commit(lsn));
         }
     }
 
+    /// Sends this replica's summary to every peer.
+    pub(crate) fn broadcast_summary(&mut self, own_summary: &Summary) {
+        for peer in self.peer_ids() {
+            self.send_summary(peer, own_summary);
+        }
+    }
+
+    fn send_summary(&mut self, peer: NodeId, own_summary: &Summary) {
+        self.send(peer, Message::Hello { summary: own_summary.clone(), wants_summary: false });
+    }
+
+    /// Sends this replica's summary to a peer, and requests that of the peer.
+    pub(super) fn exchange_summaries(&mut self, peer: NodeId, own_summary: &Summary) {
+        self.send(peer, Message::Hello { summary: own_summary.clone(), wants_summary: true });
+    }
+
+    /// Sends a message, if the peer is connected. A summary in the message gets the members and
+    /// their history.
     pub(super) fn send(&mut self, to: NodeId, mut message: Message) {
+        self.assert_may_send(to, &message);
         if let Message::Hello { summary, .. }
         | Message::Answer { summary, .. }
         | Message::Vote { summary, .. } = &mut message
         {
-            summary.shown.clone_from(&self.shown);
+            summary.histories.clone_from(&self.histories);
             summary.members.clone_from(&self.settings.members);
         }
-        // A node whose lineage must not continue says only that (G1).
+
+        // A node whose lineage must not continue sends nothing but the lineages (LINEAGE-1).
         let is_silent =
             self.lineage_conflict().is_some() && !matches!(message, Message::Lineages { .. });
         if self.peers.contains_key(&to) && !is_silent {

@@ -12,59 +12,73 @@ use std::collections::VecDeque;
 
 use cairnlog_engine::replica::LogPosition;
 
-/// A replica that refused its last stream gets only this fraction of the window until it has stored
-/// some of it. A full disk refuses about ten streams each second, and a whole window would be
+use super::action::SentPiece;
+
+/// A replica that refused its last flow gets only this fraction of the window until it has stored
+/// some of it. A full disk refuses about ten flows each second, and a whole window would be
 /// wasted each time.
 const REFUSED_DIVISOR: u64 = 256;
 
+/// The progress of the reads for a flow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ReadState {
+    /// No read is in progress, and the log may have more data.
+    Idle,
+    /// A read is in progress.
+    Reading,
+    /// A read is in progress, and the log has grown since the read was requested.
+    ReadingAndGrown,
+    /// The last read found no more data, and the log has not grown since.
+    AtEnd,
+}
+
+/// A replication flow that this node sends.
 #[derive(Clone, Debug)]
 pub(super) struct Outbound {
-    /// Number of the stream on this connection.
-    pub(super) stream: u64,
-    /// Whether the receiver has truncated its log at the start of the stream.
+    /// The number of the flow on this connection.
+    flow: u64,
+    /// Whether the receiver has truncated its log at the start of the flow.
     is_ready: bool,
     window_bytes: u64,
-    /// Whether the receiver refused its last stream, and has stored nothing since.
+    /// Whether the receiver refused its last flow, and has stored nothing since.
     has_refused: bool,
     /// The end of the sent pieces.
     sent: LogPosition,
     /// The end of the acknowledged pieces.
     acked: LogPosition,
-    /// Ends and lengths of the pieces in flight.
-    on_the_way: VecDeque<(LogPosition, u64)>,
-    bytes: u64,
-    /// Whether a read is in progress.
-    reads: bool,
-    /// Whether the log has grown since that read was requested.
-    again: bool,
-    /// Whether the last read found no more data.
-    is_at_end: bool,
-    /// The end of a stream to a candidate. Streams of a leader have none.
+    /// The pieces that are sent and not acknowledged, oldest first.
+    in_flight: VecDeque<SentPiece>,
+    /// The sum of the lengths in `in_flight`.
+    in_flight_bytes: u64,
+    read_state: ReadState,
+    /// The end of a flow to a candidate. The flows of a leader have no end.
     until: Option<LogPosition>,
 }
 
 impl Outbound {
-    /// A stream that starts at `at`, and ends at `until` if that is set.
+    /// A flow that starts at `at`, and ends at `until` if that is set.
     pub(super) fn new(
-        stream: u64,
+        flow: u64,
         at: LogPosition,
         until: Option<LogPosition>,
         window_bytes: u64,
     ) -> Outbound {
         Outbound {
-            stream,
+            flow,
             is_ready: false,
             window_bytes,
             has_refused: false,
             sent: at,
             acked: at,
-            on_the_way: VecDeque::new(),
-            bytes: 0,
-            reads: false,
-            again: false,
-            is_at_end: false,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
+            read_state: ReadState::Idle,
             until,
         }
+    }
+
+    pub(super) fn flow(&self) -> u64 {
+        self.flow
     }
 
     /// Reduces the window until the receiver has stored something.
@@ -72,50 +86,61 @@ impl Outbound {
         self.has_refused = true;
     }
 
-    /// What the receiver has on disk, identical to this log; `None` before the stream has started.
+    /// What the receiver has on disk, identical to this log; `None` before the flow has started.
     pub(super) fn acked(&self) -> Option<LogPosition> {
         self.is_ready.then_some(self.acked)
     }
 
+    /// The receiver's log now ends where the flow starts.
     pub(super) fn handle_ready(&mut self) {
         self.is_ready = true;
     }
 
-    /// The next read: position, and maximum number of bytes. `None` if the stream has not started,
+    /// The next read: position, and maximum number of bytes. `None` if the flow has not started,
     /// the window is full, or there is nothing more to send. Also `None` until
     /// [`Outbound::handle_sent`] reports the result of the previous read.
     pub(super) fn poll_read(&mut self) -> Option<(LogPosition, u64)> {
-        let divisor = if self.has_refused { REFUSED_DIVISOR } else { 1 };
-        let room = (self.window_bytes / divisor).saturating_sub(self.bytes);
-        let is_over = self.until.is_some_and(|until| self.sent == until);
-        let may_read = self.is_ready && !self.reads && !self.is_at_end;
-        if !may_read || room == 0 || is_over {
+        let has_ended = self.until == Some(self.sent);
+        if !self.is_ready || self.read_state != ReadState::Idle || has_ended {
             return None;
         }
-        self.reads = true;
-        self.again = false;
-        Some((self.sent, room))
+
+        let window_bytes =
+            if self.has_refused { self.window_bytes / REFUSED_DIVISOR } else { self.window_bytes };
+        let free_bytes = window_bytes.saturating_sub(self.in_flight_bytes);
+        if free_bytes == 0 {
+            return None;
+        }
+        self.read_state = ReadState::Reading;
+        Some((self.sent, free_bytes))
     }
 
-    /// The read ended: the end and the length of what was sent, or `None` if the log had no more.
-    pub(super) fn handle_sent(&mut self, sent: Option<(LogPosition, u64)>) {
-        assert!(self.reads, "a read is in progress");
-        self.reads = false;
-        let Some((end, bytes)) = sent else {
-            // The read may have missed what was appended since it was requested.
-            self.is_at_end = !self.again;
-            return;
+    /// The read has ended. `piece` is what was sent, or `None` if the log had no more data.
+    pub(super) fn handle_sent(&mut self, piece: Option<SentPiece>) {
+        self.read_state = match self.read_state {
+            ReadState::Reading if piece.is_none() => ReadState::AtEnd,
+            // A read that found nothing may have missed what was appended since it was requested.
+            ReadState::Reading | ReadState::ReadingAndGrown => ReadState::Idle,
+            ReadState::Idle | ReadState::AtEnd => unreachable!("a result follows a read"),
         };
-        self.on_the_way.push_back((end, bytes));
-        self.bytes += bytes;
-        self.sent = end;
-        assert!(self.bytes - bytes <= self.window_bytes, "O1: {} bytes", self.bytes);
+        let Some(piece) = piece else { return };
+
+        assert!(
+            self.in_flight_bytes <= self.window_bytes,
+            "OUTBOUND-1: {} bytes were in flight before this piece",
+            self.in_flight_bytes
+        );
+        self.in_flight.push_back(piece);
+        self.in_flight_bytes += piece.bytes;
+        self.sent = piece.end;
     }
 
     /// The log has grown.
-    pub(super) fn handle_more(&mut self) {
-        self.is_at_end = false;
-        self.again = true;
+    pub(super) fn handle_log_growth(&mut self) {
+        self.read_state = match self.read_state {
+            ReadState::Idle | ReadState::AtEnd => ReadState::Idle,
+            ReadState::Reading | ReadState::ReadingAndGrown => ReadState::ReadingAndGrown,
+        };
     }
 
     /// Handles an acknowledgement. Returns false if it names neither the last acknowledged position
@@ -124,14 +149,19 @@ impl Outbound {
         if durable == self.acked {
             return true;
         }
-        let Some(found) = self.on_the_way.iter().position(|(end, _)| *end == durable) else {
+        let Some(index) = self.in_flight.iter().position(|piece| piece.end == durable) else {
             return false;
         };
-        for (_, bytes) in self.on_the_way.drain(..=found) {
-            self.bytes -= bytes;
+
+        for piece in self.in_flight.drain(..=index) {
+            self.in_flight_bytes -= piece.bytes;
         }
         self.acked = durable;
         self.has_refused = false;
+        assert!(
+            !self.in_flight.is_empty() || (self.acked == self.sent && self.in_flight_bytes == 0),
+            "OUTBOUND-2: each sent piece is either in flight or acknowledged"
+        );
         true
     }
 }
@@ -148,52 +178,48 @@ mod tests {
     #[test]
     fn the_window_is_small_after_a_refusal() {
         let window_bytes = 16 << 20;
-        let mut stream = Outbound::new(1, place(512), None, window_bytes);
-        stream.shrink_window();
-        stream.handle_ready();
-        assert_eq!(stream.poll_read(), Some((place(512), 64 << 10)));
-        stream.handle_sent(Some((place(1024), 64 << 10)));
-        assert_eq!(stream.poll_read(), None);
-        assert!(stream.handle_ack(place(512)), "the start of the stream");
-        assert_eq!(stream.poll_read(), None);
-        assert!(stream.handle_ack(place(1024)));
-        assert_eq!(stream.poll_read(), Some((place(1024), window_bytes)));
+        let mut flow = Outbound::new(1, place(512), None, window_bytes);
+        flow.shrink_window();
+        flow.handle_ready();
+        assert_eq!(flow.poll_read(), Some((place(512), 64 << 10)));
+        flow.handle_sent(Some(SentPiece { end: place(1024), bytes: 64 << 10 }));
+        assert_eq!(flow.poll_read(), None);
+        assert!(flow.handle_ack(place(512)), "the start of the flow");
+        assert_eq!(flow.poll_read(), None);
+        assert!(flow.handle_ack(place(1024)));
+        assert_eq!(flow.poll_read(), Some((place(1024), window_bytes)));
     }
 
     #[test]
     fn only_sent_positions_are_acked() {
-        let mut stream = Outbound::new(1, place(512), Some(place(4096)), 1000);
-        assert_eq!(
-            (stream.poll_read(), stream.acked()),
-            (None, None),
-            "the stream has not started"
-        );
-        stream.handle_ready();
-        assert_eq!(stream.poll_read(), Some((place(512), 1000)));
-        assert_eq!(stream.poll_read(), None, "one read at a time");
-        stream.handle_sent(Some((place(1024), 512)));
-        assert_eq!(stream.poll_read(), Some((place(1024), 488)));
-        stream.handle_sent(None);
-        assert_eq!(stream.poll_read(), None, "the log has no more");
-        stream.handle_more();
-        assert_eq!(stream.poll_read(), Some((place(1024), 488)));
-        stream.handle_sent(Some((place(1500), 476)));
+        let mut flow = Outbound::new(1, place(512), Some(place(4096)), 1000);
+        assert_eq!((flow.poll_read(), flow.acked()), (None, None), "the flow has not started");
+        flow.handle_ready();
+        assert_eq!(flow.poll_read(), Some((place(512), 1000)));
+        assert_eq!(flow.poll_read(), None, "one read at a time");
+        flow.handle_sent(Some(SentPiece { end: place(1024), bytes: 512 }));
+        assert_eq!(flow.poll_read(), Some((place(1024), 488)));
+        flow.handle_sent(None);
+        assert_eq!(flow.poll_read(), None, "the log has no more");
+        flow.handle_log_growth();
+        assert_eq!(flow.poll_read(), Some((place(1024), 488)));
+        flow.handle_sent(Some(SentPiece { end: place(1500), bytes: 476 }));
         for unknown in [place(1100), place(2048), LogPosition { link: 6, ..place(1500) }] {
-            assert!(!stream.handle_ack(unknown));
+            assert!(!flow.handle_ack(unknown));
         }
-        assert_eq!(stream.acked(), Some(place(512)));
-        assert!(stream.handle_ack(place(1500)), "this covers earlier pieces");
-        assert!(stream.handle_ack(place(1500)));
-        assert!(!stream.handle_ack(place(1024)), "acknowledgements do not go back");
-        assert_eq!((stream.acked(), stream.bytes), (Some(place(1500)), 0));
-        assert_eq!(stream.poll_read(), Some((place(1500), 1000)));
+        assert_eq!(flow.acked(), Some(place(512)));
+        assert!(flow.handle_ack(place(1500)), "this covers earlier pieces");
+        assert!(flow.handle_ack(place(1500)));
+        assert!(!flow.handle_ack(place(1024)), "acknowledgements do not go back");
+        assert_eq!((flow.acked(), flow.in_flight_bytes), (Some(place(1500)), 0));
+        assert_eq!(flow.poll_read(), Some((place(1500), 1000)));
         // The next read gets data that was appended during the previous one.
-        stream.handle_more();
-        stream.handle_sent(None);
-        assert_eq!(stream.poll_read(), Some((place(1500), 1000)));
+        flow.handle_log_growth();
+        flow.handle_sent(None);
+        assert_eq!(flow.poll_read(), Some((place(1500), 1000)));
         // A piece may exceed the window.
-        stream.handle_sent(Some((place(4096), 2596)));
-        assert!(stream.handle_ack(place(4096)));
-        assert_eq!(stream.poll_read(), None, "the stream has ended");
+        flow.handle_sent(Some(SentPiece { end: place(4096), bytes: 2596 }));
+        assert!(flow.handle_ack(place(4096)));
+        assert_eq!(flow.poll_read(), None, "the flow has ended");
     }
 }

@@ -6,6 +6,8 @@
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
 
+use super::segment_offset::SegmentOffset;
+
 /// How many of `n` replicas must have a record on disk to commit it.
 #[must_use]
 pub const fn commit_quorum(n: usize) -> usize {
@@ -19,11 +21,6 @@ pub const fn vote_quorum(n: usize) -> usize {
     n - n / 2
 }
 
-/// Segment and offset of a position.
-pub(super) fn position(place: &LogPosition) -> (u64, u64) {
-    (place.segment, place.offset)
-}
-
 /// The position up to which the log is committed, or `None` if that cannot be decided yet.
 ///
 /// It is the farthest position that a commit quorum has on disk, if the batch before it belongs to
@@ -32,11 +29,11 @@ pub(super) fn position(place: &LogPosition) -> (u64, u64) {
 ///
 /// `durable` contains the acknowledged position of each replica in the set, the leader included.
 /// Replicas without an acknowledgement in this epoch have [`LogPosition::START`].
-pub(crate) fn commit_place(durable: &[LogPosition], own_epoch: Epoch) -> Option<LogPosition> {
-    let mut places = durable.to_vec();
-    places.sort_by_key(|place| std::cmp::Reverse(position(place)));
-    let place = *places.get(commit_quorum(places.len()) - 1)?;
-    (place.epoch == own_epoch).then_some(place)
+pub(crate) fn commit_position(durable: &[LogPosition], own_epoch: Epoch) -> Option<LogPosition> {
+    let mut farthest_first = durable.to_vec();
+    farthest_first.sort_by_key(|end| std::cmp::Reverse(SegmentOffset::of(end)));
+    let on_quorum = *farthest_first.get(commit_quorum(durable.len()) - 1)?;
+    (on_quorum.epoch == own_epoch).then_some(on_quorum)
 }
 
 #[cfg(test)]
@@ -66,7 +63,8 @@ mod tests {
     #[test]
     fn a_commit_needs_a_quorum_and_the_own_epoch() {
         let epoch = Epoch::new(2);
-        let commit = |places: &[LogPosition]| commit_place(places, epoch).map(|place| place.offset);
+        let commit =
+            |places: &[LogPosition]| commit_position(places, epoch).map(|place| place.offset);
         let far = place(4096, 2);
         let near = place(1024, 2);
         assert_eq!(commit(&[far]), Some(4096));

@@ -3,17 +3,18 @@
 
 use std::collections::BTreeMap;
 
+use super::leader::Leader;
 use super::members::MembershipChange;
-use super::node::{Node, Role};
+use super::node::{Node, Peer, Role};
 use super::node_id::NodeId;
 use super::quorum::{commit_quorum, vote_quorum};
 
 impl Node {
     /// Requests a change of the members. The leader makes it as soon as it can, and forgets it if
     /// its epoch ends first. Does nothing if this node does not lead.
-    pub fn wish(&mut self, wish: MembershipChange) {
+    pub fn request_change(&mut self, change: MembershipChange) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.wish = Some(wish);
+            leader.requested_change = Some(change);
         }
     }
 
@@ -28,33 +29,58 @@ impl Node {
     /// A directory is added only when it has all records that were committed two heartbeats ago.
     pub(crate) fn wanted_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let Role::Leader(leader) = &self.role else { return None };
-        let comes = leader.wish.filter(|wish| wish.counts).map(|wish| wish.node);
-        let goes = leader.wish.filter(|wish| !wish.counts).map(|wish| wish.node);
-        let back = self.settings.partner.filter(|_| self.is_alone()).map(|partner| partner.node);
-        let mut wanted = leader.members.directories.clone();
-        let has_another = |node| {
-            let directory = self.caught_up_directory(node)?;
-            Some((node, leader.members.admitted(node, directory)?))
+        self.with_admitted_directory(leader)
+            .or_else(|| self.grown_directories())
+            .or_else(|| self.without_removed_member(leader))
+    }
+
+    /// The leader's set with the first directory that has caught up and should count, but does not.
+    fn with_admitted_directory(&self, leader: &Leader) -> Option<BTreeMap<NodeId, u128>> {
+        let added_node = match leader.requested_change {
+            Some(MembershipChange { node, counts: true }) => Some(node),
+            _ => None,
         };
-        let all = wanted.keys().copied().chain(comes).chain(back);
-        if let Some((node, directory)) = all.into_iter().find_map(has_another) {
-            wanted.insert(node, directory);
-            return Some(wanted);
-        }
-        if let Some(all) = self.grown_directories() {
-            return Some(all);
-        }
-        let goes = goes.filter(|node| leader.members.can_spare(*node))?;
-        wanted.remove(&goes);
-        // This leader and the remaining members that have caught up must be a commit quorum of the
-        // new set.
-        let has_all = |node: &&NodeId| {
-            let caught_up = self.caught_up_directory(**node);
-            caught_up.is_some_and(|directory| leader.members.counts(**node, directory))
+        let returning_partner = match self.settings.partner {
+            Some(partner) if self.is_alone() => Some(partner.node),
+            _ => None,
         };
-        let others = wanted.keys().filter(has_all).count();
-        let is_left = wanted.contains_key(&self.settings.node);
-        (is_left && 1 + others >= commit_quorum(wanted.len())).then_some(wanted)
+
+        let members = leader.members.directories.keys().copied();
+        for node in members.chain(added_node).chain(returning_partner) {
+            if let Some(incarnation) = self.caught_up_directory(node)
+                && let Some(name) = leader.members.admitted(node, incarnation)
+            {
+                let mut directories = leader.members.directories.clone();
+                directories.insert(node, name);
+                return Some(directories);
+            }
+        }
+        None
+    }
+
+    /// The leader's set without the member that an operator removes. This leader and the remaining
+    /// members that have caught up must be a commit quorum of the new set.
+    fn without_removed_member(&self, leader: &Leader) -> Option<BTreeMap<NodeId, u128>> {
+        let Some(MembershipChange { node: removed, counts: false }) = leader.requested_change
+        else {
+            return None;
+        };
+        if !leader.members.can_spare(removed) {
+            return None;
+        }
+
+        let mut directories = leader.members.directories.clone();
+        directories.remove(&removed);
+        if !directories.contains_key(&self.settings.node) {
+            return None;
+        }
+
+        let caught_up_peers = directories.keys().filter(|node| {
+            self.caught_up_directory(**node)
+                .is_some_and(|incarnation| leader.members.counts(**node, incarnation))
+        });
+        let has_quorum = 1 + caught_up_peers.count() >= commit_quorum(directories.len());
+        has_quorum.then_some(directories)
     }
 
     /// A member that returned with another directory, or with an older copy of its own, if that can
@@ -62,34 +88,47 @@ impl Node {
     ///
     /// - The directory has the start of this epoch, and all records that were committed before it
     ///   connected.
-    /// - Enough members for an election are connected. If it needs other votes, a quorum answered a
-    ///   recent heartbeat.
+    /// - Enough members for an election are connected. If the leader needs other votes, a quorum
+    ///   has responded to a recent heartbeat.
     /// - No newer set than that of this epoch is known.
     ///
     /// Records committed since the directory connected are on a commit quorum without the old
     /// directory.
     pub(super) fn replaced_directory(&self, now_ms: u64) -> Option<(NodeId, u128)> {
         let Role::Leader(leader) = &self.role else { return None };
-        let set = &leader.members;
-        let interval_ms = self.settings.heartbeat_interval_ms;
-        let acked = |node| self.peers.get(&node).and_then(|peer| peer.outbound.as_ref()?.acked());
-        let is_there = |node: &&NodeId| self.counts(**node) && acked(**node).is_some();
-        let others = set.directories.keys().filter(is_there).count();
-        let needed = vote_quorum(set.len());
-        // Without enough votes, the leader would step down in vain.
-        let is_heard = now_ms <= leader.heard_ms().saturating_add(2 * interval_ms);
-        let may_campaign = 1 + others >= needed && (is_heard || needed == 1);
-        if !may_campaign || self.settings.members.since > set.since {
+        if !self.may_win_election(leader, now_ms)
+            || self.settings.members.since > leader.members.since
+        {
             return None;
         }
-        set.directories.keys().find_map(|node| {
-            let peer = self.peers.get(node).filter(|peer| peer.suspicion.is_none())?;
-            let summary = peer.summary.as_ref().filter(|summary| summary.missing.is_none())?;
-            let acked = acked(*node)?;
-            let has_all = acked.epoch == leader.promise.epoch && acked.lsn >= peer.connected_lsn;
-            let admitted = set.admitted(*node, summary.incarnation)?;
-            has_all.then_some((*node, admitted))
-        })
+
+        for &node in leader.members.directories.keys() {
+            if let Some(peer) = self.peers.get(&node)
+                && let Some(summary) = peer.intact_summary()
+                && let Some(acked) = peer.acked()
+                && acked.epoch == leader.promise.epoch
+                && acked.lsn >= peer.connected_lsn
+                && let Some(name) = leader.members.admitted(node, summary.incarnation)
+            {
+                return Some((node, name));
+            }
+        }
+        None
+    }
+
+    /// Whether this leader can expect a vote quorum. Without one, it would step down in vain.
+    fn may_win_election(&self, leader: &Leader, now_ms: u64) -> bool {
+        let needed = vote_quorum(leader.members.len());
+        if needed == 1 {
+            return true;
+        }
+
+        let following_peers = leader.members.directories.keys().filter(|node| {
+            self.counts(**node) && self.peers.get(node).and_then(Peer::acked).is_some()
+        });
+        let recent_ms = 2 * self.settings.heartbeat_interval_ms;
+        1 + following_peers.count() >= needed
+            && now_ms <= leader.heard_ms().saturating_add(recent_ms)
     }
 
     /// The directory of a peer that has all records which were committed two heartbeats ago.
@@ -97,10 +136,10 @@ impl Node {
     /// enough, because the earlier sets vote too.
     pub(super) fn caught_up_directory(&self, node: NodeId) -> Option<u128> {
         let Role::Leader(leader) = &self.role else { return None };
-        let peer = self.peers.get(&node).filter(|peer| peer.suspicion.is_none())?;
-        let summary = peer.summary.as_ref().filter(|summary| summary.missing.is_none())?;
-        let acked = peer.outbound.as_ref()?.acked()?;
-        let has_all = leader.has_committed && acked.lsn >= leader.committed[0];
-        has_all.then_some(summary.incarnation)
+        let peer = self.peers.get(&node)?;
+        let summary = peer.intact_summary()?;
+        let acked = peer.acked()?;
+        let has_caught_up = leader.has_committed() && acked.lsn >= leader.earlier_commit_lsn();
+        has_caught_up.then_some(summary.incarnation)
     }
 }

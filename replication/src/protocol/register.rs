@@ -3,17 +3,17 @@
 //!
 //! Invariants
 //!
-//! - R1. Every set that may have committed records since the last active epoch must vote for the
-//!   next epoch. Test: `every_set_since_the_last_active_epoch_must_vote`.
-//! - R2. Only a member of the newest set gets epochs or names another set. So of two disconnected
-//!   replicas, only one continues. Test: `a_removed_member_changes_nothing`.
-//! - R3. An older copy of the register, or a wrong one, does not restore old members: the newer set
-//!   of the requesting node wins. Test: `a_newer_set_replaces_that_of_the_register`.
+//! - REGISTER-1. Every set that may have committed records since the last active epoch must vote
+//!   for the next epoch. Test: `every_set_since_the_last_active_epoch_must_vote`.
+//! - REGISTER-2. Only a member of the newest set gets epochs or names another set. So of two
+//!   disconnected replicas, only one continues. Test: `a_removed_member_changes_nothing`.
+//! - REGISTER-3. An older copy of the register, or a wrong one, does not restore old members: the
+//!   newer set of the requesting node wins. Test: `a_newer_set_replaces_that_of_the_register`.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LeaderId;
 
-use super::failover::{EpochGrant, EpochRequest};
+use super::grant::{EpochGrant, EpochRequest};
 use super::members::{Members, Sets};
 use super::node_id::NodeId;
 
@@ -28,7 +28,7 @@ pub struct Register {
     pub lineage_id: u128,
     /// The newest granted epoch.
     pub epoch: Epoch,
-    /// The process that got it; the default value before there is one.
+    /// The process that got the epoch; the default value before there is one.
     pub leader: LeaderId,
     /// Whether a batch of this epoch is committed.
     pub is_active: bool,
@@ -43,25 +43,28 @@ impl Register {
     /// and another process got the later epoch.
     ///
     /// # Errors
-    /// The answer for the requester if the register does not change.
+    /// The response for the requester if the register does not change.
     pub fn claimed(
         &self,
         lineage_id: u128,
         leader: LeaderId,
-        claim: &EpochRequest,
+        request: &EpochRequest,
     ) -> Result<Register, EpochGrant> {
-        let is_late = claim.wanted.is_some() && self.leader != leader;
-        if self.epoch > claim.above && (!claim.insists || is_late) {
+        let is_outdated_change = request.wanted.is_some() && self.leader != leader;
+        let may_overtake = request.insists && !is_outdated_change;
+        if self.epoch > request.above && !may_overtake {
             // The register may have granted this epoch to the same process, which did not get the
-            // answer.
-            let is_own = self.leader == leader && !self.is_active;
-            let own = || EpochGrant::Yours(self.epoch, self.sets.clone());
-            return Err(if is_own { own() } else { EpochGrant::Anothers(self.epoch) });
+            // response.
+            if self.leader == leader && !self.is_active {
+                return Err(EpochGrant::Yours(self.epoch, self.sets.clone()));
+            }
+            return Err(EpochGrant::Anothers(self.epoch));
         }
-        let taken = self.taken(lineage_id, leader, claim);
-        // Ensures R2.
-        if counts(&taken.sets.members, leader) {
-            Ok(taken)
+
+        let granted = self.taken(lineage_id, leader, request);
+        // Only a member of the newest set gets an epoch (REGISTER-2).
+        if counts(&granted.sets.members, leader) {
+            Ok(granted)
         } else {
             Err(EpochGrant::Anothers(self.epoch))
         }
@@ -72,28 +75,35 @@ impl Register {
         &self,
         lineage_id: u128,
         leader: LeaderId,
-        claim: &EpochRequest,
+        request: &EpochRequest,
     ) -> Register {
-        let epoch = self.epoch.max(claim.above).next();
+        let epoch = self.epoch.max(request.above).next();
         let mut sets = self.sets.clone();
         if sets.members.is_empty() {
-            sets.members = claim.members.clone();
+            sets.members = request.members.clone();
         }
         if self.is_active {
             sets.earlier.clear();
         }
-        if claim.members.since > sets.members.since {
-            // Ensures R3.
-            let older = std::mem::replace(&mut sets.members, claim.members.clone());
+        if request.members.since > sets.members.since {
+            // The register is an older copy, or a wrong one (REGISTER-3).
+            let older = std::mem::replace(&mut sets.members, request.members.clone());
             sets.earlier.push(older);
         }
-        sets.lose(&claim.members);
+        sets.adopt_losses(&request.members);
         let may_change = counts(&sets.members, leader) && sets.earlier.len() < SETS_MAX;
-        if let Some(directories) = claim.wanted.clone().filter(|_| may_change) {
+        if may_change && let Some(directories) = request.wanted.clone() {
             let mut members = Members { since: epoch, directories, ..Members::default() };
-            members.lose(&sets.members);
-            sets.earlier.push(std::mem::replace(&mut sets.members, members));
+            members.adopt_losses(&sets.members);
+            let older = std::mem::replace(&mut sets.members, members);
+            sets.earlier.push(older);
         }
+
+        let previous = &self.sets.members;
+        assert!(
+            previous.is_empty() || sets.iter().any(|set| set.directories == previous.directories),
+            "REGISTER-1: the set of the previous epoch votes for the next one"
+        );
         Register { lineage_id, epoch, leader, is_active: false, sets }
     }
 
@@ -105,6 +115,7 @@ impl Register {
     }
 }
 
+/// Whether the directory of this process counts in the set.
 fn counts(members: &Members, leader: LeaderId) -> bool {
     NodeId::new(leader.node).is_some_and(|node| members.counts(node, leader.incarnation))
 }

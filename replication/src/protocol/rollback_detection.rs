@@ -2,10 +2,11 @@
 //! forgotten promises and acknowledged records, so it no longer counts: its node becomes a learner.
 //! When it has all records again, a new set readmits it, like a new directory.
 //!
-//! Every node remembers what each member's directory had, and the nodes tell each other in their
-//! summaries. If a summary shows less, it may have been overtaken by newer reports of other nodes.
-//! So the node asks the member to repeat it, ignores its acknowledgements and votes meanwhile, and
-//! decides by the answer.
+//! Every node remembers what each member's directory had, and the nodes exchange these histories
+//! in their summaries. If a summary shows less, it may have been overtaken by newer reports of
+//! other nodes.
+//! So the node requests the summary again, ignores the member's acknowledgements and
+//! votes meanwhile, and decides by the response.
 //!
 //! A replica may have fewer records than it acknowledged if it has promised a later epoch since:
 //! the leader of that epoch may have truncated its log.
@@ -19,16 +20,16 @@
 //!
 //! Invariants
 //!
-//! - K1. A directory stops counting as soon as a node learns that it has forgotten a start or a
-//!   promise. The same holds for records that it acknowledged in its last promised epoch. Tests:
-//!   `k6_*`.
-//! - K2. A directory that lost nothing keeps counting, even if leaders truncated its log. Tests:
-//!   `truncation_by_a_later_leader_is_no_rollback`, and `no_promise_is_broken` in
+//! - ROLLBACK-1. A directory stops counting as soon as a node learns that it has forgotten a start
+//!   or a promise. The same holds for records that it acknowledged in its last promised epoch.
+//!   Tests: `k6_*`.
+//! - ROLLBACK-2. A directory that lost nothing keeps counting, even if leaders truncated its log.
+//!   Tests: `truncation_by_a_later_leader_is_no_rollback`, and `no_promise_is_broken` in
 //!   `tests/cluster.rs`.
-//! - K3. Older copies vote only if all directories do, and if no member is known to have
+//! - ROLLBACK-3. Older copies vote only if all directories do, and if no member is known to have
 //!   acknowledged more than one of them has. Test: `k3_restored_members_continue_together`.
 //!
-//! A crash forgets what the node learned in the last [`NOTE_INTERVAL_MS`], except starts of
+//! A crash forgets what the node learned in the last [`STORE_INTERVAL_MS`], except starts of
 //! members.
 
 use std::collections::BTreeMap;
@@ -37,16 +38,16 @@ use cairnlog_engine::answers::Epoch;
 
 use super::action::{Action, Lookup, Notice, Reason};
 use super::divergence::Summary;
-use super::lineages::Lineages;
 use super::members::Members;
 use super::message::Message;
 use super::node::{Node, Role};
 use super::node_id::NodeId;
-use super::quorum::{commit_quorum, position};
+use super::quorum::commit_quorum;
+use super::segment_offset::SegmentOffset;
 use crate::layout::layout;
 
 /// Minimum time between two writes of the members' history.
-pub const NOTE_INTERVAL_MS: u64 = 1000;
+pub const STORE_INTERVAL_MS: u64 = 1000;
 
 layout! {
     /// What is known of a member's directory.
@@ -60,8 +61,8 @@ layout! {
         pub promised: Epoch,
         /// The last epoch in which it acknowledged records.
         pub acked_epoch: Epoch,
-        /// Segment and offset up to which it acknowledged them.
-        pub acked: (u64, u64),
+        /// The position up to which it acknowledged records in `acked_epoch`.
+        pub acked: SegmentOffset,
     }
 }
 
@@ -71,22 +72,24 @@ pub struct ClusterState {
     /// The newest set of members.
     pub members: Members,
     /// What is known of their directories.
-    pub shown: BTreeMap<NodeId, MemberHistory>,
+    pub histories: BTreeMap<NodeId, MemberHistory>,
 }
 
 impl MemberHistory {
     /// Whether a directory with this summary has forgotten something.
     fn exceeds(&self, summary: &Summary) -> bool {
-        let promised = summary.promised.epoch;
-        let is_same_start = summary.start_counter == self.start_counter;
-        summary.start_counter < self.start_counter
-            // Two processes started from the same counter, so one of them used an older copy.
-            || is_same_start && self.nonce != 0 && summary.nonce != self.nonce
-            || promised < self.promised
-            // A directory that reports its loss itself recovers as a follower.
-            || summary.missing.is_none()
-                && promised == self.acked_epoch
-                && position(&summary.end) < self.acked
+        let forgot_start = summary.start_counter < self.start_counter;
+        // Two processes started from the same counter, so one of them used an older copy.
+        let repeated_start = summary.start_counter == self.start_counter
+            && self.nonce != 0
+            && summary.nonce != self.nonce;
+        let forgot_promise = summary.promised.epoch < self.promised;
+        // A directory that reports its loss itself recovers as a follower.
+        let forgot_records = summary.missing.is_none()
+            && summary.promised.epoch == self.acked_epoch
+            && SegmentOffset::of(&summary.end) < self.acked;
+
+        forgot_start || repeated_start || forgot_promise || forgot_records
     }
 
     fn update(&mut self, summary: &Summary) {
@@ -96,18 +99,21 @@ impl MemberHistory {
     }
 
     /// Adds what another node knows of the same directory.
-    fn merge(&mut self, theirs: &MemberHistory) {
-        if theirs.start_counter > self.start_counter {
-            self.start_counter = theirs.start_counter;
-            self.nonce = theirs.nonce;
+    fn merge(&mut self, reported: &MemberHistory) {
+        if reported.start_counter > self.start_counter {
+            self.start_counter = reported.start_counter;
+            self.nonce = reported.nonce;
         }
-        self.promised = self.promised.max(theirs.promised);
-        self.note_acked(theirs.acked_epoch, theirs.acked);
+        self.promised = self.promised.max(reported.promised);
+        self.note_acked(reported.acked_epoch, reported.acked);
     }
 
-    fn note_acked(&mut self, epoch: Epoch, to: (u64, u64)) {
+    fn note_acked(&mut self, epoch: Epoch, end: SegmentOffset) {
         self.promised = self.promised.max(epoch);
-        (self.acked_epoch, self.acked) = (self.acked_epoch, self.acked).max((epoch, to));
+        if (epoch, end) > (self.acked_epoch, self.acked) {
+            self.acked_epoch = epoch;
+            self.acked = end;
+        }
     }
 }
 
@@ -116,9 +122,9 @@ impl MemberHistory {
 pub(super) struct StoreSchedule {
     /// Whether there are changes to write.
     changed: bool,
-    /// Whether to write them at once.
+    /// Whether to write the changes at once.
     is_urgent: bool,
-    /// When it was last written.
+    /// When the history was last written.
     last_ms: u64,
     /// Whether to send a summary to all peers after the next write.
     broadcast_due: bool,
@@ -126,43 +132,20 @@ pub(super) struct StoreSchedule {
     next_question: u64,
 }
 
-/// A peer that must repeat its summary.
+/// A peer that must send its summary again, because the last one showed less than its history.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SuspectedRollback {
-    /// Number of the question.
+    /// The number of the [`Message::Question`].
     number: u64,
-    /// What was known of its directory when it was asked. A later report cannot have overtaken the
-    /// answer.
-    shown: MemberHistory,
+    /// What was known of the peer's directory when the request was sent. The response is newer than
+    /// all of that.
+    history: MemberHistory,
 }
 
 impl Node {
-    /// Whether to ignore a message, because the peer has another log or lineage (N4). Heartbeats
-    /// before the peer's first summary are ignored too. Takes what any peer says of lineages.
-    pub(super) fn is_foreign(&mut self, from: NodeId, message: &Message, mine: &Summary) -> bool {
-        if let Message::Lineages { lineage_id, lineages } = message {
-            self.handle_lineages_of(from, *lineage_id, lineages);
-            return true;
-        }
-        let Some(peer) = self.peers.get_mut(&from) else { return true };
-        let Message::Hello { summary, .. } = message else {
-            let is_early = peer.summary.is_none() && matches!(message, Message::Heartbeat { .. });
-            return peer.is_foreign || is_early;
-        };
-        let is_foreign = (summary.log_id, summary.lineage_id) != (mine.log_id, mine.lineage_id);
-        let is_news = is_foreign && !std::mem::replace(&mut peer.is_foreign, is_foreign);
-        if is_news {
-            self.act(Action::Notice(Notice::IsStrange(from)));
-        }
-        if is_foreign {
-            self.handle_lineages(&Lineages::of(summary));
-        }
-        is_foreign
-    }
-
     /// Compares a peer's summary with what is known of its directory.
-    pub(super) fn check_summary(&mut self, from: NodeId, summary: &Summary, mine: &Summary) {
-        if summary.log_id != mine.log_id {
+    pub(super) fn check_summary(&mut self, from: NodeId, summary: &Summary, own_summary: &Summary) {
+        if summary.log_id != own_summary.log_id {
             return;
         }
         self.merge_members(&summary.members);
@@ -170,76 +153,86 @@ impl Node {
             return;
         }
         self.merge_history(summary);
-        let shown = *self.shown.entry(from).or_default();
-        if shown.exceeds(summary) {
-            self.ask(from, shown);
+        let history = *self.histories.entry(from).or_default();
+        if history.exceeds(summary) {
+            self.suspect_rollback(from, history);
         } else if !self.is_suspected(from) {
             self.note_summary(from, summary);
         }
     }
 
     fn note_summary(&mut self, node: NodeId, summary: &Summary) {
-        let shown = self.shown.entry(node).or_default();
-        let before = *shown;
-        shown.update(summary);
-        self.handle_learned(node, before);
+        let history = self.histories.entry(node).or_default();
+        let previous = *history;
+        history.update(summary);
+        self.schedule_store(node, previous);
     }
 
     /// Schedules storing the history of a member if it has changed. A start is stored at once.
-    /// Otherwise a copy of this directory might take an older copy of the member's directory for
-    /// the newest.
-    fn handle_learned(&mut self, node: NodeId, before: MemberHistory) {
-        let shown = self.shown.get(&node).copied().unwrap_or_default();
-        self.store_schedule.changed |= before != shown;
-        self.store_schedule.is_urgent |= before.start_counter != shown.start_counter;
+    /// Otherwise a copy of this directory might mistake an older copy of the member's directory
+    /// for the newest.
+    fn schedule_store(&mut self, node: NodeId, previous: MemberHistory) {
+        let history = self.histories.get(&node).copied().unwrap_or_default();
+        self.store_schedule.changed |= previous != history;
+        self.store_schedule.is_urgent |= previous.start_counter != history.start_counter;
     }
 
-    fn ask(&mut self, from: NodeId, shown: MemberHistory) {
-        let number = self.store_schedule.next_question;
-        let Some(peer) = self.peers.get_mut(&from) else { return };
-        if peer.suspicion.is_none() {
-            self.store_schedule.next_question += 1;
-            peer.suspicion = Some(SuspectedRollback { number, shown });
-            self.send(from, Message::Question { number });
+    /// Requests a peer's summary again, unless such a request is in flight.
+    fn suspect_rollback(&mut self, node: NodeId, history: MemberHistory) {
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        if peer.suspicion.is_some() {
+            return;
         }
+        let number = self.store_schedule.next_question;
+        self.store_schedule.next_question += 1;
+        peer.suspicion = Some(SuspectedRollback { number, history });
+        self.send(node, Message::Question { number });
     }
 
     pub(super) fn is_suspected(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.suspicion.is_some())
     }
 
+    /// Decides on a suspected rollback, by the summary that the peer has sent again.
     pub(super) fn handle_answer(&mut self, from: NodeId, number: u64, summary: &Summary) {
-        let asked = |suspicion: &mut SuspectedRollback| suspicion.number == number;
-        let known = self.peers.get_mut(&from);
-        let Some(suspicion) = known.and_then(|peer| peer.suspicion.take_if(asked)) else { return };
+        let Some(peer) = self.peers.get_mut(&from) else { return };
+        let Some(suspicion) = peer.suspicion.take_if(|suspicion| suspicion.number == number) else {
+            return;
+        };
         if !self.is_member_with(from, summary) {
             return;
         }
-        if suspicion.shown.exceeds(summary) {
-            self.act(Action::Notice(Notice::CameWithLess(from)));
+
+        if suspicion.history.exceeds(summary) {
+            self.act(Action::Notice(Notice::RolledBack(from)));
             self.exclude(from);
+            assert!(
+                !self.is_member_with(from, summary),
+                "ROLLBACK-1: an older copy does not count"
+            );
             return;
         }
+
+        // The peer counts again, so its vote or its acknowledgements may be the missing ones.
         self.note_summary(from, summary);
         match &self.role {
-            Role::Candidate(candidate) if candidate.asks() => {
-                let promise = candidate.promise;
-                self.send(from, Message::RequestVote(promise));
+            Role::Candidate(candidate) if candidate.is_collecting_votes() => {
+                self.send(from, Message::RequestVote(candidate.promise));
             }
             _ => self.advance_commit(),
         }
     }
 
     /// A member has acknowledged records of an epoch's leader.
-    pub(super) fn note_acked(&mut self, node: NodeId, epoch: Epoch, to: (u64, u64)) {
-        // Leaders of epochs before this set spoke of other directories.
+    pub(super) fn note_acked(&mut self, node: NodeId, epoch: Epoch, end: SegmentOffset) {
+        // Reports from epochs before this set may concern other directories.
         if !self.has_history(node) || epoch < self.settings.members.since {
             return;
         }
-        let shown = self.shown.entry(node).or_default();
-        let before = *shown;
-        shown.note_acked(epoch, to);
-        self.store_schedule.changed |= before != *shown;
+        let history = self.histories.entry(node).or_default();
+        let previous = *history;
+        history.note_acked(epoch, end);
+        self.store_schedule.changed |= previous != *history;
     }
 
     /// Whether to remember the history of a node: it must be a member whose directory has lost
@@ -250,22 +243,23 @@ impl Node {
     }
 
     /// Adopts a newer set of members from a peer.
-    fn merge_members(&mut self, theirs: &Members) {
-        let before = self.settings.members.clone();
-        if self.settings.members.merge(theirs) {
-            self.note_epoch(theirs.since);
-            self.handle_new_members(&before);
+    fn merge_members(&mut self, reported: &Members) {
+        let previous = self.settings.members.clone();
+        if self.settings.members.merge(reported) {
+            self.note_epoch(reported.since);
+            self.handle_new_members(&previous);
         }
     }
 
     /// Reacts to a new set of members.
-    pub(super) fn handle_new_members(&mut self, before: &Members) {
-        let now = self.settings.members.clone();
+    pub(super) fn handle_new_members(&mut self, previous: &Members) {
+        let current = self.settings.members.clone();
         // The history of a directory says nothing about its successor.
-        self.shown.retain(|node, _| now.directories.get(node) == before.directories.get(node));
+        self.histories
+            .retain(|node, _| current.directories.get(node) == previous.directories.get(node));
         match &mut self.role {
-            Role::Leader(leader) => leader.members.lose(&now),
-            Role::Candidate(candidate) => candidate.sets.lose(&now),
+            Role::Leader(leader) => leader.members.adopt_losses(&current),
+            Role::Candidate(candidate) => candidate.sets.adopt_losses(&current),
             Role::Follower { .. } => {}
         }
         if !self.is_member() {
@@ -278,91 +272,93 @@ impl Node {
     /// Sends a summary to all peers, after the members are stored.
     pub(super) fn announce(&mut self) {
         self.store_schedule.broadcast_due = true;
-        self.note();
+        self.save_cluster_state();
     }
 
     /// Adopts what a peer knows of the other members.
     fn merge_history(&mut self, summary: &Summary) {
-        let own = self.settings.node;
-        for (node, theirs) in summary.shown.iter().filter(|(node, _)| **node != own) {
+        for (&node, reported) in &summary.histories {
             // The peer may know another directory of that node.
-            let directory = summary.members.directories.get(node);
-            let is_same = self.settings.members.directories.get(node) == directory;
-            if is_same && self.has_history(*node) {
-                let shown = self.shown.entry(*node).or_default();
-                let before = *shown;
-                shown.merge(theirs);
-                self.handle_learned(*node, before);
+            let is_same_directory = self.settings.members.directories.get(&node)
+                == summary.members.directories.get(&node);
+            if node == self.settings.node || !is_same_directory || !self.has_history(node) {
+                continue;
             }
+
+            let history = self.histories.entry(node).or_default();
+            let previous = *history;
+            history.merge(reported);
+            self.schedule_store(node, previous);
         }
     }
 
-    /// If too few members count, and the older copies may vote (K3): the directories of the next
-    /// set, in which all of them count again.
+    /// The directories of the next set, in which all members count again. `None` unless too few
+    /// members count, and the older copies may vote (ROLLBACK-3).
     pub(super) fn restored_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let members = &self.settings.members;
-        let is_enough = members.counting().count() >= commit_quorum(members.len());
+        let has_quorum = members.counting().count() >= commit_quorum(members.len());
         // One of two replicas needs no other vote.
-        if is_enough || members.len() == 2 || !self.is_member() {
+        if has_quorum || members.len() == 2 || !self.is_member() {
             return None;
         }
-        let mut best = (self.durable.epoch, position(&self.durable));
-        let mut directories = members.directories.clone();
-        directories.remove(&self.settings.node);
-        for (node, named) in &mut directories {
-            let peer = self.peers.get(node).filter(|peer| !peer.is_foreign)?;
-            let summary = peer.summary.as_ref().filter(|summary| summary.missing.is_none())?;
-            if !members.has(*node, summary.incarnation) || peer.suspicion.is_some() {
+
+        let mut directories = self.own_directory();
+        let mut newest_end = (self.durable.epoch, SegmentOffset::of(&self.durable));
+        for (&node, &name) in &members.directories {
+            if node == self.settings.node {
+                continue;
+            }
+            let peer = self.peers.get(&node)?;
+            let summary = peer.intact_summary()?;
+            if peer.is_foreign || !members.has(node, summary.incarnation) {
                 return None;
             }
-            best = best.max((summary.end.epoch, position(&summary.end)));
-            *named = members.admitted(*node, summary.incarnation).unwrap_or(*named);
+            newest_end = newest_end.max((summary.end.epoch, SegmentOffset::of(&summary.end)));
+            directories.insert(node, members.admitted(node, summary.incarnation).unwrap_or(name));
         }
-        directories.extend(self.own_directory());
-        let has_all = self.shown.values().all(|shown| (shown.acked_epoch, shown.acked) <= best);
-        has_all.then_some(directories)
+
+        let has_all_acked = self
+            .histories
+            .values()
+            .all(|history| (history.acked_epoch, history.acked) <= newest_end);
+        has_all_acked.then_some(directories)
     }
 
+    /// Marks a member's directory as an older copy, which does not count.
     fn exclude(&mut self, node: NodeId) {
-        let before = self.settings.members.clone();
+        let previous = self.settings.members.clone();
         self.settings.members.lost.insert(node);
-        self.handle_new_members(&before);
+        self.handle_new_members(&previous);
     }
 
-    pub(super) fn note(&mut self) {
+    /// Stores the members and their history.
+    fn save_cluster_state(&mut self) {
         self.store_schedule.changed = false;
         self.store_schedule.is_urgent = false;
         let members = self.settings.members.clone();
-        let shown = self.shown.clone();
-        self.act(Action::LookUp(Lookup::SaveState(ClusterState { members, shown })));
+        let histories = self.histories.clone();
+        self.act(Action::LookUp(Lookup::SaveState(ClusterState { members, histories })));
     }
 
-    /// Result of [`Lookup::SaveState`]. `mine` contains the stored members.
-    pub fn handle_noted(&mut self, mine: &Summary) {
-        if self.store_schedule.broadcast_due && mine.members == self.settings.members {
+    /// Result of [`Lookup::SaveState`]. `own_summary` contains the stored members.
+    pub fn handle_state_saved(&mut self, own_summary: &Summary) {
+        if self.store_schedule.broadcast_due && own_summary.members == self.settings.members {
             self.store_schedule.broadcast_due = false;
-            self.broadcast_summary(mine, false);
-        }
-    }
-
-    /// Sends a summary to every peer.
-    pub(crate) fn broadcast_summary(&mut self, mine: &Summary, asks: bool) {
-        let peers: Vec<NodeId> = self.peers.keys().copied().collect();
-        for peer in peers {
-            self.send(peer, Message::Hello { summary: mine.clone(), asks });
+            self.broadcast_summary(own_summary);
         }
     }
 
     pub(super) fn store_when_due(&mut self, now_ms: u64) {
         if self.store_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             self.store_schedule.last_ms = now_ms;
-            self.note();
+            self.save_cluster_state();
         }
     }
 
+    /// When the history should be stored; `None` if it has not changed.
     pub(super) fn store_due_ms(&self) -> Option<u64> {
         let StoreSchedule { changed, is_urgent, last_ms, .. } = self.store_schedule;
-        changed.then_some(if is_urgent { last_ms } else { last_ms + NOTE_INTERVAL_MS })
+        changed.then_some(if is_urgent { last_ms } else { last_ms + STORE_INTERVAL_MS })
     }
 }
 

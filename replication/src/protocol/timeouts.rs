@@ -5,10 +5,10 @@
 //!
 //! Invariants
 //!
-//! - T1. A node whose peers repeatedly respond late waits long enough for them. Tests:
+//! - TIMEOUTS-1. A node whose peers repeatedly respond late waits long enough for them. Tests:
 //!   `late_prevote_responses_extend_the_wait`, `a_leader_waits_longer_for_slow_followers`,
 //!   `followers_wait_longer_for_a_leader_that_stalls`, `the_wait_for_a_slow_register_doubles`.
-//! - T2. Lost messages cause no backoff. Test: `lost_heartbeats_cause_no_backoff`.
+//! - TIMEOUTS-2. Lost messages cause no backoff. Test: `lost_heartbeats_cause_no_backoff`.
 //!
 //! Times are milliseconds of the node's clock.
 
@@ -20,15 +20,15 @@ use super::delays::Delays;
 use super::message::Message;
 
 /// How long to wait for the register at first: this time, or this many round trips.
-pub(crate) const REGISTER_MS_MIN: u64 = 2000;
-pub(crate) const REGISTER_ROUND_TRIPS: u64 = 10;
+const REGISTER_MS_MIN: u64 = 2000;
+const REGISTER_ROUND_TRIPS: u64 = 10;
 /// The wait for the register doubles after each timeout, at most this many times.
 const REGISTER_DOUBLINGS_MAX: u32 = 3;
 /// No timeout backs off beyond this time.
 const BACKOFF_MS_MAX: u64 = 16_000;
-/// On a slow network, a node that was asked to lead needs about this many PreVote rounds.
+/// On a slow network, a node that got a handover request needs about this many PreVote rounds.
 const HANDOVER_PREVOTES: u64 = 4;
-/// The number of PreVote requests whose late responses are recognized.
+/// The number of recent PreVote requests whose late responses are recognized.
 const PREVOTES_KEPT: usize = 32;
 
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ struct ReceivedHeartbeat {
 #[derive(Clone, Copy, Debug)]
 struct Leadership {
     epoch: Epoch,
-    /// When the last heartbeat was sent that a quorum answered.
+    /// When the last heartbeat was sent to which a quorum responded.
     heard_ms: u64,
 }
 
@@ -61,7 +61,9 @@ pub(super) struct Timeouts {
     delays: Delays,
     /// Requests to the register that have timed out in a row.
     register_timeouts: u32,
+    /// The last PreVote requests, oldest first.
     prevotes: VecDeque<SentPreVote>,
+    /// The last heartbeat that arrived.
     heartbeat: Option<ReceivedHeartbeat>,
     leadership: Option<Leadership>,
 }
@@ -87,7 +89,7 @@ impl Timeouts {
         self.prevotes.push_back(SentPreVote { number, sent_ms: now_ms });
     }
 
-    /// This node leads `epoch`, and a quorum has answered its heartbeat of `heard_ms`.
+    /// This node leads `epoch`, and a quorum has responded to its heartbeat of `heard_ms`.
     pub(super) fn note_leading(&mut self, epoch: Epoch, heard_ms: u64) {
         self.leadership = Some(Leadership { epoch, heard_ms });
     }
@@ -125,7 +127,7 @@ impl Timeouts {
 
     fn note_heartbeat(&mut self, heartbeat: ReceivedHeartbeat) {
         let Some(previous) = self.heartbeat.replace(heartbeat) else { return };
-        // T2: a gap in the sequence numbers is a loss, and no delay.
+        // TIMEOUTS-2: a gap in the sequence numbers is a loss, not a delay.
         let is_next = heartbeat.epoch == previous.epoch
             && previous.sequence.checked_add(1) == Some(heartbeat.sequence);
         if is_next && heartbeat.received_ms > previous.received_ms + self.lease_ms {
@@ -184,11 +186,13 @@ impl Timeouts {
 
     /// How long to wait for the register.
     pub(super) fn register_ms(&self) -> u64 {
-        let for_round_trip = |round_trip_ms: u64| {
-            REGISTER_MS_MIN.max(round_trip_ms.saturating_mul(REGISTER_ROUND_TRIPS))
-        };
         let backed_off_ms =
-            for_round_trip(self.round_trip_ms()).saturating_mul(1 << self.register_timeouts);
-        backed_off_ms.min(BACKOFF_MS_MAX).max(for_round_trip(self.configured_round_trip_ms))
+            register_ms_for(self.round_trip_ms()).saturating_mul(1 << self.register_timeouts);
+        backed_off_ms.min(BACKOFF_MS_MAX).max(register_ms_for(self.configured_round_trip_ms))
     }
+}
+
+/// How long to wait for the register without backoff, on a network with this round trip.
+pub(crate) fn register_ms_for(round_trip_ms: u64) -> u64 {
+    REGISTER_MS_MIN.max(round_trip_ms.saturating_mul(REGISTER_ROUND_TRIPS))
 }

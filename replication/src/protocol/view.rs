@@ -48,12 +48,28 @@ impl RoleKind {
 pub(crate) struct PeerView {
     /// Its number.
     pub node: NodeId,
-    /// Up to where it has acknowledged this leader's log; `None` before its stream has started.
+    /// Up to where it has acknowledged this leader's log; `None` before its flow has started.
     pub acked: Option<LogPosition>,
     /// Whether its acknowledgements count; `None` before it has sent its summary.
     pub counts: Option<bool>,
     /// Whether it has another log, or belongs to another lineage.
     pub is_foreign: bool,
+}
+
+impl PeerView {
+    /// Whether the peer is known to count for quorums.
+    pub(crate) fn is_voter(&self) -> bool {
+        self.counts == Some(true)
+    }
+}
+
+/// The members that count for quorums at the moment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Voters {
+    /// The number of members, connected or not.
+    pub(crate) set_size: usize,
+    /// The connected members that count, this node included if it counts.
+    pub(crate) connected: BTreeSet<NodeId>,
 }
 
 impl Node {
@@ -81,14 +97,13 @@ impl Node {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// The first LSN of the leader's log, as it has told last: a follower keeps what its leader
-    /// keeps. 0 if that is unknown, and the greatest LSN on a leader.
+    /// The first LSN of the leader's log, as the leader reported it last. A follower keeps what its
+    /// leader keeps. [`Lsn::NONE`] if that LSN is unknown, and [`Lsn::MAX`] on a leader.
     pub(crate) fn first_lsn_of_leader(&self) -> Lsn {
         if self.leads() {
             return Lsn::MAX;
         }
-        let peer = self.leader().and_then(|leader| self.peers.get(&leader));
-        let summary = peer.and_then(|peer| peer.summary.as_ref());
+        let summary = self.leader().and_then(|leader| self.summary_of(leader));
         summary.map_or(Lsn::NONE, |summary| summary.first_lsn)
     }
 
@@ -105,8 +120,8 @@ impl Node {
     /// later epoch to another node.
     pub(crate) fn led(&self) -> Option<(Epoch, NodeId)> {
         let promised = self.promised();
-        let leader = self.leader().filter(|leader| leader.get() == promised.leader.node);
-        leader.map(|leader| (promised.epoch, leader))
+        let leader = self.leader()?;
+        (leader.get() == promised.leader.node).then_some((promised.epoch, leader))
     }
 
     /// The epoch in which this node leads.
@@ -149,34 +164,39 @@ impl Node {
     /// two replicas, one may continue alone.
     pub(crate) fn is_working_quorum(&self, count: usize) -> bool {
         let members = &self.settings.members;
-        let are_there = self.peers.keys().filter(|node| members.directories.contains_key(node));
-        let may_commit = 1 + are_there.count() >= commit_quorum(members.len());
+        let connected = self.peers.keys().filter(|node| members.directories.contains_key(node));
+        let may_commit = 1 + connected.count() >= commit_quorum(members.len());
         self.is_vote_quorum(count) && (members.len() == 2 || may_commit)
     }
 
     /// Whether a peer has the same log and lineage.
-    pub(crate) fn has_same_log(&self, peer: NodeId, mine: &Summary) -> bool {
-        let is_same =
-            |theirs: &Summary| (theirs.log_id, theirs.lineage_id) == (mine.log_id, mine.lineage_id);
-        self.summary_of(peer).is_some_and(is_same)
+    pub(crate) fn has_same_log(&self, peer: NodeId, own_summary: &Summary) -> bool {
+        let Some(summary) = self.summary_of(peer) else { return false };
+        summary.log_id == own_summary.log_id && summary.lineage_id == own_summary.lineage_id
     }
 
-    /// The size of the set, and its connected members that count, this node included.
-    pub(crate) fn counting(&self) -> (usize, BTreeSet<NodeId>) {
-        let peers = self.peers.keys().copied().filter(|peer| self.counts(*peer));
-        let counts = self.is_member() && self.data_loss.is_none();
-        let own = counts.then_some(self.settings.node);
-        (self.set().len(), peers.chain(own).collect())
+    /// The members that count for quorums at the moment.
+    pub(crate) fn voters(&self) -> Voters {
+        let mut connected: BTreeSet<NodeId> =
+            self.peers.keys().copied().filter(|peer| self.counts(*peer)).collect();
+        if self.is_member() && self.data_loss.is_none() {
+            connected.insert(self.settings.node);
+        }
+        Voters { set_size: self.set().len(), connected }
+    }
+
+    /// The number of connected peers that count for quorums. This node is not included.
+    pub(super) fn connected_voters(&self) -> usize {
+        self.peers.keys().filter(|peer| self.counts(**peer)).count()
     }
 
     /// The connected peers.
     pub(crate) fn peers(&self) -> Vec<PeerView> {
-        let view = |(node, peer): (&NodeId, &super::node::Peer)| PeerView {
-            node: *node,
-            acked: peer.outbound.as_ref().and_then(|outbound| outbound.acked()),
-            counts: peer.summary.as_ref().map(|_| self.counts(*node)),
-            is_foreign: peer.is_foreign,
-        };
-        self.peers.iter().map(view).collect()
+        let mut views = Vec::with_capacity(self.peers.len());
+        for (&node, peer) in &self.peers {
+            let counts = peer.summary.is_some().then(|| self.counts(node));
+            views.push(PeerView { node, acked: peer.acked(), counts, is_foreign: peer.is_foreign });
+        }
+        views
     }
 }

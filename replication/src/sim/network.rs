@@ -205,8 +205,8 @@ fn is_datagram(message: &Message) -> bool {
 /// A short text for a message, without its payload.
 pub(super) fn brief(message: &Message) -> String {
     match message {
-        Message::Batches { stream, after, end, bytes, .. } => {
-            format!("Batches {stream} {after:?} to {end:?}, {} bytes", bytes.len())
+        Message::Batches { flow, after, end, bytes, .. } => {
+            format!("Batches {flow} {after:?} to {end:?}, {} bytes", bytes.len())
         }
         Message::Hello { summary, .. } => {
             let epochs: Vec<String> = summary.epochs.iter().map(brief_epoch).collect();

@@ -32,7 +32,7 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 
-/// Bytes of a [`Message::Batches`] before the batches: its kind, and the fields `stream`, `after`,
+/// Bytes of a [`Message::Batches`] before the batches: its kind, and the fields `flow`, `after`,
 /// `end` and `commit_lsn`.
 const BATCHES_HEAD_BYTES: usize = 4 + 8 + 2 * 8 + 36 + 8;
 /// The priority of the control stream; others have 0.
@@ -139,7 +139,7 @@ impl PeerConnection {
     /// Pieces of the log in a newer flow end the previous flow.
     pub fn send(&self, message: Message) {
         match message {
-            Message::Batches { stream, .. } => {
+            Message::Batches { flow: stream, .. } => {
                 self.inner.data.send(stream, encode_batches(message))
             }
             Message::Heartbeat { .. } | Message::Heard { .. } => self.send_datagram(&message),
@@ -284,9 +284,9 @@ fn encode_batches(mut message: Message) -> Vec<Vec<u8>> {
 
 fn decode_data(frame: Frame) -> Result<Message, TransportError> {
     match frame::decode(&frame.head)? {
-        Message::Batches { stream, after, end, commit_lsn, bytes } => {
+        Message::Batches { flow: stream, after, end, commit_lsn, bytes } => {
             assert!(bytes.is_empty(), "the head ends where the batches begin");
-            Ok(Message::Batches { stream, after, end, commit_lsn, bytes: frame.body })
+            Ok(Message::Batches { flow: stream, after, end, commit_lsn, bytes: frame.body })
         }
         _ => Err(out_of_place(&frame.head)),
     }
@@ -321,7 +321,7 @@ mod tests {
         let lsn = Lsn::new(3);
         let epoch = Epoch::new(4);
         let end = LogPosition { segment: 1, offset: 2, lsn, epoch, link: 5 };
-        Message::Batches { stream: 8, after: (1, 2), end, commit_lsn: Lsn::new(9), bytes }
+        Message::Batches { flow: 8, after: (1, 2).into(), end, commit_lsn: Lsn::new(9), bytes }
     }
 
     #[test]
@@ -337,7 +337,7 @@ mod tests {
 
     #[test]
     fn messages_come_only_their_own_way() {
-        let ready = frame::encode(&Message::Ready { stream: 1 });
+        let ready = frame::encode(&Message::Ready { flow: 1 });
         let batches = frame::encode(&pieces(vec![0; 10]));
         assert!(decode_datagram(&ready[LENGTH_BYTES..]).is_err());
         assert!(decode_control(&batches[LENGTH_BYTES..]).is_err());

@@ -5,15 +5,15 @@ use super::{CLUSTERS, Mutation};
 pub(super) const ELECTION: &[Mutation] = &[
     Mutation {
         what: "a vote quorum has one replica too few",
-        edits: &[("protocol/members.rs", "n - n / 2", "n - commit_quorum(n)")],
+        edits: &[("protocol/quorum.rs", "n - n / 2", "n - commit_quorum(n)")],
         test: CLUSTERS,
     },
     Mutation {
         what: "logs are compared by their length",
         edits: &[(
             "protocol/divergence.rs",
-            "(epoch.get(), lsn.get(), segment, offset)",
-            "{ let _ = epoch; (0, lsn.get(), segment, offset) }",
+            "Rank { epoch: self.end.epoch,",
+            "Rank { epoch: Epoch::NONE,",
         )],
         test: CLUSTERS,
     },
@@ -21,8 +21,8 @@ pub(super) const ELECTION: &[Mutation] = &[
         what: "a candidate does not fetch missing records",
         edits: &[(
             "protocol/election.rs",
-            "if theirs.rank() <= mine.rank() {",
-            "if theirs.rank() <= mine.rank() || true {",
+            "if best_summary.rank() <= own_summary.rank() {",
+            "if best_summary.rank() <= own_summary.rank() || true {",
         )],
         test: CLUSTERS,
     },
@@ -30,8 +30,8 @@ pub(super) const ELECTION: &[Mutation] = &[
         what: "an epoch starts after the first fetched batch",
         edits: &[(
             "protocol/election.rs",
-            "Step::Fetching(_, end) if end == durable)",
-            "Step::Fetching(_, end) if end != LogPosition::START)",
+            "Step::Fetching { end, .. } if end == durable)",
+            "Step::Fetching { end, .. } if end != LogPosition::START)",
         )],
         test: CLUSTERS,
     },
@@ -39,8 +39,8 @@ pub(super) const ELECTION: &[Mutation] = &[
         what: "a candidate leads with a snapshot and without the records behind it",
         edits: &[(
             "protocol/election.rs",
-            "Step::Fetching(_, end) if end == durable)",
-            "Step::Fetching(_, end) if end == durable || self.inbound.as_ref().is_some_and(|inbound| inbound.starts_anew()))",
+            "Step::Fetching { end, .. } if end == durable)",
+            "Step::Fetching { end, .. } if end == durable || self.inbound.as_ref().is_some_and(|inbound| inbound.starts_with_checkpoint()))",
         )],
         test: "unit::a_candidate_installs",
     },
@@ -59,11 +59,11 @@ pub(super) const ELECTION: &[Mutation] = &[
             (
                 "protocol/election.rs",
                 "self.max_known_epoch.max(self.promised().epoch).next()",
-                "let mine = self.promised();\n        let resumes = mine.leader.node == self.settings.node.get() && mine.leader != self.settings.leader;\n        if resumes { mine.epoch } else { self.max_known_epoch.max(mine.epoch).next() }",
+                "let own = self.promised(); let resumes = own.leader.node == self.settings.node.get() && own.leader != self.settings.leader; if resumes { own.epoch } else { self.max_known_epoch.max(own.epoch).next() }",
             ),
             (
                 "protocol/node.rs",
-                "assert!(promise.epoch > self.promised().epoch, \"promises increase\");",
+                "assert!(promise.epoch > self.promised().epoch, \"NODE-1: promises increase\");",
                 "",
             ),
         ],
@@ -74,12 +74,12 @@ pub(super) const ELECTION: &[Mutation] = &[
         edits: &[
             (
                 "protocol/node.rs",
-                "} else if promise.epoch > newest.epoch {\n            // From",
-                "} else if promise.epoch >= newest.epoch {\n            // From",
+                "} else if promise.epoch > self.promised().epoch {",
+                "} else if promise.epoch >= self.promised().epoch {",
             ),
             (
                 "protocol/node.rs",
-                "assert!(promise.epoch > self.promised().epoch, \"promises increase\");",
+                "assert!(promise.epoch > self.promised().epoch, \"NODE-1: promises increase\");",
                 "",
             ),
         ],
@@ -98,22 +98,22 @@ pub(super) const ELECTION: &[Mutation] = &[
         what: "a lease never ends",
         edits: &[(
             "protocol/lease.rs",
-            "            _ => leader.rounds.confirmed_ms,\n",
-            "            _ => leader.rounds.confirmed_ms.map(|_| now_ms),\n",
+            "} leader.rounds.confirmed_ms()",
+            "} leader.rounds.confirmed_ms().map(|_| now_ms)",
         )],
         test: CLUSTERS,
     },
     Mutation {
         what: "a lease starts before a batch of its epoch is committed",
-        edits: &[("protocol/lease.rs", "            _ if !leader.has_committed => None,\n", "")],
+        edits: &[("protocol/lease.rs", "if !leader.has_committed() { return None; }", "")],
         test: "unit::a_lease_starts_when",
     },
     Mutation {
         what: "a voter does not report the old leader's lease",
         edits: &[(
             "protocol/node.rs",
-            "            let heard = self.lease_left(now_ms);\n",
-            "            let heard = None;\n",
+            "            let leader_lease = self.lease_left(now_ms);\n",
+            "            let leader_lease = None;\n",
         )],
         test: "unit::a_vote_reports",
     },
@@ -121,8 +121,8 @@ pub(super) const ELECTION: &[Mutation] = &[
         what: "a candidate does not wait for the old leader's lease",
         edits: &[(
             "protocol/election.rs",
-            "        if candidate.lease_ms() > 0 {",
-            "        if false {",
+            "if candidate.leases_end_ms() != LEASE_RELEASED {",
+            "if false {",
         )],
         test: CLUSTERS,
     },
@@ -130,8 +130,8 @@ pub(super) const ELECTION: &[Mutation] = &[
         what: "a restarted replica assumes that there is no lease",
         edits: &[(
             "protocol/node.rs",
-            "        node.restart(mine, now_ms);\n",
-            "        let _ = now_ms;\n",
+            "node.assume_recent_leader(own_summary, now_ms);",
+            "let _ = now_ms;",
         )],
         test: "unit::a_restarted_node_assumes",
     },

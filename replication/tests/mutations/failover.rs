@@ -26,40 +26,36 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "failover: a node campaigns for another epoch than it was granted",
         edits: &[(
             "protocol/failover.rs",
-            "self.tasks.push_back(ElectionTask::Stand(epoch, sets));",
-            "self.tasks.push_back(ElectionTask::Stand(epoch.next(), sets));",
+            "self.tasks.push_back(ElectionTask::Campaign(epoch, sets));",
+            "self.tasks.push_back(ElectionTask::Campaign(epoch.next(), sets));",
         )],
         test: CLUSTERS,
     },
     Mutation {
         what: "failover: an answer of the register to an earlier request counts",
-        edits: &[("protocol/failover.rs", "if asked != number {", "if asked < number {")],
+        edits: &[(
+            "protocol/failover.rs",
+            "if number != response_number {",
+            "if number < response_number {",
+        )],
         test: "unit::failover::tests::only_a_granted_epoch_is_used",
     },
     Mutation {
         what: "failover: a candidate gets no time to lead after a vote",
-        edits: &[(
-            "protocol/failover.rs",
-            "self.quiet_ms = self.quiet_ms.max(now_ms + self.timeouts.lead_time_ms(self.promises));",
-            "",
-        )],
+        edits: &[("protocol/failover.rs", "self.stay_quiet(now_ms, self.failed_promises);", "")],
         test: "unit::failover::tests::a_candidate_gets_time_to_lead",
     },
     Mutation {
         what: "failover: another node gets no time to lead after it was granted an epoch",
-        edits: &[(
-            "protocol/failover.rs",
-            "self.quiet_ms = self.quiet_ms.max(now_ms + self.timeouts.lead_time_ms(0));\n                self.step",
-            "self.step",
-        )],
+        edits: &[("protocol/failover.rs", "self.stay_quiet(now_ms, 0);", "")],
         test: "unit::failover::tests::another_grantee_gets_time_to_lead",
     },
     Mutation {
         what: "failover: a node that pauses denies that it misses the leader",
         edits: &[(
             "protocol/failover.rs",
-            "self.again_ms = now_ms + pause_ms;",
-            "self.again_ms = now_ms + pause_ms; self.quiet_ms = self.quiet_ms.max(self.again_ms);",
+            "self.next_attempt_ms = now_ms + pause_ms;",
+            "self.next_attempt_ms = now_ms + pause_ms; self.quiet_until_ms = self.quiet_until_ms.max(self.next_attempt_ms);",
         )],
         test: "unit::failover::tests::a_pausing_node_agrees_to_others",
     },
@@ -76,14 +72,18 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "failover: a leader that no quorum has ever answered does not step down",
         edits: &[(
             "protocol/leader.rs",
-            "self.rounds.confirmed_ms.unwrap_or(self.began_ms)",
-            "self.rounds.confirmed_ms.unwrap_or(u64::MAX / 2)",
+            "self.rounds.confirmed_ms().unwrap_or(self.began_ms)",
+            "self.rounds.confirmed_ms().unwrap_or(u64::MAX / 2)",
         )],
         test: "unit::failover::tests::a_leader_without_a_quorum_steps_down",
     },
     Mutation {
         what: "failover: followers do not wait longer for a leader that stalls",
-        edits: &[("protocol/failover.rs", "heard.lease_ms + backoff_ms", "heard.lease_ms")],
+        edits: &[(
+            "protocol/failover.rs",
+            "lease.lease_ms + self.timeouts.backoff_ms()",
+            "lease.lease_ms",
+        )],
         test: "unit::failover::tests::followers_wait_longer_for_a_leader_that_stalls",
     },
     Mutation {
@@ -93,34 +93,42 @@ pub(super) const FAILOVER: &[Mutation] = &[
     },
     Mutation {
         what: "members: the set changes before the last change is active",
-        edits: &[("protocol/failover.rs", "|epoch| *epoch == self.active", "|_| true")],
+        edits: &[(
+            "protocol/failover/leading.rs",
+            "if node.led_epoch() != Some(self.active_epoch) {",
+            "if node.led_epoch().is_none() {",
+        )],
         test: "unit::failover::tests::a_replaced_directory_becomes_a_member",
     },
     Mutation {
         what: "members: only the newest set votes",
         edits: &[(
             "protocol/members.rs",
-            "|set| !is_replaced(set)",
-            "|set| !is_replaced(set) && set.since == self.members.since",
+            "if newest_batch_epoch.is_some_and(|epoch| self.is_superseded(set, epoch)) {",
+            "if newest_batch_epoch.is_some_and(|epoch| self.is_superseded(set, epoch)) || set.since != self.members.since {",
         )],
         test: "unit::election::tests::every_set_must_vote",
     },
     Mutation {
         what: "members: replaced sets do not vote although no later epoch has started",
-        edits: &[("protocol/members.rs", " && Some(next.since) <= begun", "")],
+        edits: &[("protocol/members.rs", "&& later.since <= batch_epoch", "")],
         test: "unit::election::tests::",
     },
     Mutation {
         what: "members: a removed replica gets epochs",
-        edits: &[("protocol/register.rs", "if counts(&taken.sets.members, leader) {", "if true {")],
+        edits: &[(
+            "protocol/register.rs",
+            "if counts(&granted.sets.members, leader) {",
+            "if true {",
+        )],
         test: "unit::register::tests::a_removed_member",
     },
     Mutation {
         what: "members: every connected replica joins the set",
         edits: &[(
-            "protocol/leader.rs",
-            "let back = self.settings.partner.filter(|_| self.is_alone()).map(|partner| partner.node);",
-            "let back = self.peers.keys().copied();",
+            "protocol/reconfiguration.rs",
+            ".chain(returning_partner)",
+            ".chain(returning_partner).chain(self.peers.keys().copied())",
         )],
         test: "unit::alone::tests::both_replicas_count_again",
     },
@@ -140,15 +148,15 @@ pub(super) const FAILOVER: &[Mutation] = &[
     },
     Mutation {
         what: "members: a lost directory counts again in the next set",
-        edits: &[("protocol/members.rs", "        heard.lose(older);\n", "")],
+        edits: &[("protocol/members.rs", "merged.adopt_losses(older);", "")],
         test: "unit::members::tests::a_lost_directory",
     },
     Mutation {
         what: "handover: a replica without all of the leader's records is asked to lead",
         edits: &[(
             "protocol/handover.rs",
-            "let needed_lsn = node.durable.lsn.max(node.commit_lsn);",
-            "let needed_lsn = node.commit_lsn;",
+            "acked.lsn >= node.durable.lsn.max(node.commit_lsn)",
+            "acked.lsn >= node.commit_lsn",
         )],
         test: "unit::handover::tests::a_full_leader",
     },
@@ -156,8 +164,8 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "handover: a node that handed over accepts a handover at once",
         edits: &[(
             "protocol/handover.rs",
-            "self.declines_until_ms = now_ms + DECLINES_MS;\n        Some(next)",
-            "Some(next)",
+            "self.declines_until_ms = now_ms + DECLINES_MS; Some(successor.node)",
+            "Some(successor.node)",
         )],
         test: "unit::handover::tests::a_full_replica_declines",
     },

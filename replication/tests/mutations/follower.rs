@@ -6,9 +6,9 @@ pub(super) const FOLLOWER: &[Mutation] = &[
     Mutation {
         what: "a stream continues in truncated records",
         edits: &[(
-            "driver/storage.rs",
-            "self.stream == stream && at == from && self.reader.is_current()",
-            "self.stream == stream && at == from",
+            "driver/storage/reading.rs",
+            "self.flow == flow && at == from && self.reader.is_current()",
+            "self.flow == flow && at == from",
         )],
         test: "unit::a_stream_notices_a_truncation",
     },
@@ -17,13 +17,13 @@ pub(super) const FOLLOWER: &[Mutation] = &[
         edits: &[
             (
                 "protocol/follower.rs",
-                "        let newest = self.promised();\n        if promised.epoch < newest.epoch || (promised.epoch == newest.epoch && promised != newest) {\n            self.fence(from);\n            return false;",
-                "        let newest = self.promised();\n        if promised.epoch == newest.epoch && promised != newest {\n            self.fence(from);\n            return false;",
+                "-> bool { if self.is_fenced_off(promised) { self.fence(from); return false; } if promised.epoch >",
+                "-> bool { if promised.epoch == self.promised().epoch && promised != self.promised() { self.fence(from); return false; } if promised.epoch >",
             ),
             (
                 "protocol/follower.rs",
-                "        let promised = self.promised();\n        let Some(inbound) = &mut self.inbound else { return };\n        if (inbound.from, inbound.stream, inbound.promised) != (from, stream, promised) {",
-                "        let Some(inbound) = &mut self.inbound else { return };\n        if (inbound.from, inbound.stream) != (from, stream) {",
+                "if !inbound.is_flow(from, flow) || inbound.promised() != promised {",
+                "if !inbound.is_flow(from, flow) {",
             ),
         ],
         test: "unit::nothing_of_an_earlier_epoch",
@@ -38,8 +38,8 @@ pub(super) const FOLLOWER: &[Mutation] = &[
             ),
             (
                 "protocol/follower.rs",
-                "        let promised = self.promised();\n        let Some(inbound) = &mut self.inbound else { return };\n        if (inbound.from, inbound.stream, inbound.promised) != (from, stream, promised) {",
-                "        let Some(inbound) = &mut self.inbound else { return };\n        if (inbound.from, inbound.stream) != (from, stream) {",
+                "if !inbound.is_flow(from, flow) || inbound.promised() != promised {",
+                "if !inbound.is_flow(from, flow) {",
             ),
         ],
         test: "unit::nothing_of_an_earlier_epoch",
@@ -48,16 +48,16 @@ pub(super) const FOLLOWER: &[Mutation] = &[
         what: "a leader's commit_lsn is applied to records from another leader",
         edits: &[(
             "protocol/follower.rs",
-            "        let Some(inbound) = &mut self.inbound else { return };\n        if (inbound.from, inbound.promised)",
-            "        if self.inbound.is_none() {\n            self.commit(commit_lsn.max(self.commit_lsn));\n        }\n        let Some(inbound) = &mut self.inbound else { return };\n        if (inbound.from, inbound.promised)",
+            "let Some(inbound) = &mut self.inbound else { return }; if inbound.sender() == from",
+            "if self.inbound.is_none() { self.commit(commit_lsn.max(self.commit_lsn)); } let Some(inbound) = &mut self.inbound else { return }; if inbound.sender() == from",
         )],
         test: CLUSTERS,
     },
     Mutation {
         what: "records are committed before they arrive",
         edits: &[(
-            "protocol/follower.rs",
-            "Some(self.commit_lsn.min(self.taken.lsn))",
+            "protocol/inbound.rs",
+            "Some(self.commit_lsn.min(self.received_end.lsn))",
             "Some(self.commit_lsn)",
         )],
         test: "unit::only_continuous_pieces_are_accepted",
@@ -66,8 +66,8 @@ pub(super) const FOLLOWER: &[Mutation] = &[
         what: "a refused truncation counts as done",
         edits: &[(
             "protocol/follower.rs",
-            "        if done {\n",
-            "        if done || inbound.at().segment > 0 {\n",
+            "if outcome == Outcome::Refused {",
+            "if outcome == Outcome::Refused && inbound.start().segment == 0 {",
         )],
         test: "unit::a_truncation_may_be_refused",
     },
@@ -75,7 +75,7 @@ pub(super) const FOLLOWER: &[Mutation] = &[
         what: "a truncation counts for any stream",
         edits: &[(
             "protocol/follower.rs",
-            "if !inbound.awaits_cut(number) {",
+            "if !inbound.awaits_truncation(number) {",
             "let _ = number;\n        if inbound.is_receiving() {",
         )],
         test: "unit::truncations_for_older",

@@ -6,7 +6,7 @@ pub(super) const PEER_REPAIR: &[Mutation] = &[
     Mutation {
         what: "repair: a part of a range is taken for all of it",
         edits: &[(
-            "protocol/anti_entropy.rs",
+            "protocol/anti_entropy/repair.rs",
             "        if length < total {\n",
             "        if length < total && false {\n",
         )],
@@ -15,16 +15,16 @@ pub(super) const PEER_REPAIR: &[Mutation] = &[
     Mutation {
         what: "repair: only one peer is asked",
         edits: &[(
-            "protocol/anti_entropy.rs",
-            "let nth = usize::try_from(after).unwrap_or(0).checked_rem(untried.len());",
-            "let nth = usize::try_from(after).unwrap_or(0).checked_rem(untried.len()).filter(|_| current.tried.is_empty());",
+            "protocol/anti_entropy/repair.rs",
+            "if untried.is_empty() {",
+            "if untried.is_empty() || !current.tried.is_empty() {",
         )],
         test: "unit::peers_are_asked_in_turn",
     },
     Mutation {
         what: "repair: no peer is asked for the damaged range",
         edits: &[(
-            "protocol/anti_entropy.rs",
+            "protocol/anti_entropy/repair.rs",
             "self.tasks.push_back(RepairTask::LookForDamage);",
             "",
         )],
@@ -32,15 +32,15 @@ pub(super) const PEER_REPAIR: &[Mutation] = &[
     },
     Mutation {
         what: "digests: a node is named without a majority",
-        edits: &[("protocol/anti_entropy.rs", "votes > size / 2)?;", "votes > 0)?;")],
+        edits: &[("protocol/anti_entropy.rs", "*votes > voters.set_size / 2)?;", "*votes > 0)?;")],
         test: "unit::a_majority_identifies",
     },
     Mutation {
         what: "digests: uncommitted segments are compared",
         edits: &[(
             "protocol/anti_entropy.rs",
-            "Own::NotYet => is_stopped = true,",
-            "Own::NotYet => is_stopped = theirs.segment == 0,",
+            "OwnDigest::NotYet => {",
+            "OwnDigest::NotYet if peer_digest.segment != 0 => {} OwnDigest::NotYet => {",
         )],
         test: "unit::digests_are_compared_in_order",
     },

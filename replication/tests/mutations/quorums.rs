@@ -6,18 +6,18 @@ pub(super) const QUORUMS: &[Mutation] = &[
     Mutation {
         what: "a commit quorum has one replica too few",
         edits: &[(
-            "protocol/members.rs",
-            "places.get(commit_quorum(places.len()) - 1)?",
-            "places.get(commit_quorum(places.len()) - 2)?",
+            "protocol/quorum.rs",
+            "commit_quorum(durable.len()) - 1",
+            "commit_quorum(durable.len()) - 2",
         )],
         test: CLUSTERS,
     },
     Mutation {
         what: "a batch of an earlier epoch commits itself",
         edits: &[(
-            "protocol/members.rs",
-            "(place.epoch == own_epoch).then_some(place)",
-            "{ let _ = own_epoch; Some(place) }",
+            "protocol/quorum.rs",
+            "(on_quorum.epoch == own_epoch).then_some(on_quorum)",
+            "{ let _ = own_epoch; Some(on_quorum) }",
         )],
         test: "unit::a_commit_needs",
     },
@@ -30,26 +30,26 @@ pub(super) const QUORUMS: &[Mutation] = &[
         what: "a replica with lost records counts",
         edits: &[(
             "protocol/node.rs",
-            "set.counts(node, summary.incarnation) && summary.missing.is_none()",
-            "set.counts(node, summary.incarnation)",
+            "self.suspicion.is_none() && summary.missing.is_none()",
+            "self.suspicion.is_none()",
         )],
         test: "unit::data_loss_",
     },
     Mutation {
         what: "a replica with lost records counts again before it has the leader's records",
         edits: &[(
-            "protocol/follower.rs",
-            "position(&self.durable) >= position(&theirs.end).max(acked);",
-            "position(&self.durable) >= acked;",
+            "protocol/data_loss.rs",
+            ">= SegmentOffset::of(&leader_summary.end).max(acked)",
+            ">= acked",
         )],
         test: "unit::data_loss_ends",
     },
     Mutation {
         what: "a replica with lost records counts again without the records that it acknowledged",
         edits: &[(
-            "protocol/follower.rs",
-            "position(&self.durable) >= position(&theirs.end).max(acked);",
-            "position(&self.durable) >= position(&theirs.end);\n        let _ = acked;",
+            "protocol/data_loss.rs",
+            ">= SegmentOffset::of(&leader_summary.end).max(acked)",
+            ">= { let _ = acked; SegmentOffset::of(&leader_summary.end) }",
         )],
         test: "unit::data_loss_ends",
     },
@@ -58,13 +58,13 @@ pub(super) const QUORUMS: &[Mutation] = &[
         edits: &[
             (
                 "protocol/election.rs",
-                "if !counts || !is_whole {",
-                "if { let _ = counts; !is_whole } {",
+                "if !counts || !is_intact {",
+                "if { let _ = counts; !is_intact } {",
             ),
             (
                 "protocol/members.rs",
-                "set.counts(*node, *directory)",
-                "{ let _ = directory; set.directories.contains_key(node) }",
+                "set.counts(*node, *incarnation)",
+                "{ let _ = incarnation; set.directories.contains_key(node) }",
             ),
         ],
         test: "unit::only_votes_of_members_count",
@@ -80,19 +80,15 @@ pub(super) const QUORUMS: &[Mutation] = &[
     },
     Mutation {
         what: "the acknowledgement of an unknown directory counts",
-        edits: &[(
-            "protocol/leader.rs",
-            "self.peers.get(&node).filter(|_| self.counts(node))?;",
-            "self.peers.get(&node)?;",
-        )],
+        edits: &[("protocol/leader.rs", "if !self.counts(node) { return None; }", "")],
         test: "unit::only_acks_of_members",
     },
     Mutation {
         what: "a directory restored from an older copy counts",
         edits: &[(
             "protocol/rollback_detection.rs",
-            "                && promised == self.acked_epoch\n",
-            "                && promised < self.acked_epoch\n",
+            "&& summary.promised.epoch == self.acked_epoch",
+            "&& summary.promised.epoch < self.acked_epoch",
         )],
         test: "unit::k6_",
     },
@@ -100,8 +96,8 @@ pub(super) const QUORUMS: &[Mutation] = &[
         what: "a directory that may be an older copy counts",
         edits: &[(
             "protocol/node.rs",
-            "self.peers.get(&node).filter(|peer| peer.suspicion.is_none());",
-            "self.peers.get(&node);",
+            "self.suspicion.is_none() && summary.missing.is_none()",
+            "summary.missing.is_none()",
         )],
         test: "unit::k6_",
     },
@@ -109,8 +105,8 @@ pub(super) const QUORUMS: &[Mutation] = &[
         what: "other nodes do not learn of a directory restored from an older copy",
         edits: &[(
             "protocol/rollback_detection.rs",
-            "            self.broadcast_summary(mine, false);",
-            "            let _ = mine;",
+            "            self.broadcast_summary(own_summary);",
+            "            let _ = own_summary;",
         )],
         test: "unit::k6_",
     },
@@ -118,28 +114,32 @@ pub(super) const QUORUMS: &[Mutation] = &[
         what: "an outdated message is taken for a loss",
         edits: &[(
             "protocol/rollback_detection.rs",
-            "            self.ask(from, shown);",
-            "            let _ = shown;\n            self.exclude(from);",
+            "self.suspect_rollback(from, history);",
+            "let _ = history; self.exclude(from);",
         )],
         test: CLUSTERS,
     },
     Mutation {
         what: "an acknowledgement of a diverged log counts",
         edits: &[(
-            "protocol/leader.rs",
-            "position(|(end, _)| *end == durable)",
-            "position(|(end, _)| (end.segment, end.offset) == (durable.segment, durable.offset))",
+            "protocol/outbound.rs",
+            "position(|piece| piece.end == durable)",
+            "position(|piece| (piece.end.segment, piece.end.offset) == (durable.segment, durable.offset))",
         )],
         test: "unit::only_sent_positions_are_acked",
     },
     Mutation {
         what: "a stream counts before the follower is ready",
-        edits: &[("protocol/leader.rs", "self.is_ready.then_some(self.acked)", "Some(self.acked)")],
+        edits: &[(
+            "protocol/outbound.rs",
+            "self.is_ready.then_some(self.acked)",
+            "Some(self.acked)",
+        )],
         test: "unit::only_sent_positions_are_acked",
     },
     Mutation {
         what: "a follower that refuses batches gets the whole window again",
-        edits: &[("protocol/leader.rs", "outbound.shrink_window();", "")],
+        edits: &[("protocol/flows.rs", "outbound.shrink_window();", "")],
         test: "unit::a_refusing_follower_gets_a_small_window",
     },
 ];

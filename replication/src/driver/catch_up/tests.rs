@@ -11,8 +11,14 @@ use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 
+struct Thread {
+    storage: Arc<Storage>,
+    requests: Sender<Lookup>,
+    events: UnboundedReceiver<Event>,
+}
+
 /// A log of several segments that is read from disk, and the thread that reads it.
-fn start_thread(disk: &SimDisk) -> (Arc<Storage>, Sender<Lookup>, UnboundedReceiver<Event>) {
+fn start_thread(disk: &SimDisk) -> Thread {
     let mut config = Config::with_segment_bytes(64 << 10);
     config.feed_bytes_max = 1;
     let (replica, _) = Replica::open_on(Arc::new(disk.clone()), config).expect("a new log");
@@ -27,7 +33,7 @@ fn start_thread(disk: &SimDisk) -> (Arc<Storage>, Sender<Lookup>, UnboundedRecei
     let (requests, received) = mpsc::channel();
     let (sender, events) = unbounded_channel();
     spawn_catch_up(Arc::clone(&storage), PathBuf::new(), received, sender).expect("it starts");
-    (storage, requests, events)
+    Thread { storage, requests, events }
 }
 
 /// Reads for a peer from a position. Returns the position after the part.
@@ -38,10 +44,10 @@ fn read(
     from: LogPosition,
 ) -> LogPosition {
     let peer = NodeId::new(peer).expect("not 0");
-    let asked = ReadAsked { peer, stream: 1, from, bytes_max: 10_000, commit_lsn: Lsn::FIRST };
+    let asked = ReadRequest { peer, flow: 1, from, bytes_max: 10_000, commit_lsn: Lsn::FIRST };
     requests.send(Lookup::Read(asked)).expect("it listens");
     match events.blocking_recv() {
-        Some(Event::Read(_, Some(piece))) => piece.end,
+        Some(Event::PieceRead { piece: Some(piece), .. }) => piece.end,
         _ => panic!("it is there"),
     }
 }
@@ -49,7 +55,7 @@ fn read(
 /// An open segment keeps its disk space even after it was trimmed.
 #[test]
 fn an_idle_thread_closes_its_segments() {
-    let (storage, requests, mut events) = start_thread(&SimDisk::new(1));
+    let Thread { storage, requests, mut events } = start_thread(&SimDisk::new(1));
     let mut at = LogPosition::START;
     while at.segment < 2 {
         at = read(&requests, &mut events, 2, at);
@@ -78,20 +84,20 @@ fn an_idle_thread_closes_its_segments() {
 #[test]
 fn the_cluster_state_is_saved_when_there_is_room() {
     let disk = SimDisk::new(1);
-    let (_storage, requests, mut events) = start_thread(&disk);
+    let Thread { storage: _storage, requests, mut events } = start_thread(&disk);
     disk.set_copy_on_write(true);
     disk.set_free_bytes(Some(0));
     requests.send(Lookup::SaveState(ClusterState::default())).expect("it listens");
     read(&requests, &mut events, 2, LogPosition::START);
     disk.set_free_bytes(None);
-    assert!(matches!(events.blocking_recv(), Some(Event::Ended(Ok(_)))));
+    assert!(matches!(events.blocking_recv(), Some(Event::OperationEnded(Ok(_)))));
 }
 
 /// The disk has room again before the first state is repeated.
 #[test]
 fn an_older_cluster_state_replaces_no_newer_one() {
     let disk = SimDisk::new(1);
-    let (storage, requests, mut events) = start_thread(&disk);
+    let Thread { storage, requests, mut events } = start_thread(&disk);
     let state = |since| {
         let members = Members { since: Epoch::new(since), ..[(NodeId::FIRST, 1)].into() };
         ClusterState { members, ..ClusterState::default() }
@@ -102,7 +108,7 @@ fn an_older_cluster_state_replaces_no_newer_one() {
     read(&requests, &mut events, 2, LogPosition::START);
     disk.set_free_bytes(None);
     requests.send(Lookup::SaveState(state(2))).expect("it listens");
-    assert!(matches!(events.blocking_recv(), Some(Event::Ended(Ok(_)))));
+    assert!(matches!(events.blocking_recv(), Some(Event::OperationEnded(Ok(_)))));
     std::thread::sleep(FULL_PAUSE + Duration::from_millis(200));
-    assert_eq!(storage.notes(), Some(state(2)));
+    assert_eq!(storage.cluster_state(), Some(state(2)));
 }

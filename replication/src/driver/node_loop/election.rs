@@ -1,4 +1,4 @@
-//! What the loop does for elections: campaigns, and answers operators who promote this node.
+//! What the loop does for elections: campaigns, and responds to operators who promote this node.
 
 use std::time::Duration;
 
@@ -6,7 +6,8 @@ use cairnlog_engine::answers::Epoch;
 use tokio::sync::oneshot;
 
 use super::NodeLoop;
-use crate::protocol::failover::{ElectionTask, EpochGrant};
+use crate::protocol::failover::ElectionTask;
+use crate::protocol::grant::EpochGrant;
 use crate::protocol::message::Message;
 use crate::protocol::view::RoleKind;
 
@@ -14,62 +15,64 @@ impl NodeLoop {
     /// Campaigns or steps down, if it is time to.
     pub(super) fn run_election(&mut self) {
         let now_ms = self.now_ms;
-        let node = &mut self.node;
-        let failover = &mut self.failover;
-        let mut register = self.outputs.register.as_mut();
-        if let Some(register) = &mut register {
-            failover.yields = register.note_node(node, now_ms);
+        if let Some(register) = &mut self.outputs.register {
+            self.failover.yields = register.note_node(&self.node, now_ms);
         }
-        let is_stopping = failover.handover.awaits_successor(now_ms, node);
-        failover.check_node(now_ms, &mut self.outputs.random, node);
-        self.watcher.handle_backoff(failover.backoff_ms());
-        let limit = Duration::from_millis(failover.register_ms_max());
-        while let Some(task) = failover.poll_task() {
-            match (task, &register) {
-                (ElectionTask::Send(to, message), _) => {
-                    // A handover before an orderly stop needs no attention.
+        let is_stopping = self.failover.handover.awaits_successor(now_ms, &self.node);
+        self.failover.check_node(now_ms, &mut self.outputs.random, &self.node);
+        self.watcher.handle_backoff(self.failover.backoff_ms());
+
+        let limit = Duration::from_millis(self.failover.register_ms_max());
+        while let Some(task) = self.failover.poll_task() {
+            match task {
+                ElectionTask::Send(to, message) => {
+                    // A handover before an orderly stop needs no attention of an operator.
                     if message == Message::HandOver && !is_stopping {
                         self.watcher.handle_handover(to, now_ms);
                     }
-                    if let Some((_, link)) = self.links.get(&to) {
-                        link.send(message);
+                    self.send(to, message);
+                }
+                ElectionTask::AcquireEpoch { number, request } => {
+                    if let Some(register) = &self.outputs.register {
+                        register.acquire_epoch(number, request, self.node.promised(), limit);
                     }
                 }
-                (ElectionTask::Take { number, claim }, Some(register)) => {
-                    register.acquire_epoch(number, claim, node.promised(), limit);
+                ElectionTask::Activate(epoch) => {
+                    if let Some(register) = &self.outputs.register {
+                        register.activate(epoch, limit);
+                    }
                 }
-                (ElectionTask::Activate(epoch), Some(register)) => register.activate(epoch, limit),
-                (ElectionTask::Stand(epoch, sets), _) => node.campaign_for(now_ms, epoch, sets),
-                (ElectionTask::StepDown, _) => node.stop_leading(),
-                (ElectionTask::Take { .. } | ElectionTask::Activate(_), None) => {}
+                ElectionTask::Campaign(epoch, sets) => self.node.campaign_for(now_ms, epoch, sets),
+                ElectionTask::StepDown => self.node.stop_leading(),
             }
         }
-        if register.is_none() {
-            node.campaign_with_replaced(now_ms);
+
+        if self.outputs.register.is_none() {
+            self.node.campaign_with_replaced(now_ms);
         }
     }
 
     /// Handles the register's response to a request for an epoch.
-    pub(super) fn handle_taken(&mut self, number: u64, given: EpochGrant) {
-        let is_given = matches!(given, EpochGrant::Yours(..));
-        let now = (self.now_ms, (self.outputs.random)());
-        self.failover.handle_taken(now, number, given, &self.node);
-        if !is_given && self.node.role() == RoleKind::Follower {
-            self.answer_promotion(Err("the register did not grant an epoch".to_owned()));
+    pub(super) fn handle_epoch_response(&mut self, number: u64, grant: EpochGrant) {
+        let is_granted = matches!(grant, EpochGrant::Yours(..));
+        let random = (self.outputs.random)();
+        self.failover.handle_epoch_response(self.now_ms, random, number, grant, &self.node);
+        if !is_granted && self.node.role() == RoleKind::Follower {
+            self.finish_promotion(Err("the register did not grant an epoch".to_owned()));
         }
     }
 
     /// Campaigns for an operator who waits for the outcome.
-    pub(super) fn campaign(&mut self, answer: oneshot::Sender<Result<Epoch, String>>) {
-        self.promotion = Some(answer);
+    pub(super) fn campaign(&mut self, response: oneshot::Sender<Result<Epoch, String>>) {
+        self.promotion = Some(response);
         self.failover.campaign(self.now_ms, &self.node);
         if self.failover.manual.is_some() && self.node.role() == RoleKind::Follower {
             self.run_election();
         }
-        // The register may have to answer first.
-        if self.node.role() != RoleKind::Candidate && !self.failover.is_taking() {
+        // While a campaign or a request to the register is in progress, the operator waits.
+        if self.node.role() != RoleKind::Candidate && !self.failover.is_acquiring_epoch() {
             let led = self.node.led_epoch();
-            self.answer_promotion(led.ok_or_else(|| self.why_it_cannot_lead()));
+            self.finish_promotion(led.ok_or_else(|| self.why_it_cannot_lead()));
         }
     }
 
@@ -85,10 +88,10 @@ impl NodeLoop {
         text.to_owned()
     }
 
-    pub(super) fn answer_promotion(&mut self, answer: Result<Epoch, String>) {
+    pub(super) fn finish_promotion(&mut self, response: Result<Epoch, String>) {
         if let Some(promotion) = self.promotion.take() {
             // The send fails only if the operator no longer waits.
-            let _ = promotion.send(answer);
+            let _ = promotion.send(response);
         }
     }
 }

@@ -3,39 +3,47 @@
 use std::collections::BTreeSet;
 
 use cairnlog_engine::replica::LogPosition;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::NodeLoop;
 use crate::driver::node_status::NodeStatus;
 use crate::driver::watcher::Report;
 use crate::protocol::action::Notice;
 use crate::protocol::lineages::Lineages;
+use crate::protocol::segment_offset::SegmentOffset;
 
 /// Maximum delay of the status while events only report progress.
 const STATUS_INTERVAL_MS: u64 = 10;
 
 impl NodeLoop {
-    /// Takes what a client knows of the log's lineages, and answers with what this node knows.
-    pub(super) fn answer_lineages(&mut self, theirs: &Lineages, answer: oneshot::Sender<Lineages>) {
-        self.node.handle_lineages(theirs);
+    /// Merges what a client knows of the log's lineages, and responds with what this node knows.
+    pub(super) fn exchange_lineages(
+        &mut self,
+        reported: &Lineages,
+        response: oneshot::Sender<Lineages>,
+    ) {
+        self.node.handle_lineages(reported);
         // The send fails only if the client is gone.
-        let _ = answer.send(self.node.lineages.clone());
+        let _ = response.send(self.node.lineages.clone());
     }
 
-    /// Passes what the node reports to the coordinator, the waiting operator and the events.
+    /// Passes what the node reports to the manual election, a waiting operator and the watcher.
     pub(super) fn handle_notice(&mut self, notice: Notice) {
         if let Some(notices) = &self.outputs.notices {
             // The send fails only if the test has ended.
             let _ = notices.send(notice);
         }
         if let Some(manual) = &mut self.failover.manual {
-            manual.note(notice, self.promotion.is_some(), self.now_ms);
+            manual.handle_notice(notice, self.now_ms);
+            if matches!(notice, Notice::DidNotLead(..)) && self.promotion.is_some() {
+                manual.handle_failed_promotion();
+            }
         }
         match notice {
-            Notice::Leads(epoch) => self.answer_promotion(Ok(epoch)),
+            Notice::Leads(epoch) => self.finish_promotion(Ok(epoch)),
             Notice::DidNotLead(epoch, reason) => {
                 let reason = self.watcher.text_of(reason);
-                self.answer_promotion(Err(format!("epoch {epoch}: {reason}")));
+                self.finish_promotion(Err(format!("epoch {epoch}: {reason}")));
             }
             _ => {}
         }
@@ -52,24 +60,19 @@ impl NodeLoop {
             self.status_due_ms = now_ms + STATUS_INTERVAL_MS;
             self.note_followers();
         }
-        let own = (self.own, self.durable);
         let commit_lsn = self.node.commit_lsn();
-        let progress = self.status_source.ack_progress(&self.node, own, commit_lsn, now_ms);
-        self.ack_progress.send_if_modified(|published| {
-            let changed = *published != progress;
-            if changed {
-                *published = progress;
-            }
-            changed
-        });
-        let led = self.node.led();
-        self.leaders.send_if_modified(|published| std::mem::replace(published, led) != led);
+        let progress =
+            self.status_source.ack_progress(&self.node, self.durable, commit_lsn, now_ms);
+        publish_if_changed(&self.ack_progress, progress);
+        publish_if_changed(&self.leaders, self.node.led());
+
         if is_due {
             self.publish_status(now_ms);
         }
     }
 
-    /// Has the log keep the records that the followers and the backup still need, up to this size.
+    /// Makes the log keep the records that the followers and the backup still need, up to this
+    /// size.
     pub(crate) fn retain(&mut self, bytes_max: u64) {
         self.retain_for_followers_bytes = bytes_max;
         let needed = self.node.needed_segment().min(self.storage.backup_segment());
@@ -83,13 +86,13 @@ impl NodeLoop {
         self.retain(self.retain_for_followers_bytes);
         let replica = self.storage.replica();
         let first_lsn = replica.log().first_lsn();
-        if self.node.leads() && replica.log().has_streams() && first_lsn != self.told_first_lsn {
+        if self.node.leads() && replica.log().has_streams() && first_lsn != self.announced_first_lsn
+        {
             // The followers drop dead records after their leader.
-            self.told_first_lsn = first_lsn;
-            self.node.broadcast_summary(&self.storage.summary(), false);
+            self.announced_first_lsn = first_lsn;
+            self.node.broadcast_summary(&self.storage.summary());
         }
-        let front = replica.front_place();
-        let front = (front.segment, front.offset);
+        let front = SegmentOffset::of(&replica.front_place());
         self.status_source.note_retained(&self.node, replica.first_segment(), front);
         let awaited = self.node.awaited_members();
         // An operator who continued with one survivor wants its quorum to be one disk.
@@ -98,19 +101,22 @@ impl NodeLoop {
     }
 
     fn publish_status(&mut self, now_ms: u64) {
-        self.check_room(now_ms);
+        self.check_free_space(now_ms);
         self.check_refused(now_ms);
         let end = self.storage.replica().end_place();
         let mut status = self.status_source.status(&self.node, now_ms, end);
         status.mismatches = self.anti_entropy.mismatches();
-        match &self.outputs.register {
-            Some(register) => (status.register, status.register_ms) = register.state(),
-            None => status.is_manual = true,
+        if let Some(register) = &self.outputs.register {
+            let (state, activation_ms) = register.state();
+            status.register = state;
+            status.register_ms = activation_ms;
+        } else {
+            status.is_manual = true;
         }
         status.election_failure = self.watcher.election_failure().map(str::to_owned);
         status.refused = self.watcher.refused().map(str::to_owned);
         self.watch(&status, end, now_ms);
-        // First the status: the reader of an event may ask for it.
+        // The status is published before the events, because the reader of an event may request it.
         *self.status.lock() = status;
         while let Some(report) = self.watcher.poll_report() {
             match report {
@@ -121,9 +127,9 @@ impl NodeLoop {
         }
     }
 
-    /// Finds the events since the last call.
+    /// Passes the state of the node and its log to the watcher, which derives events from changes.
     fn watch(&mut self, status: &NodeStatus, end: LogPosition, now_ms: u64) {
-        for discarded in self.storage.take_given_up() {
+        for discarded in self.storage.take_discarded() {
             self.watcher.handle_discarded(&discarded);
         }
         self.watch_log(end, now_ms);
@@ -137,4 +143,15 @@ impl NodeLoop {
         }
         self.watcher.handle_status(status, now_ms);
     }
+}
+
+/// Publishes a value. The receivers wake only if it differs from the previous one.
+fn publish_if_changed<T: PartialEq>(sender: &watch::Sender<T>, value: T) {
+    sender.send_if_modified(|published| {
+        let has_changed = *published != value;
+        if has_changed {
+            *published = value;
+        }
+        has_changed
+    });
 }

@@ -31,25 +31,47 @@ pub(super) struct Refusal {
     pub(super) message: Message,
 }
 
+/// Whether the log has free space for more records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FreeSpace {
+    Available,
+    Exhausted,
+}
+
+/// Holds back one refusal until it is due.
 #[derive(Debug, Default)]
 pub(super) struct RefusalPause {
-    /// Refusals in a row, and the end of the durable records at the last one.
-    refusals: u32,
+    /// The number of refusals since the first one at the same `durable`.
+    repeats: u32,
+    /// The end of the durable records at the last refusal.
     durable: Option<LogPosition>,
-    /// The refusal that waits, and the earliest time to send it.
-    pub(super) waiting: Option<(u64, Refusal)>,
+    waiting: Option<Refusal>,
+    /// The earliest time to send the waiting refusal.
+    due_ms: u64,
 }
 
 impl RefusalPause {
-    /// Takes a refusal, to return it from [`RefusalPause::poll`] when it is due. A waiting one is
-    /// outdated.
+    /// Keeps a refusal until [`RefusalPause::poll`] returns it. It replaces a waiting refusal.
     pub(super) fn handle_refusal(&mut self, now_ms: u64, durable: LogPosition, refusal: Refusal) {
-        let has_progress = self.durable.replace(durable) != Some(durable);
-        self.refusals = if has_progress { 0 } else { self.refusals.saturating_add(1) };
-        let doubled = 1_u64.checked_shl(self.refusals.saturating_sub(1)).unwrap_or(u64::MAX);
-        let pause_ms = PAUSE_MS_MIN.saturating_mul(doubled).min(PAUSE_MS_MAX);
-        let pause_ms = if self.refusals == 0 { 0 } else { pause_ms };
-        self.waiting = Some((now_ms + pause_ms, refusal));
+        let has_progress = self.durable != Some(durable);
+        self.durable = Some(durable);
+        self.repeats = if has_progress { 0 } else { self.repeats.saturating_add(1) };
+
+        self.waiting = Some(refusal);
+        self.due_ms = now_ms + self.pause_ms();
+    }
+
+    fn pause_ms(&self) -> u64 {
+        if self.repeats == 0 {
+            return 0;
+        }
+        let factor = 2_u64.saturating_pow(self.repeats - 1);
+        PAUSE_MS_MIN.saturating_mul(factor).min(PAUSE_MS_MAX)
+    }
+
+    /// The refusal that waits.
+    pub(super) fn waiting(&self) -> Option<&Refusal> {
+        self.waiting.as_ref()
     }
 
     /// Whether a refusal waits.
@@ -58,10 +80,9 @@ impl RefusalPause {
     }
 
     /// The refusal to send now.
-    pub(super) fn poll(&mut self, now_ms: u64, has_room: bool) -> Option<Refusal> {
-        let may_send = has_room || self.refusals == 0;
-        let due = self.waiting.take_if(|(due_ms, _)| may_send && *due_ms <= now_ms);
-        due.map(|(_, refusal)| refusal)
+    pub(super) fn poll(&mut self, now_ms: u64, free_space: FreeSpace) -> Option<Refusal> {
+        let may_send = free_space == FreeSpace::Available || self.repeats == 0;
+        if may_send && self.due_ms <= now_ms { self.waiting.take() } else { None }
     }
 }
 
@@ -74,23 +95,27 @@ mod tests {
         LogPosition { segment: 1, offset: 512, lsn: Lsn::new(lsn), epoch: Epoch::new(1), link: 0 }
     }
 
-    fn refusal(stream: u64) -> Refusal {
+    fn refusal(flow: u64) -> Refusal {
         let peer = NodeId::new(1).expect("not 0");
-        Refusal { peer, connection: 1, message: Message::Unready { stream } }
+        Refusal { peer, connection: 1, message: Message::Unready { flow } }
     }
 
     #[test]
     fn a_refusal_waits_for_room() {
         let mut pause = RefusalPause::default();
-        assert_eq!(pause.poll(0, true), None);
+        assert_eq!(pause.poll(0, FreeSpace::Available), None);
         pause.handle_refusal(1000, end(5), refusal(1));
-        assert_eq!(pause.poll(1000, false), Some(refusal(1)), "R1");
+        assert_eq!(pause.poll(1000, FreeSpace::Exhausted), Some(refusal(1)), "PAUSE-1");
         pause.handle_refusal(1100, end(5), refusal(2));
-        assert_eq!(pause.poll(900_000, false), None);
-        assert_eq!(pause.poll(900_000, true), Some(refusal(2)));
+        assert_eq!(pause.poll(900_000, FreeSpace::Exhausted), None);
+        assert_eq!(pause.poll(900_000, FreeSpace::Available), Some(refusal(2)));
         assert!(!pause.is_waiting());
         pause.handle_refusal(900_100, end(6), refusal(3));
-        assert_eq!(pause.poll(900_100, false), Some(refusal(3)), "records were stored meanwhile");
+        assert_eq!(
+            pause.poll(900_100, FreeSpace::Exhausted),
+            Some(refusal(3)),
+            "records were stored meanwhile"
+        );
     }
 
     #[test]
@@ -98,9 +123,10 @@ mod tests {
         let mut pause = RefusalPause::default();
         let mut now_ms = 0;
         let mut pauses = Vec::new();
-        for stream in 0..80 {
-            pause.handle_refusal(now_ms, end(5), refusal(stream));
-            let due = (now_ms..).step_by(100).find(|at| pause.poll(*at, true).is_some());
+        for flow in 0..80 {
+            pause.handle_refusal(now_ms, end(5), refusal(flow));
+            let due =
+                (now_ms..).step_by(100).find(|at| pause.poll(*at, FreeSpace::Available).is_some());
             let due_ms = due.expect("it is sent");
             pauses.push(due_ms - now_ms);
             now_ms = due_ms;

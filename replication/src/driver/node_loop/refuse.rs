@@ -3,7 +3,7 @@
 use cairnlog_engine::replica::LogPosition;
 
 use super::NodeLoop;
-use super::refusal_pause::Refusal;
+use super::refusal_pause::{FreeSpace, Refusal};
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
@@ -20,49 +20,57 @@ impl NodeLoop {
         }
     }
 
-    /// Refuses a stream: at once, or later if the log cannot take records now.
-    pub(super) fn refuse(&mut self, peer: NodeId, stream: u64) {
+    /// Refuses a flow: at once, or later if the log cannot accept records now.
+    pub(super) fn refuse(&mut self, peer: NodeId, flow: u64) {
         let now_ms = self.now_ms;
-        let message = Message::Unready { stream };
+        let message = Message::Unready { flow };
         self.check_refused(now_ms);
         match self.links.get(&peer) {
-            Some((connection, _)) if self.watcher.refused().is_some() => {
-                let refusal = Refusal { peer, connection: *connection, message };
+            Some(connection) if self.watcher.refused().is_some() => {
+                let refusal = Refusal { peer, connection: connection.number, message };
                 self.refusal_pause.handle_refusal(now_ms, self.durable, refusal);
             }
             _ => self.send(peer, message),
         }
     }
 
-    /// Passes the end of the log to the watcher, which takes progress as the end of a refusal.
+    /// Passes the end of the log to the watcher, which treats progress as the end of a refusal.
     ///
-    /// Records in front of the refused ones can become durable after the refusal. If the leader is
+    /// Records before the refused ones can become durable after the refusal. If the leader is
     /// held back, it sends nothing that would be refused again, so the reason has to stay.
     pub(super) fn watch_log(&mut self, end: LogPosition, now_ms: u64) {
-        let holds_back_leader = self.refusal_pause.waiting.as_ref().is_some_and(|(_, refusal)| {
+        let holds_back_leader = self.refusal_pause.waiting().is_some_and(|refusal| {
             self.node.leader() == Some(refusal.peer)
                 && self.is_current(refusal.peer, refusal.connection)
         });
-        let reason = self.watcher.refused().filter(|_| holds_back_leader).map(str::to_owned);
+        let kept_reason =
+            if holds_back_leader { self.watcher.refused().map(str::to_owned) } else { None };
+
         self.watcher.handle_log(self.durable, end, now_ms);
-        if let Some(reason) = reason.filter(|_| self.watcher.refused().is_none()) {
+        if let Some(reason) = kept_reason
+            && self.watcher.refused().is_none()
+        {
             self.watcher.handle_refused(reason, now_ms);
         }
     }
 
-    /// Checks whether a log that refused records can take them now.
-    pub(super) fn check_room(&mut self, now_ms: u64) {
+    /// Checks whether a log that refused records can accept them now.
+    pub(super) fn check_free_space(&mut self, now_ms: u64) {
         if !self.refusal_pause.is_waiting() && self.watcher.refused().is_none() {
             return;
         }
-        let has_room = self.storage.replica().has_room();
-        if let Some(refusal) = self.refusal_pause.poll(now_ms, has_room)
+        let free_space = if self.storage.replica().has_room() {
+            FreeSpace::Available
+        } else {
+            FreeSpace::Exhausted
+        };
+        if let Some(refusal) = self.refusal_pause.poll(now_ms, free_space)
             && self.is_current(refusal.peer, refusal.connection)
         {
             self.send(refusal.peer, refusal.message);
         }
-        if has_room && !self.refusal_pause.is_waiting() {
-            self.watcher.handle_room(now_ms);
+        if free_space == FreeSpace::Available && !self.refusal_pause.is_waiting() {
+            self.watcher.handle_free_space(now_ms);
         }
     }
 }

@@ -1,8 +1,11 @@
 //! Carries out the tasks of `protocol::anti_entropy` for the event loop.
 
+use cairnlog_engine::SealedDigest;
+
 use super::{NodeLoop, thread_ended};
 use crate::driver::storage::StorageError;
-use crate::protocol::anti_entropy::{DIGESTS_MAX, Own, RepairTask};
+use crate::protocol::anti_entropy::repair::RepairStep;
+use crate::protocol::anti_entropy::{DIGESTS_MAX, OwnDigest, RepairTask};
 use crate::protocol::message::Message;
 
 impl NodeLoop {
@@ -12,29 +15,53 @@ impl NodeLoop {
         let replica = self.storage.replica();
         match task {
             RepairTask::Send(to, message) => self.send(to, message),
-            RepairTask::TellDigests(to, from) => {
-                let digests = replica.digests(from, DIGESTS_MAX);
-                self.send(to, Message::Digests { from, digests });
+            RepairTask::SendDigests { peer, first_segment } => {
+                let digests = replica.digests(first_segment, DIGESTS_MAX);
+                self.send(peer, Message::Digests { from: first_segment, digests });
             }
-            RepairTask::Compare(peer, from, theirs) => {
-                let first = theirs.first().map_or(from, |first| first.segment);
-                let own = replica.digests(first, DIGESTS_MAX);
-                let first_kept = replica.first_segment();
-                let compared = theirs.into_iter().map(|theirs| {
-                    let found = own.iter().find(|own| own.segment == theirs.segment);
-                    let is_gone = theirs.segment < first_kept;
-                    let unknown = if is_gone { Own::Gone } else { Own::NotYet };
-                    (theirs, found.map_or(unknown, |own| Own::Known(*own)))
-                });
-                let compared: Vec<_> = compared.collect();
-                self.anti_entropy.handle_compared(now_ms, peer, from, &compared);
+            RepairTask::Compare { peer, first_segment, digests } => {
+                let compared = self.pair_with_own_digests(first_segment, digests);
+                self.anti_entropy.handle_compared(now_ms, peer, first_segment, &compared);
             }
             RepairTask::LookForDamage => {
                 self.anti_entropy.handle_damaged(now_ms, &replica.damaged_segments());
             }
-            RepairTask::Mend(job) => self.outputs.jobs.send(job).map_err(|_| thread_ended())?,
+            RepairTask::RunJob(job) => self.outputs.jobs.send(job).map_err(|_| thread_ended())?,
             RepairTask::Mismatched(mismatch) => self.watcher.handle_mismatch(mismatch),
         }
         Ok(())
+    }
+
+    /// Adds this replica's version to each of a peer's digests, which start at `first_segment`.
+    fn pair_with_own_digests(
+        &self,
+        first_segment: u64,
+        peer_digests: Vec<SealedDigest>,
+    ) -> Vec<(SealedDigest, OwnDigest)> {
+        let replica = self.storage.replica();
+        let first_sent = peer_digests.first().map_or(first_segment, |digest| digest.segment);
+        let own_digests = replica.digests(first_sent, DIGESTS_MAX);
+        let first_kept = replica.first_segment();
+
+        let mut pairs = Vec::with_capacity(peer_digests.len());
+        for peer_digest in peer_digests {
+            let own = match own_digests.iter().find(|own| own.segment == peer_digest.segment) {
+                Some(own) => OwnDigest::Known(*own),
+                None if peer_digest.segment < first_kept => OwnDigest::Trimmed,
+                None => OwnDigest::NotYet,
+            };
+            pairs.push((peer_digest, own));
+        }
+        pairs
+    }
+
+    /// Handles the result of a job of the repair thread.
+    pub(super) fn handle_repair_step(&mut self, step: RepairStep) {
+        if step == RepairStep::Finished
+            && let Some(segment) = self.anti_entropy.segment_in_repair()
+        {
+            self.watcher.handle_repaired(segment);
+        }
+        self.anti_entropy.handle_step(self.now_ms, step);
     }
 }

@@ -42,12 +42,12 @@ fn leading(end: LogPosition, theirs: LogPosition) -> Node {
         node: node_id(1),
         leader,
         members: [(node_id(1), 11), (node_id(2), 22), (node_id(3), 33)].into(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     };
     let new = summary(11, Promise::default(), LogPosition::START);
     let mut node = Node::new(settings, &new, 0);
@@ -56,27 +56,27 @@ fn leading(end: LogPosition, theirs: LogPosition) -> Node {
         node.handle_message(0, node_id(2), message, mine);
     };
     let hello = summary(22, Promise::default(), LogPosition::START);
-    say(&mut node, Message::Hello { summary: hello, asks: false }, &new);
+    say(&mut node, Message::Hello { summary: hello, wants_summary: false }, &new);
     node.campaign(0);
     let mine = summary(11, promise, LogPosition::START);
     node.handle_promised(promise, &mine);
     let sealed = summary(22, promise, LogPosition::START);
-    say(&mut node, Message::Vote { promised: promise, summary: sealed, heard: None }, &mine);
+    say(&mut node, Message::Vote { promised: promise, summary: sealed, leader_lease: None }, &mine);
     let mine = summary(11, promise, end);
     node.handle_began(0, promise, &mine);
     node.handle_durable(end, &mine);
     let hello = summary(22, promise, theirs);
-    say(&mut node, Message::Hello { summary: hello, asks: false }, &mine);
+    say(&mut node, Message::Hello { summary: hello, wants_summary: false }, &mine);
     let asked = std::iter::from_fn(|| node.poll_action()).find_map(|action| match action {
         Action::LookUp(Lookup::Position { number, .. }) => Some(number),
         _ => None,
     });
-    node.handle_place(node_id(2), asked.expect("its place is looked for"), Some(theirs));
+    node.handle_position(node_id(2), asked.expect("its place is looked for"), Some(theirs));
     let offered = std::iter::from_fn(|| node.poll_action()).find_map(|action| match action {
-        Action::Send { message: Message::Stream { stream, .. }, .. } => Some(stream),
+        Action::Send { message: Message::StartFlow { flow, .. }, .. } => Some(flow),
         _ => None,
     });
-    say(&mut node, Message::Ready { stream: offered.expect("it is offered") }, &mine);
+    say(&mut node, Message::Ready { flow: offered.expect("it is offered") }, &mine);
     assert!(node.leads());
     node
 }
@@ -87,7 +87,7 @@ fn all_waits_for_a_silent_member_until_it_is_out_of_service() {
     let node = leading(end, end);
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
     let all = |snapshot: &mut StatusSource, now_ms| {
-        snapshot.ack_progress(&node, (node_id(1), end), end.lsn, now_ms).all_lsn
+        snapshot.ack_progress(&node, end, end.lsn, now_ms).all_lsn
     };
     assert_eq!(all(&mut snapshot, 0), LogPosition::START.lsn, "node 3 is waited for");
     assert_eq!(all(&mut snapshot, OUT_OF_SERVICE_MS - 1), LogPosition::START.lsn);
@@ -107,7 +107,7 @@ fn a_suspension_puts_no_follower_out_of_service() {
     let node = leading(end, end);
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, Some(OUT_OF_SERVICE_MS));
     for (now_ms, in_service) in [(0, true), (900, true), (60_900, true), (61_000, false)] {
-        let progress = snapshot.ack_progress(&node, (node_id(1), end), Lsn::FIRST, now_ms);
+        let progress = snapshot.ack_progress(&node, end, Lsn::FIRST, now_ms);
         assert_eq!(progress.degraded, !in_service, "at {now_ms}");
         let status = snapshot.status(&node, now_ms, end);
         assert_eq!(status.followers[&node_id(3)].in_service, in_service, "at {now_ms}");
@@ -120,7 +120,7 @@ fn a_follower_with_progress_is_still_behind() {
     let theirs = place(1, 4096, 5);
     let node = leading(end, theirs);
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
-    snapshot.ack_progress(&node, (node_id(1), end), theirs.lsn, 0);
+    snapshot.ack_progress(&node, end, theirs.lsn, 0);
     let status = snapshot.status(&node, 700, end);
     let follower = &status.followers[&node_id(2)];
     assert_eq!((follower.node_id, follower.durable_lsn), (2, theirs.lsn.get()));
@@ -135,10 +135,10 @@ fn a_disconnected_follower_keeps_its_records() {
     let mut node = leading(end, end);
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
     let having = |snapshot: &mut StatusSource, node: &Node| {
-        let progress = snapshot.ack_progress(node, (node_id(1), end), end.lsn, 0);
+        let progress = snapshot.ack_progress(node, end, end.lsn, 0);
         progress.having(end.lsn).iter().map(|node| node.get()).collect::<Vec<_>>()
     };
-    snapshot.note_acked(&node, (node_id(1), end), 0);
+    snapshot.note_acked(&node, end, 0);
     let mine = summary(11, node.promised(), end);
     node.handle_disconnected(node_id(2), &mine);
     assert_eq!(having(&mut snapshot, &node), [1, 2]);
@@ -147,7 +147,7 @@ fn a_disconnected_follower_keeps_its_records() {
         node.handle_connected(node_id(2), &mine);
         assert_eq!(having(&mut snapshot, &node), [1, 2], "it has not reported its log");
         let hello = summary(incarnation, node.promised(), LogPosition::START);
-        let hello = Message::Hello { summary: hello, asks: false };
+        let hello = Message::Hello { summary: hello, wants_summary: false };
         node.handle_message(0, node_id(2), hello, &mine);
         assert_eq!(having(&mut snapshot, &node), expected, "{incarnation}");
         node.handle_disconnected(node_id(2), &mine);
@@ -159,18 +159,21 @@ fn a_follower_that_needs_trimmed_records_is_reported() {
     let end = place(3, 8192, 90);
     let theirs = place(1, 4096, 5);
     let node = leading(end, theirs);
-    assert_eq!((node.needed_by(node_id(2)), node.needed_by(node_id(3))), (Some((1, 4096)), None));
+    assert_eq!(
+        (node.needed_by(node_id(2)), node.needed_by(node_id(3))),
+        (Some((1, 4096).into()), None)
+    );
     assert_eq!(node.needed_segment(), 0, "node 3 may need all of it");
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
-    snapshot.ack_progress(&node, (node_id(1), end), theirs.lsn, 0);
+    snapshot.ack_progress(&node, end, theirs.lsn, 0);
     for (first_segment, retained) in [(0, true), (1, true), (2, false), (3, false)] {
-        snapshot.note_retained(&node, first_segment, (0, 0));
+        snapshot.note_retained(&node, first_segment, (0, 0).into());
         let status = snapshot.status(&node, 700, end);
         let retained_by_node = |f: &FollowerStatus| (f.node_id, f.retained);
         let retained_by_node: Vec<_> = status.followers.values().map(retained_by_node).collect();
         assert_eq!(retained_by_node, [(2, retained), (3, true)], "{first_segment}");
     }
-    snapshot.note_retained(&node, 2, (1, 4096));
+    snapshot.note_retained(&node, 2, (1, 4096).into());
     let status = snapshot.status(&node, 700, end);
     assert!(status.followers[&node_id(2)].retained, "it ends where the log begins");
 }
@@ -184,7 +187,7 @@ fn acks_degrade_to_local_without_a_quorum() {
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, Some(AFTER_MS));
     let mut degraded = |durable: u64, commit: u64, now_ms| {
         let durable = place(1, 8192, durable);
-        snapshot.ack_progress(&node, (node_id(1), durable), Lsn::new(commit), now_ms).degraded
+        snapshot.ack_progress(&node, durable, Lsn::new(commit), now_ms).degraded
     };
     assert!(!degraded(9, 9, 1000), "all is committed");
     assert!(!degraded(20, 9, 2000), "for how long it waits is counted from here");

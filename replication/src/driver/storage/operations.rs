@@ -10,11 +10,12 @@
 use std::io::Write;
 
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::replica::{LogStart, PromiseError, RawError, TransferWriter};
+use cairnlog_engine::replica::{LogPosition, LogStart, PromiseError, RawError};
 use cairnlog_engine::{Lsn, Promise};
 
-use super::{Done, Storage, StorageError, is_final};
-use crate::protocol::action::{Operation, SnapshotChunk};
+use super::{Done, ReceivedCheckpoint, Storage, StorageError, is_final};
+use crate::protocol::action::{Operation, Outcome, SnapshotChunk};
+use crate::protocol::segment_offset::SegmentOffset;
 use crate::protocol::snapshot_install::STATE_BYTES_MAX;
 
 impl Storage {
@@ -33,35 +34,20 @@ impl Storage {
                 Err(PromiseError::Change(error)) => Err(error.into()),
                 Err(_) => Ok(Done::NotBegun),
             },
-            Operation::Cut { number, at } => match self.replica.truncate_to(at) {
-                Ok(truncated) => {
-                    self.note_given_up(truncated, None);
-                    Ok(Done::Cut(number, true))
-                }
-                Err(error) => self.note_change_error(error).map(|()| Done::Cut(number, false)),
-            },
-            Operation::TakeState(chunk) => match self.write_chunk(&chunk) {
-                Ok(done) => Ok(Done::StateTaken(chunk.number, done)),
-                Err(error) => {
-                    self.note_change_error(error).map(|()| Done::StateTaken(chunk.number, false))
-                }
-            },
-            Operation::InstallSnapshot { number, beginning, kept, state_lsn } => {
-                match self.install_snapshot(&beginning, kept, state_lsn) {
-                    Ok(()) => Ok(Done::Cut(number, true)),
-                    Err(error) => self.note_change_error(error).map(|()| Done::Cut(number, false)),
-                }
+            Operation::Truncate { number, at } => {
+                let outcome = self.truncate(at).or_else(|error| self.refusal_of(error))?;
+                Ok(Done::Truncated { number, outcome })
             }
-            Operation::Append(bytes) => match self.replica.append_raw(&bytes) {
-                Ok(()) => Ok(Done::Durable(self.replica.durable_place())),
-                Err(RawError::Append(error)) if is_final(&error) => Err(error.into()),
-                Err(error) => {
-                    if let RawError::Append(error) = &error {
-                        self.note_refused(error);
-                    }
-                    Ok(Done::Refused)
-                }
-            },
+            Operation::WriteChunk(chunk) => {
+                let outcome = self.write_chunk(&chunk).or_else(|error| self.refusal_of(error))?;
+                Ok(Done::ChunkWritten { number: chunk.number, outcome })
+            }
+            Operation::InstallSnapshot { number, beginning, kept, state_lsn } => {
+                let installed = self.install_snapshot(&beginning, kept, state_lsn);
+                let outcome = installed.or_else(|error| self.refusal_of(error))?;
+                Ok(Done::Truncated { number, outcome })
+            }
+            Operation::Append(bytes) => self.append(&bytes),
             Operation::Begin(promise) => self.start_epoch(promise),
             Operation::Refilled => {
                 self.replica.clear_data_loss()?;
@@ -71,19 +57,39 @@ impl Storage {
         }
     }
 
+    fn truncate(&self, at: LogPosition) -> Result<Outcome, ChangeError> {
+        let truncated = self.replica.truncate_to(at)?;
+        self.note_discarded(truncated, None);
+        Ok(Outcome::Completed)
+    }
+
+    /// Appends a piece of another replica's log.
+    fn append(&self, bytes: &[u8]) -> Result<Done, StorageError> {
+        match self.replica.append_raw(bytes) {
+            Ok(()) => Ok(Done::Durable(self.replica.durable_place())),
+            Err(RawError::Append(error)) if is_final(&error) => Err(error.into()),
+            Err(RawError::Append(error)) => {
+                self.note_refused(&error);
+                Ok(Done::Refused)
+            }
+            Err(_) => Ok(Done::Refused),
+        }
+    }
+
     /// Makes a promise durable. The first attempt may return an earlier append error, for example
     /// of a full disk. That is no reason to refuse the promise, so there is a second attempt.
     fn promise(&self, promise: Promise) -> Result<(), PromiseError> {
         match self.replica.promise(promise) {
             Err(PromiseError::Append(error)) if !is_final(&error) => {
-                self.replica.promise(promise)?
+                self.replica.promise(promise)?;
             }
-            promised => promised?,
+            result => result?,
         }
         self.metadata.lock().promised = promise;
         Ok(())
     }
 
+    /// Writes the first batch of the promised epoch, and waits until that batch is durable.
     fn start_epoch(&self, promise: Promise) -> Result<Done, StorageError> {
         if self.replica.promised() != promise {
             return Ok(Done::NotBegun);
@@ -96,40 +102,45 @@ impl Storage {
             },
             Err(PromiseError::Append(error)) if is_final(&error) => Err(error.into()),
             Err(PromiseError::Change(error)) => Err(error.into()),
-            Err(error) => {
-                if let PromiseError::Append(error) = &error {
-                    self.note_refused(error);
-                }
+            Err(PromiseError::Append(error)) => {
+                self.note_refused(&error);
                 Ok(Done::NotBegun)
             }
+            Err(_) => Ok(Done::NotBegun),
         }
     }
 
-    /// Writes a chunk of a checkpoint. False if it does not continue the previous one, makes the
-    /// checkpoint too large, or cannot be written.
-    fn write_chunk(&self, chunk: &SnapshotChunk) -> Result<bool, ChangeError> {
-        let mut received = self.received_checkpoint.lock();
+    /// Writes a chunk of a checkpoint. Refuses a chunk that does not continue the previous one,
+    /// makes the checkpoint too large, or cannot be written.
+    fn write_chunk(&self, chunk: &SnapshotChunk) -> Result<Outcome, ChangeError> {
+        let mut slot = self.received_checkpoint.lock();
         if chunk.offset == 0 {
-            *received = None;
-            *received = Some((self.replica.take_transfer(chunk.state_lsn)?, 0));
+            // The unfinished checkpoint is discarded before the new one is created.
+            *slot = None;
+            let writer = self.replica.take_transfer(chunk.state_lsn)?;
+            *slot = Some(ReceivedCheckpoint { writer, offset: 0 });
         }
-        let bytes = chunk.bytes.len() as u64;
-        let continues = |received: &mut (TransferWriter, u64)| received.1 == chunk.offset;
-        let fits = chunk.offset.saturating_add(bytes) <= STATE_BYTES_MAX;
-        let Some((mut writer, at)) = received.take_if(continues).filter(|_| fits) else {
-            return Ok(false);
+
+        let Some(mut received) = slot.take_if(|received| received.offset == chunk.offset) else {
+            return Ok(Outcome::Refused);
         };
-        if let Err(error) = writer.write_all(&chunk.bytes) {
+        let end = chunk.offset.saturating_add(chunk.bytes.len() as u64);
+        if end > STATE_BYTES_MAX {
+            return Ok(Outcome::Refused);
+        }
+        if let Err(error) = received.writer.write_all(&chunk.bytes) {
             let text = format!("cannot store the leader's checkpoint: {error}");
             *self.refused.lock() = Some(text);
-            return Ok(false);
+            return Ok(Outcome::Refused);
         }
+
         if chunk.is_last {
-            writer.finish()?;
+            received.writer.finish()?;
         } else {
-            *received = Some((writer, at + bytes));
+            received.offset = end;
+            *slot = Some(received);
         }
-        Ok(true)
+        Ok(Outcome::Completed)
     }
 
     /// Installs the received checkpoint and starts the log anew. Records that the other log may
@@ -138,27 +149,32 @@ impl Storage {
     fn install_snapshot(
         &self,
         beginning: &LogStart,
-        kept: Option<(u64, u64)>,
+        kept: Option<SegmentOffset>,
         state_lsn: Lsn,
-    ) -> Result<(), ChangeError> {
-        let kept = kept.map(|at| self.replica.place_at(at)).transpose();
-        let kept = kept.map_err(ChangeError::Unreadable)?.flatten();
-        let kept_lsn = kept.map_or_else(|| self.replica.commit_lsn(), |place| place.lsn);
+    ) -> Result<Outcome, ChangeError> {
+        let divergence = match kept {
+            Some(at) => self.replica.place_at(at.into()).map_err(ChangeError::Unreadable)?,
+            None => None,
+        };
+        let kept_lsn = match divergence {
+            Some(divergence) => divergence.lsn,
+            None => self.replica.commit_lsn(),
+        };
+
         let truncated = self.replica.install_snapshot(beginning, kept_lsn, state_lsn)?;
-        self.note_given_up(truncated, Some(state_lsn));
-        Ok(())
+        self.note_discarded(truncated, Some(state_lsn));
+        Ok(Outcome::Completed)
     }
 
-    /// Returns the error if the log must be reopened. Otherwise keeps it for
-    /// [`Storage::take_refused`], because an operator must act. Ignores it if the log only lacks
-    /// the requested position.
-    fn note_change_error(&self, error: ChangeError) -> Result<(), StorageError> {
+    /// Turns the error of a change into a refusal, unless the log must be reopened. If an operator
+    /// must act, keeps the reason for [`Storage::take_refused`].
+    fn refusal_of(&self, error: ChangeError) -> Result<Outcome, StorageError> {
         match error {
             ChangeError::Poisoned(_) | ChangeError::Closed => return Err(error.into()),
-            // The node compares both logs again.
+            // The log only lacks the requested position. The node compares both logs again.
             ChangeError::NoSuchPlace { .. } | ChangeError::OutOfRange { .. } => {}
             _ => *self.refused.lock() = Some(error.to_string()),
         }
-        Ok(())
+        Ok(Outcome::Refused)
     }
 }

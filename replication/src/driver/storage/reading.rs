@@ -12,30 +12,47 @@ use parking_lot::MutexGuard;
 use super::{Piece, Storage, StorageError};
 use crate::protocol::node_id::NodeId;
 
-/// A stream that reads a segment sequentially.
+/// A flow that reads a segment sequentially.
 #[derive(Debug)]
 pub(in crate::driver) struct Reader {
-    stream: u64,
+    flow: u64,
     pub(super) reader: RawReader,
-    /// The next part, if it was read ahead, and the position before it.
-    pub(super) ahead: Option<(LogPosition, Piece)>,
+    /// The next piece, if it was read ahead.
+    pub(super) ahead: Option<ReadAhead>,
+}
+
+/// A piece that was read before the node requested it.
+#[derive(Clone, Debug)]
+pub(super) struct ReadAhead {
+    /// The position before the piece.
+    from: LogPosition,
+    pub(super) piece: Piece,
+}
+
+/// The result of a read from memory.
+pub(crate) enum MemoryRead {
+    /// The requested part of the log.
+    Piece(Piece),
+    /// The log ends at the requested position.
+    AtEnd,
+    /// The requested part is only on disk.
+    OnlyOnDisk,
 }
 
 impl Reader {
-    /// Whether the next part of this stream starts at this position, and the segment was not
+    /// Whether the next piece of this flow starts at this position, and the segment was not
     /// truncated or trimmed since.
-    pub(super) fn continues_at(&self, stream: u64, from: LogPosition) -> bool {
-        let at = self.ahead.as_ref().map_or(self.reader.place(), |(before, _)| *before);
-        self.stream == stream && at == from && self.reader.is_current()
+    pub(super) fn continues_at(&self, flow: u64, from: LogPosition) -> bool {
+        let at = self.ahead.as_ref().map_or(self.reader.place(), |ahead| ahead.from);
+        self.flow == flow && at == from && self.reader.is_current()
     }
 }
 
 impl Storage {
-    /// Reads the log after a position from memory. `Some(None)` at the end of the log; `None` if
-    /// that part is only on disk.
-    pub(crate) fn read_memory(&self, from: LogPosition, bytes_max: usize) -> Option<Option<Piece>> {
+    /// Reads the log after a position from memory.
+    pub(crate) fn read_memory(&self, from: LogPosition, bytes_max: usize) -> MemoryRead {
         match self.replica.read_buffer((from.segment, from.offset), bytes_max) {
-            BufferRead::AtEnd => Some(None),
+            BufferRead::AtEnd => MemoryRead::AtEnd,
             BufferRead::Pieces(pieces) => {
                 let end = pieces.last().map_or(from, |piece| piece.end);
                 let length = pieces.iter().map(|piece| piece.bytes.len()).sum();
@@ -43,49 +60,55 @@ impl Storage {
                 for piece in &pieces {
                     bytes.extend_from_slice(&piece.bytes);
                 }
-                Some(Some(Piece { end, bytes }))
+                MemoryRead::Piece(Piece { end, bytes })
             }
-            BufferRead::Gone => None,
+            BufferRead::Gone => MemoryRead::OnlyOnDisk,
         }
     }
 
-    /// Reads the log after a position for a peer's stream, from memory or disk. `None` at the end
+    /// Reads the log after a position for a peer's flow, from memory or disk. `None` at the end
     /// of the log.
     ///
-    /// The segment stays open, and keeps its disk space even if it is trimmed, until the stream
+    /// The segment stays open, and keeps its disk space even if it is trimmed, until the flow
     /// reads elsewhere or [`Storage::forget_readers`] is called.
     ///
     /// # Errors
     /// The log cannot be read, or the position was trimmed or truncated.
     pub(crate) fn read(
         &self,
-        (peer, stream): (NodeId, u64),
+        peer: NodeId,
+        flow: u64,
         from: LogPosition,
         bytes_max: usize,
     ) -> Result<Option<Piece>, StorageError> {
-        if let Some(piece) = self.read_memory(from, bytes_max) {
-            return Ok(piece);
+        match self.read_memory(from, bytes_max) {
+            MemoryRead::Piece(piece) => return Ok(Some(piece)),
+            MemoryRead::AtEnd => return Ok(None),
+            MemoryRead::OnlyOnDisk => {}
         }
-        let kept = self.readers().remove(&peer).filter(|kept| kept.continues_at(stream, from));
-        let (mut reader, ahead) = match kept {
-            Some(kept) => (kept.reader, kept.ahead),
+
+        let kept = self.readers().remove(&peer).filter(|kept| kept.continues_at(flow, from));
+        let mut open = match kept {
+            Some(kept) => kept,
             None => {
-                let gone = ReadError::Missing { segment: from.segment, lsn: from.lsn };
-                (self.replica.read_raw(from)?.ok_or(gone)?, None)
+                let missing = ReadError::Missing { segment: from.segment, lsn: from.lsn };
+                let reader = self.replica.read_raw(from)?.ok_or(missing)?;
+                Reader { flow, reader, ahead: None }
             }
         };
-        let piece = match ahead {
-            Some((_, piece)) => Some(piece),
-            None => reader.next(bytes_max)?,
+
+        let piece = match open.ahead.take() {
+            Some(ahead) => Some(ahead.piece),
+            None => open.reader.next(bytes_max)?,
         };
-        if piece.is_some() && reader.is_current() {
-            self.readers().insert(peer, Reader { stream, reader, ahead: None });
+        if piece.is_some() && open.reader.is_current() {
+            self.readers().insert(peer, open);
         }
         Ok(piece)
     }
 
-    /// Reads the next part of a peer's stream ahead, if the stream reads a segment sequentially.
-    /// Keeps at most one part.
+    /// Reads the next piece of a peer's flow ahead, if the flow reads a segment sequentially.
+    /// Keeps at most one piece.
     pub(crate) fn read_ahead(&self, peer: NodeId, bytes_max: usize) {
         // The reader is absent from the map during the read. Only the catch-up thread uses it.
         let Some(mut kept) = self.readers().remove(&peer) else { return };
@@ -94,7 +117,7 @@ impl Storage {
             // Ignore the error: the next read opens a new reader, and returns the error if it
             // persists.
             let Ok(Some(piece)) = kept.reader.next(bytes_max) else { return };
-            kept.ahead = Some((from, piece));
+            kept.ahead = Some(ReadAhead { from, piece });
         }
         self.readers().insert(peer, kept);
     }

@@ -7,6 +7,7 @@ use cairnlog_engine::{Config, Epoch, LeaderId, LogPosition, Promise, Replica};
 
 use super::{Done, Storage};
 use crate::protocol::action::Operation;
+use crate::protocol::action::Outcome;
 use crate::protocol::node_id::NodeId;
 
 #[test]
@@ -26,14 +27,17 @@ fn committed_records_are_not_truncated() {
     let end = storage.replica().durable_place();
     storage.replica().set_commit_lsn(end.lsn);
     for place in [begun, LogPosition::START] {
-        assert_eq!(run(Operation::Cut { number: 7, at: place }), Done::Cut(7, false));
+        assert_eq!(
+            run(Operation::Truncate { number: 7, at: place }),
+            Done::Truncated { number: 7, outcome: Outcome::Refused }
+        );
     }
     assert_eq!(storage.replica().durable_place(), end, "nothing was discarded");
     let refused = storage.take_refused().expect("the error is kept for the operator");
     assert!(refused.contains("committed"), "{refused}");
     assert_eq!(
-        run(Operation::Cut { number: 7, at: end }),
-        Done::Cut(7, true),
+        run(Operation::Truncate { number: 7, at: end }),
+        Done::Truncated { number: 7, outcome: Outcome::Completed },
         "nothing follows it"
     );
 }
@@ -59,14 +63,14 @@ fn a_truncation_without_records_ignores_the_commit_lsn() {
     storage.replica().follow();
     storage.replica().set_commit_lsn(end.lsn.next());
     assert_eq!(
-        run(Operation::Cut { number: 7, at: end }),
-        Done::Cut(7, true),
+        run(Operation::Truncate { number: 7, at: end }),
+        Done::Truncated { number: 7, outcome: Outcome::Completed },
         "no record follows it"
     );
     assert_eq!(storage.replica().durable_place(), end);
 }
 
-/// G2. A truncation invalidates the parts that were read ahead.
+/// READING-1. A truncation invalidates the parts that were read ahead.
 #[test]
 fn a_stream_notices_a_truncation() {
     let mut config = Config::with_segment_bytes(64 << 10);
@@ -87,8 +91,8 @@ fn a_stream_notices_a_truncation() {
     };
     lead(1, 7);
     let peer = NodeId::new(2).expect("not 0");
-    let read = |stream, from| {
-        let read = storage.read((peer, stream), from, 10_000).expect("it is there");
+    let read = |flow, from| {
+        let read = storage.read(peer, flow, from, 10_000).expect("it is there");
         read.expect("there is more")
     };
     let mut at = LogPosition::START;
@@ -101,14 +105,17 @@ fn a_stream_notices_a_truncation() {
     };
     assert!(kept(at), "it reads a sealed segment sequentially");
     let before = read(2, at).bytes;
-    assert_eq!(read(1, at).bytes, before, "another stream opens its own reader");
+    assert_eq!(read(1, at).bytes, before, "another flow opens its own reader");
     let _ = read(1, at);
     storage.replica().follow();
     // The position after the last read. The next part was already read ahead.
     let at = storage.readers()[&peer].reader.place();
     storage.read_ahead(peer, 10_000);
-    let before = storage.readers()[&peer].ahead.clone().expect("it was read").1.bytes;
-    assert_eq!(run(Operation::Cut { number: 1, at }), Done::Cut(1, true));
+    let before = storage.readers()[&peer].ahead.clone().expect("it was read").piece.bytes;
+    assert_eq!(
+        run(Operation::Truncate { number: 1, at }),
+        Done::Truncated { number: 1, outcome: Outcome::Completed }
+    );
     lead(2, 8);
     let after = read(1, at).bytes;
     assert_ne!(after, before, "it is read from the current log");

@@ -6,38 +6,52 @@ pub(super) const BURST: u32 = 4;
 /// After a burst, one more line is allowed per interval.
 pub(super) const LOG_INTERVAL_MS: u64 = 10_000;
 
-/// A state that is true or false and may change often. Limits how often it is logged.
+/// A state that is on or off, and may change often. Limits how often the state is logged.
 #[derive(Debug)]
 pub(super) struct Flap {
     is_on: bool,
     /// Changes since the last log line.
     changes: u64,
-    /// Log lines that are allowed now, and when one more is added.
+    /// Log lines that are allowed now.
     lines_left: u32,
+    /// When one more log line is allowed.
     next_line_ms: u64,
 }
 
+/// What to report after an update of a [`Flap`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FlapReport {
+    /// Whether the update has changed the state.
+    pub(super) has_changed: bool,
+    /// If a log line is due: the number of changes since the last line.
+    pub(super) changes_to_log: Option<u64>,
+}
+
 impl Flap {
-    pub(super) fn new(is_on: bool) -> Flap {
-        Flap { is_on, changes: 0, lines_left: BURST, next_line_ms: 0 }
+    /// A state that starts as off.
+    pub(super) fn new() -> Flap {
+        Flap { is_on: false, changes: 0, lines_left: BURST, next_line_ms: 0 }
     }
 
-    /// Takes the current state. Returns whether it changed and, if it should be logged, the number
-    /// of changes to log.
-    pub(super) fn update(&mut self, is_on: bool, now_ms: u64) -> (bool, Option<u64>) {
-        let changed = is_on != self.is_on;
+    /// Sets the current state.
+    pub(super) fn set(&mut self, is_on: bool, now_ms: u64) -> FlapReport {
+        let has_changed = is_on != self.is_on;
         self.is_on = is_on;
-        self.changes = self.changes + u64::from(changed);
+        if has_changed {
+            self.changes += 1;
+        }
+
         if self.lines_left == BURST {
             self.next_line_ms = now_ms.saturating_add(LOG_INTERVAL_MS);
         } else if now_ms >= self.next_line_ms {
             self.lines_left += 1;
             self.next_line_ms = now_ms.saturating_add(LOG_INTERVAL_MS);
         }
+
         if self.changes == 0 || self.lines_left == 0 {
-            return (changed, None);
+            return FlapReport { has_changed, changes_to_log: None };
         }
         self.lines_left -= 1;
-        (changed, Some(std::mem::take(&mut self.changes)))
+        FlapReport { has_changed, changes_to_log: Some(std::mem::take(&mut self.changes)) }
     }
 }

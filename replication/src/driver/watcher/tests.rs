@@ -22,12 +22,12 @@ fn watcher() -> Watcher {
         node: node_id(1),
         leader: LeaderId { node: 1, incarnation: 11, nonce: 7 },
         members: [(node_id(1), 11), (node_id(2), 22), (node_id(3), 33)].into(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 100,
         lease_ms: 500,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     };
     Watcher::new(&settings, LogPosition::START, 0)
 }
@@ -60,7 +60,7 @@ fn after(watcher: &mut Watcher, status: &NodeStatus, now_ms: u64) -> Vec<String>
     logged(watcher)
 }
 
-/// W2.
+/// WATCHER-2.
 #[test]
 fn a_start_is_no_event() {
     let mut watcher = watcher();
@@ -77,12 +77,12 @@ fn a_new_cluster_is_reported_once() {
         node: node_id(1),
         leader: LeaderId { node: 1, incarnation: 11, nonce: 7 },
         members: Members::default(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 100,
         lease_ms: 500,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     };
     let mut watcher = Watcher::new(&settings, LogPosition::START, 0);
     let mut is = NodeStatus { is_made: false, ..status(RoleKind::Learner) };
@@ -180,7 +180,7 @@ fn changes_of_followers_are_reported() {
     assert_eq!(after(&mut watcher, &is, 5), [""; 0]);
 }
 
-/// W1.
+/// WATCHER-1.
 #[test]
 fn a_flapping_link_is_logged_seldom() {
     let mut watcher = watcher();
@@ -248,9 +248,9 @@ fn refusals_are_reported_until_a_record_is_stored() {
 fn a_refusal_is_forgotten_when_there_is_room() {
     let mut watcher = watcher();
     watcher.handle_refused("the disk is full".to_owned(), 1000);
-    watcher.handle_room(999 + REFUSED_MS);
+    watcher.handle_free_space(999 + REFUSED_MS);
     assert_eq!(watcher.refused(), Some("the disk is full"));
-    watcher.handle_room(1000 + REFUSED_MS);
+    watcher.handle_free_space(1000 + REFUSED_MS);
     assert_eq!(watcher.refused(), None);
 }
 
@@ -259,11 +259,11 @@ fn discarded_records_are_reported_with_their_fork() {
     let mut watcher = watcher();
     let lsns = Lsn::new(5)..Lsn::new(9);
     let fork = Some("a.fork".to_owned());
-    let cut = GivenUp { lsns: lsns.clone(), fork: fork.clone(), state_lsn: None };
+    let cut = Discarded { lsns: lsns.clone(), fork: fork.clone(), state_lsn: None };
     watcher.handle_discarded(&cut);
-    watcher.handle_discarded(&GivenUp { state_lsn: Some(Lsn::new(40)), ..cut });
+    watcher.handle_discarded(&Discarded { state_lsn: Some(Lsn::new(40)), ..cut });
     let none: LsnRange = Lsn::new(5)..Lsn::new(5);
-    watcher.handle_discarded(&GivenUp { lsns: none, fork: None, state_lsn: None });
+    watcher.handle_discarded(&Discarded { lsns: none, fork: None, state_lsn: None });
     assert_eq!(
         logged(&mut watcher),
         [

@@ -287,7 +287,7 @@ impl Log {
     ) -> Result<PendingAppend, Failure> {
         if let Some(error) = pending.refusal().cloned() {
             // The stream may have expired just now, which adds a record of its own.
-            self.handle.tell_appended();
+            self.handle.notify_appended();
             pending.replace_refusal(self.refusal_of(error).await?);
         }
         if must_confirm_leadership(ack, &self.ack_progress().borrow()) {

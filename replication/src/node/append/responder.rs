@@ -101,7 +101,7 @@ impl Responder {
     /// Registers an append, so that its caller gets a response when the ack level is reached.
     pub(super) fn add(&self, log: &Log, append: PendingAppend, caller: ResponseSender) {
         if self.runtime == Runtime::OfNode && append.has_write() {
-            log.handle.tell_appended();
+            log.handle.notify_appended();
         }
         // If the task has ended, this drops the sender, which the caller notices.
         let _ = self.queue.send(QueuedAppend { append, caller });
@@ -126,7 +126,7 @@ impl ResponderTask {
         while has_responders || acknowledger.has_writes_in_flight() {
             let Some(log) = weak_log.upgrade() else { return };
             if self.runtime == Runtime::OfFrontEnd && !queued.is_empty() {
-                log.handle.tell_appended();
+                log.handle.notify_appended();
             }
             let current_progress = progress.borrow_and_update().clone();
             for QueuedAppend { append, caller } in queued.drain(..) {

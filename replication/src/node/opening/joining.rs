@@ -159,7 +159,8 @@ impl Opening {
             };
             let (peer, message) = match event {
                 PeerEvent::Connected(connection) => {
-                    connection.send(Message::Hello { summary: summary.clone(), asks: false });
+                    connection
+                        .send(Message::Hello { summary: summary.clone(), wants_summary: false });
                     continue;
                 }
                 PeerEvent::Disconnected(peer) => {

@@ -107,7 +107,7 @@ impl Opening {
             degrade_after_ms: config.degrade_after.map(in_ms),
             round_trip_ms: in_ms(config.round_trip),
             store,
-            teller: Arc::clone(&self.node.site.event_sink),
+            event_sink: Arc::clone(&self.node.site.event_sink),
         }
     }
 
@@ -188,19 +188,19 @@ fn protocol_settings(config: &ServerConfig, leader: LeaderId, state: ClusterStat
         node: config.node,
         leader,
         members: state.members,
-        shown: state.shown,
+        histories: state.histories,
         window_bytes: config.window_bytes,
         heartbeat_interval_ms,
         lease_ms: heartbeat_interval_ms.saturating_mul(LEASE_HEARTBEATS),
         partner: config.other_replica().map(|node| OtherReplica { node, alone_after_ms }),
-        standing_ms_max: CANDIDATE_MS_MAX.max(in_ms(5 * config.round_trip)),
+        campaign_ms_max: CANDIDATE_MS_MAX.max(in_ms(5 * config.round_trip)),
     }
 }
 
 /// The state of the cluster that is stored beside the log. Fails unless the directory belongs to
 /// node `own`.
 fn cluster_state_of(storage: &Storage, own: NodeId) -> Result<ClusterState, ServerError> {
-    let Some(state) = storage.notes() else {
+    let Some(state) = storage.cluster_state() else {
         let text = "the log belongs to another program, for example `cairnlog bench`: use an empty \
                     directory";
         return Err(ServerError::Config(text.to_owned()));

@@ -90,7 +90,7 @@ impl Log {
                 return Ok(None);
             }
             // This replaces an earlier change that is not done yet.
-            self.handle.tell(Event::Wish(change));
+            self.handle.send(Event::ChangeMembers(change));
             let members: Vec<u64> = status.members.iter().map(|member| member.get()).collect();
             return Ok(Some(Response::Json(json!({ "members": members }).to_string())));
         }
@@ -101,7 +101,7 @@ impl Log {
             self.offer_leadership(&status, deadline.saturating_duration_since(Instant::now()));
         } else {
             self.check_member(change)?;
-            self.handle.tell(Event::Wish(change));
+            self.handle.send(Event::ChangeMembers(change));
         }
         Ok(None)
     }

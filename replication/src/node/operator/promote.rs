@@ -28,7 +28,7 @@ impl Log {
     /// Makes this node campaign, and responds with the result.
     async fn campaign(&self) -> Response {
         let (sender, result) = oneshot::channel();
-        self.handle.tell(Event::Stand(sender));
+        self.handle.send(Event::Promote(sender));
         let Ok(Ok(result)) = timeout(ELECTION_MAX, result).await else {
             // The time is over, the event loop has ended, or a later request has replaced this one.
             let text = "the result is unknown: ask for the status of this node";

@@ -57,7 +57,7 @@ impl PeerHandler {
             PeerHandler::Replica { handle, .. } => {
                 let peer = connection.peer();
                 let link = Box::new(connection.clone());
-                handle.tell(Event::Connected { peer, number, link });
+                handle.send(Event::Connected { peer, number, link });
             }
             PeerHandler::Joining(events) => {
                 let _ = events.send(PeerEvent::Connected(connection.clone()));
@@ -75,7 +75,7 @@ impl PeerHandler {
                 store.handle_message(peer, message);
             }
             PeerHandler::Replica { handle, .. } => {
-                handle.tell(Event::Message { peer, number, message });
+                handle.send(Event::Message { peer, number, message });
             }
             PeerHandler::Joining(events) => {
                 let _ = events.send(PeerEvent::Message { peer, message: Box::new(message) });
@@ -87,7 +87,7 @@ impl PeerHandler {
     pub(super) fn handle_disconnected(&self, peer: NodeId, number: u64) {
         match self {
             PeerHandler::Replica { handle, .. } => {
-                handle.tell(Event::Disconnected { peer, number });
+                handle.send(Event::Disconnected { peer, number });
             }
             PeerHandler::Joining(events) => {
                 let _ = events.send(PeerEvent::Disconnected(peer));

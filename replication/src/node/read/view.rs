@@ -71,7 +71,7 @@ impl Log {
             has_appended |= noted.map_err(|error| self.stream_failure(&error))?;
         }
         if has_appended {
-            self.handle.tell_appended();
+            self.handle.notify_appended();
         }
         Ok(has_appended)
     }

@@ -70,10 +70,10 @@ impl Log {
     /// leaders have committed. A node without a leader serves what it has.
     pub(crate) async fn catch_up(&self, to: Option<Lsn>) -> Result<(), Failure> {
         let mut progress = self.ack_progress();
-        let has_leader =
-            progress.wait_for(|progress| progress.led.is_some() || progress.told_lsn.is_some());
+        let has_leader = progress
+            .wait_for(|progress| progress.led.is_some() || progress.leader_commit_lsn.is_some());
         let leader_commit_lsn = match timeout(FIRST_HEARTBEAT_MAX, has_leader).await {
-            Ok(Ok(progress)) => progress.told_lsn,
+            Ok(Ok(progress)) => progress.leader_commit_lsn,
             _ => return Ok(()),
         };
 
@@ -187,7 +187,7 @@ impl StallDetector {
             let text = "this node is shutting down";
             return Err(failure(Outcome::Retryable, Reason::ShuttingDown, text));
         }
-        let leader_commit_lsn = log.ack_progress().borrow().told_lsn;
+        let leader_commit_lsn = log.ack_progress().borrow().leader_commit_lsn;
         let visible_lsn = log.visible(visibility);
 
         // A node may receive heartbeats and still store nothing, because its disk is full.

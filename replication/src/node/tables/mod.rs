@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use self::checkpoints::Checkpoints;
 use self::upkeep::Upkeep;
 use super::Log;
-use crate::driver::node_status::AckProgress;
+use crate::driver::ack_progress::AckProgress;
 use crate::driver::storage::StorageError;
 use crate::events::{Event, EventKind};
 use crate::producers::{ProducerTable, follow, initial_table, settle_writes, table_for_leader};

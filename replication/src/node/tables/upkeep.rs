@@ -101,7 +101,7 @@ fn maintain_streams(log: &Log) -> Result<(), StreamError> {
                 break;
             }
             streams.submit_due(epoch, &due)?;
-            log.handle.tell_appended();
+            log.handle.notify_appended();
         }
     }
     streams.keep_index()?;

@@ -2,7 +2,7 @@
 
 use cairnlog_engine::{Epoch, LogPosition, Lsn};
 
-use super::{OtherReplica, STORES_NOTHING};
+use super::{OtherReplica, STALL_FACTOR};
 use crate::protocol::common_tests::{LEADERS, actions, new_node, node_id, promise, takes_all};
 use crate::protocol::divergence::Summary;
 use crate::protocol::failover::{ElectionTask, Failover};
@@ -34,7 +34,7 @@ fn leader_of(members: &[(u64, u128)], partner: Option<u64>) -> (Node, Summary) {
 
 fn hello(directory: u128) -> Message {
     let summary = Summary { promised: promise(1), ..Summary::empty(directory) };
-    Message::Hello { summary, asks: false }
+    Message::Hello { summary, wants_summary: false }
 }
 
 fn next(failover: &mut Failover, now_ms: u64, node: &Node) -> Option<ElectionTask> {
@@ -49,15 +49,15 @@ fn one_of_two_continues_alone() {
     assert_eq!((node.alone_from_ms(), node.is_alone()), (BEGAN_MS + AFTER_MS, false));
     node.handle_message(BEGAN_MS, node_id(2), hello(12), &mine);
     node.handle_timeout(1200);
-    let heard = Message::Heard { epoch: Epoch::new(1), sequence: 1 };
-    node.handle_message(1210, node_id(2), heard, &mine);
+    let response = Message::Heard { epoch: Epoch::new(1), sequence: 1 };
+    node.handle_message(1210, node_id(2), response, &mine);
     let alone_ms = 1200 + AFTER_MS;
     let mut failover = Failover::new(50, 250, 0);
     assert_eq!(next(&mut failover, 1210, &node), None);
     assert_eq!(failover.poll_timeout(&node), alone_ms);
     assert_eq!(next(&mut failover, alone_ms - 1, &node), None);
     let task = next(&mut failover, alone_ms, &node);
-    let Some(ElectionTask::Take { claim, .. }) = task else { panic!("{task:?}") };
+    let Some(ElectionTask::AcquireEpoch { request: claim, .. }) = task else { panic!("{task:?}") };
     assert_eq!((claim.insists, claim.wanted), (true, Some([(node_id(1), LEADERS)].into())));
     assert!(node.quorum_until_ms() > alone_ms + AFTER_MS, "there is time for a slow register");
     // Without a register, or with another configured partner, the leader does not continue alone:
@@ -75,12 +75,12 @@ fn a_replica_that_stores_nothing_is_left_out() {
     let mut alone_from_ms = Vec::new();
     for (sequence, now_ms) in (1..).zip((BEGAN_MS..BEGAN_MS + 3000).step_by(50)) {
         node.handle_timeout(now_ms);
-        let heard = Message::Heard { epoch: Epoch::new(1), sequence };
-        node.handle_message(now_ms, node_id(2), heard, &mine);
+        let response = Message::Heard { epoch: Epoch::new(1), sequence };
+        node.handle_message(now_ms, node_id(2), response, &mine);
         alone_from_ms.push(node.alone_from_ms());
     }
     assert_eq!(alone_from_ms.first(), Some(&(BEGAN_MS + AFTER_MS)));
-    assert_eq!(alone_from_ms.last(), Some(&(BEGAN_MS + STORES_NOTHING * AFTER_MS)));
+    assert_eq!(alone_from_ms.last(), Some(&(BEGAN_MS + STALL_FACTOR * AFTER_MS)));
 }
 
 /// A leader that is alone commits faster than the other replica can acknowledge.

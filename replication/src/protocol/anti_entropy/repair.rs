@@ -21,12 +21,13 @@ use crate::protocol::node_id::NodeId;
 /// Time between two searches for damage.
 pub(super) const SEARCH_MS: u64 = 1000;
 
-/// How long to wait for a peer before the next one is asked.
-pub(super) const ANSWER_MS: u64 = 5000;
+/// How long to wait for a peer's response before the request goes to the next peer.
+pub(super) const RESPONSE_MS: u64 = 5000;
 
 /// Time before the next attempt to repair a segment.
 pub(super) const RETRY_MS: u64 = 5000;
 
+/// Maximum number of failed repairs that are remembered.
 const FAILED_MAX: usize = 1024;
 
 /// The state of a repair, as the log reports it.
@@ -48,33 +49,41 @@ pub(crate) enum RepairStep {
 enum Phase {
     /// The log is working on the segment.
     Working,
+    /// A request to a peer is in flight.
     Request(Request),
 }
 
+/// A request for the wanted range. The peer sends the range in parts.
 #[derive(Debug)]
 struct Request {
     peer: NodeId,
     number: u64,
-    /// The received part of the range, and the length of all of it.
+    /// The parts that were received so far.
     bytes: Vec<u8>,
+    /// The length of the whole range; `None` before the first part has arrived.
     total: Option<u64>,
-    until_ms: u64,
+    deadline_ms: u64,
 }
 
+/// The repair of one segment.
 #[derive(Debug)]
 struct Repair {
     segment: u64,
+    /// The range that the log needs next; `None` until the log has examined the segment.
     wanted: Option<Wanted>,
     phase: Phase,
-    /// Peers that lack the wanted range, have not answered, or have already sent it.
+    /// Peers that lack the wanted range, have not responded, or have already sent it.
     tried: BTreeSet<NodeId>,
-    /// Whether one of them lacks the range, or sent wrong bytes.
+    /// Whether a peer in `tried` lacks the range, or sent wrong bytes.
     was_denied: bool,
 }
 
+/// The repair in progress, and the schedule of further repairs.
 #[derive(Debug)]
 pub(super) struct PeerRepair {
+    /// When to search for damaged segments next.
     search_ms: u64,
+    /// The number of the last request to a peer.
     last_number: u64,
     current: Option<Repair>,
     /// Segments that could not be repaired, and when to try them again.
@@ -90,7 +99,7 @@ impl PeerRepair {
     pub(super) fn due_ms(&self) -> u64 {
         match &self.current {
             None => self.search_ms,
-            Some(Repair { phase: Phase::Request(request), .. }) => request.until_ms,
+            Some(Repair { phase: Phase::Request(request), .. }) => request.deadline_ms,
             Some(_) => u64::MAX,
         }
     }
@@ -98,10 +107,11 @@ impl PeerRepair {
 
 impl AntiEntropy {
     /// The segment that is being repaired.
-    pub(crate) fn mending(&self) -> Option<u64> {
+    pub(crate) fn segment_in_repair(&self) -> Option<u64> {
         self.repair.current.as_ref().map(|current| current.segment)
     }
 
+    /// Searches for damage when that is due, and replaces a peer that has not responded in time.
     pub(super) fn continue_repair(&mut self, now_ms: u64) {
         match &mut self.repair.current {
             None if now_ms >= self.repair.search_ms => {
@@ -111,10 +121,10 @@ impl AntiEntropy {
                 }
             }
             Some(Repair { phase: Phase::Request(request), tried, .. })
-                if now_ms >= request.until_ms =>
+                if now_ms >= request.deadline_ms =>
             {
                 tried.insert(request.peer);
-                self.ask_next(now_ms);
+                self.request_from_next_peer(now_ms);
             }
             _ => {}
         }
@@ -124,42 +134,44 @@ impl AntiEntropy {
     /// parity.
     pub(crate) fn handle_damaged(&mut self, now_ms: u64, segments: &[u64]) {
         let repair = &mut self.repair;
-        repair.failed.retain(|_, again_ms| *again_ms > now_ms);
-        let next = segments.iter().find(|segment| !repair.failed.contains_key(segment));
-        let Some(segment) = next.filter(|_| repair.current.is_none() && !self.peers.is_empty())
-        else {
+        repair.failed.retain(|_, retry_ms| *retry_ms > now_ms);
+        if repair.current.is_some() || self.peers.is_empty() {
             return;
-        };
+        }
+        let next = segments.iter().find(|segment| !repair.failed.contains_key(segment));
+        let Some(&segment) = next else { return };
+
         repair.current = Some(Repair {
-            segment: *segment,
+            segment,
             wanted: None,
             phase: Phase::Working,
             tried: BTreeSet::new(),
             was_denied: false,
         });
-        self.tasks.push_back(RepairTask::Mend(Job::Open(*segment)));
+        self.tasks.push_back(RepairTask::RunJob(Job::Open(segment)));
     }
 
     /// Reports the progress of a repair.
     pub(crate) fn handle_step(&mut self, now_ms: u64, step: RepairStep) {
         let Some(current) = &mut self.repair.current else { return };
-        assert!(matches!(current.phase, Phase::Working), "the log has a task");
+        assert!(matches!(current.phase, Phase::Working), "FETCH-1: a step is the result of a job");
         match step {
             RepairStep::Wants(wanted) => {
-                if current.wanted.replace(wanted) != Some(wanted) {
+                if current.wanted != Some(wanted) {
+                    current.wanted = Some(wanted);
                     // A peer that lacked the previous range may have this one.
                     current.tried = BTreeSet::new();
                     current.was_denied = false;
                 }
-                self.ask_next(now_ms);
+                self.request_from_next_peer(now_ms);
             }
             RepairStep::Refused(wanted) => {
                 // The peer that sent the wrong bytes is in `tried` already.
                 current.wanted = Some(wanted);
                 current.was_denied = true;
-                self.ask_next(now_ms);
+                self.request_from_next_peer(now_ms);
             }
-            RepairStep::Complete => self.tasks.push_back(RepairTask::Mend(Job::Finish)),
+            RepairStep::Complete => self.tasks.push_back(RepairTask::RunJob(Job::Finish)),
             RepairStep::Finished => {
                 self.repair.current = None;
                 self.repair.search_ms = now_ms;
@@ -168,6 +180,7 @@ impl AntiEntropy {
         }
     }
 
+    /// Ends the repair without success. The segment is tried again after [`RETRY_MS`].
     fn fail(&mut self, now_ms: u64) {
         let repair = &mut self.repair;
         if let Some(current) = repair.current.take()
@@ -178,78 +191,93 @@ impl AntiEntropy {
         repair.search_ms = now_ms + SEARCH_MS;
     }
 
-    /// Asks the next peer for the wanted range. If all were asked, the repair fails for now.
-    fn ask_next(&mut self, now_ms: u64) {
+    /// Requests the wanted range from the next peer. If all were tried, the repair fails for now.
+    fn request_from_next_peer(&mut self, now_ms: u64) {
         let Some(current) = &mut self.repair.current else { return };
-        // Continues behind the last peer, so that all peers share the work.
-        let after = self.repair.last_number;
-        let untried = self.peers.keys().filter(|peer| !current.tried.contains(peer));
-        let untried: Vec<NodeId> = untried.copied().collect();
-        let nth = usize::try_from(after).unwrap_or(0).checked_rem(untried.len());
-        let Some(peer) = nth.and_then(|nth| untried.get(nth)) else {
-            self.tasks.push_back(RepairTask::Mend(Job::GiveUp(current.was_denied)));
-            return self.fail(now_ms);
-        };
+        let untried: Vec<NodeId> =
+            self.peers.keys().filter(|peer| !current.tried.contains(peer)).copied().collect();
+        if untried.is_empty() {
+            let was_denied = current.was_denied;
+            self.tasks.push_back(RepairTask::RunJob(Job::GiveUp { was_denied }));
+            self.fail(now_ms);
+            return;
+        }
+
+        // The choice rotates with each request, so that all peers share the work.
+        let turn = usize::try_from(self.repair.last_number).unwrap_or(0);
+        let peer = untried[turn % untried.len()];
         self.repair.last_number += 1;
-        let number = self.repair.last_number;
-        let until_ms = now_ms + ANSWER_MS;
-        let request = Request { peer: *peer, number, bytes: Vec::new(), total: None, until_ms };
-        current.phase = Phase::Request(request);
-        self.ask(now_ms);
+        current.phase = Phase::Request(Request {
+            peer,
+            number: self.repair.last_number,
+            bytes: Vec::new(),
+            total: None,
+            deadline_ms: now_ms + RESPONSE_MS,
+        });
+        self.request_next_part(now_ms);
     }
 
     /// Requests the next part of the range.
-    fn ask(&mut self, now_ms: u64) {
+    fn request_next_part(&mut self, now_ms: u64) {
         let Some(Repair { phase: Phase::Request(request), wanted: Some(wanted), .. }) =
             &mut self.repair.current
         else {
-            unreachable!("L1: a peer is asked for a range");
+            unreachable!("FETCH-1: a part is requested only while a range is wanted");
         };
-        request.until_ms = now_ms + ANSWER_MS;
+        request.deadline_ms = now_ms + RESPONSE_MS;
         let number = request.number;
         let skip = request.bytes.len() as u64;
         let message = Message::AskRange { number, at: wanted.at, to: wanted.to, skip };
         self.tasks.push_back(RepairTask::Send(request.peer, message));
     }
 
+    /// Handles a part of a range, whose whole length is `total`.
     pub(super) fn handle_range(
         &mut self,
         now_ms: u64,
         from: NodeId,
-        (number, total, bytes): (u64, u64, Vec<u8>),
+        number: u64,
+        total: u64,
+        bytes: Vec<u8>,
     ) {
         let Some(current) = &mut self.repair.current else { return };
         let Phase::Request(request) = &mut current.phase else { return };
-        if (request.peer, request.number) != (from, number) {
+        if request.peer != from || request.number != number {
             return;
         }
-        let is_known = request.total.is_none_or(|known| known == total);
+
+        let has_same_total = request.total.is_none_or(|earlier| earlier == total);
         request.total = Some(total);
         let length = request.bytes.len() as u64 + bytes.len() as u64;
         let fits = bytes.len() <= PART_BYTES_MAX && length <= total && total <= RANGE_BYTES_MAX;
-        if bytes.is_empty() || !is_known || !fits {
+        if bytes.is_empty() || !has_same_total || !fits {
             // The peer lacks the range, or its content has changed.
             current.tried.insert(from);
             current.was_denied = true;
-            return self.ask_next(now_ms);
+            self.request_from_next_peer(now_ms);
+            return;
         }
+
         request.bytes.extend_from_slice(&bytes);
         if length < total {
-            return self.ask(now_ms);
+            self.request_next_part(now_ms);
+            return;
         }
-        let bytes = std::mem::take(&mut request.bytes);
-        // If the bytes are wrong, another peer is asked.
+
+        let range = std::mem::take(&mut request.bytes);
+        assert_eq!(range.len() as u64, total, "FETCH-2: the log gets only complete ranges");
+        // If the log refuses the bytes, the next request goes to another peer.
         current.tried.insert(from);
         current.phase = Phase::Working;
-        self.tasks.push_back(RepairTask::Mend(Job::Supply(bytes)));
+        self.tasks.push_back(RepairTask::RunJob(Job::Supply(range)));
     }
 
-    /// If this peer was asked for a range, asks the next one.
-    pub(super) fn ask_instead_of(&mut self, now_ms: u64, gone: NodeId) {
+    /// Sends the request in flight to the next peer, if it went to the disconnected peer.
+    pub(super) fn replace_peer(&mut self, now_ms: u64, disconnected: NodeId) {
         if let Some(Repair { phase: Phase::Request(request), .. }) = &self.repair.current
-            && request.peer == gone
+            && request.peer == disconnected
         {
-            self.ask_next(now_ms);
+            self.request_from_next_peer(now_ms);
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of comparing digests, and of repairs with data of peers.
 
+use std::collections::BTreeSet;
+
 use cairnlog_engine::{Epoch, Wanted};
 
 use super::*;
@@ -30,9 +32,10 @@ fn tasks(anti_entropy: &mut AntiEntropy) -> Vec<RepairTask> {
 fn anti_entropy(peers: u64) -> AntiEntropy {
     let mut anti_entropy = AntiEntropy::new(node(1), 0);
     let all = 1..=peers + 1;
-    anti_entropy.counting = (all.clone().count(), all.map(node).collect());
+    anti_entropy
+        .set_voters(Voters { set_size: all.clone().count(), connected: all.map(node).collect() });
     for peer in 2..=peers + 1 {
-        anti_entropy.handle_hello(0, node(peer), true);
+        anti_entropy.add_peer(0, node(peer));
     }
     anti_entropy.handle_timeout(0);
     let asked = tasks(&mut anti_entropy);
@@ -53,7 +56,7 @@ fn asked(tasks: &[RepairTask]) -> (NodeId, u64) {
 /// Starts to repair segment 3, and returns the first request.
 fn start_repair(anti_entropy: &mut AntiEntropy, now_ms: u64) -> (NodeId, u64) {
     anti_entropy.handle_damaged(now_ms, &[3, 4]);
-    assert_eq!(tasks(anti_entropy), [RepairTask::Mend(Job::Open(3))]);
+    assert_eq!(tasks(anti_entropy), [RepairTask::RunJob(Job::Open(3))]);
     anti_entropy.handle_damaged(now_ms, &[3, 4]);
     assert_eq!(tasks(anti_entropy), [], "one at a time");
     anti_entropy.handle_step(now_ms, RepairStep::Wants(wanted(512, 2048)));
@@ -65,11 +68,11 @@ fn part(anti_entropy: &mut AntiEntropy, (from, number): (NodeId, u64), total: u6
     anti_entropy.handle_message(5, from, message);
 }
 
-/// Invariant H2.
+/// Invariant DIGEST-2.
 #[test]
 fn only_peers_with_the_same_log() {
     let mut anti_entropy = AntiEntropy::new(node(1), 0);
-    anti_entropy.handle_hello(0, node(2), false);
+    anti_entropy.handle_disconnected(0, node(2));
     anti_entropy.handle_timeout(5000);
     anti_entropy.handle_damaged(5000, &[3]);
     let asks = Message::AskRange { number: 1, at: place(512), to: 1024, skip: 0 };
@@ -78,18 +81,18 @@ fn only_peers_with_the_same_log() {
     }
     anti_entropy.handle_message(5000, node(2), Message::Digests { from: 0, digests: Vec::new() });
     assert_eq!(tasks(&mut anti_entropy), []);
-    anti_entropy.handle_hello(5000, node(2), true);
+    anti_entropy.add_peer(5000, node(2));
     anti_entropy.handle_timeout(5000);
     let asked = RepairTask::Send(node(2), Message::AskDigests { from: 0 });
     assert_eq!(tasks(&mut anti_entropy), [asked]);
     anti_entropy.handle_message(5000, node(2), asks);
-    assert!(matches!(tasks(&mut anti_entropy)[..], [RepairTask::Mend(Job::Tell(..))]));
-    anti_entropy.handle_hello(5000, node(2), false);
+    assert!(matches!(tasks(&mut anti_entropy)[..], [RepairTask::RunJob(Job::ReadRange(..))]));
+    anti_entropy.handle_disconnected(5000, node(2));
     anti_entropy.handle_timeout(99_000);
     assert_eq!(tasks(&mut anti_entropy), [], "the peer has another log now");
 }
 
-/// Invariant H3.
+/// Invariant DIGEST-3.
 #[test]
 fn one_range_at_a_time() {
     let mut anti_entropy = anti_entropy(2);
@@ -101,19 +104,22 @@ fn one_range_at_a_time() {
     let told = |to, number| {
         let at = place(512);
         let to_offset = 1024;
-        RepairTask::Mend(Job::Tell(node(to), Asked { number, at, to: to_offset, skip: 0 }))
+        RepairTask::RunJob(Job::ReadRange(
+            node(to),
+            RangeRequest { number, at, to: to_offset, skip: 0 },
+        ))
     };
     assert_eq!(ask(&mut anti_entropy, 2, 1), [told(2, 1)]);
     assert_eq!(ask(&mut anti_entropy, 2, 2), []);
     assert_eq!(ask(&mut anti_entropy, 2, 3), []);
     assert_eq!(ask(&mut anti_entropy, 3, 1), [told(3, 1)]);
-    anti_entropy.handle_told(node(2));
+    anti_entropy.handle_range_read(node(2));
     assert_eq!(tasks(&mut anti_entropy), [told(2, 3)], "only the last request is kept");
-    anti_entropy.handle_told(node(2));
+    anti_entropy.handle_range_read(node(2));
     assert_eq!(tasks(&mut anti_entropy), []);
 }
 
-/// Invariant L2.
+/// Invariant FETCH-2.
 #[test]
 fn parts_of_one_range() {
     let mut anti_entropy = anti_entropy(1);
@@ -124,7 +130,7 @@ fn parts_of_one_range() {
     part(&mut anti_entropy, (from.0, from.1 + 1), 5, &[9, 9, 9]);
     assert_eq!(tasks(&mut anti_entropy), [], "response to another request");
     part(&mut anti_entropy, from, 5, &[3, 4, 5]);
-    assert_eq!(tasks(&mut anti_entropy), [RepairTask::Mend(Job::Supply(vec![1, 2, 3, 4, 5]))]);
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(Job::Supply(vec![1, 2, 3, 4, 5]))]);
     part(&mut anti_entropy, from, 5, &[3, 4, 5]);
     assert_eq!(tasks(&mut anti_entropy), [], "the range is complete");
     // The next range is requested from the same peer.
@@ -132,9 +138,9 @@ fn parts_of_one_range() {
     let next = asked(&tasks(&mut anti_entropy));
     assert!(next.0 == from.0 && next.1 != from.1);
     part(&mut anti_entropy, next, 1, &[6]);
-    assert_eq!(tasks(&mut anti_entropy), [RepairTask::Mend(Job::Supply(vec![6]))]);
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(Job::Supply(vec![6]))]);
     anti_entropy.handle_step(0, RepairStep::Complete);
-    assert_eq!(tasks(&mut anti_entropy), [RepairTask::Mend(Job::Finish)]);
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(Job::Finish)]);
     anti_entropy.handle_step(7, RepairStep::Finished);
     assert!(anti_entropy.poll_timeout() <= 7, "other segments may be damaged");
     anti_entropy.handle_timeout(7);
@@ -153,33 +159,34 @@ fn peers_are_asked_in_turn() {
     part(&mut anti_entropy, seen[1], 2, &[1, 2, 3]);
     seen.push(asked(&tasks(&mut anti_entropy)));
     part(&mut anti_entropy, seen[2], 2, &[1, 2]);
-    assert_eq!(tasks(&mut anti_entropy), [RepairTask::Mend(Job::Supply(vec![1, 2]))]);
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(Job::Supply(vec![1, 2]))]);
     anti_entropy.handle_step(5, RepairStep::Refused(wanted(512, 2048)));
     seen.push(asked(&tasks(&mut anti_entropy)));
     let peers: BTreeSet<NodeId> = seen.iter().map(|(peer, _)| *peer).collect();
     assert_eq!(peers.len(), 4, "{seen:?}");
     assert!(anti_entropy.poll_timeout() > 1000);
     anti_entropy.handle_timeout(5005);
-    let is_given_up = |task: &RepairTask| *task == RepairTask::Mend(Job::GiveUp(true));
+    let is_given_up =
+        |task: &RepairTask| *task == RepairTask::RunJob(Job::GiveUp { was_denied: true });
     assert_eq!(tasks(&mut anti_entropy).iter().filter(|task| is_given_up(task)).count(), 1);
     anti_entropy.handle_damaged(5005, &[3]);
     assert_eq!(tasks(&mut anti_entropy), [], "the next attempt is later");
     anti_entropy.handle_damaged(5005, &[3, 4]);
     assert_eq!(
         tasks(&mut anti_entropy),
-        [RepairTask::Mend(Job::Open(4))],
+        [RepairTask::RunJob(Job::Open(4))],
         "other segments are repaired meanwhile"
     );
     anti_entropy.handle_step(5005, RepairStep::Failed);
     anti_entropy.handle_damaged(11_000, &[3]);
-    assert_eq!(tasks(&mut anti_entropy), [RepairTask::Mend(Job::Open(3))]);
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(Job::Open(3))]);
     // No peer has denied the range, so the local copy is not in doubt.
     anti_entropy.handle_step(11_000, RepairStep::Wants(wanted(512, 2048)));
     for _ in 0..4 {
         let (peer, _) = asked(&tasks(&mut anti_entropy));
         anti_entropy.handle_disconnected(11_000, peer);
     }
-    assert_eq!(tasks(&mut anti_entropy), [RepairTask::Mend(Job::GiveUp(false))]);
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(Job::GiveUp { was_denied: false })]);
 }
 
 #[test]
@@ -187,19 +194,24 @@ fn no_range_is_longer_than_the_bound() {
     let mut anti_entropy = anti_entropy(1);
     let from = start_repair(&mut anti_entropy, 0);
     part(&mut anti_entropy, from, RANGE_BYTES_MAX + 1, &[1]);
-    assert_eq!(tasks(&mut anti_entropy), [RepairTask::Mend(Job::GiveUp(true))]);
+    assert_eq!(tasks(&mut anti_entropy), [RepairTask::RunJob(Job::GiveUp { was_denied: true })]);
 }
 
 #[test]
 fn digests_are_compared_in_order() {
     let mut anti_entropy = anti_entropy(1);
-    let tell = |anti_entropy: &mut AntiEntropy, now_ms, from, told: &[(u64, Own)]| {
+    let tell = |anti_entropy: &mut AntiEntropy, now_ms, from, told: &[(u64, OwnDigest)]| {
         let told: Vec<_> = told.iter().map(|(segment, own)| (digest(*segment, 1), *own)).collect();
         anti_entropy.handle_compared(now_ms, node(2), from, &told);
         assert_eq!(tasks(anti_entropy), []);
     };
-    let own = |segment| (segment, Own::Known(digest(segment, 1)));
-    tell(&mut anti_entropy, 10, 0, &[(1, Own::Gone), own(2), own(4), (5, Own::NotYet), own(6)]);
+    let own = |segment| (segment, OwnDigest::Known(digest(segment, 1)));
+    tell(
+        &mut anti_entropy,
+        10,
+        0,
+        &[(1, OwnDigest::Trimmed), own(2), own(4), (5, OwnDigest::NotYet), own(6)],
+    );
     anti_entropy.handle_timeout(1009);
     assert!(
         !tasks(&mut anti_entropy).iter().any(|task| matches!(task, RepairTask::Send(..))),
@@ -223,12 +235,12 @@ fn digests_are_compared_in_order() {
     assert!(anti_entropy.mismatches().is_empty());
 }
 
-/// Invariant K1.
+/// Invariant DIGEST-4.
 #[test]
 fn a_majority_identifies_the_differing_node() {
     let mut anti_entropy = anti_entropy(2);
     let compare = |anti_entropy: &mut AntiEntropy, peer, theirs, own| {
-        let compared = [(digest(3, theirs), Own::Known(digest(3, own)))];
+        let compared = [(digest(3, theirs), OwnDigest::Known(digest(3, own)))];
         anti_entropy.handle_compared(0, node(peer), 3, &compared);
         tasks(anti_entropy)
     };
@@ -256,7 +268,7 @@ fn a_majority_identifies_the_differing_node() {
     assert!(anti_entropy.mismatches().is_empty(), "all replicas agree");
     // Two replicas have no majority, and only members count.
     for counting in [[1, 2].map(node).into(), [1].map(node).into()] {
-        anti_entropy.counting = (2, counting);
+        anti_entropy.set_voters(Voters { set_size: 2, connected: counting });
         compare(&mut anti_entropy, 2, 9, 1);
         assert_eq!(anti_entropy.mismatches(), [mismatch(None)]);
     }

@@ -41,12 +41,12 @@ fn new_node(number: u64, mine: &Summary) -> Node {
         node: node(number),
         leader: LeaderId { node: number, incarnation: number.into(), nonce: 7 },
         members: (1..=3).map(|number| (node(number), number.into())).collect(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     };
     let mut new = Node::new(settings, mine, 0);
     for peer in (1..=3).filter(|peer| *peer != number) {
@@ -61,10 +61,10 @@ fn actions(node: &mut Node) -> Vec<Action> {
 }
 
 fn hello(said: &Summary) -> Message {
-    Message::Hello { summary: said.clone(), asks: false }
+    Message::Hello { summary: said.clone(), wants_summary: false }
 }
 
-/// Invariant F1: the replica does not campaign, but promises epochs to others.
+/// Invariant LOSS-1: the replica does not campaign, but promises epochs to others.
 #[test]
 fn data_loss_allows_promises_but_no_campaign() {
     let mine = with_data_loss(1, place(1, 1024));
@@ -85,7 +85,7 @@ fn data_loss_allows_promises_but_no_campaign() {
     assert!(*promised == asks && summary.missing == mine.missing);
 }
 
-/// Invariant F1: a candidate ignores its vote, and a leader its acknowledgements.
+/// Invariant LOSS-1: a candidate ignores its vote, and a leader its acknowledgements.
 #[test]
 fn data_loss_invalidates_votes_and_acks() {
     for missing in [None, with_data_loss(1, place(1, 1024)).missing] {
@@ -98,23 +98,23 @@ fn data_loss_invalidates_votes_and_acks() {
         let mine = Summary { promised: own, ..mine };
         first.handle_promised(own, &mine);
         actions(&mut first);
-        let sealed = Message::Vote { promised: own, summary: said.clone(), heard: None };
+        let sealed = Message::Vote { promised: own, summary: said.clone(), leader_lease: None };
         first.handle_message(9, node(3), sealed, &mine);
         first.handle_timeout(600);
         let begins = actions(&mut first).contains(&Action::Run(Operation::Begin(own)));
         assert_eq!(begins, missing.is_none());
         assert_eq!(first.counts(node(3)), missing.is_none());
-        assert_eq!(first.counting().1.contains(&node(3)), missing.is_none());
+        assert_eq!(first.voters().connected.contains(&node(3)), missing.is_none());
     }
 }
 
-/// Invariant F1: nodes that remember its acknowledgements do not mistake it for an older copy.
+/// Invariant LOSS-1: nodes that remember its acknowledgements do not mistake it for an older copy.
 #[test]
 fn data_loss_is_not_a_rollback() {
     let mine = summary(2, 1, place(1, 4096));
     for says_so in [true, false] {
         let mut second = new_node(2, &mine);
-        second.note_acked(node(3), Epoch::new(1), (1, 4096));
+        second.note_acked(node(3), Epoch::new(1), (1, 4096).into());
         let said = with_data_loss(1, place(1, 1024));
         let said = if says_so { said } else { Summary { missing: None, ..said } };
         second.handle_message(0, node(3), hello(&said), &mine);
@@ -126,7 +126,7 @@ fn data_loss_is_not_a_rollback() {
         assert_eq!(asked.is_none(), says_so);
         if let Some(number) = asked {
             second.handle_message(0, node(3), Message::Answer { number, summary: said }, &mine);
-            assert!(actions(&mut second).contains(&Action::Notice(Notice::CameWithLess(node(3)))));
+            assert!(actions(&mut second).contains(&Action::Notice(Notice::RolledBack(node(3)))));
             continue;
         }
         // It has every record again.
@@ -162,7 +162,7 @@ fn follows(epoch: u64, theirs: &Summary, durable: LogPosition) -> Vec<Action> {
     done
 }
 
-/// Invariant F2.
+/// Invariant LOSS-2.
 #[test]
 fn data_loss_ends_with_all_acknowledged_records() {
     let is_whole = |epoch, theirs: &Summary, durable| {
@@ -179,9 +179,12 @@ fn data_loss_ends_with_all_acknowledged_records() {
     // never committed.
     let leader = summary(1, 1, place(1, 3072));
     assert!(is_whole(1, &leader, place(1, 3072)));
-    let seen =
-        MemberHistory { acked_epoch: Epoch::new(1), acked: (1, 5120), ..MemberHistory::default() };
-    let leader = Summary { shown: [(node(3), seen)].into(), ..leader };
+    let seen = MemberHistory {
+        acked_epoch: Epoch::new(1),
+        acked: (1, 5120).into(),
+        ..MemberHistory::default()
+    };
+    let leader = Summary { histories: [(node(3), seen)].into(), ..leader };
     assert!(!is_whole(1, &leader, place(1, 4608)));
     assert!(is_whole(1, &leader, place(1, 5120)));
 }

@@ -44,12 +44,12 @@ fn candidate_with(sets: Sets) -> (Node, Summary) {
         node: node(1),
         leader: own_promise().leader,
         members: members(&[1, 2, 3, 4, 5]),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
-        standing_ms_max: STANDING_MS_MAX,
+        campaign_ms_max: STANDING_MS_MAX,
     };
     let mut first = Node::new(settings, &mine, 0);
     for peer in 2..=5 {
@@ -70,17 +70,17 @@ fn receive_vote_with(
     first: &mut Node,
     peer: u64,
     end: u64,
-    heard: Option<LeaderLease>,
+    leader_lease: Option<LeaderLease>,
     mine: &Summary,
 ) -> Vec<Action> {
     let summary = with_log(peer, end);
-    let sealed = Message::Vote { promised: own_promise(), summary, heard };
+    let sealed = Message::Vote { promised: own_promise(), summary, leader_lease };
     first.handle_message(1, node(peer), sealed, mine);
     actions(first)
 }
 
 fn fetches(from: u64) -> [Action; 1] {
-    let message = Message::Fetch { promised: own_promise(), from: (1, 1024) };
+    let message = Message::Fetch { promised: own_promise(), from: (1, 1024).into() };
     [Action::Send { to: node(from), message }]
 }
 
@@ -111,11 +111,15 @@ fn actions_but_notes(node: &mut Node) -> Vec<Action> {
 /// A leader that hands over has acknowledged records at `local` that no other replica has.
 #[test]
 fn the_last_records_of_the_old_leader_are_kept() {
-    let heard = Some(LeaderLease { leader: Some(node(5)), lease_ms: 200 });
+    let leader_lease = Some(LeaderLease { leader: Some(node(5)), lease_ms: 200 });
     let waiting = || {
         let (mut first, mine) = candidate();
-        assert_eq!(receive_vote_with(&mut first, 2, 1024, heard, &mine), []);
-        assert_eq!(receive_vote_with(&mut first, 3, 1024, heard, &mine), [], "the lease goes on");
+        assert_eq!(receive_vote_with(&mut first, 2, 1024, leader_lease, &mine), []);
+        assert_eq!(
+            receive_vote_with(&mut first, 3, 1024, leader_lease, &mine),
+            [],
+            "the lease goes on"
+        );
         (first, mine)
     };
     let (mut first, mine) = waiting();
@@ -174,7 +178,7 @@ fn a_leader_counts_by_its_own_set() {
     let (mut first, mine) = candidate();
     let hello = |from: u64, members: Members| {
         let summary = Summary { members, ..with_log(from, 1024) };
-        Message::Hello { summary, asks: false }
+        Message::Hello { summary, wants_summary: false }
     };
     first.handle_message(0, node(2), hello(2, Members::default()), &mine);
     receive_vote(&mut first, 2, 1024, &mine);

@@ -7,6 +7,8 @@ use crate::protocol::common_tests::{
     LEADERS, SET, actions, end, new_leader_of_three, new_node, node_id, promise, takes_all,
 };
 use crate::protocol::divergence::Summary;
+use crate::protocol::grant::ActivationResult;
+use crate::protocol::members::Members;
 
 const INTERVAL_MS: u64 = 50;
 const LEASE_MS: u64 = 250;
@@ -19,7 +21,7 @@ fn second(promised: Promise) -> (Node, Failover, Summary) {
     for (peer, directory) in [(1, LEADERS), (3, 13)] {
         node.handle_connected(node_id(peer), &mine);
         let summary = Summary { promised, ..Summary::empty(directory) };
-        let hello = Message::Hello { summary, asks: false };
+        let hello = Message::Hello { summary, wants_summary: false };
         node.handle_message(0, node_id(peer), hello, &mine);
     }
     actions(&mut node);
@@ -93,22 +95,24 @@ fn only_a_granted_epoch_is_used() {
         let number = prevote_number(&tasks(failover));
         failover.handle_message(now_ms, node_id(3), &consent(number, true), node);
         let tasks = tasks(failover);
-        let [ElectionTask::Take { number, claim }] = &tasks[..] else { panic!("{tasks:?}") };
+        let [ElectionTask::AcquireEpoch { number, request: claim }] = &tasks[..] else {
+            panic!("{tasks:?}")
+        };
         assert_eq!((claim.above, claim.insists), (Epoch::new(4), false));
         assert_eq!((&claim.members, &claim.wanted), (&members(), &None));
         *number
     };
     let number = takes(&mut failover, &node, now_ms);
-    failover.handle_taken((now_ms, 0), number - 1, yours(5), &node);
+    failover.handle_epoch_response(now_ms, 0, number - 1, yours(5), &node);
     assert_eq!(tasks(&mut failover), [], "response to another request");
-    failover.handle_taken((now_ms, 0), number, EpochGrant::Nothing, &node);
-    failover.handle_taken((now_ms, 0), number, yours(5), &node);
+    failover.handle_epoch_response(now_ms, 0, number, EpochGrant::Nothing, &node);
+    failover.handle_epoch_response(now_ms, 0, number, yours(5), &node);
     assert_eq!(tasks(&mut failover), [], "the request had already failed");
     let now_ms = failover.poll_timeout(&node);
     let number = takes(&mut failover, &node, now_ms);
-    failover.handle_taken((now_ms, 0), number, yours(7), &node);
+    failover.handle_epoch_response(now_ms, 0, number, yours(7), &node);
     let sets = Sets::of(members());
-    assert_eq!(tasks(&mut failover), [ElectionTask::Stand(Epoch::new(7), sets.clone())]);
+    assert_eq!(tasks(&mut failover), [ElectionTask::Campaign(Epoch::new(7), sets.clone())]);
     node.campaign_for(now_ms, Epoch::new(4), sets.clone());
     assert_eq!(node.role(), RoleKind::Follower, "the later epoch is promised");
     node.campaign_for(now_ms, Epoch::new(7), sets);
@@ -130,8 +134,14 @@ fn another_grantee_gets_time_to_lead() {
     failover.check_node(now_ms, || 0, &node);
     let number = prevote_number(&tasks(&mut failover));
     failover.handle_message(now_ms, node_id(3), &consent(number, true), &node);
-    assert!(matches!(tasks(&mut failover)[..], [ElectionTask::Take { .. }]));
-    failover.handle_taken((now_ms, 0), number + 1, EpochGrant::Anothers(Epoch::new(9)), &node);
+    assert!(matches!(tasks(&mut failover)[..], [ElectionTask::AcquireEpoch { .. }]));
+    failover.handle_epoch_response(
+        now_ms,
+        0,
+        number + 1,
+        EpochGrant::Anothers(Epoch::new(9)),
+        &node,
+    );
     let due_ms = failover.poll_timeout(&node);
     assert_eq!(due_ms, now_ms + PATIENCE_MS);
     // No node became leader.
@@ -140,7 +150,7 @@ fn another_grantee_gets_time_to_lead() {
     failover.handle_message(due_ms, node_id(3), &consent(number, true), &node);
     let tasks = tasks(&mut failover);
     assert!(
-        matches!(&tasks[..], [ElectionTask::Take { claim, .. }] if claim.above == Epoch::new(9))
+        matches!(&tasks[..], [ElectionTask::AcquireEpoch { request: claim, .. }] if claim.above == Epoch::new(9))
     );
 }
 
@@ -208,7 +218,7 @@ fn half_of_four_do_not_campaign() {
     let mut node = new_node(2, &mine, &four);
     let connect = |node: &mut Node, peer, summary| {
         node.handle_connected(node_id(peer), &mine);
-        let hello = Message::Hello { summary, asks: false };
+        let hello = Message::Hello { summary, wants_summary: false };
         node.handle_message(0, node_id(peer), hello, &mine);
     };
     connect(&mut node, 3, Summary { promised: promise(4), ..Summary::empty(13) });
@@ -225,7 +235,7 @@ fn half_of_four_do_not_campaign() {
     let missing = Some(Missing { end_lsn: Lsn::new(9), epoch: Epoch::new(4) });
     connect(&mut node, 1, Summary { missing, ..Summary::empty(LEADERS) });
     failover.handle_message(PATIENCE_MS, node_id(3), &consent(number, true), &node);
-    assert!(matches!(tasks(&mut failover)[..], [ElectionTask::Take { .. }]));
+    assert!(matches!(tasks(&mut failover)[..], [ElectionTask::AcquireEpoch { .. }]));
 }
 
 /// A new candidate gets time to lead. When it leads, it is missed like any other leader.
@@ -247,15 +257,15 @@ fn a_silent_new_leader_is_missed() {
     assert_eq!(failover.poll_timeout(&node), 5 + PATIENCE_MS);
     node.handle_message(10, node_id(1), heartbeat(5), &mine);
     failover.check_node(10, || 0, &node);
-    let missed_ms = node.heard.unwrap().lease_ms;
+    let missed_ms = node.leader_lease.unwrap().lease_ms;
     assert!(missed_ms < PATIENCE_MS);
     assert_eq!(failover.poll_timeout(&node), missed_ms);
     // The register has granted an epoch to another node, which now gets its time.
     failover.campaign(20, &node);
-    let Some(ElectionTask::Take { number, .. }) = failover.poll_task() else {
+    let Some(ElectionTask::AcquireEpoch { number, .. }) = failover.poll_task() else {
         panic!("it requests no epoch")
     };
-    failover.handle_taken((20, 0), number, EpochGrant::Anothers(Epoch::new(6)), &node);
+    failover.handle_epoch_response(20, 0, number, EpochGrant::Anothers(Epoch::new(6)), &node);
     failover.check_node(30, || 0, &node);
     assert_eq!(failover.poll_timeout(&node), 20 + PATIENCE_MS);
 }
@@ -295,8 +305,8 @@ fn a_leader_without_a_quorum_steps_down() {
     failover.check_node(1000, || 0, &node);
     assert_eq!(failover.poll_timeout(&node), 1000 + 4 * LEASE_MS);
     node.handle_timeout(1200);
-    let heard = Message::Heard { epoch: Epoch::new(1), sequence: 1 };
-    node.handle_message(1210, node_id(3), heard, &mine);
+    let response = Message::Heard { epoch: Epoch::new(1), sequence: 1 };
+    node.handle_message(1210, node_id(3), response, &mine);
     let until_ms = 1200 + 4 * LEASE_MS;
     failover.check_node(until_ms - 1, || 0, &node);
     assert_eq!(
@@ -349,11 +359,11 @@ fn a_lost_grant_is_discovered() {
     failover.check_node(1001, || 0, &node);
     assert_eq!(tasks(&mut failover), active);
     failover.handle_activated(1002, Epoch::new(1), ActivationResult::Noted, &node);
-    failover.acquire_epoch(2000, &node, true, Some(node.own_directory()));
-    let [ElectionTask::Take { number, .. }] = tasks(&mut failover)[..] else {
+    failover.acquire_epoch(2000, &node, Insistence::Forced, Some(node.own_directory()));
+    let [ElectionTask::AcquireEpoch { number, .. }] = tasks(&mut failover)[..] else {
         panic!("it asks the register")
     };
-    failover.handle_taken((2100, 0), number, EpochGrant::Nothing, &node);
+    failover.handle_epoch_response(2100, 0, number, EpochGrant::Nothing, &node);
     failover.check_node(2101, || 0, &node);
     assert_eq!(tasks(&mut failover), active);
 }
@@ -367,8 +377,8 @@ fn a_replaced_directory_becomes_a_member() {
     let at = |node: &mut Node, failover: &mut Failover, now_ms| {
         node.handle_timeout(now_ms);
         for sequence in 0..20 {
-            let heard = Message::Heard { epoch: Epoch::new(1), sequence };
-            node.handle_message(now_ms, node_id(2), heard, &mine);
+            let response = Message::Heard { epoch: Epoch::new(1), sequence };
+            node.handle_message(now_ms, node_id(2), response, &mine);
         }
         failover.check_node(now_ms, || 0, node);
         tasks(failover)
@@ -379,7 +389,7 @@ fn a_replaced_directory_becomes_a_member() {
     node.handle_connected(node_id(3), &mine);
     let hello = |directory| {
         let summary = Summary { promised: promise(1), ..Summary::empty(directory) };
-        Message::Hello { summary, asks: false }
+        Message::Hello { summary, wants_summary: false }
     };
     node.handle_message(1000, node_id(3), hello(23), &mine);
     node.handle_message(1000, node_id(2), hello(12), &mine);
@@ -388,18 +398,20 @@ fn a_replaced_directory_becomes_a_member() {
     node.handle_message(1011, node_id(2), hello(12), &mine);
     takes_all(&mut node, 2, begun, &mine);
     assert_eq!(at(&mut node, &mut failover, 1020), [ElectionTask::Activate(Epoch::new(1))]);
-    assert_eq!(at(&mut node, &mut failover, 1030), [], "L5");
+    assert_eq!(at(&mut node, &mut failover, 1030), [], "FAILOVER-5");
     failover.handle_activated(1040, Epoch::new(1), ActivationResult::Noted, &node);
     assert_eq!(at(&mut node, &mut failover, 1050), [], "not immediately");
     let asked = at(&mut node, &mut failover, 1040 + CHANGE_AGAIN_MS);
-    let [ElectionTask::Take { number, claim }] = &asked[..] else { panic!("{asked:?}") };
+    let [ElectionTask::AcquireEpoch { number, request: claim }] = &asked[..] else {
+        panic!("{asked:?}")
+    };
     let wanted = [(node_id(1), LEADERS), (node_id(2), 12), (node_id(3), 23)].into();
     assert_eq!((claim.insists, claim.wanted.as_ref()), (true, Some(&wanted)));
     let members = Members { since: Epoch::new(2), directories: wanted, ..Members::default() };
     let sets = Sets { members: members.clone(), earlier: vec![self::members()] };
     let given = EpochGrant::Yours(Epoch::new(2), sets.clone());
-    failover.handle_taken((2100, 0), *number, given, &node);
-    assert_eq!(tasks(&mut failover), [ElectionTask::Stand(Epoch::new(2), sets.clone())]);
+    failover.handle_epoch_response(2100, 0, *number, given, &node);
+    assert_eq!(tasks(&mut failover), [ElectionTask::Campaign(Epoch::new(2), sets.clone())]);
     node.campaign_for(2100, Epoch::new(2), sets);
     assert_eq!((node.role(), &node.settings.members), (RoleKind::Candidate, &members));
 }
@@ -407,7 +419,7 @@ fn a_replaced_directory_becomes_a_member() {
 /// Passes a message to both state machines, as the event loop does.
 fn receive(failover: &mut Failover, node: &mut Node, now_ms: u64, from: u64, message: Message) {
     failover.note_message(now_ms, &message);
-    if message.is_of_failover() {
+    if message.is_for_failover() {
         failover.handle_message(now_ms, node_id(from), &message, node);
     } else {
         let mine = Summary { promised: node.promised(), ..Summary::empty(12) };
@@ -433,7 +445,7 @@ fn late_prevote_responses_extend_the_wait() {
         }
         match &tasks(&mut failover)[..] {
             [] => {}
-            [ElectionTask::Take { .. }] => {
+            [ElectionTask::AcquireEpoch { .. }] => {
                 assert!(failover.register_ms_max() > 10 * DELAY_MS);
                 return;
             }
@@ -449,14 +461,14 @@ fn followers_wait_longer_for_a_leader_that_stalls() {
     for sequence in 1..=3 {
         receive(&mut failover, &mut node, 600 * sequence, 1, heartbeat_of_epoch_4(sequence));
     }
-    let lease_ends_ms = node.heard.unwrap().lease_ms;
+    let lease_ends_ms = node.leader_lease.unwrap().lease_ms;
     assert_eq!(failover.poll_timeout(&node), lease_ends_ms + 900);
     // The stalls end.
     for sequence in 4..700 {
         let now_ms = 1800 + (sequence - 3) * INTERVAL_MS;
         receive(&mut failover, &mut node, now_ms, 1, heartbeat_of_epoch_4(sequence));
     }
-    assert_eq!(failover.poll_timeout(&node), node.heard.unwrap().lease_ms);
+    assert_eq!(failover.poll_timeout(&node), node.leader_lease.unwrap().lease_ms);
 }
 
 #[test]
@@ -465,7 +477,7 @@ fn lost_heartbeats_cause_no_backoff() {
     for round in 1..=5 {
         receive(&mut failover, &mut node, 600 * round, 1, heartbeat_of_epoch_4(12 * round));
     }
-    assert_eq!(failover.poll_timeout(&node), node.heard.unwrap().lease_ms);
+    assert_eq!(failover.poll_timeout(&node), node.leader_lease.unwrap().lease_ms);
 }
 
 #[test]
@@ -477,9 +489,9 @@ fn a_leader_waits_longer_for_slow_followers() {
         let now_ms = 1000 + (sequence - 1) * INTERVAL_MS;
         node.handle_timeout(now_ms);
         if sequence > 18 {
-            let heard = Message::Heard { epoch: Epoch::new(1), sequence: sequence - 18 };
-            failover.note_message(now_ms, &heard);
-            node.handle_message(now_ms, node_id(3), heard, &mine);
+            let response = Message::Heard { epoch: Epoch::new(1), sequence: sequence - 18 };
+            failover.note_message(now_ms, &response);
+            node.handle_message(now_ms, node_id(3), response, &mine);
         }
         failover.check_node(now_ms, || 0, &node);
     }
@@ -495,7 +507,7 @@ fn the_wait_for_a_slow_register_doubles() {
     let mut now_ms = 0;
     for wait_ms in [2000, 4000, 8000, 16_000, 16_000] {
         failover.campaign(now_ms, &node);
-        assert!(matches!(tasks(&mut failover)[..], [ElectionTask::Take { .. }]));
+        assert!(matches!(tasks(&mut failover)[..], [ElectionTask::AcquireEpoch { .. }]));
         assert_eq!(failover.poll_timeout(&node), now_ms + wait_ms);
         now_ms += wait_ms;
         failover.check_node(now_ms, || 0, &node);

@@ -15,7 +15,7 @@ fn leader_with_all(lsn: u64) -> Node {
     node.handle_durable(end, &mine);
     for (peer, directory) in [(2, 12), (3, 13)] {
         let summary = Summary { promised: promise(1), ..Summary::empty(directory) };
-        let hello = Message::Hello { summary, asks: false };
+        let hello = Message::Hello { summary, wants_summary: false };
         node.handle_message(1000, node_id(peer), hello, &mine);
         takes_all(&mut node, peer, end, &mine);
     }
@@ -45,7 +45,11 @@ fn a_full_leader_asks_a_complete_replica() {
     assert_eq!(handover.successor(9000, &node), None);
     handover.note_refused(9000, &node);
     handover.note_refused(10_000, &node);
-    assert_eq!(handover.successor(10_000, &node), None, "O1: no other replica has the last record");
+    assert_eq!(
+        handover.successor(10_000, &node),
+        None,
+        "HANDOVER-1: no other replica has the last record"
+    );
 }
 
 #[test]
@@ -94,7 +98,7 @@ fn a_stuck_disk_of_two_replicas_is_detected() {
     let mine = Summary { promised: promise(1), ..Summary::empty(LEADERS) };
     let all = LogPosition { segment: 1, offset: 4096, ..end(1, 7) };
     let summary = Summary { promised: promise(1), ..Summary::empty(12) };
-    node.handle_message(1000, node_id(2), Message::Hello { summary, asks: false }, &mine);
+    node.handle_message(1000, node_id(2), Message::Hello { summary, wants_summary: false }, &mine);
     takes_all(&mut node, 2, all, &mine);
     assert_eq!((node.durable.lsn, node.commit_lsn()), (Lsn::FIRST, Lsn::NONE));
     let mut handover = Handover::default();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use cairnlog_engine::{LeaderId, LogPosition, Lsn, Promise};
 
 use super::*;
+use crate::protocol::action::SentPiece;
 use crate::protocol::action::{Action, Lookup, Operation};
 use crate::protocol::common_tests::{actions, node_id as node};
 use crate::protocol::divergence::Summary;
@@ -34,26 +35,26 @@ fn one_of_five(number: u64, promised: Promise, now_ms: u64) -> Node {
         node: node(number),
         leader: promise(1, number).leader,
         members: (1..=5).map(|number| (node(number), number.into())).collect(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 50,
         lease_ms: LEASE_MS,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     };
     let mut one = Node::new(settings, &mine, now_ms);
     for peer in (1..=5).filter(|peer| *peer != number) {
         one.handle_connected(node(peer), &mine);
         let summary = summary(peer, promised);
-        let hello = Message::Hello { summary, asks: false };
+        let hello = Message::Hello { summary, wants_summary: false };
         one.handle_message(now_ms, node(peer), hello, &mine);
     }
     actions(&mut one);
     one
 }
 
-fn vote(number: u64, promised: Promise, heard: Option<LeaderLease>) -> Message {
-    Message::Vote { promised, summary: summary(number, promised), heard }
+fn vote(number: u64, promised: Promise, leader_lease: Option<LeaderLease>) -> Message {
+    Message::Vote { promised, summary: summary(number, promised), leader_lease }
 }
 
 /// A candidate that has requested the votes of the others.
@@ -79,20 +80,20 @@ fn a_lease_starts_when_the_answered_heartbeat_was_sent() {
     first.handle_durable(end, &mine);
     first.handle_timeout(100);
     let hears = |first: &mut Node, peer, sequence| {
-        let heard = Message::Heard { epoch: own.epoch, sequence };
-        first.handle_message(130, node(peer), heard, &mine);
+        let response = Message::Heard { epoch: own.epoch, sequence };
+        first.handle_message(130, node(peer), response, &mine);
     };
     for peer in [2, 3] {
         hears(&mut first, peer, 1);
     }
     assert_eq!(first.confirmed_ms(130), None, "no batch of its epoch is committed");
     for peer in [2, 3] {
-        let hello = Message::Hello { summary: summary(peer, own), asks: false };
+        let hello = Message::Hello { summary: summary(peer, own), wants_summary: false };
         first.handle_message(130, node(peer), hello, &mine);
-        let stream = offer_stream(&mut first, node(peer));
-        first.handle_message(130, node(peer), Message::Ready { stream }, &mine);
-        first.handle_sent(node(peer), stream, Some((end, 512)));
-        let ack = Message::Ack { stream, durable: end };
+        let flow = offer_flow(&mut first, node(peer));
+        first.handle_message(130, node(peer), Message::Ready { flow }, &mine);
+        first.handle_sent(node(peer), flow, Some(SentPiece { end, bytes: 512 }));
+        let ack = Message::Ack { flow, durable: end };
         first.handle_message(130, node(peer), ack, &mine);
     }
     assert_eq!(first.confirmed_ms(130), Some(100), "it starts when the heartbeat was sent");
@@ -106,18 +107,22 @@ fn a_lease_starts_when_the_answered_heartbeat_was_sent() {
     assert_eq!(first.confirmed_ms(170), None, "this node does not lead");
 }
 
-/// Offers a stream from the start of the log to an empty peer. Returns its number.
-fn offer_stream(first: &mut Node, peer: NodeId) -> u64 {
+/// Offers a flow from the start of the log to an empty peer. Returns its number.
+fn offer_flow(first: &mut Node, peer: NodeId) -> u64 {
     let number = actions(first).into_iter().rev().find_map(|action| match action {
         Action::LookUp(Lookup::Position { peer: asks, number, .. }) if asks == peer => Some(number),
         _ => None,
     });
-    first.handle_place(peer, number.expect("the position is looked up"), Some(LogPosition::START));
-    let stream = actions(first).into_iter().find_map(|action| match action {
-        Action::Send { message: Message::Stream { stream, .. }, .. } => Some(stream),
+    first.handle_position(
+        peer,
+        number.expect("the position is looked up"),
+        Some(LogPosition::START),
+    );
+    let flow = actions(first).into_iter().find_map(|action| match action {
+        Action::Send { message: Message::StartFlow { flow, .. }, .. } => Some(flow),
         _ => None,
     });
-    stream.expect("the stream is offered")
+    flow.expect("the flow is offered")
 }
 
 /// Whether the candidate starts its epoch, or else when it will.
@@ -129,13 +134,13 @@ fn start_epoch(node: &mut Node, own: Promise) -> Result<(), Option<u64>> {
     }
 }
 
-/// Invariant E1.
+/// Invariant LEASE-1.
 #[test]
 fn no_epoch_starts_during_a_lease() {
     let (mut second, own, mine) = candidate(2, 1000);
-    let heard = |lease_ms| Some(LeaderLease { leader: Some(node(1)), lease_ms });
-    second.handle_message(1000, node(3), vote(3, own, heard(90)), &mine);
-    second.handle_message(1010, node(4), vote(4, own, heard(50)), &mine);
+    let leader_lease = |lease_ms| Some(LeaderLease { leader: Some(node(1)), lease_ms });
+    second.handle_message(1000, node(3), vote(3, own, leader_lease(90)), &mine);
+    second.handle_message(1010, node(4), vote(4, own, leader_lease(50)), &mine);
     // Writes the members' history, which is due.
     second.handle_timeout(1010);
     assert_eq!(start_epoch(&mut second, own), Err(Some(1090)));
@@ -155,8 +160,8 @@ fn no_epoch_starts_during_a_lease() {
 fn a_vote_ends_the_leaders_lease() {
     for first_answers_first in [true, false] {
         let (mut second, own, mine) = candidate(2, 1000);
-        let heard = Some(LeaderLease { leader: Some(node(1)), lease_ms: 90 });
-        let mut answers = [vote(1, own, None), vote(3, own, heard)];
+        let leader_lease = Some(LeaderLease { leader: Some(node(1)), lease_ms: 90 });
+        let mut answers = [vote(1, own, None), vote(3, own, leader_lease)];
         if !first_answers_first {
             answers.reverse();
         }
@@ -170,7 +175,7 @@ fn a_vote_ends_the_leaders_lease() {
 }
 
 /// The lease that node 3 reports when node 2 requests its vote. Node 3 started at `started_ms` with
-/// the log of `mine`.
+/// the log of `own_summary`.
 fn reported_lease(
     started_ms: u64,
     mine: &Summary,
@@ -182,7 +187,7 @@ fn reported_lease(
     third.handle_connected(node(1), mine);
     third.handle_connected(node(2), mine);
     for peer in [1, 2] {
-        let hello = Message::Hello { summary: summary(peer, mine.promised), asks: false };
+        let hello = Message::Hello { summary: summary(peer, mine.promised), wants_summary: false };
         third.handle_message(started_ms, node(peer), hello, mine);
     }
     if let Some(heard_ms) = heard_ms {
@@ -196,7 +201,7 @@ fn reported_lease(
     third.handle_message(asked_ms, node(2), Message::RequestVote(asked), mine);
     third.handle_promised(asked, &Summary { promised: asked, ..mine.clone() });
     let said = actions(&mut third).into_iter().find_map(|action| match action {
-        Action::Send { message: Message::Vote { heard, .. }, .. } => Some(heard),
+        Action::Send { message: Message::Vote { leader_lease, .. }, .. } => Some(leader_lease),
         _ => None,
     });
     said.expect("node 3 has voted")
@@ -222,8 +227,8 @@ fn heartbeats_are_answered_after_a_durable_promise() {
         let acked = Vec::new();
         let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence, acked };
         third.handle_message(50 * sequence, node(1), heartbeat, &mine);
-        let heard = Message::Heard { epoch: promised.epoch, sequence };
-        actions(third).contains(&Action::Send { to: node(1), message: heard })
+        let response = Message::Heard { epoch: promised.epoch, sequence };
+        actions(third).contains(&Action::Send { to: node(1), message: response })
     };
     assert!(!answers(&mut third, 1), "the promise comes first");
     assert!(!answers(&mut third, 2), "the promise is not durable yet");
@@ -257,8 +262,8 @@ fn a_restarted_node_assumes_a_lease() {
 #[test]
 fn a_vote_does_not_end_the_lease_of_an_unknown_leader() {
     let (mut second, own, mine) = candidate(2, 1000);
-    let heard = Some(LeaderLease { leader: None, lease_ms: 90 });
-    for message in [vote(1, own, heard), vote(3, own, None), vote(4, own, None)] {
+    let leader_lease = Some(LeaderLease { leader: None, lease_ms: 90 });
+    for message in [vote(1, own, leader_lease), vote(3, own, None), vote(4, own, None)] {
         let Message::Vote { summary, .. } = &message else { unreachable!() };
         let from = NodeId::new(u64::try_from(summary.incarnation).expect("small"));
         second.handle_message(1000, from.expect("not 0"), message, &mine);
@@ -273,9 +278,9 @@ fn a_vote_does_not_end_the_lease_of_an_unknown_leader() {
 #[test]
 fn an_endless_lease_does_not_block_forever() {
     let (mut second, own, mine) = candidate(2, 1000);
-    let heard = Some(LeaderLease { leader: None, lease_ms: u64::MAX });
+    let leader_lease = Some(LeaderLease { leader: None, lease_ms: u64::MAX });
     for peer in [3, 4] {
-        second.handle_message(1000, node(peer), vote(peer, own, heard), &mine);
+        second.handle_message(1000, node(peer), vote(peer, own, leader_lease), &mine);
     }
     actions(&mut second);
     for _ in 0..10 {
@@ -293,7 +298,7 @@ fn an_endless_lease_does_not_block_forever() {
 #[test]
 fn the_first_response_counts_after_a_long_round_trip() {
     let mut rounds = Rounds::default();
-    (1..=200).for_each(|sequence| rounds.send(sequence, 40 * sequence));
+    (1..=200).for_each(|sequence| rounds.note_sent(sequence, 40 * sequence));
     rounds.note_response(node(2), 1, 1);
     assert_eq!(rounds.confirmed_ms, Some(40));
 }

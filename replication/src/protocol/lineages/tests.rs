@@ -20,7 +20,7 @@ fn tell(to: &mut Node, known: &[(u128, bool)]) -> Vec<Action> {
     actions(to)
 }
 
-/// G1.
+/// LINEAGE-1.
 #[test]
 fn a_leader_stops_when_its_lineage_was_given_up() {
     let mut leader = new_leader_of_three();
@@ -53,11 +53,11 @@ fn the_log_of_a_peer_shows_its_lineages() {
     let mine = Summary::empty(LEADERS);
     let theirs = Summary::empty(13);
     let summary = Summary { lineage_id: 9, epochs: vec![begun(1, 2), begun(2, 9)], ..theirs };
-    leader.handle_message(2000, node(3), Message::Hello { summary, asks: false }, &mine);
+    leader.handle_message(2000, node(3), Message::Hello { summary, wants_summary: false }, &mine);
     assert_eq!(leader.lineage_conflict(), Some(Conflict::GivenUp));
 }
 
-/// G3.
+/// LINEAGE-3.
 #[test]
 fn a_new_superblock_gives_up_no_lineage() {
     let start = EpochStart { lineage_id: 2, ..start(7) };
@@ -66,19 +66,19 @@ fn a_new_superblock_gives_up_no_lineage() {
     assert_eq!(Lineages::of(&repaired).known, [(9, false)].into());
     let mut leader = new_leader_of_three();
     let mine = Summary::empty(LEADERS);
-    let hello = Message::Hello { summary: repaired, asks: false };
+    let hello = Message::Hello { summary: repaired, wants_summary: false };
     leader.handle_message(2000, node(3), hello, &mine);
     assert!(leader.leads() && leader.lineage_conflict().is_none());
 }
 
-/// G2.
+/// LINEAGE-2.
 #[test]
 fn a_claim_without_a_common_history_is_ignored() {
     let mut leader = new_leader_of_three();
     for known in [&[(9, false)][..], &[(8, true), (9, false)]] {
         let done = tell(&mut leader, known);
         assert!(
-            done.iter().all(|done| matches!(done, Action::Notice(Notice::IsStrange(_)))),
+            done.iter().all(|done| matches!(done, Action::Notice(Notice::ForeignLog(_)))),
             "{done:?}"
         );
     }
@@ -101,7 +101,7 @@ fn a_disputed_lineage_continues_when_the_other_one_gives_way() {
     assert_eq!(leader.role(), RoleKind::Candidate);
 }
 
-/// G4.
+/// LINEAGE-4.
 #[test]
 fn knowledge_merges_in_any_order() {
     let all = [

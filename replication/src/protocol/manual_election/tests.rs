@@ -31,12 +31,12 @@ fn settings(number: u64) -> Settings {
         node: id(number),
         leader: promise(1, number).leader,
         members: (1..=3).map(|number| (id(number), number.into())).collect(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     }
 }
 
@@ -45,7 +45,7 @@ fn connect(node: &mut Node, mine: &Summary, others: &[(u64, Promise)]) {
     for (number, promised) in others {
         let summary = Summary { promised: *promised, ..Summary::empty((*number).into()) };
         node.handle_connected(id(*number), mine);
-        let hello = Message::Hello { summary, asks: false };
+        let hello = Message::Hello { summary, wants_summary: false };
         node.handle_message(0, id(*number), hello, mine);
     }
 }
@@ -85,7 +85,7 @@ fn one_of_two_campaigns_if_the_other_disk_was_replaced() {
     );
     let summary = Summary::empty(22);
     node.handle_connected(id(2), &mine);
-    node.handle_message(0, id(2), Message::Hello { summary, asks: false }, &mine);
+    node.handle_message(0, id(2), Message::Hello { summary, wants_summary: false }, &mine);
     assert!(ManualElection::default().should_campaign(&node, 0));
 }
 
@@ -96,11 +96,12 @@ fn a_refused_promotion_does_not_happen_later() {
     connect(&mut node, &mine, &[(1, promise(3, 1)), (2, promise(3, 1))]);
     let mut manual_election = ManualElection::default();
     let refused = Notice::DidNotLead(own.epoch, Reason::TooFewPromises);
-    manual_election.note(refused, false, 0);
+    manual_election.handle_notice(refused, 0);
     assert!(manual_election.should_campaign(&node, 10), "no operator waited for it");
-    manual_election.note(refused, true, 0);
+    manual_election.handle_notice(refused, 0);
+    manual_election.handle_failed_promotion();
     assert!(!manual_election.should_campaign(&node, 1_000_000));
-    manual_election.note(Notice::Leads(own.epoch), true, 0);
+    manual_election.handle_notice(Notice::Leads(own.epoch), 0);
     assert!(manual_election.should_campaign(&node, 1_000_000), "a later promotion succeeded");
 }
 
@@ -112,15 +113,15 @@ fn a_deposed_leader_campaigns_if_no_other_leads() {
     connect(&mut node, &mine, &[(2, own), (3, promise(5, 3))]);
     let mut manual_election = ManualElection::default();
     assert!(!manual_election.should_campaign(&node, 10_000), "it has not led");
-    manual_election.note(Notice::StoppedLeading(own.epoch), false, 10_000);
+    manual_election.handle_notice(Notice::StoppedLeading(own.epoch), 10_000);
     assert!(!manual_election.should_campaign(&node, 10_000 + DEPOSED_MS - 1));
     assert!(manual_election.should_campaign(&node, 10_000 + DEPOSED_MS));
     assert!(!manual_election.should_campaign(&node, 10_000 + DEPOSED_MS), "pause between attempts");
-    manual_election.note(Notice::Follows(id(3), Epoch::new(5)), false, 20_000);
+    manual_election.handle_notice(Notice::Follows(id(3), Epoch::new(5)), 20_000);
     assert!(!manual_election.should_campaign(&node, 90_000), "another node leads");
     // If it has promised the epoch itself, it waits longer.
     let seal = Message::RequestVote(promise(5, 3));
-    manual_election.note(Notice::StoppedLeading(own.epoch), false, 90_000);
+    manual_election.handle_notice(Notice::StoppedLeading(own.epoch), 90_000);
     node.handle_message(90_000, id(3), seal, &mine);
     assert!(
         std::iter::from_fn(|| node.poll_action())

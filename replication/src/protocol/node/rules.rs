@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use cairnlog_engine::{Epoch, LeaderId, LogPosition, Lsn, Promise};
 
 use super::{Node, Settings};
+use crate::protocol::action::Outcome;
+use crate::protocol::action::SentPiece;
 use crate::protocol::action::{Action, Lookup, Notice, Operation};
 use crate::protocol::common_tests::{actions, node_id as node};
 use crate::protocol::divergence::Summary;
@@ -35,18 +37,18 @@ fn first(mine: &Summary) -> Node {
         node: node(1),
         leader,
         members: (1..=3).map(|number| (node(number), number.into())).collect(),
-        shown: BTreeMap::new(),
+        histories: BTreeMap::new(),
         window_bytes: 4096,
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     };
     let mut first = Node::new(settings, mine, 0);
     for peer in [2, 3] {
         first.handle_connected(node(peer), mine);
         let theirs = summary(peer.into(), Promise::default(), LogPosition::START);
-        let hello = Message::Hello { summary: theirs, asks: false };
+        let hello = Message::Hello { summary: theirs, wants_summary: false };
         first.handle_message(0, node(peer), hello, mine);
     }
     actions(&mut first);
@@ -66,7 +68,7 @@ fn begins(actions: &[Action]) -> bool {
     actions.iter().any(|action| matches!(action, Action::Run(Operation::Begin(_))))
 }
 
-/// Invariant N1.
+/// Invariant NODE-1.
 #[test]
 fn a_vote_follows_a_durable_promise() {
     let mine = summary(1, Promise::default(), LogPosition::START);
@@ -126,7 +128,8 @@ fn only_votes_of_members_count() {
     let (mut first, mine) = candidate();
     let promised = promise(4, 1);
     let theirs = |incarnation| summary(incarnation, promised, LogPosition::START);
-    let seals = |incarnation| Message::Vote { promised, summary: theirs(incarnation), heard: None };
+    let seals =
+        |incarnation| Message::Vote { promised, summary: theirs(incarnation), leader_lease: None };
     first.handle_message(0, node(2), seals(STRANGE), &mine);
     assert!(!begins(&actions(&mut first)), "its directory may have forgotten promises");
     first.handle_message(0, node(3), seals(3), &mine);
@@ -138,7 +141,7 @@ fn a_leader_stops_for_a_later_epoch() {
     let (mut first, mine) = candidate();
     let promised = promise(4, 1);
     let theirs = summary(3, promised, LogPosition::START);
-    let sealed = Message::Vote { promised, summary: theirs, heard: None };
+    let sealed = Message::Vote { promised, summary: theirs, leader_lease: None };
     first.handle_message(0, node(3), sealed, &mine);
     first.handle_began(0, promised, &mine);
     assert!(first.leads());
@@ -156,9 +159,9 @@ fn an_unknown_directory_does_not_vote() {
     assert_eq!(actions(&mut first), []);
 }
 
-/// Offers a stream from the start of the log to an empty peer. Returns the actions before the
-/// offer, and the number of the stream.
-fn offer_stream(first: &mut Node, peer: NodeId) -> (Vec<Action>, u64) {
+/// Offers a flow from the start of the log to an empty peer. Returns the actions before the
+/// offer, and the number of the flow.
+fn offer_flow(first: &mut Node, peer: NodeId) -> (Vec<Action>, u64) {
     let mut done = actions(first);
     let number = done.iter().rev().find_map(|action| match action {
         Action::LookUp(Lookup::Position { peer: asks, number, .. }) if *asks == peer => {
@@ -166,17 +169,21 @@ fn offer_stream(first: &mut Node, peer: NodeId) -> (Vec<Action>, u64) {
         }
         _ => None,
     });
-    first.handle_place(peer, number.expect("the position is looked up"), Some(LogPosition::START));
+    first.handle_position(
+        peer,
+        number.expect("the position is looked up"),
+        Some(LogPosition::START),
+    );
     let offered = actions(first);
-    let stream = offered.iter().find_map(|action| match action {
-        Action::Send { message: Message::Stream { stream, .. }, .. } => Some(*stream),
+    let flow = offered.iter().find_map(|action| match action {
+        Action::Send { message: Message::StartFlow { flow, .. }, .. } => Some(*flow),
         _ => None,
     });
     done.extend(offered);
-    (done, stream.expect("the stream is offered"))
+    (done, flow.expect("the flow is offered"))
 }
 
-/// What the leader commits while node 2, with this directory, acknowledges its whole stream.
+/// What the leader commits while node 2, with this directory, acknowledges its whole flow.
 fn committed_with(incarnation: u128) -> Vec<Lsn> {
     let (mut first, mine) = candidate();
     let promised = promise(4, 1);
@@ -184,19 +191,19 @@ fn committed_with(incarnation: u128) -> Vec<Lsn> {
     first.handle_message(
         0,
         node(3),
-        Message::Vote { promised, summary: theirs(3), heard: None },
+        Message::Vote { promised, summary: theirs(3), leader_lease: None },
         &mine,
     );
     let end = place(1024, 4);
     let mine = Summary { end, ..mine };
     first.handle_began(0, promised, &mine);
     first.handle_durable(end, &mine);
-    let hello = Message::Hello { summary: theirs(incarnation), asks: false };
+    let hello = Message::Hello { summary: theirs(incarnation), wants_summary: false };
     first.handle_message(0, node(2), hello, &mine);
-    let (_, stream) = offer_stream(&mut first, node(2));
-    first.handle_message(0, node(2), Message::Ready { stream }, &mine);
-    first.handle_sent(node(2), stream, Some((end, 1024)));
-    first.handle_message(0, node(2), Message::Ack { stream, durable: end }, &mine);
+    let (_, flow) = offer_flow(&mut first, node(2));
+    first.handle_message(0, node(2), Message::Ready { flow }, &mine);
+    first.handle_sent(node(2), flow, Some(SentPiece { end, bytes: 1024 }));
+    first.handle_message(0, node(2), Message::Ack { flow, durable: end }, &mine);
     let commit = |action: &Action| match action {
         Action::Commit(lsn) => Some(*lsn),
         _ => None,
@@ -213,7 +220,7 @@ fn only_acks_of_members_count() {
 /// The number of the requested truncation.
 fn cut_number(node: &mut Node) -> u64 {
     let number = |action: &Action| match action {
-        Action::Run(Operation::Cut { number, .. }) => Some(*number),
+        Action::Run(Operation::Truncate { number, .. }) => Some(*number),
         _ => None,
     };
     actions(node).iter().find_map(number).expect("the log is truncated")
@@ -225,10 +232,10 @@ fn a_stream_starts_after_the_truncation() {
     let mine = summary(1, promised, place(4096, 3));
     let mut first = first(&mine);
     let at = place(512, 2);
-    first.handle_message(0, node(2), Message::Stream { stream: 6, promised, at }, &mine);
+    first.handle_message(0, node(2), Message::StartFlow { flow: 6, promised, at }, &mine);
     let number = cut_number(&mut first);
-    first.handle_cut(number, true);
-    let message = Message::Ready { stream: 6 };
+    first.handle_truncated(number, Outcome::Completed);
+    let message = Message::Ready { flow: 6 };
     assert_eq!(actions(&mut first), [Action::Send { to: node(2), message }]);
 }
 
@@ -241,19 +248,19 @@ fn truncations_for_older_streams_are_ignored() {
     let mut first = first(&mine);
     let old_at = place(2048, 2);
     let new_at = place(512, 2);
-    let stream = Message::Stream { stream: 1, promised: old, at: old_at };
-    first.handle_message(0, node(2), stream, &mine);
+    let flow = Message::StartFlow { flow: 1, promised: old, at: old_at };
+    first.handle_message(0, node(2), flow, &mine);
     let earlier = cut_number(&mut first);
     let mine = Summary { promised: new, ..mine };
-    let stream = Message::Stream { stream: 1, promised: new, at: new_at };
-    first.handle_message(0, node(3), stream.clone(), &mine);
+    let flow = Message::StartFlow { flow: 1, promised: new, at: new_at };
+    first.handle_message(0, node(3), flow.clone(), &mine);
     first.handle_promised(new, &mine);
-    first.handle_message(0, node(3), stream, &mine);
+    first.handle_message(0, node(3), flow, &mine);
     let later = cut_number(&mut first);
-    first.handle_cut(earlier, true);
+    first.handle_truncated(earlier, Outcome::Completed);
     assert_eq!(actions(&mut first), [], "the log is not truncated yet");
-    first.handle_cut(later, true);
-    let message = Message::Ready { stream: 1 };
+    first.handle_truncated(later, Outcome::Completed);
+    let message = Message::Ready { flow: 1 };
     assert_eq!(actions(&mut first), [Action::Send { to: node(3), message }]);
 }
 
@@ -264,10 +271,10 @@ fn a_truncation_may_be_refused() {
     let mine = summary(1, promised, place(4096, 3));
     let mut first = first(&mine);
     let at = place(512, 2);
-    first.handle_message(0, node(2), Message::Stream { stream: 6, promised, at }, &mine);
+    first.handle_message(0, node(2), Message::StartFlow { flow: 6, promised, at }, &mine);
     let number = cut_number(&mut first);
-    first.handle_cut(number, false);
-    let message = Message::Unready { stream: 6 };
+    first.handle_truncated(number, Outcome::Refused);
+    let message = Message::Unready { flow: 6 };
     assert_eq!(actions(&mut first), [Action::Send { to: node(2), message }]);
 }
 
@@ -278,9 +285,9 @@ fn receives_from_old_leader(message: Message, is_durable: bool) -> Vec<Action> {
     let at = place(512, 4);
     let mine = summary(1, old, at);
     let mut first = first(&mine);
-    first.handle_message(0, node(2), Message::Stream { stream: 6, promised: old, at }, &mine);
+    first.handle_message(0, node(2), Message::StartFlow { flow: 6, promised: old, at }, &mine);
     let number = cut_number(&mut first);
-    first.handle_cut(number, true);
+    first.handle_truncated(number, Outcome::Completed);
     let later = promise(5, 3);
     first.handle_message(0, node(3), Message::RequestVote(later), &mine);
     if is_durable {
@@ -291,21 +298,22 @@ fn receives_from_old_leader(message: Message, is_durable: bool) -> Vec<Action> {
     actions(&mut first)
 }
 
-/// Invariants N1 and N2.
+/// Invariants NODE-1 and NODE-2.
 #[test]
 fn nothing_of_an_earlier_epoch_is_accepted() {
     let promised = promise(4, 2);
     let at = place(512, 4);
     let end = place(1024, 4);
     let commit_lsn = end.lsn;
-    let batches = Message::Batches { stream: 6, after: (1, 512), end, commit_lsn, bytes: vec![1] };
+    let batches =
+        Message::Batches { flow: 6, after: (1, 512).into(), end, commit_lsn, bytes: vec![1] };
     for is_durable in [false, true] {
         assert_eq!(receives_from_old_leader(batches.clone(), is_durable), []);
     }
     let fenced = Action::Send { to: node(2), message: Message::Fenced(promise(5, 3)) };
-    let stream = Message::Stream { stream: 7, promised, at };
+    let flow = Message::StartFlow { flow: 7, promised, at };
     let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence: 1, acked: Vec::new() };
-    for message in [stream, heartbeat] {
+    for message in [flow, heartbeat] {
         let said = receives_from_old_leader(message.clone(), true);
         assert_eq!(said, std::slice::from_ref(&fenced));
         let said = receives_from_old_leader(message, false);
@@ -313,8 +321,8 @@ fn nothing_of_an_earlier_epoch_is_accepted() {
     }
 }
 
-/// Invariant N4. An operator configured the address of another cluster's node, or the other nodes
-/// continued without this one.
+/// Invariant NODE-4. An operator configured the address of another cluster's node, or the other
+/// nodes continued without this one.
 #[test]
 fn nodes_of_other_logs_are_ignored() {
     let mine = summary(1, promise(4, 2), place(4096, 4));
@@ -335,12 +343,12 @@ fn nodes_of_other_logs_are_ignored() {
         let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence: 1, acked };
         first.handle_message(1, node(2), heartbeat.clone(), &mine);
         assert_eq!(actions(&mut first), [], "it has not sent its summary");
-        first.handle_message(1, node(2), Message::Hello { summary, asks: false }, &mine);
-        assert_eq!(actions(&mut first), [Action::Notice(Notice::IsStrange(node(2)))]);
-        let stream = 1;
+        first.handle_message(1, node(2), Message::Hello { summary, wants_summary: false }, &mine);
+        assert_eq!(actions(&mut first), [Action::Notice(Notice::ForeignLog(node(2)))]);
+        let flow = 1;
         let at = LogPosition::START;
         for message in
-            [heartbeat, Message::RequestVote(promised), Message::Stream { stream, promised, at }]
+            [heartbeat, Message::RequestVote(promised), Message::StartFlow { flow, promised, at }]
         {
             first.handle_message(2, node(2), message, &mine);
         }

@@ -4,7 +4,8 @@ use cairnlog_engine::{Epoch, EpochBoundary, LogPosition, Lsn, Promise};
 
 use super::*;
 use crate::protocol::action::Lookup;
-use crate::protocol::action::ReadAsked;
+use crate::protocol::action::ReadRequest;
+use crate::protocol::action::SentPiece;
 use crate::protocol::common_tests::{
     LEADERS, actions, new_leader, new_node, node_id, promise, sent, start, takes_all,
 };
@@ -32,12 +33,12 @@ fn leading_node(end: LogPosition) -> Node {
 }
 
 fn hello(node: &mut Node, end: LogPosition, mine: &Summary) -> Vec<Action> {
-    let message = Message::Hello { summary: summary(22, end), asks: false };
+    let message = Message::Hello { summary: summary(22, end), wants_summary: false };
     node.handle_message(0, node_id(2), message, mine);
     actions(node)
 }
 
-fn finds(actions: &[Action]) -> Vec<(u64, u64)> {
+fn finds(actions: &[Action]) -> Vec<SegmentOffset> {
     let at = |action: &Action| match action {
         Action::LookUp(Lookup::Position { at, .. }) => Some(*at),
         _ => None,
@@ -59,18 +60,18 @@ fn results_of_older_lookups_are_ignored() {
     let mut node = leading_node(place(4096));
     let first = lookup_number(&hello(&mut node, place(1024), &mine));
     let second = hello(&mut node, place(2048), &mine);
-    assert_eq!(finds(&second), [(1, 2048)]);
-    node.handle_place(node_id(2), first, Some(place(1024)));
+    assert_eq!(finds(&second), [(1, 2048).into()]);
+    node.handle_position(node_id(2), first, Some(place(1024)));
     assert_eq!(actions(&mut node), []);
     // The same lookup again. The log may have been truncated and have grown differently.
     let third = lookup_number(&hello(&mut node, place(2048), &mine));
-    node.handle_place(node_id(2), lookup_number(&second), Some(place(2048)));
+    node.handle_position(node_id(2), lookup_number(&second), Some(place(2048)));
     assert_eq!(actions(&mut node), []);
-    node.handle_place(node_id(2), third, Some(place(2048)));
-    let streams = actions(&mut node);
+    node.handle_position(node_id(2), third, Some(place(2048)));
+    let flows = actions(&mut node);
     assert!(
-        matches!(streams[..], [Action::Send { message: Message::Stream { at, .. }, .. }] if at == place(2048)),
-        "{streams:?}"
+        matches!(flows[..], [Action::Send { message: Message::StartFlow { at, .. }, .. }] if at == place(2048)),
+        "{flows:?}"
     );
 }
 
@@ -81,9 +82,9 @@ fn a_follower_ahead_of_its_leader_keeps_its_records() {
     node.handle_durable(place(1536), &summary(LEADERS, place(1536)));
     assert_eq!(finds(&actions(&mut node)), []);
     node.handle_durable(place(2048), &summary(LEADERS, place(2048)));
-    assert_eq!(finds(&actions(&mut node)), [(1, 2048)]);
+    assert_eq!(finds(&actions(&mut node)), [(1, 2048).into()]);
     node.handle_durable(place(2560), &summary(LEADERS, place(2560)));
-    assert_eq!(finds(&actions(&mut node)), [], "the stream has started");
+    assert_eq!(finds(&actions(&mut node)), [], "the flow has started");
 }
 
 /// The follower's disk may be full.
@@ -93,16 +94,16 @@ fn a_refusing_follower_gets_a_small_window() {
     let mine = summary(LEADERS, place(4096));
     let mut first_read = |is_refused: bool| {
         let number = lookup_number(&hello(&mut node, place(1024), &mine));
-        node.handle_place(node_id(2), number, Some(place(1024)));
+        node.handle_position(node_id(2), number, Some(place(1024)));
         let begun = sent(&actions(&mut node));
-        let [Message::Stream { stream, .. }] = begun[..] else { panic!("{begun:?}") };
-        node.handle_message(0, node_id(2), Message::Ready { stream }, &mine);
+        let [Message::StartFlow { flow, .. }] = begun[..] else { panic!("{begun:?}") };
+        node.handle_message(0, node_id(2), Message::Ready { flow }, &mine);
         let reads = actions(&mut node);
-        let [Action::LookUp(Lookup::Read(ReadAsked { bytes_max, .. }))] = reads[..] else {
+        let [Action::LookUp(Lookup::Read(ReadRequest { bytes_max, .. }))] = reads[..] else {
             panic!("{reads:?}")
         };
         if is_refused {
-            node.handle_message(0, node_id(2), Message::Unready { stream }, &mine);
+            node.handle_message(0, node_id(2), Message::Unready { flow }, &mine);
         } else {
             node.handle_disconnected(node_id(2), &mine);
             node.handle_connected(node_id(2), &mine);
@@ -123,17 +124,17 @@ fn the_leader_knows_what_a_follower_needs() {
     assert_eq!((node.needed_by(node_id(2)), node.needed_segment()), (None, 0));
     let mine = summary(LEADERS, place(4096));
     let number = lookup_number(&hello(&mut node, place(1024), &mine));
-    node.handle_place(node_id(2), number, Some(place(1024)));
-    let stream = match &actions(&mut node)[..] {
-        [Action::Send { message: Message::Stream { stream, .. }, .. }] => *stream,
+    node.handle_position(node_id(2), number, Some(place(1024)));
+    let flow = match &actions(&mut node)[..] {
+        [Action::Send { message: Message::StartFlow { flow, .. }, .. }] => *flow,
         other => panic!("{other:?}"),
     };
     assert_eq!(node.needed_by(node_id(2)), None, "the peer may truncate more");
-    node.handle_message(0, node_id(2), Message::Ready { stream }, &mine);
+    node.handle_message(0, node_id(2), Message::Ready { flow }, &mine);
     assert_eq!(node.needed_segment(), 1);
     let end = LogPosition { segment: 3, ..place(4096) };
-    node.handle_sent(node_id(2), stream, Some((end, 100)));
-    node.handle_message(0, node_id(2), Message::Ack { stream, durable: end }, &mine);
+    node.handle_sent(node_id(2), flow, Some(SentPiece { end, bytes: 100 }));
+    node.handle_message(0, node_id(2), Message::Ack { flow, durable: end }, &mine);
     assert_eq!(node.needed_segment(), 3);
     node.handle_disconnected(node_id(2), &mine);
     assert_eq!(node.needed_segment(), 3);
@@ -149,11 +150,11 @@ fn acknowledged_records_stay_within_their_epoch() {
     actions(&mut node);
     for (offset, begins) in [(1024, false), (2048, true)] {
         let at = place(offset);
-        let stream = Message::Stream { stream: 5, promised: promise(1), at };
-        node.handle_message(0, node_id(1), stream, &mine);
+        let flow = Message::StartFlow { flow: 5, promised: promise(1), at };
+        node.handle_message(0, node_id(1), flow, &mine);
         let asked = actions(&mut node);
         assert_eq!(
-            asked.iter().any(|action| matches!(action, Action::Run(Operation::Cut { .. }))),
+            asked.iter().any(|action| matches!(action, Action::Run(Operation::Truncate { .. }))),
             begins,
             "{asked:?}"
         );
@@ -178,11 +179,11 @@ fn a_member_with_a_lost_directory_is_not_removed() {
         for (peer, directory) in &set[2..] {
             node.handle_connected(node_id(*peer), &mine);
             let summary = Summary { promised: promise(1), ..Summary::empty(*directory) };
-            let hello = Message::Hello { summary, asks: false };
+            let hello = Message::Hello { summary, wants_summary: false };
             node.handle_message(1000, node_id(*peer), hello, &mine);
             takes_all(&mut node, *peer, mine.end, &mine);
         }
-        node.wish(MembershipChange { node: node_id(4), counts: false });
+        node.request_change(MembershipChange { node: node_id(4), counts: false });
         let wanted = node.wanted_directories().expect("node 4 is removed, or node 5 readmitted");
         assert_eq!(wanted.contains_key(&node_id(4)), lost.is_some());
     }

@@ -27,18 +27,18 @@ fn summary(number: u64, epoch: u64, end: LogPosition) -> Summary {
     }
 }
 
-fn new_node(number: u64, shown: BTreeMap<NodeId, MemberHistory>) -> Node {
+fn new_node(number: u64, histories: BTreeMap<NodeId, MemberHistory>) -> Node {
     let mine = summary(number, 1, place(512));
     let settings = Settings {
         node: node(number),
         leader: LeaderId { node: number, incarnation: number.into(), nonce: 7 },
         members: (1..=3).map(|number| (node(number), number.into())).collect(),
-        shown,
+        histories,
         window_bytes: 4096,
         heartbeat_interval_ms: 50,
         lease_ms: 250,
         partner: None,
-        standing_ms_max: 1000,
+        campaign_ms_max: 1000,
     };
     Node::new(settings, &mine, 0)
 }
@@ -52,7 +52,7 @@ fn third_with_history(said: &Summary) -> Node {
     }
     third.handle_message(0, node(1), hello(&summary(1, 1, place(512))), &mine);
     third.handle_message(0, node(2), hello(said), &mine);
-    let acked = vec![(node(2), (1, 2048))];
+    let acked = vec![(node(2), (1, 2048).into())];
     let promised = promise(1, 1);
     let commit_lsn = Lsn::NONE;
     let heartbeat = Message::Heartbeat { promised, commit_lsn, sequence: 1, acked };
@@ -62,7 +62,7 @@ fn third_with_history(said: &Summary) -> Node {
 }
 
 fn hello(said: &Summary) -> Message {
-    Message::Hello { summary: said.clone(), asks: false }
+    Message::Hello { summary: said.clone(), wants_summary: false }
 }
 
 /// Node 2 reconnects with this summary and answers the question. Returns whether it still counts,
@@ -100,7 +100,7 @@ fn forgets(change: impl Fn(&mut Summary)) -> bool {
     let mut again = Summary { start_counter: 4, nonce: 40, ..first };
     change(&mut again);
     let (counts, actions) = reconnect(&mut third, &again);
-    let noticed = actions.contains(&Action::Notice(Notice::CameWithLess(node(2))));
+    let noticed = actions.contains(&Action::Notice(Notice::RolledBack(node(2))));
     let noted = actions.iter().any(|action| match action {
         Action::LookUp(Lookup::SaveState(notes)) => notes.members.lost.contains(&node(2)),
         _ => false,
@@ -143,7 +143,7 @@ fn an_overtaken_summary_is_no_rollback() {
     assert!(!third.counts(node(2)), "this answers another question");
     third.handle_message(9, node(2), Message::Answer { number, summary: again }, &mine);
     assert!(third.counts(node(2)));
-    assert!(!actions(&mut third).contains(&Action::Notice(Notice::CameWithLess(node(2)))));
+    assert!(!actions(&mut third).contains(&Action::Notice(Notice::RolledBack(node(2)))));
 }
 
 /// Fault K6: other nodes, and the rolled back node itself, adopt the result.
@@ -158,7 +158,7 @@ fn k6_all_nodes_learn_of_a_rollback() {
     third.handle_message(9, node(1), hello(&first), &mine);
     assert!(!third.counts(node(2)));
     actions(&mut third);
-    third.handle_noted(&Summary { members: lost.clone(), ..mine });
+    third.handle_state_saved(&Summary { members: lost.clone(), ..mine });
     let told = actions(&mut third);
     let tells = |to: u64| {
         let says = |message: &Message| match message {
@@ -203,7 +203,7 @@ fn k6_its_vote_does_not_count() {
     third.handle_promised(own, &mine);
     let theirs = Summary { promised: own, ..again };
     actions(&mut third);
-    let sealed = Message::Vote { promised: own, summary: theirs, heard: None };
+    let sealed = Message::Vote { promised: own, summary: theirs, leader_lease: None };
     third.handle_message(11, node(2), sealed, &mine);
     assert_eq!(
         actions(&mut third),
@@ -218,12 +218,12 @@ fn k6_the_history_survives_a_restart() {
     let mut third = third_with_history(&summary(2, 1, place(2048)));
     actions(&mut third);
     let due_ms = third.poll_timeout().expect("there is a change to store");
-    assert!(due_ms <= NOTE_INTERVAL_MS);
+    assert!(due_ms <= STORE_INTERVAL_MS);
     third.handle_timeout(due_ms);
     let noted = actions(&mut third);
     let [Action::LookUp(Lookup::SaveState(notes))] = &noted[..] else { panic!("{noted:?}") };
     assert_eq!(third.poll_timeout(), None);
-    let mut restarted = new_node(3, notes.shown.clone());
+    let mut restarted = new_node(3, notes.histories.clone());
     let again = Summary { start_counter: 4, ..summary(2, 1, place(1024)) };
     assert!(!reconnect(&mut restarted, &again).0);
 }
@@ -240,7 +240,7 @@ fn k6_a_start_is_stored_at_once() {
     third.handle_timeout(5001);
     let noted = actions(&mut third);
     let [Action::LookUp(Lookup::SaveState(notes))] = &noted[..] else { panic!("{noted:?}") };
-    assert_eq!(notes.shown[&node(2)].start_counter, 4);
+    assert_eq!(notes.histories[&node(2)].start_counter, 4);
 }
 
 /// Fault K6: peers pass the history on.
@@ -249,10 +249,14 @@ fn k6_peers_share_the_history() {
     let mut third = new_node(3, BTreeMap::new());
     let mine = summary(3, 1, place(512));
     third.handle_connected(node(1), &mine);
-    let seen =
-        MemberHistory { acked_epoch: Epoch::new(1), acked: (1, 2048), ..MemberHistory::default() };
+    let seen = MemberHistory {
+        acked_epoch: Epoch::new(1),
+        acked: (1, 2048).into(),
+        ..MemberHistory::default()
+    };
     let members: Members = (1..=3).map(|number| (node(number), number.into())).collect();
-    let first = Summary { shown: [(node(2), seen)].into(), members, ..summary(1, 1, place(512)) };
+    let first =
+        Summary { histories: [(node(2), seen)].into(), members, ..summary(1, 1, place(512)) };
     third.handle_message(0, node(1), hello(&first), &mine);
     let said = actions(&mut third);
     third.handle_connected(node(2), &mine);
@@ -260,7 +264,7 @@ fn k6_peers_share_the_history() {
     // They also pass on what they learned from others.
     third.handle_connected(node(1), &mine);
     let tells = |action: &Action| match action {
-        Action::Send { message: Message::Hello { summary, .. }, .. } => summary.shown.len(),
+        Action::Send { message: Message::Hello { summary, .. }, .. } => summary.histories.len(),
         _ => 0,
     };
     assert!(actions(&mut third).iter().any(|action| tells(action) > 0));
@@ -286,8 +290,11 @@ fn k3_restored_members_continue_together() {
     let all: Members = [(node(1), 1), (node(2), 2), (node(3), 3)].into();
     let members = Members { lost: [node(1), node(2)].into(), ..all };
     let restored = |acked: u64, ends: &[u64]| {
-        let seen =
-            MemberHistory { acked_epoch: Epoch::new(1), acked: (1, acked), ..Default::default() };
+        let seen = MemberHistory {
+            acked_epoch: Epoch::new(1),
+            acked: (1, acked).into(),
+            ..Default::default()
+        };
         let mut third = new_node(3, [(node(2), seen)].into());
         third.handle_durable(mine.end, &mine);
         for (peer, end) in (1..).zip(ends) {

@@ -3,7 +3,8 @@
 use cairnlog_engine::{Epoch, EpochBoundary, EpochEntry, LeaderId, LogPosition};
 
 use super::*;
-use crate::protocol::action::{ReadAsked, Reason};
+use crate::protocol::action::SentPiece;
+use crate::protocol::action::{ReadRequest, Reason};
 use crate::protocol::common_tests::{
     LEADERS, actions, leader, new_leader, new_node, node_id, promise, sent, start,
 };
@@ -40,7 +41,7 @@ fn follower(end: LogPosition) -> (Node, Summary) {
     let mut node = new_node(2, &mine, &MEMBERS);
     node.handle_connected(node_id(1), &mine);
     let theirs = summary(LEADERS, promise(3), place(9, 90, 3));
-    receive(&mut node, Message::Hello { summary: theirs, asks: false }, &mine);
+    receive(&mut node, Message::Hello { summary: theirs, wants_summary: false }, &mine);
     (node, mine)
 }
 
@@ -50,18 +51,18 @@ fn receive(node: &mut Node, message: Message, mine: &Summary) -> Vec<Action> {
 }
 
 fn install_snapshot(offer: Offer) -> Message {
-    Message::InstallSnapshot { stream: 8, promised: promise(3), offer }
+    Message::InstallSnapshot { flow: 8, promised: promise(3), offer }
 }
 
 fn chunk(offset: u64, bytes: usize) -> Message {
-    Message::Chunk { stream: 8, offset, bytes: vec![3; bytes] }
+    Message::Chunk { flow: 8, offset, bytes: vec![3; bytes] }
 }
 
 /// The chunk that is being written: number, offset, and whether it is the last.
 fn written_chunk(actions: &[Action]) -> Option<(u64, u64, bool)> {
     match actions {
         [
-            Action::Run(Operation::TakeState(SnapshotChunk {
+            Action::Run(Operation::WriteChunk(SnapshotChunk {
                 number,
                 offset,
                 is_last,
@@ -76,27 +77,27 @@ fn written_chunk(actions: &[Action]) -> Option<(u64, u64, bool)> {
     }
 }
 
-/// Invariants A1 and A2.
+/// Invariants SNAPSHOT-1 and SNAPSHOT-2.
 #[test]
 fn a_log_starts_anew_after_the_whole_checkpoint() {
     let (mut node, mine) = follower(place(2, 10, 1));
     assert_eq!(
         sent(&receive(&mut node, install_snapshot(offer(1500)), &mine)),
-        [Message::RequestChunk { stream: 8, offset: 0 }]
+        [Message::RequestChunk { flow: 8, offset: 0 }]
     );
     let first =
         written_chunk(&receive(&mut node, chunk(0, 1000), &mine)).expect("this is the first chunk");
     assert_eq!((first.1, first.2), (0, false));
-    node.handle_state_taken(first.0 + 7, true);
+    node.handle_chunk_written(first.0 + 7, Outcome::Completed);
     node.handle_durable(place(2, 11, 1), &mine);
     assert_eq!(actions(&mut node), [], "results of other actions");
-    node.handle_state_taken(first.0, true);
-    assert_eq!(sent(&actions(&mut node)), [Message::RequestChunk { stream: 8, offset: 1000 }]);
+    node.handle_chunk_written(first.0, Outcome::Completed);
+    assert_eq!(sent(&actions(&mut node)), [Message::RequestChunk { flow: 8, offset: 1000 }]);
     let last = written_chunk(&receive(&mut node, chunk(1000, 500), &mine))
         .expect("this is the last chunk");
     assert_eq!((last.1, last.2), (1000, true));
     assert_eq!(actions(&mut node), [], "the chunk is not written yet");
-    node.handle_state_taken(last.0, true);
+    node.handle_chunk_written(last.0, Outcome::Completed);
     let asked = actions(&mut node);
     let [Action::Run(Operation::InstallSnapshot { number, beginning, kept, state_lsn })] =
         asked[..]
@@ -104,27 +105,27 @@ fn a_log_starts_anew_after_the_whole_checkpoint() {
         panic!("{asked:?}")
     };
     assert_eq!((beginning, state_lsn), (offer(0).beginning, Lsn::new(60)));
-    assert_eq!(kept, Some((2, 512 * 9)), "both logs contain its end");
+    assert_eq!(kept, Some((2, 512 * 9).into()), "both logs contain its end");
     // Before the log starts anew, the replica neither accepts nor acknowledges batches.
     let early = Message::Batches {
-        stream: 8,
-        after: (4, 512 * 9),
+        flow: 8,
+        after: (4, 512 * 9).into(),
         end: place(5, 50, 3),
         commit_lsn: Lsn::new(70),
         bytes: vec![1],
     };
     assert!(!follower_accepts(&early));
-    node.handle_cut(number + 1, true);
+    node.handle_truncated(number + 1, Outcome::Completed);
     assert_eq!(actions(&mut node), []);
-    node.handle_cut(number, true);
+    node.handle_truncated(number, Outcome::Completed);
     let begun = actions(&mut node);
-    assert_eq!(sent(&begun), [Message::Ready { stream: 8 }]);
+    assert_eq!(sent(&begun), [Message::Ready { flow: 8 }]);
     assert!(begun.contains(&Action::Commit(Lsn::new(40))), "{begun:?}");
     let took = receive(&mut node, early, &mine);
     assert!(matches!(took[0], Action::Run(Operation::Append(_))), "{took:?}");
     node.handle_durable(place(5, 50, 3), &mine);
     let acked = sent(&actions(&mut node));
-    assert_eq!(acked, [Message::Ack { stream: 8, durable: place(5, 50, 3) }]);
+    assert_eq!(acked, [Message::Ack { flow: 8, durable: place(5, 50, 3) }]);
 }
 
 /// Whether batches are accepted while the checkpoint is being received.
@@ -142,18 +143,18 @@ fn chunks_are_in_order_and_limited() {
         let (mut node, mine) = follower(place(2, 10, 1));
         receive(&mut node, install_snapshot(offer(1500)), &mine);
         let told = receive(&mut node, wrong.clone(), &mine);
-        assert_eq!(sent(&told), [Message::Unready { stream: 8 }], "{wrong:?}");
+        assert_eq!(sent(&told), [Message::Unready { flow: 8 }], "{wrong:?}");
         assert!(told.contains(&Action::Notice(Notice::Misbehaves(node_id(1)))));
     }
     let (mut node, mine) = follower(place(2, 10, 1));
     receive(&mut node, install_snapshot(offer(u64::MAX)), &mine);
-    let told = receive(&mut node, chunk(0, PORTION_BYTES_MAX + 1), &mine);
-    assert_eq!(sent(&told), [Message::Unready { stream: 8 }]);
+    let told = receive(&mut node, chunk(0, CHUNK_BYTES_MAX + 1), &mine);
+    assert_eq!(sent(&told), [Message::Unready { flow: 8 }]);
     // One chunk at a time.
     let (mut node, mine) = follower(place(2, 10, 1));
     receive(&mut node, install_snapshot(offer(1500)), &mine);
     receive(&mut node, chunk(0, 100), &mine);
-    assert_eq!(sent(&receive(&mut node, chunk(100, 100), &mine)), [Message::Unready { stream: 8 }]);
+    assert_eq!(sent(&receive(&mut node, chunk(100, 100), &mine)), [Message::Unready { flow: 8 }]);
 }
 
 /// The disk may be full. The transfer can be requested again.
@@ -163,19 +164,19 @@ fn a_failed_write_restarts_the_transfer() {
     receive(&mut node, install_snapshot(offer(100)), &mine);
     let (number, ..) =
         written_chunk(&receive(&mut node, chunk(0, 100), &mine)).expect("the whole checkpoint");
-    node.handle_state_taken(number, false);
-    assert_eq!(sent(&actions(&mut node)), [Message::Unready { stream: 8 }]);
+    node.handle_chunk_written(number, Outcome::Refused);
+    assert_eq!(sent(&actions(&mut node)), [Message::Unready { flow: 8 }]);
     let (number, ..) = written_chunk(&receive(&mut node, install_snapshot(offer(0)), &mine))
         .expect("an empty chunk");
-    node.handle_state_taken(number, true);
+    node.handle_chunk_written(number, Outcome::Completed);
     let [Action::Run(Operation::InstallSnapshot { number, .. })] = actions(&mut node)[..] else {
         panic!("the log has not started anew")
     };
-    node.handle_cut(number, false);
-    assert_eq!(sent(&actions(&mut node)), [Message::Unready { stream: 8 }]);
+    node.handle_truncated(number, Outcome::Refused);
+    assert_eq!(sent(&actions(&mut node)), [Message::Unready { flow: 8 }]);
 }
 
-/// Invariant A1. A candidate that fetches nothing from this node refuses too.
+/// Invariant SNAPSHOT-1. A candidate that fetches nothing from this node refuses too.
 #[test]
 fn only_the_promised_leader_sends_a_checkpoint() {
     let (mut node, mine) = follower(place(2, 10, 1));
@@ -183,14 +184,14 @@ fn only_the_promised_leader_sends_a_checkpoint() {
     for promised in [promise(2), other] {
         let told = receive(
             &mut node,
-            Message::InstallSnapshot { stream: 8, promised, offer: offer(9) },
+            Message::InstallSnapshot { flow: 8, promised, offer: offer(9) },
             &mine,
         );
         assert_eq!(sent(&told), [Message::Fenced(promise(3))]);
     }
     let told = receive(
         &mut node,
-        Message::InstallSnapshot { stream: 8, promised: promise(4), offer: offer(9) },
+        Message::InstallSnapshot { flow: 8, promised: promise(4), offer: offer(9) },
         &mine,
     );
     assert_eq!(told, [Action::Run(Operation::Promise(promise(4)))], "the promise comes first");
@@ -200,7 +201,7 @@ fn only_the_promised_leader_sends_a_checkpoint() {
     let own = node.promised();
     let told = receive(
         &mut node,
-        Message::InstallSnapshot { stream: 8, promised: own, offer: offer(9) },
+        Message::InstallSnapshot { flow: 8, promised: own, offer: offer(9) },
         &mine,
     );
     assert_eq!(told, []);
@@ -224,10 +225,10 @@ fn without_a_common_epoch_uncommitted_records_are_kept() {
         let old = if tells { promise(3) } else { promise(2) };
         let own = Summary { incarnation: LEADERS, promised: old, ..mine.clone() };
         let theirs = if tells { summary(LEADERS, old, place(9, 90, 3)) } else { own };
-        receive(&mut node, Message::Hello { summary: theirs, asks: false }, &mine);
+        receive(&mut node, Message::Hello { summary: theirs, wants_summary: false }, &mine);
         let (number, ..) = written_chunk(&receive(&mut node, install_snapshot(offer(0)), &mine))
             .expect("the whole checkpoint");
-        node.handle_state_taken(number, true);
+        node.handle_chunk_written(number, Outcome::Completed);
         let asked = actions(&mut node);
         // A summary from before the promise does not describe the present log.
         assert!(
@@ -242,7 +243,7 @@ fn leader_and_follower(theirs: &Summary) -> (Node, Summary, Vec<Action>) {
     let mine = summary(LEADERS, promise(3), place(9, 90, 3));
     let before = Summary { promised: Promise::default(), ..mine.clone() };
     let mut node = new_leader(&before, &mine);
-    let hello = Message::Hello { summary: theirs.clone(), asks: false };
+    let hello = Message::Hello { summary: theirs.clone(), wants_summary: false };
     node.handle_message(0, node_id(2), hello, &mine);
     let asked = actions(&mut node);
     (node, mine, asked)
@@ -258,64 +259,64 @@ fn a_leader_offers_and_sends_its_checkpoint() {
     let theirs = summary(OWN_INCARNATION, promise(3), place(2, 10, 1));
     let (mut node, mine, asked) = leader_and_follower(&theirs);
     let [Action::LookUp(Lookup::Position { number, .. })] = asked[..] else { panic!("{asked:?}") };
-    node.handle_place(node_id(2), number, None);
+    node.handle_position(node_id(2), number, None);
     let asked = actions(&mut node);
     let [Action::LookUp(Lookup::Checkpoint { number, .. })] = asked[..] else {
         panic!("{asked:?}")
     };
-    node.handle_beginning(node_id(2), number + 1, Some(offer(1500)), &mine);
+    node.handle_checkpoint_found(node_id(2), number + 1, Some(offer(1500)), &mine);
     assert_eq!(actions(&mut node), [], "the result of another lookup");
-    node.handle_beginning(node_id(2), number, Some(offer(1500)), &mine);
+    node.handle_checkpoint_found(node_id(2), number, Some(offer(1500)), &mine);
     let install =
-        Message::InstallSnapshot { stream: number, promised: promise(3), offer: offer(1500) };
+        Message::InstallSnapshot { flow: number, promised: promise(3), offer: offer(1500) };
     assert_eq!(sent(&actions(&mut node)), [install]);
-    let want = |stream, offset| Message::RequestChunk { stream, offset };
+    let want = |flow, offset| Message::RequestChunk { flow, offset };
     assert_eq!(say(&mut node, want(number + 1, 0), &mine), []);
-    let read = Action::LookUp(Lookup::Chunk { peer: node_id(2), stream: number, offset: 0 });
+    let read = Action::LookUp(Lookup::Chunk { peer: node_id(2), flow: number, offset: 0 });
     assert_eq!(say(&mut node, want(number, 0), &mine), [read]);
-    node.handle_state_read(node_id(2), number + 1, 0, vec![1]);
+    node.handle_chunk_read(node_id(2), number + 1, 0, vec![1]);
     assert_eq!(actions(&mut node), []);
-    node.handle_state_read(node_id(2), number, 0, vec![1]);
-    let portion = Message::Chunk { stream: number, offset: 0, bytes: vec![1] };
+    node.handle_chunk_read(node_id(2), number, 0, vec![1]);
+    let portion = Message::Chunk { flow: number, offset: 0, bytes: vec![1] };
     assert_eq!(sent(&actions(&mut node)), [portion]);
     assert_eq!((node.needed_by(node_id(2)), node.needed_segment()), (None, 0));
-    let begun = say(&mut node, Message::Ready { stream: number }, &mine);
+    let begun = say(&mut node, Message::Ready { flow: number }, &mine);
     assert!(
-        matches!(begun[..], [Action::LookUp(Lookup::Read(ReadAsked { from, .. }))] if from == offer(0).beginning.at)
+        matches!(begun[..], [Action::LookUp(Lookup::Read(ReadRequest { from, .. }))] if from == offer(0).beginning.at)
     );
-    assert_eq!(say(&mut node, want(number, 0), &mine), [], "the stream has started");
+    assert_eq!(say(&mut node, want(number, 0), &mine), [], "the flow has started");
 }
 
-/// Invariant A3.
+/// Invariant SNAPSHOT-3.
 #[test]
 fn a_checkpoint_is_offered_only_if_needed() {
     let beyond = summary(OWN_INCARNATION, promise(3), place(6, 55, 3));
     let (mut node, mine, asked) = leader_and_follower(&beyond);
     let [Action::LookUp(Lookup::Position { number, .. })] = asked[..] else { panic!("{asked:?}") };
     // The log was truncated in the meantime, or is damaged there.
-    node.handle_place(node_id(2), number, None);
+    node.handle_position(node_id(2), number, None);
     let asked = actions(&mut node);
     let [Action::LookUp(Lookup::Checkpoint { number, .. })] = asked[..] else {
         panic!("{asked:?}")
     };
-    node.handle_beginning(node_id(2), number, Some(offer(1500)), &mine);
+    node.handle_checkpoint_found(node_id(2), number, Some(offer(1500)), &mine);
     let told = actions(&mut node);
     assert_eq!(told, [Action::Notice(Notice::TooFarBehind(node_id(2)))]);
     // Without a checkpoint, the peer is asked for its summary again.
     let behind = summary(OWN_INCARNATION, promise(3), place(2, 10, 1));
     let (mut node, mine, asked) = leader_and_follower(&behind);
     let [Action::LookUp(Lookup::Position { number, .. })] = asked[..] else { panic!("{asked:?}") };
-    node.handle_place(node_id(2), number, None);
+    node.handle_position(node_id(2), number, None);
     let asked = actions(&mut node);
     let [Action::LookUp(Lookup::Checkpoint { number, .. })] = asked[..] else {
         panic!("{asked:?}")
     };
-    node.handle_beginning(node_id(2), number, None, &mine);
+    node.handle_checkpoint_found(node_id(2), number, None, &mine);
     let told = sent(&actions(&mut node));
-    assert!(matches!(told[..], [Message::Hello { asks: true, .. }]), "{told:?}");
+    assert!(matches!(told[..], [Message::Hello { wants_summary: true, .. }]), "{told:?}");
 }
 
-/// Invariant A4.
+/// Invariant SNAPSHOT-4.
 #[test]
 fn many_missed_epochs_need_no_checkpoint() {
     let theirs = summary(OWN_INCARNATION, promise(3), place(2, 10, 1));
@@ -323,23 +324,23 @@ fn many_missed_epochs_need_no_checkpoint() {
     let told = Summary { epochs: whole.epochs[1..].to_vec(), ..whole.clone() };
     let before = Summary { promised: Promise::default(), ..told.clone() };
     let mut node = new_leader(&before, &told);
-    let asked = say(&mut node, Message::Hello { summary: theirs, asks: false }, &told);
+    let asked = say(&mut node, Message::Hello { summary: theirs, wants_summary: false }, &told);
     let [Action::LookUp(Lookup::Checkpoint { number, .. })] = asked[..] else {
         panic!("{asked:?}")
     };
-    node.handle_beginning(node_id(2), number, None, &whole);
+    node.handle_checkpoint_found(node_id(2), number, None, &whole);
     let asked = actions(&mut node);
     let [Action::LookUp(Lookup::Position { at, number, .. })] = asked[..] else {
         panic!("{asked:?}")
     };
-    assert_eq!(at, (2, 512 * 9), "the end of its log");
+    assert_eq!(at, (2, 512 * 9).into(), "the end of its log");
     // The position was trimmed, so the checkpoint is offered.
-    node.handle_place(node_id(2), number, None);
+    node.handle_position(node_id(2), number, None);
     let asked = actions(&mut node);
     let [Action::LookUp(Lookup::Checkpoint { number, .. })] = asked[..] else {
         panic!("{asked:?}")
     };
-    node.handle_beginning(node_id(2), number, Some(offer(1500)), &whole);
+    node.handle_checkpoint_found(node_id(2), number, Some(offer(1500)), &whole);
     assert!(matches!(sent(&actions(&mut node))[..], [Message::InstallSnapshot { .. }]));
 }
 
@@ -350,7 +351,7 @@ fn candidate(theirs: &Summary) -> (Node, Summary) {
     for peer in [1, 3] {
         node.handle_connected(node_id(peer), &before);
     }
-    receive(&mut node, Message::Hello { summary: theirs.clone(), asks: false }, &before);
+    receive(&mut node, Message::Hello { summary: theirs.clone(), wants_summary: false }, &before);
     node.campaign(0);
     let promised = node.promised();
     let mine = Summary { promised, ..before };
@@ -362,7 +363,7 @@ fn candidate(theirs: &Summary) -> (Node, Summary) {
 fn receive_vote(node: &mut Node, theirs: &Summary, mine: &Summary) -> Vec<Action> {
     let promised = mine.promised;
     let summary = Summary { promised, ..theirs.clone() };
-    receive(node, Message::Vote { promised, summary, heard: None }, mine)
+    receive(node, Message::Vote { promised, summary, leader_lease: None }, mine)
 }
 
 /// Whether the candidate starts its epoch after all leases have ended.
@@ -377,19 +378,16 @@ fn starts_epoch(node: &mut Node, now_ms: u64) -> bool {
 /// number of that action.
 fn receive_checkpoint(node: &mut Node, mine: &Summary) -> u64 {
     let promised = mine.promised;
-    let install = Message::InstallSnapshot { stream: 8, promised, offer: offer(1500) };
+    let install = Message::InstallSnapshot { flow: 8, promised, offer: offer(1500) };
     node.handle_message(0, node_id(3), install.clone(), mine);
     assert_eq!(actions(node), [], "the candidate does not fetch from node 3");
-    assert_eq!(
-        sent(&receive(node, install, mine)),
-        [Message::RequestChunk { stream: 8, offset: 0 }]
-    );
+    assert_eq!(sent(&receive(node, install, mine)), [Message::RequestChunk { flow: 8, offset: 0 }]);
     for (offset, bytes) in [(0, 1000), (1000, 500)] {
         let (number, ..) = written_chunk(&receive(node, chunk(offset, bytes), mine))
             .expect("the chunk is expected");
         assert_eq!(actions(node), []);
-        node.handle_state_taken(number, true);
-        let wants = Message::RequestChunk { stream: 8, offset: 1000 };
+        node.handle_chunk_written(number, Outcome::Completed);
+        let wants = Message::RequestChunk { flow: 8, offset: 1000 };
         let asked = actions(node);
         if offset == 0 {
             assert_eq!(sent(&asked), [wants]);
@@ -400,32 +398,36 @@ fn receive_checkpoint(node: &mut Node, mine: &Summary) -> u64 {
                 panic!("{asked:?}")
             };
             assert_eq!((beginning, state_lsn), (offer(0).beginning, Lsn::new(60)));
-            assert_eq!(kept, Some((2, 512 * 9)), "the summary of the vote shows the divergence");
+            assert_eq!(
+                kept,
+                Some((2, 512 * 9).into()),
+                "the summary of the vote shows the divergence"
+            );
             return number;
         }
     }
     unreachable!("the last chunk starts the log anew")
 }
 
-/// Invariants A1, A2 and A5.
+/// Invariants SNAPSHOT-1, SNAPSHOT-2 and SNAPSHOT-5.
 #[test]
 fn a_candidate_installs_a_checkpoint_and_leads() {
     let theirs = summary(LEADERS, promise(3), place(9, 90, 3));
     let (mut node, mine) = candidate(&theirs);
-    let fetch = Message::Fetch { promised: mine.promised, from: (2, 512 * 9) };
+    let fetch = Message::Fetch { promised: mine.promised, from: (2, 512 * 9).into() };
     assert_eq!(sent(&receive_vote(&mut node, &theirs, &mine)), [fetch]);
     let number = receive_checkpoint(&mut node, &mine);
     assert!(!starts_epoch(&mut node, 500), "the log is unchanged");
-    node.handle_cut(number, true);
+    node.handle_truncated(number, Outcome::Completed);
     let begun = actions(&mut node);
-    assert_eq!(sent(&begun), [Message::Ready { stream: 8 }]);
+    assert_eq!(sent(&begun), [Message::Ready { flow: 8 }]);
     assert!(begun.contains(&Action::Commit(Lsn::new(40))), "{begun:?}");
     assert!(!starts_epoch(&mut node, 510), "records are still missing");
-    let mut after = (4, 512 * 9);
+    let mut after = SegmentOffset { segment: 4, offset: 512 * 9 };
     for (end, is_all) in [(place(5, 50, 3), false), (place(9, 90, 3), true)] {
         let commit_lsn = Lsn::new(70);
         let bytes = vec![1];
-        let pieces = Message::Batches { stream: 8, after, end, commit_lsn, bytes };
+        let pieces = Message::Batches { flow: 8, after, end, commit_lsn, bytes };
         let took = receive(&mut node, pieces, &mine);
         assert!(
             matches!(took[..], [Action::Run(Operation::Append(_))]),
@@ -434,7 +436,7 @@ fn a_candidate_installs_a_checkpoint_and_leads() {
         assert!(!starts_epoch(&mut node, 520), "the position is not durable");
         node.handle_durable(end, &Summary { end, ..mine.clone() });
         assert_eq!(starts_epoch(&mut node, 530), is_all);
-        after = position(&end);
+        after = SegmentOffset::of(&end);
     }
     assert_eq!((node.promised(), node.leads()), (mine.promised, false));
 }
@@ -446,7 +448,7 @@ fn a_candidate_may_need_only_the_checkpoint() {
     let (mut node, mine) = candidate(&theirs);
     receive_vote(&mut node, &theirs, &mine);
     let number = receive_checkpoint(&mut node, &mine);
-    node.handle_cut(number, true);
+    node.handle_truncated(number, Outcome::Completed);
     assert!(starts_epoch(&mut node, 500));
 }
 
@@ -456,7 +458,7 @@ fn a_candidate_without_the_checkpoint_gives_up() {
     let theirs = summary(LEADERS, promise(3), place(9, 90, 3));
     let (mut node, mine) = candidate(&theirs);
     receive_vote(&mut node, &theirs, &mine);
-    let unready = Action::Send { to: node_id(1), message: Message::Unready { stream: 8 } };
+    let unready = Action::Send { to: node_id(1), message: Message::Unready { flow: 8 } };
     let gave_up = |node: &mut Node, now_ms| {
         node.handle_timeout(now_ms);
         let notice = |action: &Action| {
@@ -465,19 +467,18 @@ fn a_candidate_without_the_checkpoint_gives_up() {
         let told = actions(node);
         (told.iter().any(notice), told.contains(&unready))
     };
-    let install =
-        Message::InstallSnapshot { stream: 8, promised: mine.promised, offer: offer(1500) };
+    let install = Message::InstallSnapshot { flow: 8, promised: mine.promised, offer: offer(1500) };
     receive(&mut node, install.clone(), &mine);
     assert_eq!(gave_up(&mut node, 1000), (false, false), "there was a response");
     let (number, ..) =
         written_chunk(&receive(&mut node, chunk(0, 100), &mine)).expect("the chunk is expected");
-    node.handle_state_taken(number, true);
+    node.handle_chunk_written(number, Outcome::Completed);
     assert_eq!(gave_up(&mut node, 2000), (false, false), "a chunk arrived");
     // The disk refuses a chunk. The voter will not offer its checkpoint again.
     receive(&mut node, install, &mine);
     let (number, ..) =
         written_chunk(&receive(&mut node, chunk(0, 100), &mine)).expect("the chunk is expected");
-    node.handle_state_taken(number, false);
+    node.handle_chunk_written(number, Outcome::Refused);
     assert_eq!(gave_up(&mut node, 2010), (true, true), "it gives up immediately");
 }
 
@@ -491,7 +492,7 @@ fn a_candidate_fetches_from_a_voter_that_has_trimmed() {
         let theirs = Summary { epochs: vec![three], first_lsn, ..all.clone() };
         let (mut node, mine) = candidate(&theirs);
         let told = receive_vote(&mut node, &theirs, &mine);
-        let fetch = Message::Fetch { promised: mine.promised, from: (0, 0) };
+        let fetch = Message::Fetch { promised: mine.promised, from: (0, 0).into() };
         assert_eq!(sent(&told) == [fetch], asks, "{told:?}");
         let too_far = Reason::TooFarBehind(node_id(1));
         let too_far = Action::Notice(Notice::DidNotLead(mine.promised.epoch, too_far));
@@ -509,10 +510,10 @@ fn voter() -> (Node, Summary, u64) {
     let mut node = new_node(1, &mine, &MEMBERS);
     node.handle_connected(node_id(2), &mine);
     let theirs = summary(OWN_INCARNATION, own, place(2, 10, 1));
-    say(&mut node, Message::Hello { summary: theirs, asks: false }, &mine);
-    let asked = say(&mut node, Message::Fetch { promised: own, from: (2, 512 * 9) }, &mine);
+    say(&mut node, Message::Hello { summary: theirs, wants_summary: false }, &mine);
+    let asked = say(&mut node, Message::Fetch { promised: own, from: (2, 512 * 9).into() }, &mine);
     let [Action::LookUp(Lookup::Position { number, .. })] = asked[..] else { panic!("{asked:?}") };
-    node.handle_place(node_id(2), number, None);
+    node.handle_position(node_id(2), number, None);
     let asked = actions(&mut node);
     let [Action::LookUp(Lookup::Checkpoint { number, .. })] = asked[..] else {
         panic!("{asked:?}")
@@ -520,29 +521,29 @@ fn voter() -> (Node, Summary, u64) {
     (node, mine, number)
 }
 
-/// Invariant A3.
+/// Invariant SNAPSHOT-3.
 #[test]
 fn a_voter_offers_its_checkpoint() {
     let (mut node, mine, number) = voter();
     let promised = mine.promised;
-    node.handle_beginning(node_id(2), number, Some(offer(1500)), &mine);
-    let install = Message::InstallSnapshot { stream: number, promised, offer: offer(1500) };
+    node.handle_checkpoint_found(node_id(2), number, Some(offer(1500)), &mine);
+    let install = Message::InstallSnapshot { flow: number, promised, offer: offer(1500) };
     assert_eq!(sent(&actions(&mut node)), [install]);
-    let read = Action::LookUp(Lookup::Chunk { peer: node_id(2), stream: number, offset: 0 });
-    assert_eq!(say(&mut node, Message::RequestChunk { stream: number, offset: 0 }, &mine), [read]);
-    let begun = say(&mut node, Message::Ready { stream: number }, &mine);
+    let read = Action::LookUp(Lookup::Chunk { peer: node_id(2), flow: number, offset: 0 });
+    assert_eq!(say(&mut node, Message::RequestChunk { flow: number, offset: 0 }, &mine), [read]);
+    let begun = say(&mut node, Message::Ready { flow: number }, &mine);
     assert!(
-        matches!(begun[..], [Action::LookUp(Lookup::Read(ReadAsked { from, .. }))] if from == offer(0).beginning.at)
+        matches!(begun[..], [Action::LookUp(Lookup::Read(ReadRequest { from, .. }))] if from == offer(0).beginning.at)
     );
-    node.handle_sent(node_id(2), number, Some((mine.end, 100)));
-    assert_eq!(actions(&mut node), [], "the stream ends where the log ended when it voted");
+    node.handle_sent(node_id(2), number, Some(SentPiece { end: mine.end, bytes: 100 }));
+    assert_eq!(actions(&mut node), [], "the flow ends where the log ended when it voted");
     // Node 1 has no checkpoint yet, or has made a later promise. Another node must campaign.
     let (mut node, mine, number) = voter();
-    node.handle_beginning(node_id(2), number, None, &mine);
+    node.handle_checkpoint_found(node_id(2), number, None, &mine);
     assert_eq!(actions(&mut node), [Action::Notice(Notice::TooFarBehind(node_id(2)))]);
     let (mut node, mine, number) = voter();
     node.campaign(0);
     actions(&mut node);
-    node.handle_beginning(node_id(2), number, Some(offer(1500)), &mine);
+    node.handle_checkpoint_found(node_id(2), number, Some(offer(1500)), &mine);
     assert_eq!(actions(&mut node), []);
 }

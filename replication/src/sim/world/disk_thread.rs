@@ -7,6 +7,7 @@ use super::process::Process;
 use super::{Event, NodeEvent, Work, World};
 use crate::driver::disk_thread::gather;
 use crate::driver::storage::{Done, StorageError, is_final};
+use crate::protocol::action::Outcome;
 use crate::protocol::action::{Lookup, Operation};
 use crate::protocol::node_id::NodeId;
 use crate::protocol::view::RoleKind;
@@ -129,7 +130,7 @@ impl World {
         self.trace(id, || format!("ends {done:?}"));
 
         match &done {
-            Done::Cut(_, true) if installs_snapshot => {
+            Done::Truncated { outcome: Outcome::Completed, .. } if installs_snapshot => {
                 let is_candidate = self.running(id).node().role() == RoleKind::Candidate;
                 self.report.begun_anew += 1;
                 self.report.begun_anew_to_lead += u64::from(is_candidate);
@@ -145,7 +146,11 @@ impl World {
         // After a write of appends, the log itself wakes the loop.
         if is_operation {
             let time_ms = result_ms + self.random.below(RESULT_DELAY_MS_MAX);
-            self.schedule_work(id, time_ms, Work::Receive(Box::new(NodeEvent::Ended(Ok(done)))));
+            self.schedule_work(
+                id,
+                time_ms,
+                Work::Receive(Box::new(NodeEvent::OperationEnded(Ok(done)))),
+            );
         }
         if !self.running(id).disk_queue.is_empty() {
             self.schedule_disk_job(id);
@@ -184,7 +189,7 @@ impl World {
             process.storage.read_ahead(read.peer, READ_AHEAD_BYTES);
         }
 
-        let has_failed = matches!(result, Some(NodeEvent::Unread(..)));
+        let has_failed = matches!(result, Some(NodeEvent::ReadFailed { .. }));
         self.report.faults += u64::from(is_fault);
         self.trace(id, || format!("has looked up {lookup:?}, fails: {has_failed}"));
         if let Lookup::SaveLineages(lineages) = lookup {

@@ -259,7 +259,7 @@ impl World {
         let (Some(node), Some(leader)) = (self.removable, self.leader()) else { return Ok(()) };
         let change = MembershipChange { node, counts: self.random.per_mille(500) };
         self.trace(leader, || format!("gets the request {change:?}"));
-        self.send_to_loop(leader, NodeEvent::Wish(change))
+        self.send_to_loop(leader, NodeEvent::ChangeMembers(change))
     }
 
     /// A node that leads, or still believes so.
@@ -270,7 +270,7 @@ impl World {
     /// An operator promotes a node, and does not wait for the result.
     pub(super) fn promote(&mut self, id: NodeId) -> Result<(), Broken> {
         let (result_sender, _) = oneshot::channel();
-        self.send_to_loop(id, NodeEvent::Stand(result_sender))
+        self.send_to_loop(id, NodeEvent::Promote(result_sender))
     }
 
     /// Kills the process of a node. Its writes survive.

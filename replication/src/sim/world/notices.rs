@@ -48,10 +48,10 @@ impl World {
 
         match notice {
             Notice::Leads(epoch) => self.check_new_leader(id, epoch),
-            Notice::Misbehaves(peer) | Notice::IsStrange(peer) => {
+            Notice::Misbehaves(peer) | Notice::ForeignLog(peer) => {
                 Err(Broken(format!("node {peer} misbehaves, says node {id}")))
             }
-            Notice::CameWithLess(peer) if !self.lost.contains(&peer) => {
+            Notice::RolledBack(peer) if !self.lost.contains(&peer) => {
                 Err(Broken(format!("node {peer} has lost records, says node {id}")))
             }
             Notice::TooFarBehind(peer) | Notice::DidNotLead(_, Reason::TooFarBehind(peer))

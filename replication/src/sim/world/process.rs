@@ -21,7 +21,7 @@ use super::register::{RegisterRequest, SimRegisterClient};
 use super::tables::Tables;
 use super::{Event, HEARTBEAT_MS, LEASE_MS, NodeEvent, Work, World};
 use crate::driver::ack_progress::AckProgress;
-use crate::driver::anti_entropy::Mender;
+use crate::driver::anti_entropy::RepairWorker;
 use crate::driver::node_loop::{NodeLoop, Outputs};
 use crate::driver::register_client::RegisterClient;
 use crate::driver::setup::Setup;
@@ -59,7 +59,7 @@ pub(super) struct Process {
     pub(super) lookups: VecDeque<Lookup>,
     /// The checkpoints that are being sent to other nodes.
     pub(super) snapshots: SnapshotSender,
-    pub(super) repairer: Mender,
+    pub(super) repairer: RepairWorker,
     pub(super) repair_jobs: VecDeque<Job>,
 
     pub(super) appends: Appends,
@@ -138,7 +138,7 @@ impl World {
             disk_slow_until_ms: 0,
             lookups: VecDeque::new(),
             snapshots: SnapshotSender::default(),
-            repairer: Mender::default(),
+            repairer: RepairWorker::default(),
             repair_jobs: VecDeque::new(),
             appends: Appends::new(id),
             tables: Tables::default(),
@@ -150,7 +150,7 @@ impl World {
     }
 
     fn settings_of(&self, id: NodeId, storage: &Storage) -> Result<Settings, Broken> {
-        let Some(cluster_state) = storage.notes() else {
+        let Some(cluster_state) = storage.cluster_state() else {
             return Err(Broken(format!("node {id} has an invalid cluster state")));
         };
         let identity = storage.identity();
@@ -162,12 +162,12 @@ impl World {
                 nonce: identity.nonce,
             },
             members: cluster_state.members,
-            shown: cluster_state.shown,
+            histories: cluster_state.histories,
             window_bytes: self.window_bytes,
             heartbeat_interval_ms: HEARTBEAT_MS,
             lease_ms: LEASE_MS,
             partner: self.partner_of(id),
-            standing_ms_max: 1000,
+            campaign_ms_max: 1000,
         })
     }
 
@@ -213,7 +213,7 @@ impl World {
             degrade_after_ms: self.degrade_after_ms,
             round_trip_ms: 0,
             store: None,
-            teller: Arc::new(EventSink::new(None)),
+            event_sink: Arc::new(EventSink::new(None)),
         };
         let receivers = LoopOutputs {
             operations,

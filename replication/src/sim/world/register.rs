@@ -13,7 +13,7 @@ use cairnlog_engine::replica::{LeaderId, Promise};
 use super::{Event, NodeEvent, Work, World};
 use crate::driver::node_status::RegisterState;
 use crate::driver::register_client::RegisterClient;
-use crate::protocol::failover::{ActivationResult, EpochGrant, EpochRequest};
+use crate::protocol::grant::{ActivationResult, EpochGrant, EpochRequest};
 use crate::protocol::members::Members;
 use crate::protocol::node::Node;
 use crate::protocol::node_id::NodeId;
@@ -134,7 +134,7 @@ impl World {
 
         let response = match request {
             RegisterRequest::Read { number, .. } if is_lost => {
-                NodeEvent::Taken(number, EpochGrant::Nothing)
+                NodeEvent::EpochResponse { number, grant: EpochGrant::Nothing }
             }
             RegisterRequest::Read { number, request, leader } => {
                 let register = self.register_mut();
@@ -145,17 +145,20 @@ impl World {
                         let request = RegisterRequest::CompareAndSet { number, content, version };
                         return self.send_to_register(node, process, request);
                     }
-                    Err(refusal) => NodeEvent::Taken(number, refusal),
+                    Err(refusal) => NodeEvent::EpochResponse { number, grant: refusal },
                 }
             }
             RegisterRequest::CompareAndSet { number, content, version } => {
                 // If the response is lost, the node has the epoch without knowing it.
                 let grant = self.compare_and_set(node, *content, version);
-                NodeEvent::Taken(number, if is_lost { EpochGrant::Nothing } else { grant })
+                NodeEvent::EpochResponse {
+                    number,
+                    grant: if is_lost { EpochGrant::Nothing } else { grant },
+                }
             }
             RegisterRequest::Activate(epoch) => {
                 let result = if is_lost { ActivationResult::Unknown } else { self.activate(epoch) };
-                NodeEvent::Activated(epoch, result)
+                NodeEvent::Activated { epoch, result }
             }
         };
         let arrival_ms = self.pick_register_arrival_ms();

@@ -48,7 +48,7 @@ fn messages() -> Vec<Message> {
         nonce: 2,
         promised: Epoch::new(3),
         acked_epoch: Epoch::new(4),
-        acked: (5, u64::MAX),
+        acked: (5, u64::MAX).into(),
     };
     let summary = Summary {
         log_id: 1,
@@ -63,39 +63,40 @@ fn messages() -> Vec<Message> {
         commit_lsn: Lsn::new(6),
         missing: Some(Missing { end_lsn: Lsn::new(9), epoch: Epoch::new(3) }),
         members: members(),
-        shown: [(node(3), shown)].into(),
+        histories: [(node(3), shown)].into(),
     };
     let offer = offer(place);
     let sequence = 77;
-    let sealed = |heard| Message::Vote { promised: promise, summary: summary.clone(), heard };
+    let sealed =
+        |heard| Message::Vote { promised: promise, summary: summary.clone(), leader_lease: heard };
     vec![
-        Message::Hello { summary: summary.clone(), asks: true },
+        Message::Hello { summary: summary.clone(), wants_summary: true },
         Message::RequestVote(promise),
         sealed(None),
         sealed(Some(LeaderLease { leader: Some(node(2)), lease_ms: u64::MAX })),
         sealed(Some(LeaderLease { leader: None, lease_ms: 1 })),
         Message::Question { number: 3 },
         Message::Answer { number: u64::MAX, summary: summary.clone() },
-        Message::Fetch { promised: promise, from: (8, 9) },
-        Message::Stream { stream: 5, promised: promise, at: place },
-        Message::InstallSnapshot { stream: 5, promised: promise, offer },
-        Message::RequestChunk { stream: 5, offset: 6 },
-        Message::Chunk { stream: 5, offset: u64::MAX, bytes: vec![7, 8] },
-        Message::Ready { stream: 6 },
-        Message::Unready { stream: 7 },
+        Message::Fetch { promised: promise, from: (8, 9).into() },
+        Message::StartFlow { flow: 5, promised: promise, at: place },
+        Message::InstallSnapshot { flow: 5, promised: promise, offer },
+        Message::RequestChunk { flow: 5, offset: 6 },
+        Message::Chunk { flow: 5, offset: u64::MAX, bytes: vec![7, 8] },
+        Message::Ready { flow: 6 },
+        Message::Unready { flow: 7 },
         Message::Batches {
-            stream: 8,
-            after: (1, 2),
+            flow: 8,
+            after: (1, 2).into(),
             end: place,
             commit_lsn: Lsn::new(9),
             bytes: vec![1, 2, 3],
         },
-        Message::Ack { stream: 9, durable: place },
+        Message::Ack { flow: 9, durable: place },
         Message::Heartbeat {
             promised: promise,
             commit_lsn: Lsn::new(10),
             sequence,
-            acked: vec![(node(1), (3, 4)), (node(2), (5, u64::MAX))],
+            acked: vec![(node(1), (3, 4).into()), (node(2), (5, u64::MAX).into())],
         },
         Message::Heard { epoch: Epoch::new(11), sequence },
         Message::Fenced(promise),

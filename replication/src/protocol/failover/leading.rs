@@ -1,0 +1,119 @@
+//! What `failover` does while the node leads: it marks the epoch as active in the register, changes
+//! the members, hands over, and decides when the leader steps down.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::answers::Epoch;
+
+use super::{ACTIVATE_AGAIN_MS, CHANGE_AGAIN_MS, ElectionTask, Failover, Insistence, Step};
+use crate::protocol::grant::ActivationResult;
+use crate::protocol::message::Message;
+use crate::protocol::node::Node;
+use crate::protocol::node_id::NodeId;
+
+impl Failover {
+    /// When this leader steps down, activates its epoch, or changes the members.
+    pub(super) fn leader_due_ms(&self, node: &Node) -> u64 {
+        let mut due_ms = self.quorum_until_ms(node).min(self.alone_from_ms(node));
+        if self.inactive_epoch(node).is_some() {
+            due_ms = due_ms.min(self.next_activation_ms);
+        }
+        if self.wanted_directories(node).is_some() {
+            due_ms = due_ms.min(self.next_change_ms);
+        }
+        due_ms
+    }
+
+    /// When this leader steps down because no quorum responds.
+    pub(super) fn quorum_until_ms(&self, node: &Node) -> u64 {
+        // A heartbeat can wait for a stalled follower, and its response for the stalled leader.
+        let delays_ms = self.timeouts.round_trip_ms().saturating_add(self.timeouts.backoff_ms());
+        node.quorum_until_ms().saturating_add(delays_ms)
+    }
+
+    /// Does what is due for a leader: a handover, the activation of its epoch, a change of members.
+    pub(super) fn check_leader(&mut self, now_ms: u64, node: &Node) {
+        if let Some(successor) = self.handover.successor(now_ms, node) {
+            self.tasks.push_back(ElectionTask::Send(successor, Message::HandOver));
+        }
+        if let Some(epoch) = self.inactive_epoch(node)
+            && now_ms >= self.next_activation_ms
+        {
+            self.activation_requested = epoch;
+            self.tasks.push_back(ElectionTask::Activate(epoch));
+        }
+        if now_ms >= self.alone_from_ms(node) {
+            self.acquire_epoch(now_ms, node, Insistence::Forced, Some(node.own_directory()));
+        } else if now_ms >= self.next_change_ms
+            && let Some(wanted) = self.wanted_directories(node)
+        {
+            assert_eq!(
+                node.led_epoch(),
+                Some(self.active_epoch),
+                "FAILOVER-5: the members change only in an active epoch"
+            );
+            self.next_change_ms = now_ms + CHANGE_AGAIN_MS;
+            self.acquire_epoch(now_ms, node, Insistence::Forced, Some(wanted));
+        }
+    }
+
+    /// When this leader requests an epoch in which it counts alone. Its present epoch need not be
+    /// active, because an activation needs a commit by both replicas.
+    fn alone_from_ms(&self, node: &Node) -> u64 {
+        node.alone_from_ms().max(self.next_attempt_ms).max(self.quiet_until_ms)
+    }
+
+    /// The next set, if FAILOVER-5 allows a change.
+    fn wanted_directories(&self, node: &Node) -> Option<BTreeMap<NodeId, u128>> {
+        if node.led_epoch() != Some(self.active_epoch) {
+            return None;
+        }
+        node.wanted_directories()
+    }
+
+    /// The epoch of this leader, if it should be marked as active: it has a committed batch.
+    fn inactive_epoch(&self, node: &Node) -> Option<Epoch> {
+        let epoch = node.led_epoch()?;
+        let is_due = node.has_committed() && epoch != self.activation_requested;
+        is_due.then_some(epoch)
+    }
+
+    /// Result of [`ElectionTask::Activate`]. If a later epoch was granted, its owner gets the time
+    /// to become leader. If that does not happen, this leader requests a new epoch, because the
+    /// members can change only in an active one.
+    pub(crate) fn handle_activated(
+        &mut self,
+        now_ms: u64,
+        epoch: Epoch,
+        result: ActivationResult,
+        node: &Node,
+    ) {
+        if epoch != self.activation_requested {
+            return;
+        }
+        match result {
+            ActivationResult::Noted => {
+                self.timeouts.reset_register_timeout();
+                self.active_epoch = epoch;
+                self.next_change_ms = now_ms + CHANGE_AGAIN_MS;
+            }
+            ActivationResult::Unknown => {
+                self.retry_activation(now_ms);
+                self.timeouts.note_register_timeout();
+            }
+            ActivationResult::Passed => {
+                self.retry_activation(now_ms);
+                let is_second_time = self.superseded_epoch == epoch;
+                self.superseded_epoch = epoch;
+                if is_second_time && self.step == Step::Idle && node.led_epoch() == Some(epoch) {
+                    self.acquire_epoch(now_ms, node, Insistence::Forced, None);
+                }
+            }
+        }
+    }
+
+    fn retry_activation(&mut self, now_ms: u64) {
+        self.activation_requested = Epoch::NONE;
+        self.next_activation_ms = now_ms + ACTIVATE_AGAIN_MS;
+    }
+}

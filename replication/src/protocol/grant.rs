@@ -1,0 +1,44 @@
+//! The requests that a node sends to the register of epochs, and the register's responses.
+//! `failover` sends them, and `register` decides on them.
+
+use std::collections::BTreeMap;
+
+use cairnlog_engine::answers::Epoch;
+
+use super::members::{Members, Sets};
+use super::node_id::NodeId;
+
+/// A request for an epoch from the register.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EpochRequest {
+    /// The greatest epoch that the node knows. The granted epoch is greater.
+    pub above: Epoch,
+    /// Whether to request an epoch even if the register has granted a later one to another node.
+    pub insists: bool,
+    /// The newest set that the node knows.
+    pub members: Members,
+    /// The directories of the new set, if the members change.
+    pub wanted: Option<BTreeMap<NodeId, u128>>,
+}
+
+/// The register's response to an [`EpochRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EpochGrant {
+    /// The epoch is granted. These sets must vote.
+    Yours(Epoch, Sets),
+    /// The register has granted this epoch to another node.
+    Anothers(Epoch),
+    /// No response in time, or an error. The epoch may have been granted nevertheless.
+    Nothing,
+}
+
+/// The register's response to a request to mark an epoch as active.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ActivationResult {
+    /// The epoch is active.
+    Noted,
+    /// The register has granted a later epoch. Its owner may be this node, if a response was lost.
+    Passed,
+    /// No response in time, or an error.
+    Unknown,
+}
