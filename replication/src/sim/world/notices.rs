@@ -16,7 +16,9 @@ impl World {
             return Ok(());
         }
         let process = self.running_mut(id);
-        let commit_lsn = process.node().commit_lsn();
+        // The followers can commit a record before the leader's own disk has it.
+        let durable_lsn = process.storage.replica().log().durable_lsn();
+        let commit_lsn = process.node().commit_lsn().min(durable_lsn);
         if process.checked_lsn == commit_lsn {
             return Ok(());
         }
