@@ -1,12 +1,13 @@
-//! What the threads of an open log meet at: locks, atomics, threads, the clock of waits, and the
-//! futex.
+//! The synchronization primitives of an open log: locks, atomics, threads, the clock of waits, and
+//! the futex.
 //!
-//! Chooses their implementation. Every normal build takes locks from `parking_lot`, which have no
-//! lock poisoning, atomics and threads from `std`, and the kernel's futex. A test build with
-//! `--cfg shuttle` takes those of a model checker, which runs one thread at a time and picks the
-//! next one at each of these calls: see `log::interleavings`. [`plain`] has locks that the model
-//! checker does not see: for data that no thread holds or waits for across such a call, such as the
-//! pool of buffers.
+//! A normal build takes locks from `parking_lot`, which have no lock poisoning, atomics and threads
+//! from `std`, and the kernel's futex. A test build with `--cfg shuttle` takes those of a model
+//! checker, which runs one thread at a time and picks the next one at each of these calls (see
+//! `log::interleavings`).
+//!
+//! The model checker does not see the locks in [`plain`]. Use them only if no thread holds them
+//! across a call of the other primitives, as for the pool of buffers.
 //!
 //! Threads: any.
 
@@ -73,8 +74,9 @@ mod platform {
 
         /// Wakes all sleeping threads.
         pub(crate) fn wake_all(&self) {
-            let everybody = u32::MAX >> 1;
-            let _ = futex::wake(&self.0, futex::Flags::PRIVATE, everybody);
+            // The kernel reads the count as a signed number.
+            let all_threads = u32::MAX >> 1;
+            let _ = futex::wake(&self.0, futex::Flags::PRIVATE, all_threads);
         }
     }
 

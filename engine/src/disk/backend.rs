@@ -1,5 +1,5 @@
-//! Chooses between io_uring and blocking calls for durable writes, and has the queue for the
-//! second.
+//! Chooses between io_uring and blocking calls for durable writes, and has the queue that uses
+//! blocking calls.
 
 use std::io;
 use std::time::Duration;
@@ -62,11 +62,11 @@ pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, Stri
     Ok((Backend::Blocking, reason.to_owned()))
 }
 
-/// Does each write in `submit`, on the caller's thread, with the guarantees of io_uring. So one
-/// write is in flight at a time.
+/// A write queue that performs each write in `submit`, on the caller's thread, so one write is in
+/// flight at a time. It gives the same guarantees as io_uring.
 #[derive(Default)]
 pub(crate) struct BlockingQueue {
-    done: Vec<Completion>,
+    completed: Vec<Completion>,
     signal: Arc<Signal>,
 }
 
@@ -79,7 +79,7 @@ struct Signal {
 impl WriteQueue for BlockingQueue {
     fn submit(&mut self, write: Write) -> io::Result<()> {
         let result = write.file.write_durable_at(&write.bytes, write.offset);
-        self.done.push(Completion { id: write.id, result });
+        self.completed.push(Completion { id: write.id, result });
         Ok(())
     }
 
@@ -88,15 +88,18 @@ impl WriteQueue for BlockingQueue {
         completions: &mut Vec<Completion>,
         timeout: Option<Duration>,
     ) -> io::Result<()> {
-        if !self.done.is_empty() {
-            completions.append(&mut self.done);
+        if !self.completed.is_empty() {
+            completions.append(&mut self.completed);
             return Ok(());
         }
+
         let mut raised = self.signal.raised.lock();
         if !*raised {
             match timeout {
                 None => self.signal.changed.wait(&mut raised),
-                Some(timeout) => drop(self.signal.changed.wait_for(&mut raised, timeout)),
+                Some(timeout) => {
+                    self.signal.changed.wait_for(&mut raised, timeout);
+                }
             }
         }
         *raised = false;

@@ -5,14 +5,11 @@
 //! `buffers_max` idle.
 //!
 //! Invariants
-//!  U1. A byte is either in the open part of one [`Appendable`], which alone accesses it, or frozen
-//!      and never written again.
-//!                                                                        test
-//!                                                                        `frozen_bytes_do_not_change`
-//!  U2. Every readable byte was written since the buffer was taken from the pool.
-//!                                                                        test
-//!                                                                        `a_reused_buffer_shows_no_old_bytes`
-//!  U3. Every open part starts aligned if lengths are frozen in whole blocks.
+//!  MEMORY-1. A byte is either in the open part of one [`Appendable`], which alone accesses it, or
+//!      frozen and never written again. Test: `frozen_bytes_do_not_change`.
+//!  MEMORY-2. Every readable byte was written since the buffer was taken from the pool. Test:
+//!      `a_reused_buffer_shows_no_old_bytes`.
+//!  MEMORY-3. Every open part starts aligned if lengths are frozen in whole blocks.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -31,14 +28,15 @@ struct Memory {
     /// The allocation. It is longer than the buffer, because allocators lose space between large
     /// aligned allocations.
     allocated: NonNull<u8>,
+    /// The first aligned byte of the allocation, where the buffer begins.
     start: NonNull<u8>,
     bytes: usize,
 }
 
 // SAFETY: the memory is owned, and all access goes through `Aligned` and `Appendable`, which follow
-// U1.
+// MEMORY-1.
 unsafe impl Send for Memory {}
-// SAFETY: as above. Concurrent access is to disjoint or to frozen bytes.
+// SAFETY: by MEMORY-1, concurrent access is to disjoint or to frozen bytes.
 unsafe impl Sync for Memory {}
 
 impl Memory {
@@ -52,7 +50,7 @@ impl Memory {
         // SAFETY: the layout has a size above zero.
         let allocated = unsafe { alloc_zeroed(layout) };
         let Some(allocated) = NonNull::new(allocated) else { handle_alloc_error(layout) };
-        // SAFETY: `bytes` fit behind the next multiple of `ALIGNMENT`.
+        // SAFETY: `bytes` fit after the next multiple of `ALIGNMENT`.
         let start = unsafe { allocated.add(allocated.align_offset(ALIGNMENT)) };
         Memory { allocated, start, bytes }
     }
@@ -164,7 +162,9 @@ impl fmt::Debug for Pool {
 
 /// Memory that returns to its pool when the last reference is dropped.
 struct Pooled {
+    /// `None` only during the drop.
     memory: Option<Memory>,
+    /// `None` if the memory was allocated outside of a pool.
     pool: Option<Pool>,
 }
 
@@ -176,7 +176,8 @@ impl Pooled {
 
 impl Drop for Pooled {
     fn drop(&mut self) {
-        let (Some(pool), Some(memory)) = (&self.pool, self.memory.take()) else { return };
+        let Some(pool) = &self.pool else { return };
+        let Some(memory) = self.memory.take() else { return };
         let mut free = pool.0.free.lock();
         if free.len() < pool.0.buffers_max {
             free.push(memory);
@@ -213,29 +214,31 @@ impl Appendable {
 
     /// Appends to the open part. Panics if `bytes` is longer than [`Appendable::room`].
     pub fn push(&mut self, bytes: &[u8]) {
-        let place = self.grow(bytes.len());
-        // SAFETY: no slice refers to the memory after the open part (U1), and `&mut self` is
+        let range = self.grow(bytes.len());
+        // SAFETY: no slice refers to the memory after the open part (MEMORY-1), and `&mut self` is
         // exclusive.
-        unsafe { self.memory.memory().slice_mut(place) }.copy_from_slice(bytes);
+        unsafe { self.memory.memory().slice_mut(range) }.copy_from_slice(bytes);
     }
 
     /// Appends zeros until the open part has `bytes` bytes.
     pub fn pad_to(&mut self, bytes: usize) {
-        let place = self.grow(bytes - self.open.len());
-        // SAFETY: as in `push`.
-        unsafe { self.memory.memory().slice_mut(place) }.fill(0);
+        let range = self.grow(bytes - self.open.len());
+        // SAFETY: no slice refers to the memory after the open part (MEMORY-1), and `&mut self` is
+        // exclusive.
+        unsafe { self.memory.memory().slice_mut(range) }.fill(0);
     }
 
+    /// Extends the open part, and returns the range that was added.
     fn grow(&mut self, bytes: usize) -> Range<usize> {
         assert!(bytes <= self.room(), "the caller checked `room`");
-        let place = self.open.end..self.open.end + bytes;
-        self.open.end = place.end;
-        place
+        let range = self.open.end..self.open.end + bytes;
+        self.open.end = range.end;
+        range
     }
 
-    /// The open part, for changes in place.
+    /// The open part, for changes in range.
     pub fn open_mut(&mut self) -> &mut [u8] {
-        // SAFETY: only this value refers to the open part (U1), and `&mut self` is exclusive.
+        // SAFETY: only this value refers to the open part (MEMORY-1), and `&mut self` is exclusive.
         unsafe { self.memory.memory().slice_mut(self.open.clone()) }
     }
 
@@ -278,7 +281,7 @@ impl Shared {
 impl Deref for Shared {
     type Target = [u8];
     fn deref(&self) -> &[u8] {
-        // SAFETY: frozen bytes are never written again (U1).
+        // SAFETY: frozen bytes are never written again (MEMORY-1).
         unsafe { self.memory.memory().slice(self.range.clone()) }
     }
 }

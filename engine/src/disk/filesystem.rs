@@ -25,6 +25,7 @@ const SMB: [u64; 3] = [0x517b, 0xff53_4d42, 0xfe53_4d42];
 /// below.
 const KEEP_DSYNC: [u64; 2] = [EXT4, XFS];
 
+/// The magic number of the file system of a file.
 fn kind(file: &File) -> Option<u64> {
     rustix::fs::fstatfs(file).ok().and_then(|found| u64::try_from(found.f_type).ok())
 }
@@ -55,8 +56,8 @@ fn check_locks_of(kind: Option<u64>) -> io::Result<()> {
 /// The smallest direct read of a file that was opened with `O_DIRECT`. `None` if the file must be
 /// accessed through the page cache: because its reads go there anyway, as on ext4 with
 /// `data=journal` or for encrypted files, or because direct access needs more than [`ALIGNMENT`].
-/// Kernels before 6.1 and some file systems do not say; then direct access is assumed, except on
-/// ZFS, which ignored `O_DIRECT` before version 2.3.
+/// Kernels before 6.1 and some file systems do not report it; then direct access is assumed, except
+/// on ZFS, which ignored `O_DIRECT` before version 2.3.
 #[must_use]
 pub fn direct_block_bytes(file: &File) -> Option<usize> {
     let found = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::DIOALIGN);
@@ -76,17 +77,18 @@ fn usable_block_bytes(offset_alignment: u32, memory_alignment: u32) -> Option<us
     ((1..=ALIGNMENT).contains(&block_bytes) && memory_bytes <= ALIGNMENT).then_some(block_bytes)
 }
 
-/// Sets or clears the `C` attribute of a new, empty file. Only btrfs knows it.
+/// Sets or clears the `C` attribute of a new, empty file. Only btrfs supports it.
 ///
 /// With copy-on-write, each write needs new space, which is slow, and a full disk refuses records
 /// in the middle of a segment. So the files are written in place, without the checksums of btrfs.
-/// But with several devices those checksums tell the current copy from an old one, after a power
-/// cut or when a device was missing.
+/// But with several devices those checksums distinguish the current copy from an old one, after a
+/// power cut or when a device was missing.
 pub(super) fn choose_copy_on_write(file: &File) {
     if let Ok(flags) = rustix::fs::ioctl_getflags(file) {
         let flags = flags.difference(IFlags::NOCOW);
         let flags = if has_copies(file) { flags } else { flags | IFlags::NOCOW };
-        let _unknown = rustix::fs::ioctl_setflags(file, flags);
+        // Other file systems refuse the attribute, which does no harm.
+        let _ = rustix::fs::ioctl_setflags(file, flags);
     }
 }
 
@@ -116,18 +118,18 @@ const FS_INFO: Opcode = opcode::read::<FsInfo>(0x94, 31);
 fn btrfs_devices(file: &File) -> Option<u64> {
     let mut info = FsInfo { max_id: 0, num_devices: 0, rest: [0; 126] };
     // SAFETY: the kernel reads and writes a struct of this length.
-    let asked = unsafe { ioctl(file, Updater::<FS_INFO, FsInfo>::new(&mut info)) };
-    asked.ok().map(|()| info.num_devices)
+    let result = unsafe { ioctl(file, Updater::<FS_INFO, FsInfo>::new(&mut info)) };
+    result.ok().map(|()| info.num_devices)
 }
 
 /// Whether the name that was looked up leads to this file or directory. An error other than a
-/// missing name tells nothing, and counts as yes.
+/// missing name proves nothing, so the result is then true.
 pub(super) fn is_named(found: rustix::io::Result<Stat>, file: &File) -> bool {
     match (found, fstat(file)) {
         // A directory that is mounted elsewhere keeps that name after its removal, but has no
         // links.
-        (Ok(found), Ok(own)) => {
-            own.st_nlink > 0 && (found.st_dev, found.st_ino) == (own.st_dev, own.st_ino)
+        (Ok(named), Ok(opened)) => {
+            opened.st_nlink > 0 && named.st_dev == opened.st_dev && named.st_ino == opened.st_ino
         }
         (Err(Errno::NOENT | Errno::NOTDIR), _) | (_, Err(Errno::STALE)) => false,
         _ => true,

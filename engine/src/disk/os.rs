@@ -4,45 +4,46 @@
 //! and measures which method of durable writes is faster.
 //!
 //! Invariants
-//!  O1. A file is synced only through the descriptor that wrote it, because a new descriptor does
+//!  OS-1. A file is synced only through the descriptor that wrote it, because a new descriptor does
 //!      not report the error of an older write.
-//!  O2. An error of a write or sync reaches the caller, except an interruption by a signal and a
-//!      refused `RWF_DSYNC`: then the call is repeated. A short write is continued; a write of 0
+//!  OS-2. An error of a write or sync reaches the caller, except an interruption by a signal and a
+//!      refused `RWF_DSYNC`: then the call is retried. A short write is continued; a write of 0
 //!      bytes is an error.
-//!  O3. Symbolic links are not followed, and only regular files are opened.
-//!      test `links_are_refused`
-//!  O4. `RWF_DSYNC` is used only on file systems that are known to honour it.
-//!                              test `d1_records_are_synced_if_the_disk_ignores_dsync` in
-//!                              cli/tests/fuse
-//!  O5. Names are resolved in the directory that was opened, even if it was moved since.
-//!      `is_in_place` reports the move.
-//!                                                      test `a_moved_directory_stays_the_same_log`
+//!  OS-3. Symbolic links are not followed, and only regular files are opened. Test:
+//!      `links_are_refused`.
+//!  OS-4. `RWF_DSYNC` is used only on file systems that are known to honour it. Test:
+//!      `d1_records_are_synced_if_the_disk_ignores_dsync`.
+//!  OS-5. Names are resolved in the directory that was opened, even if it was moved since.
+//!      `is_in_place` reports the move. Test: `a_moved_directory_stays_the_same_log`.
+
+mod file;
+
+pub(super) use file::OsFile;
+#[cfg(all(target_os = "linux", feature = "uring"))]
+pub(super) use file::final_sync_error;
 
 use std::any::Any;
 use std::fs::{File, TryLockError};
 use std::io;
-use std::num::NonZeroU64;
-use std::os::unix::fs::{FileExt, MetadataExt};
+
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, Dir, DirEntry, FallocateFlags, FileType, Mode, OFlags, stat, statat};
-use rustix::io::{Errno, ReadWriteFlags};
+use rustix::fs::{AtFlags, Dir, FallocateFlags, FileType, Mode, OFlags, stat, statat};
+use rustix::io::Errno;
 
 use super::backend::{Backend, BackendChoice, BlockingQueue, choose_backend, new_ring};
-use super::filesystem::{
-    check_locks, choose_copy_on_write, direct_block_bytes, is_named, keeps_dsync,
-    may_read_old_copies,
-};
+use super::filesystem::{check_locks, choose_copy_on_write, is_named, keeps_dsync};
 use super::running::running_ms;
 use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, Entry, EntryKind, WriteQueue};
 
 /// A subdirectory for the application, which the engine ignores. Servers keep the state of their
 /// coordination there.
 pub const CONTROL_DIRECTORY: &str = "control";
-/// Another one, for the directories of further logs: `logs/2` and so on.
+/// A subdirectory that the engine ignores, for the directories of further logs: `logs/2` and so on.
 pub const LOGS_DIRECTORY: &str = "logs";
 const NOT_LISTED: [&str; 4] = [".", "..", CONTROL_DIRECTORY, LOGS_DIRECTORY];
 const LOCK_NAME: &str = "lock";
@@ -83,7 +84,7 @@ pub struct OsDisk {
     /// The path as it was given, with its symbolic links: the next open uses it.
     given_path: PathBuf,
     /// The root directory of the process. After a `chroot`, paths have another meaning.
-    root: Option<(u64, u64)>,
+    root: Option<FileId>,
     directory: File,
     probe: Probe,
     /// Whether the file system is known to honour `RWF_DSYNC`.
@@ -106,12 +107,14 @@ impl OsDisk {
         if create && !path.exists() {
             create_directory(path)?;
         }
+
         let given_path = std::path::absolute(path)?;
         let path = path.canonicalize()?;
         let root = root_id();
-        let how = OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let open = || rustix::fs::open(&path, how, Mode::empty());
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let open = || rustix::fs::open(&path, flags, Mode::empty());
         let directory = File::from(rustix::io::retry_on_intr(open)?);
+
         let (backend, backend_reason) = choose_backend(choice)?;
         let keeps_dsync = keeps_dsync(&directory);
         Ok(OsDisk {
@@ -146,35 +149,26 @@ impl OsDisk {
         self.write_then_sync.store(write_then_sync, Ordering::Relaxed);
     }
 
-    fn open_file(&self, name: &str, how: OFlags) -> io::Result<OsFile> {
-        let cached = self.open_at(name, how)?;
+    fn open_file(&self, name: &str, flags: OFlags) -> io::Result<OsFile> {
+        let cached = self.open_at(name, flags)?;
         if !cached.metadata()?.is_file() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
-        let how = how.difference(OFlags::CREATE | OFlags::EXCL);
-        let direct = match self.open_at(name, how | OFlags::DIRECT) {
+
+        let flags = flags.difference(OFlags::CREATE | OFlags::EXCL);
+        let direct = match self.open_at(name, flags | OFlags::DIRECT) {
             Ok(file) => Some(file),
             // The file system does not support O_DIRECT.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => None,
             Err(error) => return Err(error),
         };
-        // The open also succeeds on some files that are then read through the page cache, or that
-        // refuse the engine's alignment.
-        let direct_block_bytes = direct.as_ref().and_then(direct_block_bytes);
-        let direct = direct.filter(|_| direct_block_bytes.is_some());
-        let direct_block_bytes = direct_block_bytes.unwrap_or(ALIGNMENT);
-        let may_read_old_copies = may_read_old_copies(&cached);
-        for file in [Some(&cached), direct.as_ref()].into_iter().flatten() {
-            wait_for_device(file)?;
-        }
-        let write_then_sync = Arc::clone(&self.write_then_sync);
-        Ok(OsFile { cached, direct, direct_block_bytes, may_read_old_copies, write_then_sync })
+        OsFile::new(cached, direct, Arc::clone(&self.write_then_sync))
     }
 
-    fn open_at(&self, name: &str, how: OFlags) -> io::Result<File> {
-        let how = how | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
+    fn open_at(&self, name: &str, flags: OFlags) -> io::Result<File> {
+        let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let mode = Mode::from_raw_mode(0o640);
-        let open = || rustix::fs::openat(&self.directory, name, how, mode);
+        let open = || rustix::fs::openat(&self.directory, name, flags, mode);
         Ok(File::from(rustix::io::retry_on_intr(open)?))
     }
 
@@ -185,12 +179,12 @@ impl OsDisk {
                 let _ = self.ring_failure.set(format!("io_uring is not available: {error}"));
                 Ok(Box::new(BlockingQueue::default()))
             }
-            made => made,
+            ring => ring,
         }
     }
 
-    fn open_lock_file(&self, how: OFlags) -> io::Result<File> {
-        let file = self.open_at(LOCK_NAME, how)?;
+    fn open_lock_file(&self, flags: OFlags) -> io::Result<File> {
+        let file = self.open_at(LOCK_NAME, flags)?;
         if file.metadata()?.is_file() {
             Ok(file)
         } else {
@@ -199,16 +193,35 @@ impl OsDisk {
     }
 }
 
-/// Clears `O_NONBLOCK`, which `open_at` sets so that opening a pipe does not block. With it, writes
-/// from io_uring fail on devices without non-blocking writes (zram, dm-crypt) before Linux 6.4.
-fn wait_for_device(file: &File) -> io::Result<()> {
-    let flags = rustix::fs::fcntl_getfl(file)?;
-    Ok(rustix::fs::fcntl_setfl(file, flags.difference(OFlags::NONBLOCK))?)
+/// Identifies a file or directory on this machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct FileId {
+    device: u64,
+    inode: u64,
 }
 
-/// Device and number of the root directory of this process.
-fn root_id() -> Option<(u64, u64)> {
-    std::fs::metadata("/").ok().map(|root| (root.dev(), root.ino()))
+/// The root directory of this process.
+fn root_id() -> Option<FileId> {
+    let root = std::fs::metadata("/").ok()?;
+    Some(FileId { device: root.dev(), inode: root.ino() })
+}
+
+/// Gives a new file its length, with allocated space if the file system supports that.
+fn allocate(file: &File, bytes: u64) -> io::Result<()> {
+    for _ in 0..ALLOCATE_TRIES {
+        match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, bytes) {
+            Err(Errno::INTR) => {}
+            Err(Errno::OPNOTSUPP | Errno::NOSYS) => break,
+            result => return Ok(result?),
+        }
+    }
+    // The file system cannot preallocate, or signals interrupted every try, as they can on tmpfs.
+    file.set_len(bytes)
+}
+
+fn median(mut nanos: [u128; SELF_TEST_ROUNDS]) -> u128 {
+    nanos.sort_unstable();
+    nanos[SELF_TEST_ROUNDS / 2]
 }
 
 /// Creates a directory with its missing parents, and syncs the parent of each. Otherwise a power
@@ -221,10 +234,11 @@ fn create_directory(path: &Path) -> io::Result<()> {
         }
         missing.push(parent);
     }
+
     for path in missing.iter().rev() {
         match std::fs::create_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-            // Perhaps the disk that it leads to is not mounted.
+            // Perhaps the disk that the link leads to is not mounted.
             Err(_) if path.is_symlink() => {
                 let text = format!("{} is a symbolic link that leads nowhere", path.display());
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
@@ -242,23 +256,25 @@ impl Disk for OsDisk {
         check_locks(&self.directory)?;
         let file = self.open_lock_file(OFlags::RDWR | OFlags::CREATE)?;
         file.try_lock()?;
+
         // If the lock file is removed while it is held, the lock on the directory still excludes a
         // second writer.
         let directory = self.open_at(".", OFlags::DIRECTORY)?;
         match directory.try_lock() {
             Err(TryLockError::WouldBlock) => Err(io::ErrorKind::WouldBlock.into()),
-            // If the file system cannot lock a directory, the lock file must do.
+            // If the file system cannot lock a directory, the lock file has to suffice.
             Ok(()) | Err(TryLockError::Error(_)) => Ok(Box::new((file, directory))),
         }
     }
 
     fn is_locked(&self) -> io::Result<bool> {
-        // A shared lock, so that two readers that check at once do not take each other for a
+        // A shared lock, so that two readers that check at once do not mistake each other for a
         // writer.
         let directory = self.open_at(".", OFlags::DIRECTORY)?;
         if matches!(directory.try_lock_shared(), Err(TryLockError::WouldBlock)) {
             return Ok(true);
         }
+
         let file = match self.open_lock_file(OFlags::RDONLY) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             other => other?,
@@ -275,15 +291,15 @@ impl Disk for OsDisk {
         for entry in Dir::read_from(&self.directory)? {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
-            let found = statat(&self.directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
-            let found = match found {
+            let status = match statat(&self.directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW)
+            {
                 // Removed since it was listed.
                 Err(Errno::NOENT) => continue,
                 other => other?,
             };
-            let kind = match FileType::from_raw_mode(found.st_mode) {
+            let kind = match FileType::from_raw_mode(status.st_mode) {
                 FileType::Directory if NOT_LISTED.contains(&&*name) => continue,
-                FileType::RegularFile => EntryKind::File(found.st_size.try_into().unwrap_or(0)),
+                FileType::RegularFile => EntryKind::File(status.st_size.try_into().unwrap_or(0)),
                 _ => EntryKind::Other,
             };
             if name != LOCK_NAME {
@@ -294,30 +310,27 @@ impl Disk for OsDisk {
     }
 
     fn names(&self) -> io::Result<Vec<String>> {
-        let name = |entry: DirEntry| entry.file_name().to_string_lossy().into_owned();
-        let names = Dir::read_from(&self.directory)?.map(|entry| entry.map(name));
-        Ok(names.collect::<Result<_, _>>()?)
+        let mut names = Vec::new();
+        for entry in Dir::read_from(&self.directory)? {
+            names.push(entry?.file_name().to_string_lossy().into_owned());
+        }
+        Ok(names)
     }
 
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.open_file(name, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?;
-        choose_copy_on_write(&file.cached);
-        let allocate = || rustix::fs::fallocate(&file.cached, FallocateFlags::empty(), 0, bytes);
-        let mut tries = (0..ALLOCATE_TRIES).map(|_| allocate());
-        let sized = match tries.find(|allocated| *allocated != Err(Errno::INTR)) {
-            // The file system cannot preallocate, or signals interrupted every try, as they can on
-            // tmpfs.
-            None | Some(Err(Errno::OPNOTSUPP | Errno::NOSYS)) => file.cached.set_len(bytes),
-            Some(other) => other.map_err(io::Error::from),
-        };
-        // Best effort: the name is temporary, and an open ignores it.
-        sized.inspect_err(|_| drop(self.remove(name)))?;
+        choose_copy_on_write(file.cached());
+        if let Err(error) = allocate(file.cached(), bytes) {
+            // Best effort: the name is temporary, and an open ignores it.
+            let _ = self.remove(name);
+            return Err(error);
+        }
         Ok(Arc::new(file))
     }
 
     fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let how = if access == Access::Write { OFlags::RDWR } else { OFlags::RDONLY };
-        Ok(Arc::new(self.open_file(name, how)?))
+        let flags = if access == Access::Write { OFlags::RDWR } else { OFlags::RDONLY };
+        Ok(Arc::new(self.open_file(name, flags)?))
     }
 
     /// `fallocate` changes nothing in a range that is allocated, but it first waits for direct
@@ -335,9 +348,7 @@ impl Disk for OsDisk {
     }
 
     fn link(&self, name: &str, other: &str) -> io::Result<()> {
-        let directory = &self.directory;
-        let flags = AtFlags::empty();
-        Ok(rustix::fs::linkat(directory, name, directory, other, flags)?)
+        Ok(rustix::fs::linkat(&self.directory, name, &self.directory, other, AtFlags::empty())?)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -349,8 +360,8 @@ impl Disk for OsDisk {
     }
 
     fn sync_own_name(&self) -> io::Result<()> {
-        let how = OFlags::DIRECTORY | OFlags::CLOEXEC;
-        let parent = rustix::fs::openat(&self.directory, "..", how, Mode::empty());
+        let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let parent = rustix::fs::openat(&self.directory, "..", flags, Mode::empty());
         match parent.and_then(rustix::fs::fsync) {
             // The parent is not readable for this user, is read-only, or its file system does not
             // sync directories.
@@ -360,13 +371,14 @@ impl Disk for OsDisk {
     }
 
     fn is_in_place(&self) -> bool {
+        // After a `chroot`, the path cannot be checked.
         self.root != root_id() || is_named(stat(&self.given_path), &self.directory)
     }
 
     fn has_file(&self, name: &str, file: &dyn DiskFile) -> bool {
         let found = statat(&self.directory, name, AtFlags::SYMLINK_NOFOLLOW);
         let file = file.as_any().downcast_ref::<OsFile>();
-        file.is_none_or(|file| is_named(found, &file.cached))
+        file.is_none_or(|file| is_named(found, file.cached()))
     }
 
     fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>> {
@@ -380,25 +392,29 @@ impl Disk for OsDisk {
         if !self.keeps_dsync {
             return Ok(());
         }
+
+        // The two methods take turns, and each write goes to the next block.
         let zeros = Aligned::zeroed(ALIGNMENT);
-        let mut elapsed = [[0; SELF_TEST_ROUNDS]; 2];
+        let block_bytes = u64::try_from(ALIGNMENT).expect("one block");
+        let mut offset = 0;
+        let mut measure = |method| -> io::Result<u128> {
+            self.set_durable_write(method);
+            let start = Instant::now();
+            file.write_durable_at(&zeros, offset % bytes)?;
+            offset += block_bytes;
+            Ok(start.elapsed().as_nanos())
+        };
+        let mut dsync_nanos = [0; SELF_TEST_ROUNDS];
+        let mut then_sync_nanos = [0; SELF_TEST_ROUNDS];
         for round in 0..SELF_TEST_ROUNDS {
-            for (method, elapsed) in elapsed.iter_mut().enumerate() {
-                self.write_then_sync.store(method == 1, Ordering::Relaxed);
-                let block = u64::try_from(round * 2 + method).expect("a small number");
-                let offset = block * u64::try_from(zeros.len()).expect("one block") % bytes;
-                let start = Instant::now();
-                file.write_durable_at(&zeros, offset)?;
-                elapsed[round] = start.elapsed().as_nanos();
-            }
+            dsync_nanos[round] = measure(DurableWrite::Dsync)?;
+            then_sync_nanos[round] = measure(DurableWrite::WriteThenSync)?;
         }
-        for elapsed in &mut elapsed {
-            elapsed.sort_unstable();
-        }
-        let [dsync, then_sync] = elapsed.map(|e| e[SELF_TEST_ROUNDS / 2]);
-        // Two calls must be a quarter faster: on a ring they take 15 to 30 µs more, and a few
-        // writes differ by 10 %.
-        self.write_then_sync.store(then_sync * 4 < dsync * 3, Ordering::Relaxed);
+
+        // Two calls must be a quarter faster to win: on a ring they take 15 to 30 µs more, and a
+        // few writes differ by 10 %.
+        let two_calls_win = median(then_sync_nanos) * 4 < median(dsync_nanos) * 3;
+        self.write_then_sync.store(two_calls_win, Ordering::Relaxed);
         Ok(())
     }
 
@@ -434,159 +450,6 @@ impl Disk for OsDisk {
 
     fn backend_reason(&self) -> &str {
         self.ring_failure.get().unwrap_or(&self.probe.backend_reason)
-    }
-}
-
-/// An open file of an [`OsDisk`].
-#[derive(Debug)]
-pub(super) struct OsFile {
-    cached: File,
-    direct: Option<File>,
-    direct_block_bytes: usize,
-    may_read_old_copies: bool,
-    write_then_sync: Arc<AtomicBool>,
-}
-
-impl OsFile {
-    /// The descriptor that writes and syncs.
-    pub(super) fn writer(&self) -> &File {
-        self.direct.as_ref().unwrap_or(&self.cached)
-    }
-
-    pub(super) fn durable_write(&self) -> DurableWrite {
-        DurableWrite::of(&self.write_then_sync)
-    }
-
-    fn write_all(&self, mut bytes: &[u8], mut offset: u64, dsync: bool) -> io::Result<()> {
-        let flags = if dsync { ReadWriteFlags::DSYNC } else { ReadWriteFlags::empty() };
-        while !bytes.is_empty() {
-            let slices = [io::IoSlice::new(bytes)];
-            match rustix::io::pwritev2(self.writer(), &slices, offset, flags) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => {
-                    bytes = &bytes[written..];
-                    offset += u64::try_from(written).expect("a write is below 2 GiB");
-                }
-                Err(Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
-    }
-}
-
-/// After a failed sync any part of the bytes may be stored, even if the disk was full. Only a write
-/// that finds no room may be repeated, so the errors must differ.
-pub(super) fn final_sync_error(error: io::Error) -> io::Error {
-    match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            io::Error::other(format!("the sync failed: {error}"))
-        }
-        _ => error,
-    }
-}
-
-fn read_all(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-    let mut filled = 0;
-    while filled < bytes.len() {
-        let at = offset + u64::try_from(filled).expect("a buffer fits in 64 bits");
-        match file.read_at(&mut bytes[filled..], at) {
-            Ok(0) => break,
-            Ok(read) => filled += read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(filled)
-}
-
-impl DiskFile for OsFile {
-    fn as_any(&self) -> &dyn Any {
-        self
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.cached.metadata()?.len())
-    }
-
-    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
-        read_all(&self.cached, bytes, offset)
-    }
-
-    fn reads_medium(&self) -> bool {
-        self.direct.is_some()
-    }
-
-    fn direct_block_bytes(&self) -> usize {
-        self.direct_block_bytes
-    }
-
-    fn may_read_old_copies(&self) -> bool {
-        self.may_read_old_copies
-    }
-
-    fn read_direct_at(&self, bytes: &mut Aligned, offset: u64) -> io::Result<usize> {
-        match &self.direct {
-            Some(direct) => read_all(direct, bytes, offset),
-            None => {
-                // Without O_DIRECT, drop the clean pages from the cache and read again.
-                let advice = rustix::fs::Advice::DontNeed;
-                rustix::fs::fadvise(&self.cached, offset, None, advice)?;
-                read_all(&self.cached, bytes, offset)
-            }
-        }
-    }
-
-    fn write_durable_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        if self.durable_write() == DurableWrite::Dsync {
-            match self.write_all(bytes, offset, true) {
-                // Some sandboxes reject the flag, without having written anything.
-                Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
-                    self.write_then_sync.store(true, Ordering::Relaxed);
-                }
-                written => return written,
-            }
-        }
-        self.write_all(bytes, offset, false)?;
-        self.sync().map_err(final_sync_error)
-    }
-
-    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.write_all(bytes, offset, false)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        self.writer().sync_data()
-    }
-
-    fn prefetch(&self, offset: u64, bytes: u64) {
-        // An error shows up when the range is read.
-        let advice = rustix::fs::Advice::WillNeed;
-        let _ = rustix::fs::fadvise(&self.cached, offset, NonZeroU64::new(bytes), advice);
-    }
-
-    fn lock_shared(&self) -> io::Result<()> {
-        self.cached.try_lock_shared().map_err(io::Error::from)
-    }
-
-    fn try_lock_exclusive(&self) -> io::Result<bool> {
-        if self.cached.metadata()?.nlink() > 1 {
-            // The file has a second name, perhaps as a backup, so it must not be recycled.
-            return Ok(false);
-        }
-        self.try_lock()
-    }
-
-    fn try_lock(&self) -> io::Result<bool> {
-        match self.cached.try_lock() {
-            Ok(()) => Ok(true),
-            Err(TryLockError::WouldBlock) => Ok(false),
-            Err(TryLockError::Error(error)) => Err(error),
-        }
-    }
-
-    fn unlock(&self) -> io::Result<()> {
-        self.cached.unlock()
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tells a process from the children that it forks, without a system call.
+//! Distinguishes a process from the children that it forks, without a system call.
 //!
 //! The C library calls a handler in each child of `fork`, which counts the forks. A child that is
 //! made by a raw `clone` system call is not noticed.

@@ -1,10 +1,10 @@
 //! A monotonic clock that skips most of the time for which the process was paused.
 //!
 //! Timeouts of disk operations use it. After a pause (SIGSTOP, a frozen container) a disk would
-//! otherwise seem not to have answered for the whole pause.
+//! otherwise seem not to have responded for the whole pause.
 //!
-//! Invariant R1: a pause counts for [`GAP_MS_MAX`] at most.
-//!                                                       test `a_pause_counts_for_at_most_10_s`
+//! Invariants
+//!  RUNNING-1. A pause counts for [`GAP_MS_MAX`] at most. Test: `a_pause_counts_for_at_most_10_s`.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -22,6 +22,7 @@ struct Running {
 }
 
 impl Running {
+    /// The running time at the monotonic time `now_ms`.
     fn at(&mut self, now_ms: u64) -> u64 {
         let gap_ms = now_ms.saturating_sub(self.last_call_ms);
         self.paused_ms += gap_ms.saturating_sub(GAP_MS_MAX);

@@ -5,7 +5,7 @@
 //!    `sync`.
 //!  - Names are durable after `sync_directory`. `rename` replaces its target or does nothing.
 //!  - An error of a write or sync is final, except a write that finds the disk full. An
-//!    implementation repeats a call only if a signal interrupted it, or if the kernel refused a
+//!    implementation retries a call only if a signal interrupted it, or if the kernel refused a
 //!    flag of it. A short write is completed or becomes an error.
 //!  - Symbolic links are not followed, and only regular files are opened.
 
@@ -69,7 +69,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     fn list(&self) -> io::Result<Vec<Entry>>;
 
     /// The names of [`Disk::list`], without a `stat` of each file, which takes most of the time in
-    /// a log with many segments. The answer may contain names that are not files of a log.
+    /// a log with many segments. The result may contain names that are not files of a log.
     ///
     /// # Errors
     /// The error of listing.
@@ -131,13 +131,13 @@ pub trait Disk: fmt::Debug + Send + Sync {
     }
 
     /// Whether the path of the directory still leads to it. False if the directory was removed,
-    /// moved or replaced, for example by a mount. True if the system does not tell.
+    /// moved or replaced, for example by a mount. True if the system cannot report that.
     fn is_in_place(&self) -> bool {
         true
     }
 
     /// Whether a name in the directory still leads to this file, which this disk has opened under
-    /// it. True if the system does not tell.
+    /// it. True if the system cannot report that.
     fn has_file(&self, _name: &str, _file: &dyn DiskFile) -> bool {
         true
     }
@@ -234,7 +234,7 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     }
 
     /// Whether a read may return an old copy of the file: the file system has several, and no
-    /// checksums that tell which one is current. Open replaces such files.
+    /// checksums that show which one is current. Open replaces such files.
     fn may_read_old_copies(&self) -> bool {
         false
     }
@@ -242,8 +242,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// Writes whole blocks and returns when they are durable.
     ///
     /// # Errors
-    /// `StorageFull` or `QuotaExceeded` if there is no room for some of the blocks. Others may be
-    /// stored, and the write may be repeated. After any other error the bytes on the medium are
+    /// `StorageFull` or `QuotaExceeded` if there is no space for some of the blocks. Others may be
+    /// stored, and the write may be retried. After any other error the bytes on the medium are
     /// unknown, and the file must not be written again. The default is `Unsupported`, for files
     /// that are only read.
     fn write_durable_at(&self, _bytes: &[u8], _offset: u64) -> io::Result<()> {

@@ -5,15 +5,14 @@
 //! and a spinning thread would take its CPU.
 //!
 //! Invariants
-//!  R1. `writes` keeps the bytes and the file of a write until its completion was read.
-//!  R2. Each completion's length and error is checked. After a short write the rest is submitted.
-//!  R3. A sync is submitted only after the write it covers completed.
-//!  R4. A write that is in the ring completes once, even if the kernel did not take it at the first
-//!      attempt.
-//!                                                     test
-//!                                                     `a_write_that_is_submitted_late_completes_once`
-//!  R5. A queue exists only if its ring has completed a request.
-//!                                    test `blocking_calls_replace_a_ring_that_cannot_be_entered`
+//!  RING-1. `writes` keeps the bytes and the file of a write until its completion was read.
+//!  RING-2. Each completion's length and error is checked. After a short write the rest is
+//!      submitted.
+//!  RING-3. A sync is submitted only after the write it covers completed.
+//!  RING-4. A write that is in the ring completes once, even if the kernel did not take it at the
+//!      first attempt. Test: `a_write_that_is_submitted_late_completes_once`.
+//!  RING-5. A queue exists only if its ring has completed a request. Test:
+//!      `blocking_calls_replace_a_ring_that_cannot_be_entered`.
 //!
 //! One thread uses the queue. The waker, which only writes to an eventfd, works from any thread.
 #![allow(unsafe_code)]
@@ -35,6 +34,7 @@ use super::{Completion, Waker, Write, WriteQueue};
 const DEPTH: u32 = 4;
 /// Entries of the ring. It also holds the poll of the eventfd.
 const ENTRIES: u32 = 2 * DEPTH;
+/// The user data of the poll request for the eventfd.
 const WAKE: u64 = u64::MAX;
 /// Pause after the kernel had no resources for a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
@@ -43,19 +43,59 @@ const ENTER_TRIES: u32 = 100;
 /// `RWF_DSYNC` of linux/fs.h, which the io-uring crate does not export.
 const RWF_DSYNC: i32 = 0x2;
 
-/// See the module.
+/// A write queue on an io_uring.
 pub(super) struct UringQueue {
     ring: IoUring,
+    /// The writes in flight, by slot. The slot is the user data of their requests.
     writes: Vec<Option<InFlight>>,
     wake: Arc<EventFd>,
+    /// The ring has a poll request for the eventfd.
     wake_is_armed: bool,
 }
 
 struct InFlight {
     write: Write,
     method: DurableWrite,
+    /// Number of bytes that the kernel has written so far.
     written: usize,
+    /// All bytes are written, and the request in flight is the sync.
     syncing: bool,
+}
+
+/// The state of a write after one of its requests has completed.
+enum Progress {
+    Durable,
+    /// The rest of the bytes, the sync, or an interrupted request must be submitted.
+    NeedsStep,
+}
+
+impl InFlight {
+    /// Applies the result of a request: a number of bytes, or a negated error number.
+    fn advance(&mut self, result: i32) -> io::Result<Progress> {
+        let Ok(written) = usize::try_from(result) else {
+            if -result == Errno::INTR.raw_os_error() {
+                return Ok(Progress::NeedsStep);
+            }
+            let error = io::Error::from_raw_os_error(-result);
+            return Err(if self.syncing { final_sync_error(error) } else { error });
+        };
+        if self.syncing {
+            return Ok(Progress::Durable);
+        }
+        if written == 0 {
+            return Err(io::ErrorKind::WriteZero.into());
+        }
+
+        self.written += written;
+        if self.written < self.write.bytes.len() {
+            return Ok(Progress::NeedsStep);
+        }
+        if self.method == DurableWrite::Dsync {
+            return Ok(Progress::Durable);
+        }
+        self.syncing = true;
+        Ok(Progress::NeedsStep)
+    }
 }
 
 struct EventFd(OwnedFd);
@@ -76,14 +116,19 @@ impl UringQueue {
         let mut probe = Probe::new();
         queue.ring.submitter().register_probe(&mut probe)?;
         let needed = [opcode::Write::CODE, opcode::Fsync::CODE, opcode::PollAdd::CODE];
-        let reason = if !needed.into_iter().all(|code| probe.is_supported(code)) {
-            "the kernel lacks a needed operation"
-        } else if !queue.ring.params().is_feature_ext_arg() {
-            "the kernel cannot wait with a timeout"
-        } else {
-            return Ok(());
-        };
-        Err(io::Error::new(io::ErrorKind::Unsupported, reason))
+        if !needed.into_iter().all(|code| probe.is_supported(code)) {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "the kernel lacks a needed operation",
+            ));
+        }
+        if !queue.ring.params().is_feature_ext_arg() {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "the kernel cannot wait with a timeout",
+            ));
+        }
+        Ok(())
     }
 
     pub(super) fn new() -> io::Result<UringQueue> {
@@ -94,8 +139,8 @@ impl UringQueue {
         Ok(queue)
     }
 
-    /// Passes an empty request through the ring (R5). Some sandboxes allow `io_uring_setup`, and
-    /// refuse `io_uring_enter`.
+    /// Passes an empty request through the ring (RING-5). Some sandboxes allow `io_uring_setup`,
+    /// and refuse `io_uring_enter`.
     fn check_enter(&mut self) -> io::Result<()> {
         self.push(&opcode::Nop::new().build())?;
         for _ in 0..ENTER_TRIES {
@@ -117,7 +162,7 @@ impl UringQueue {
     }
 
     fn push(&mut self, entry: &io_uring::squeue::Entry) -> io::Result<()> {
-        // SAFETY: `writes` keeps the memory of the entry until its completion (R1). The eventfd
+        // SAFETY: `writes` keeps the memory of the entry until its completion (RING-1). The eventfd
         // outlives the ring, because fields drop in order and the ring is first.
         let pushed = unsafe { self.ring.submission().push(entry) };
         pushed.map_err(|_| io::Error::other("the submission queue is full"))
@@ -148,37 +193,23 @@ impl UringQueue {
     /// last step or by an error. Then nothing of the write is in flight.
     fn handle(&mut self, slot: usize, result: i32) -> Option<Completion> {
         let in_flight = self.writes[slot].as_mut().expect("a completion is for a taken slot");
-        let outcome = match u32::try_from(result) {
-            Err(_) if -result == Errno::INTR.raw_os_error() => Ok(()),
-            Err(_) => {
-                let error = io::Error::from_raw_os_error(-result);
-                Err(if in_flight.syncing { final_sync_error(error) } else { error })
-            }
-            Ok(_) if in_flight.syncing => return self.finish(slot, Ok(())),
-            Ok(0) => Err(io::ErrorKind::WriteZero.into()),
-            Ok(written) => {
-                in_flight.written += usize::try_from(written).expect("64-bit targets");
-                if in_flight.written < in_flight.write.bytes.len() {
-                    Ok(())
-                } else if in_flight.method == DurableWrite::Dsync {
-                    return self.finish(slot, Ok(()));
-                } else {
-                    in_flight.syncing = true;
-                    Ok(())
-                }
-            }
-        };
-        match outcome.and_then(|()| self.push_step(slot)) {
-            Ok(()) => None,
+        match in_flight.advance(result) {
+            Ok(Progress::Durable) => self.finish(slot, Ok(())),
+            Ok(Progress::NeedsStep) => match self.push_step(slot) {
+                Ok(()) => None,
+                Err(error) => self.finish(slot, Err(error)),
+            },
             Err(error) => self.finish(slot, Err(error)),
         }
     }
 
+    /// Frees the slot of a write that has ended.
     fn finish(&mut self, slot: usize, result: io::Result<()>) -> Option<Completion> {
         let in_flight = self.writes[slot].take()?;
         Some(Completion { id: in_flight.write.id, result })
     }
 
+    /// Makes sure that a write to the eventfd ends the next wait.
     fn arm_wake(&mut self) -> io::Result<()> {
         if self.wake_is_armed {
             return Ok(());
@@ -196,6 +227,7 @@ impl UringQueue {
         let _ = rustix::io::read(&self.wake.0, &mut [0; 8]);
     }
 
+    /// Submits the new entries, and waits for one completion or the timeout.
     fn enter(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         let waited = match timeout {
             None => self.ring.submit_and_wait(1),
@@ -215,7 +247,7 @@ impl UringQueue {
     }
 }
 
-/// Returns the error of a wait if the ring is broken. `EAGAIN` and `EBUSY` are no errors of the
+/// Returns the error of a wait if the ring is broken. `EAGAIN` and `EBUSY` are not errors of the
 /// disk: the kernel is short of memory, or has completions that must be read first
 /// (io_uring_enter(2)).
 fn check_wait(waited: io::Result<()>) -> io::Result<()> {
@@ -240,8 +272,12 @@ impl WriteQueue for UringQueue {
         let method = file_of(&write)?.durable_write();
         let free = self.writes.iter().position(Option::is_none);
         let slot = free.ok_or_else(|| io::Error::other("the write queue is full"))?;
+
         self.writes[slot] = Some(InFlight { write, method, written: 0, syncing: false });
-        self.push_step(slot).inspect_err(|_| self.writes[slot] = None)?;
+        if let Err(error) = self.push_step(slot) {
+            self.writes[slot] = None;
+            return Err(error);
+        }
         self.submit_entries();
         Ok(())
     }
@@ -258,8 +294,9 @@ impl WriteQueue for UringQueue {
     ) -> io::Result<()> {
         self.arm_wake()?;
         self.enter(timeout)?;
+
         let reaped: Vec<(u64, i32)> =
-            self.ring.completion().map(|c| (c.user_data(), c.result())).collect();
+            self.ring.completion().map(|entry| (entry.user_data(), entry.result())).collect();
         for (user_data, result) in reaped {
             if user_data == WAKE {
                 self.clear_wake();
@@ -268,6 +305,7 @@ impl WriteQueue for UringQueue {
                 completions.extend(self.handle(slot, result));
             }
         }
+
         if !self.ring.submission().is_empty() {
             self.submit_entries();
         }
@@ -281,10 +319,10 @@ impl WriteQueue for UringQueue {
     fn depth(&self) -> usize {
         // The kernel reports a failed write-back to only one sync of the file. With two writes in
         // flight, the error could reach the wrong one.
-        let is_alone = |in_flight: &InFlight| {
+        let must_be_alone = |in_flight: &InFlight| {
             in_flight.method == DurableWrite::WriteThenSync && !in_flight.write.file.reads_medium()
         };
-        if self.writes.iter().flatten().any(is_alone) { 1 } else { self.writes.len() }
+        if self.writes.iter().flatten().any(must_be_alone) { 1 } else { self.writes.len() }
     }
 }
 

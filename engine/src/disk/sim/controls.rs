@@ -8,13 +8,10 @@
 //! limit of free space, `set_copy_on_write` and `set_direct_reads`.
 //!
 //! Invariants, tested in `fault_tests`
-//!  J1. An operation that fails because the disk is full or read-only changes nothing.
-//!                                                        tests `a_full_disk_keeps_its_names`,
-//!                                                        `a_read_only_disk`
-//!  J2. The bytes of a lost or misdirected write never become durable at their place, even after a
-//!      sync.
-//!                                                        tests `a_lost_write`,
-//!                                                        `a_misdirected_write`
+//!  INJECT-1. An operation that fails because the disk is full or read-only changes nothing. Tests:
+//!      `a_full_disk_keeps_its_names`, `a_read_only_disk`.
+//!  INJECT-2. The bytes of a lost or misdirected write never become durable at their position, even
+//!      after a sync. Tests: `a_lost_write`, `a_misdirected_write`.
 
 use std::io;
 use std::ops::Range;
@@ -69,17 +66,17 @@ impl SimDisk {
     /// not durable. Clears the lock, a planned cut or kill, and the injected faults. Unreadable and
     /// broken sectors stay, and so do the limit of free space and `set_direct_reads`.
     pub fn restart(&self, seed: u64) {
-        self.move_to(self.shared.restart(Outcome::seeded(seed)));
+        self.set_generation(self.shared.restart(Outcome::seeded(seed)));
     }
 
     /// Like [`SimDisk::restart`]; only durable bytes and names survive.
     pub fn restart_losing_all(&self) {
-        self.move_to(self.shared.restart(Outcome::LoseAll));
+        self.set_generation(self.shared.restart(Outcome::LoseAll));
     }
 
     /// Like [`SimDisk::restart`]; everything survives in its newest version.
     pub fn restart_keeping_all(&self) {
-        self.move_to(self.shared.restart(Outcome::KeepAll));
+        self.set_generation(self.shared.restart(Outcome::KeepAll));
     }
 
     /// Kills the process that uses the disk, with the power on. Its handles stop working and its
@@ -87,7 +84,7 @@ impl SimDisk {
     pub fn kill_process(&self) {
         let generation = self.shared.state().kill_process();
         self.shared.changed.notify_all();
-        self.move_to(generation);
+        self.set_generation(generation);
     }
 
     /// Kills the process before the operation with this number, or before the next one if that
@@ -110,14 +107,14 @@ impl SimDisk {
     /// as there is time for. The first outcome has lost everything that was not durable.
     pub fn every_outcome(&self) -> impl Iterator<Item = SimDisk> {
         let shared = Arc::clone(&self.shared);
-        let mut walk = Some(Choices::default());
+        let mut next_choices = Some(Choices::default());
         std::iter::from_fn(move || {
-            let mut outcome = Outcome::Listed(walk.take()?);
+            let mut outcome = Outcome::Listed(next_choices.take()?);
             let disk = SimDisk::of(shared.after_cut(&mut outcome));
             if let Outcome::Listed(mut choices) = outcome
                 && choices.advance()
             {
-                walk = Some(choices);
+                next_choices = Some(choices);
             }
             Some(disk)
         })
@@ -215,7 +212,7 @@ impl SimDisk {
     /// Creates a directory, durably, and replaces the file of that name.
     pub fn plant_directory(&self, name: &str) {
         let mut state = self.shared.state();
-        let directory = Node::Directory(state.number());
+        let directory = Node::Directory(state.next_number());
         state.names.put_durably(name, directory);
     }
 
@@ -248,9 +245,9 @@ impl SimDisk {
         self.shared.state().inject(OperationKind::Write, nth, Step::Lost);
     }
 
-    /// The `nth` write reports success but is stored at another place: at `offset` (whole sectors)
-    /// of the file `name`, which grows if necessary. The medium keeps its old bytes at the intended
-    /// place.
+    /// The `nth` write reports success but is stored at another position: at `offset` (whole
+    /// sectors) of the file `name`, which grows if necessary. The medium keeps its old bytes at the
+    /// intended position.
     ///
     /// # Panics
     /// If `nth` is 0, or the file does not exist.
@@ -306,7 +303,7 @@ impl SimDisk {
 
     /// If `read_only`, every operation that would change the disk fails with
     /// [`ReadOnlyFilesystem`](io::ErrorKind::ReadOnlyFilesystem), and so does opening a file for
-    /// writing. So it is after an error that makes the kernel remount a file system read-only.
+    /// writing. This simulates a file system that the kernel has remounted after an error.
     pub fn set_read_only(&self, read_only: bool) {
         self.shared.state().read_only = read_only;
     }
@@ -333,7 +330,7 @@ impl SimDisk {
     /// If the file does not exist.
     pub fn make_unreadable_for(&self, name: &str, range: Range<u64>, ms: u64) {
         let now_ms = self.shared.state().elapsed_ms;
-        self.inode(name).image().make_unreadable(in_memory(&range), now_ms.saturating_add(ms));
+        self.inode(name).image().make_unreadable(to_usize_range(&range), now_ms.saturating_add(ms));
     }
 
     /// Makes every read and write that touches a range of a file fail for ever, as on a disk
@@ -342,7 +339,7 @@ impl SimDisk {
     /// # Panics
     /// If the file does not exist.
     pub fn break_sectors(&self, name: &str, range: Range<u64>) {
-        self.inode(name).image().break_sectors(in_memory(&range));
+        self.inode(name).image().break_sectors(to_usize_range(&range));
     }
 
     /// If `stale`, cached reads show the current content even after later writes, as if the pages
@@ -355,7 +352,8 @@ impl SimDisk {
     }
 }
 
-fn in_memory(range: &Range<u64>) -> Range<usize> {
-    let at = |offset| usize::try_from(offset).expect("64-bit targets");
-    at(range.start)..at(range.end)
+fn to_usize_range(range: &Range<u64>) -> Range<usize> {
+    let start = usize::try_from(range.start).expect("64-bit targets");
+    let end = usize::try_from(range.end).expect("64-bit targets");
+    start..end
 }

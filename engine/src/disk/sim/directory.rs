@@ -7,8 +7,9 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::file::{Inode, SimFile, SimQueue};
+use super::file::{Inode, SimFile};
 use super::names::{Names, Node};
+use super::queue::SimQueue;
 use super::state::{OperationKind, READ_ONLY, Shared, State, Step};
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry, WriteQueue};
 use crate::sync::{Arc, MutexGuard};
@@ -39,7 +40,7 @@ impl SimDisk {
         self.generation.load(Ordering::Relaxed)
     }
 
-    pub(super) fn move_to(&self, generation: u64) {
+    pub(super) fn set_generation(&self, generation: u64) {
         self.generation.store(generation, Ordering::Relaxed);
     }
 
@@ -51,7 +52,8 @@ impl SimDisk {
         self.shared.begin(self.generation(), kind)
     }
 
-    fn checked(&self) -> io::Result<MutexGuard<'_, State>> {
+    /// Locks the state, if the power is on and this handle is still valid.
+    fn lock_if_valid(&self) -> io::Result<MutexGuard<'_, State>> {
         let state = self.shared.state();
         state.check(self.generation())?;
         Ok(state)
@@ -60,7 +62,7 @@ impl SimDisk {
     fn file(&self, state: &mut State, inode: Arc<Inode>, access: Access) -> Arc<dyn DiskFile> {
         let shared = Arc::clone(&self.shared);
         let generation = self.generation();
-        Arc::new(SimFile { shared, generation, inode, access, handle: state.number() })
+        Arc::new(SimFile { shared, generation, inode, access, handle: state.next_number() })
     }
 
     /// Changes these names. A change during which the power was cut is pending.
@@ -70,9 +72,14 @@ impl SimDisk {
         names: &[&str],
         change: impl FnOnce(&mut Names) -> io::Result<()>,
     ) -> io::Result<()> {
-        names.iter().try_for_each(|name| check_name(name))?;
+        for name in names {
+            check_name(name)?;
+        }
+
         let (mut state, step) = self.begin(kind)?;
-        names.iter().for_each(|name| state.trace.bytes(name.as_bytes()));
+        for name in names {
+            state.trace.bytes(name.as_bytes());
+        }
         step.started()?;
         let changed = change(&mut state.names);
         step.result().and(changed)
@@ -122,17 +129,17 @@ impl Drop for Lock {
 
 impl Disk for SimDisk {
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        let mut state = self.checked()?;
+        let mut state = self.lock_if_valid()?;
         if state.lock.is_some() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let number = state.number();
+        let number = state.next_number();
         state.lock = Some(number);
         Ok(Box::new(Lock { shared: Arc::clone(&self.shared), number }))
     }
 
     fn is_locked(&self) -> io::Result<bool> {
-        Ok(self.checked()?.lock.is_some())
+        Ok(self.lock_if_valid()?.lock.is_some())
     }
 
     fn list(&self) -> io::Result<Vec<Entry>> {
@@ -143,12 +150,17 @@ impl Disk for SimDisk {
 
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         check_name(name)?;
-        let (mut state, step) = self.begin(OperationKind::Create)?;
+        let (mut state, mut step) = self.begin(OperationKind::Create)?;
         state.trace.bytes(name.as_bytes());
         state.trace.number(bytes);
+
         let exists = state.names.get(name).is_ok();
-        let step = state.limit(step.unless(exists, io::ErrorKind::AlreadyExists), bytes);
+        if exists {
+            step = step.fail_with(io::ErrorKind::AlreadyExists);
+        }
+        let step = state.limit(step, bytes);
         step.started()?;
+
         let inode = Inode::zeros(bytes)?;
         if !exists {
             state.names.create(name, Arc::clone(&inode));
@@ -158,9 +170,13 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let (mut state, step) = self.begin(OperationKind::Open)?;
+        let (mut state, mut step) = self.begin(OperationKind::Open)?;
         state.trace.bytes(name.as_bytes());
-        step.unless(state.read_only && access == Access::Write, READ_ONLY).result()?;
+        if state.read_only && access == Access::Write {
+            step = step.fail_with(READ_ONLY);
+        }
+        step.result()?;
+
         let inode = match state.names.get(name)? {
             Node::File(inode) => Arc::clone(inode),
             Node::Directory(_) => {
@@ -193,18 +209,19 @@ impl Disk for SimDisk {
     }
 
     fn is_in_place(&self) -> bool {
-        self.checked().map_or(true, |state| !state.is_moved)
+        self.lock_if_valid().map_or(true, |state| !state.is_moved)
     }
 
     fn has_file(&self, name: &str, file: &dyn DiskFile) -> bool {
         let file = file.as_any().downcast_ref::<SimFile>();
         let inode = file.and_then(|file| file.inode_on(&self.shared, self.generation()));
-        let (Some(inode), Ok(state)) = (inode, self.checked()) else { return true };
+        let Ok(state) = self.lock_if_valid() else { return true };
+        let Some(inode) = inode else { return true };
         matches!(state.names.get(name), Ok(Node::File(found)) if Arc::ptr_eq(found, inode))
     }
 
     fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>> {
-        let depth = self.checked()?.queue_depth;
+        let depth = self.lock_if_valid()?.queue_depth;
         Ok(Box::new(SimQueue::new(&self.shared, self.generation(), depth)))
     }
 
@@ -227,7 +244,7 @@ impl Disk for SimDisk {
     }
 
     fn random_id(&self) -> io::Result<u128> {
-        let mut state = self.checked()?;
+        let mut state = self.lock_if_valid()?;
         Ok(u128::from(state.random.next()) << 64 | u128::from(state.random.next()))
     }
 

@@ -3,15 +3,13 @@
 //! This module decides which versions become durable and which are lost.
 //!
 //! Invariants
-//!  I1. `durable` changes only by a completed durable write, by a sync, or by a test's own call.
-//!                                                        test `a_durable_write_covers_only_itself`
-//!  I2. A sync does not cover writes in flight.
-//!      test `a_sync_does_not_cover_writes_in_flight`
-//!  I3. A later sync makes the bytes of a failed one durable only if a direct read found them on
-//!      the medium.
-//!                                                        test
-//!                                                        `a_failed_sync_is_not_repaired_by_the_next`
-//!  I4. `durable` is never longer than `len`.             asserted in `after_cut`
+//!  IMAGE-1. `durable` changes only by a completed durable write, by a sync, or by a test's own
+//!      call. Test: `a_durable_write_covers_only_itself`.
+//!  IMAGE-2. A sync does not cover writes in flight. Test:
+//!      `a_sync_does_not_cover_writes_in_flight`.
+//!  IMAGE-3. A later sync makes the bytes of a failed one durable only if a direct read found them
+//!      on the medium. Test: `a_failed_sync_is_not_repaired_by_the_next`.
+//!  IMAGE-4. `durable` is never longer than `len`. Asserted in `after_cut`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -62,7 +60,7 @@ impl Version {
     }
 }
 
-/// See the module.
+/// The content of one file, on the medium and in the cache.
 pub(super) struct Image {
     durable: Vec<u8>,
     /// The length that a reader sees. Bytes between the end of `durable` and `len` are zero unless
@@ -72,7 +70,7 @@ pub(super) struct Image {
     unsynced: BTreeMap<usize, Vec<Version>>,
     /// Unreadable sectors, with the time (by the monotonic clock) at which they become readable. A
     /// write also makes them readable.
-    bad: BTreeMap<usize, u64>,
+    unreadable: BTreeMap<usize, u64>,
     /// The unreadable sectors that cannot be written either.
     broken: BTreeSet<usize>,
     /// An old copy that the cache returns instead of newer bytes.
@@ -86,10 +84,14 @@ impl Image {
     }
 
     pub(super) fn durable(bytes: Vec<u8>) -> Image {
-        let unsynced = BTreeMap::new();
-        let bad = BTreeMap::new();
-        let broken = BTreeSet::new();
-        Image { len: bytes.len(), durable: bytes, unsynced, bad, broken, stale: None }
+        Image {
+            len: bytes.len(),
+            durable: bytes,
+            unsynced: BTreeMap::new(),
+            unreadable: BTreeMap::new(),
+            broken: BTreeSet::new(),
+            stale: None,
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -104,18 +106,20 @@ impl Image {
         }
         let out = &mut out[..end - offset];
         out.fill(0);
-        if let (View::Cache, Some(stale)) = (view, &self.stale) {
-            let known = stale.get(offset..end.min(stale.len())).unwrap_or_default();
-            out[..known.len()].copy_from_slice(known);
+
+        if view == View::Cache
+            && let Some(stale) = &self.stale
+        {
+            copy_available(stale, offset, out);
             return out.len();
         }
-        let known = self.durable.get(offset..end.min(self.durable.len())).unwrap_or_default();
-        out[..known.len()].copy_from_slice(known);
+
+        copy_available(&self.durable, offset, out);
         for (sector, versions) in self.unsynced.range(sectors(offset..end)) {
-            let mut seen = versions.iter().rev();
-            let visible =
-                |v: &&Version| view == View::Cache || v.durability != Durability::CacheOnly;
-            let Some(version) = seen.find(visible) else { continue };
+            let newest_visible = versions.iter().rfind(|version| {
+                view == View::Cache || version.durability != Durability::CacheOnly
+            });
+            let Some(version) = newest_visible else { continue };
             let start = sector * SECTOR_BYTES;
             let shown = offset.max(start)..end.min(start + SECTOR_BYTES);
             let part = &version.sector()[shown.start - start..shown.end - start];
@@ -136,8 +140,9 @@ impl Image {
     pub(super) fn resolve_unknown(&mut self, range: Range<usize>, outcome: &mut Outcome) {
         for (_, versions) in self.unsynced.range_mut(sectors(range)) {
             for version in versions.iter_mut().filter(|v| v.durability == Durability::Unknown) {
-                let there = outcome.keeps_sector(version.write);
-                version.durability = if there { Durability::Dirty } else { Durability::CacheOnly };
+                let is_on_medium = outcome.keeps_sector(version.write);
+                version.durability =
+                    if is_on_medium { Durability::Dirty } else { Durability::CacheOnly };
             }
         }
     }
@@ -156,7 +161,7 @@ impl Image {
             let version = Version { write, bytes: Arc::clone(&bytes), start, durability };
             let sector = (offset + start) / SECTOR_BYTES;
             self.unsynced.entry(sector).or_default().push(version);
-            self.bad.remove(&sector);
+            self.unreadable.remove(&sector);
         }
     }
 
@@ -216,9 +221,10 @@ impl Image {
 
     /// The file after a power cut.
     pub(super) fn after_cut(&self, outcome: &mut Outcome) -> Image {
-        assert!(self.durable.len() <= self.len, "I4");
+        assert!(self.durable.len() <= self.len, "IMAGE-4");
         let mut bytes = self.durable.clone();
         bytes.resize(self.len, 0);
+
         for (sector, versions) in &self.unsynced {
             let possible: Vec<&Version> =
                 versions.iter().filter(|v| v.durability != Durability::CacheOnly).collect();
@@ -230,10 +236,13 @@ impl Image {
                 put(&mut bytes, *sector, possible[landed]);
             }
         }
+
         bytes.truncate(outcome.len(self.durable.len(), self.len));
-        let bad = self.bad.clone();
-        let broken = self.broken.clone();
-        Image { bad, broken, ..Image::durable(bytes) }
+        Image {
+            unreadable: self.unreadable.clone(),
+            broken: self.broken.clone(),
+            ..Image::durable(bytes)
+        }
     }
 
     /// Adds the content to a digest.
@@ -247,7 +256,7 @@ impl Image {
 
     /// Makes the sectors of a range unreadable until they are written again or the time has come.
     pub(super) fn make_unreadable(&mut self, range: Range<usize>, until_ms: u64) {
-        self.bad.extend(sectors(range).map(|sector| (sector, until_ms)));
+        self.unreadable.extend(sectors(range).map(|sector| (sector, until_ms)));
     }
 
     /// Makes the sectors of a range unreadable and unwritable for ever.
@@ -263,7 +272,7 @@ impl Image {
 
     /// Whether every sector of a range can be read.
     pub(super) fn is_readable(&self, range: Range<usize>, elapsed_ms: u64) -> bool {
-        self.bad.range(sectors(range)).all(|(_, until_ms)| *until_ms <= elapsed_ms)
+        self.unreadable.range(sectors(range)).all(|(_, until_ms)| *until_ms <= elapsed_ms)
     }
 
     /// If `stale`, the cache keeps its current content, even after writes. If not, it follows the
@@ -274,14 +283,14 @@ impl Image {
 
     /// Flips a bit on the medium and in every version.
     pub(super) fn flip_bit(&mut self, bit: usize) {
-        let at = bit / 8;
+        let offset = bit / 8;
         let mask = 1 << (bit % 8);
-        assert!(at < self.len, "the file is shorter");
-        if let Some(byte) = self.durable.get_mut(at) {
+        assert!(offset < self.len, "the file is shorter");
+        if let Some(byte) = self.durable.get_mut(offset) {
             *byte ^= mask;
         }
-        for version in self.unsynced.get_mut(&(at / SECTOR_BYTES)).into_iter().flatten() {
-            Arc::make_mut(&mut version.bytes)[version.start + at % SECTOR_BYTES] ^= mask;
+        for version in self.unsynced.get_mut(&(offset / SECTOR_BYTES)).into_iter().flatten() {
+            Arc::make_mut(&mut version.bytes)[version.start + offset % SECTOR_BYTES] ^= mask;
         }
     }
 
@@ -320,6 +329,14 @@ fn sectors(range: Range<usize>) -> Range<usize> {
     range.start / SECTOR_BYTES..range.end.div_ceil(SECTOR_BYTES)
 }
 
+/// Copies `source` from `offset` on to the start of `out`, until one of the two ends.
+fn copy_available(source: &[u8], offset: usize, out: &mut [u8]) {
+    let available = source.get(offset..).unwrap_or_default();
+    let length = available.len().min(out.len());
+    out[..length].copy_from_slice(&available[..length]);
+}
+
+/// Copies a version to its sector in `bytes`.
 fn put(bytes: &mut [u8], sector: usize, version: &Version) {
     let start = sector * SECTOR_BYTES;
     bytes[start..start + SECTOR_BYTES].copy_from_slice(version.sector());

@@ -33,6 +33,7 @@ mod names;
 mod outcome;
 #[cfg(test)]
 mod outcome_tests;
+mod queue;
 mod random;
 mod state;
 #[cfg(test)]

@@ -1,12 +1,10 @@
 //! The names of the directory: the current ones, the durable ones, and the changes between the two.
 //!
 //! Invariants
-//!  N1. A change is applied completely or not at all, and only to the file it was made for. No file
-//!      appears under a name that it never had.
-//!                                                        test `no_file_takes_the_name_of_another`
-//!  N2. After a failed directory sync, no change becomes durable until the power was cut.
-//!                                                        test
-//!                                                        `a_failed_directory_sync_is_not_repaired_by_the_next`
+//!  SIMNAMES-1. A change is applied completely or not at all, and only to the file it was made for.
+//!      No file appears under a name that it never had. Test: `no_file_takes_the_name_of_another`.
+//!  SIMNAMES-2. After a failed directory sync, no change becomes durable until the power was cut.
+//!      Test: `a_failed_directory_sync_is_not_repaired_by_the_next`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,8 +26,8 @@ pub(super) enum Node {
 impl Node {
     fn is(&self, other: &Node) -> bool {
         match (self, other) {
-            (Node::File(one), Node::File(other)) => Arc::ptr_eq(one, other),
-            (Node::Directory(one), Node::Directory(other)) => one == other,
+            (Node::File(this), Node::File(other)) => Arc::ptr_eq(this, other),
+            (Node::Directory(this), Node::Directory(other)) => this == other,
             _ => false,
         }
     }
@@ -69,7 +67,7 @@ impl Change {
     }
 }
 
-/// See the module.
+/// The names of the simulated directory.
 #[derive(Clone, Default)]
 pub(super) struct Names {
     current: Map,
@@ -85,22 +83,29 @@ impl Names {
     }
 
     pub(super) fn list(&self) -> Vec<Entry> {
-        let kind = |node: &Node| match node {
-            Node::File(inode) => EntryKind::File(bytes_of(inode)),
-            Node::Directory(_) => EntryKind::Other,
-        };
-        let entry = |(name, node): (&String, &Node)| Entry { name: name.clone(), kind: kind(node) };
-        self.current.iter().map(entry).collect()
+        let mut entries = Vec::with_capacity(self.current.len());
+        for (name, node) in &self.current {
+            let kind = match node {
+                Node::File(inode) => EntryKind::File(bytes_of(inode)),
+                Node::Directory(_) => EntryKind::Other,
+            };
+            entries.push(Entry { name: name.clone(), kind });
+        }
+        entries
     }
 
     /// Bytes of all files that have a name.
     pub(super) fn used_bytes(&self) -> u64 {
-        let mut seen = BTreeSet::new();
-        let bytes = |node: &Node| match node {
-            Node::File(inode) if seen.insert(Arc::as_ptr(inode)) => bytes_of(inode),
-            _ => 0,
-        };
-        self.current.values().map(bytes).sum()
+        let mut counted = BTreeSet::new();
+        let mut bytes = 0;
+        for node in self.current.values() {
+            if let Node::File(inode) = node
+                && counted.insert(Arc::as_ptr(inode))
+            {
+                bytes += bytes_of(inode);
+            }
+        }
+        bytes
     }
 
     pub(super) fn create(&mut self, name: &str, inode: Arc<Inode>) {
@@ -164,12 +169,15 @@ impl Names {
                 change.apply(&mut names);
             }
         }
-        let mut after = BTreeMap::new();
+
+        // A file with several names gets one new inode.
+        let mut survivors = BTreeMap::new();
         for node in names.values_mut() {
             if let Node::File(inode) = node {
-                let left = after.entry(Arc::as_ptr(inode));
-                let left = left.or_insert_with(|| Inode::new(inode.image().after_cut(outcome)));
-                *inode = Arc::clone(left);
+                let survivor = survivors
+                    .entry(Arc::as_ptr(inode))
+                    .or_insert_with(|| Inode::new(inode.image().after_cut(outcome)));
+                *inode = Arc::clone(survivor);
             }
         }
         Names { current: names.clone(), durable: names, pending: Vec::new(), sync_failed: false }

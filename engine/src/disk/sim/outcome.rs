@@ -4,9 +4,9 @@
 //! occur. Each write often survives or is lost as a whole, which independent sectors would rarely
 //! produce. [`Choices`] enumerates all outcomes instead.
 //!
-//! Invariant O1: the enumeration visits each sequence of answers once, provided that the same
-//! answers lead to the same questions.
-//!                                                        asserted in `Choices::choose`
+//! Invariants
+//!  OUTCOME-1. The enumeration visits each sequence of choices once, provided that the same choices
+//!      lead to the same next decision. Asserted in `Choices::choose`.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use super::random::Random;
 /// Probabilities are counted in eighths.
 const ODDS_MAX: usize = 8;
 
-/// See the module.
+/// Makes the decisions of one power cut.
 pub(super) enum Outcome {
     /// Only durable changes survive.
     LoseAll,
@@ -35,34 +35,45 @@ pub(super) struct Candidate<'a> {
     pub(super) bytes: &'a [u8],
 }
 
-/// The answers of the current outcome: the choice, and the number of options.
+/// Enumerates all outcomes, as a depth-first walk through the tree of decisions.
 #[derive(Default)]
 pub(super) struct Choices {
-    path: Vec<(usize, usize)>,
-    at: usize,
+    /// The decisions of the current outcome, in order.
+    path: Vec<Decision>,
+    /// The index in `path` of the next decision.
+    depth: usize,
+}
+
+struct Decision {
+    choice: usize,
+    option_count: usize,
 }
 
 impl Choices {
-    fn choose(&mut self, count: usize) -> usize {
-        if count < 2 {
+    /// The current outcome's choice for its next decision, which has `option_count` options.
+    fn choose(&mut self, option_count: usize) -> usize {
+        if option_count < 2 {
             return 0;
         }
-        if self.at == self.path.len() {
-            self.path.push((0, count));
+        if self.depth == self.path.len() {
+            self.path.push(Decision { choice: 0, option_count });
         }
-        let (choice, known) = self.path[self.at];
-        assert_eq!(known, count, "the same answers lead to the same questions");
-        self.at += 1;
-        choice
+        let decision = &self.path[self.depth];
+        assert_eq!(
+            decision.option_count, option_count,
+            "the same answers lead to the same questions"
+        );
+        self.depth += 1;
+        decision.choice
     }
 
     /// Moves to the next outcome. Returns false after the last one.
     pub(super) fn advance(&mut self) -> bool {
-        self.path.truncate(self.at);
-        self.at = 0;
-        while let Some((choice, count)) = self.path.last_mut() {
-            *choice += 1;
-            if choice < count {
+        self.path.truncate(self.depth);
+        self.depth = 0;
+        while let Some(last) = self.path.last_mut() {
+            last.choice += 1;
+            if last.choice < last.option_count {
                 return true;
             }
             self.path.pop();
@@ -74,8 +85,9 @@ impl Choices {
 /// Random choices from a seed.
 pub(super) struct Chances {
     random: Random,
+    /// The odds that a change of names survives.
     change_odds: usize,
-    /// By write number.
+    /// The odds that a sector survives, by the number of its write.
     write_odds: BTreeMap<u64, usize>,
 }
 
@@ -123,8 +135,13 @@ impl Outcome {
             let choice = choices.choose(different.len() + 1);
             return choice.checked_sub(1).map(|choice| different[choice]);
         }
-        let landed: Vec<usize> =
-            (0..versions.len()).filter(|n| self.keeps_sector(versions[*n].write)).collect();
+
+        let mut landed = Vec::new();
+        for (index, version) in versions.iter().enumerate() {
+            if self.keeps_sector(version.write) {
+                landed.push(index);
+            }
+        }
         self.last_of(&landed)
     }
 
@@ -159,6 +176,7 @@ impl Outcome {
     }
 }
 
+/// Draws a probability: never, always, or something in between, each equally often.
 fn draw_odds(random: &mut Random) -> usize {
     match random.below(3) {
         0 => 0,

@@ -3,8 +3,9 @@
 //!
 //! Neither is for secrets. Two different inputs have the same hash with a probability of 2^-64.
 //!
-//! Invariant H1: the same calls give the same value in every process and on every machine.
-//!                                                  test `the_same_seed_leaves_the_same_trace`
+//! Invariants
+//!  SIMHASH-1. The same calls give the same value in every process and on every machine. Test:
+//!      `the_same_seed_leaves_the_same_trace`.
 
 /// splitmix64, which accepts any seed.
 #[derive(Clone)]

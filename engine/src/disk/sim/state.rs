@@ -5,11 +5,10 @@
 //! power and injects faults. `directory` and `file` then carry it out.
 //!
 //! Invariants
-//!  S1. A handle from before a restart changes nothing.
-//!      test `handles_from_before_a_restart_fail`
-//!  S2. Each operation except a read is counted once, and the power can be cut during it.
-//!                                                                     test
-//!                                                                     `every_operation_can_be_cut`
+//!  SIMDISK-1. A handle from before a restart changes nothing. Test:
+//!      `handles_from_before_a_restart_fail`.
+//!  SIMDISK-2. Each operation except a read is counted once, and the power can be cut during it.
+//!      Test: `every_operation_can_be_cut`.
 //!
 //! All methods work from any thread. The state is locked before a file.
 
@@ -66,7 +65,7 @@ impl OperationKind {
     }
 }
 
-/// The place where a misdirected write is stored.
+/// The position at which a misdirected write is stored.
 #[derive(Clone)]
 pub(super) struct Target {
     pub(super) inode: Arc<Inode>,
@@ -82,11 +81,11 @@ pub(super) enum Step {
     Cut,
     /// A write reports success but is not stored.
     Lost,
-    /// A write reports success but is stored at another place.
+    /// A write reports success but is stored at another position.
     Misdirected(Target),
     /// Only this many bytes of a write are stored.
     Short(usize),
-    /// It does not end before the power is cut or the process is killed.
+    /// The operation does not end before the power is cut or the process is killed.
     Hung,
 }
 
@@ -115,13 +114,13 @@ impl Step {
         if matches!(self, Step::Cut) { Ok(()) } else { self.result() }
     }
 
-    /// Fails a step that would succeed, if `hindered`.
-    pub(super) fn unless(self, hindered: bool, kind: io::ErrorKind) -> Step {
-        if matches!(self, Step::Done) && hindered { Step::Failed(kind) } else { self }
+    /// Turns a step that would succeed into a failure. Other steps stay as they are.
+    pub(super) fn fail_with(self, kind: io::ErrorKind) -> Step {
+        if matches!(self, Step::Done) { Step::Failed(kind) } else { self }
     }
 }
 
-/// See the module.
+/// Everything that the handles of one simulated disk share.
 #[derive(Clone)]
 pub(super) struct State {
     pub(super) names: Names,
@@ -134,10 +133,13 @@ pub(super) struct State {
     pub(super) lock: Option<u64>,
     /// Space for all files together; `None` is unlimited.
     pub(super) capacity_bytes: Option<u64>,
+    /// Number of operations so far, except reads.
     pub(super) operations: u64,
     /// The thread of each operation that hung.
     pub(super) hung: Vec<ThreadId>,
+    /// The number of the operation during which the power is cut.
     pub(super) cut_at: Option<u64>,
+    /// The number of the operation before which the process is killed.
     pub(super) kill_at: Option<u64>,
     has_power: bool,
     /// The number of restarts and killed processes.
@@ -195,7 +197,8 @@ impl State {
         for fault in self.faults.iter_mut().filter(|fault| fault.kind == kind) {
             fault.countdown = fault.countdown.saturating_sub(1);
         }
-        let due = self.faults.iter().position(|f| f.kind == kind && f.countdown == 0)?;
+        let due =
+            self.faults.iter().position(|fault| fault.kind == kind && fault.countdown == 0)?;
         Some(self.faults.remove(due).step)
     }
 
@@ -212,6 +215,7 @@ impl State {
     /// Starts an operation. After `Step::Cut` the caller must notify [`Shared::changed`].
     pub(super) fn begin(&mut self, generation: u64, kind: OperationKind) -> io::Result<Step> {
         self.check(generation)?;
+
         // A cut during a read is the same as one during the next operation.
         if kind != OperationKind::Read {
             self.operations += 1;
@@ -227,18 +231,22 @@ impl State {
                 return Ok(Step::Cut);
             }
         }
+
         let step = self.take_fault(kind).unwrap_or(Step::Done);
         if matches!(step, Step::Hung) {
             self.hung.push(std::thread::current().id());
         }
-        Ok(step.unless(self.read_only && kind.changes(), READ_ONLY))
+        if self.read_only && kind.changes() {
+            return Ok(step.fail_with(READ_ONLY));
+        }
+        Ok(step)
     }
 
     /// Fails a step that needs more space than is free.
     pub(super) fn limit(&self, step: Step, bytes: u64) -> Step {
         let Some(capacity) = self.capacity_bytes else { return step };
         let free = capacity.saturating_sub(self.names.used_bytes());
-        step.unless(bytes > free, io::ErrorKind::StorageFull)
+        if bytes > free { step.fail_with(io::ErrorKind::StorageFull) } else { step }
     }
 
     /// Like `limit`, for a write of `bytes` bytes that makes its file longer by `growth` bytes.
@@ -251,7 +259,7 @@ impl State {
     /// finds no space stores whole blocks of 4096 bytes, and never the last one.
     pub(super) fn stored_part(&mut self, step: &Step, bytes: usize) -> Option<usize> {
         match step {
-            Step::Short(there) => Some(*there),
+            Step::Short(stored) => Some(*stored),
             Step::Failed(io::ErrorKind::StorageFull) => {
                 Some(self.random.below(bytes.div_ceil(ALIGNMENT).max(1)) * ALIGNMENT)
             }
@@ -260,7 +268,7 @@ impl State {
     }
 
     /// A new number, unique on this disk.
-    pub(super) fn number(&mut self) -> u64 {
+    pub(super) fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
@@ -309,7 +317,7 @@ pub(super) struct Shared {
     pub(super) changed: Condvar,
 }
 
-/// Tests catch panics of the code that uses the disk. Its own operations leave the state whole.
+/// Tests catch panics of the code that uses the disk. Its own operations leave the state intact.
 impl std::panic::RefUnwindSafe for Shared {}
 
 impl Shared {

@@ -93,7 +93,7 @@ fn forbid_entering(errno: Errno) -> bool {
     unsafe { prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, &raw const filter) == 0 }
 }
 
-/// R5.
+/// RING-5.
 #[test]
 fn blocking_calls_replace_a_ring_that_cannot_be_entered() {
     for errno in [Errno::PERM, Errno::NOSYS, Errno::AGAIN] {

@@ -33,7 +33,7 @@ struct Level {
     spends: u32,
 }
 
-/// See the module.
+/// A scheduler that tries every schedule up to a bound on its cost.
 #[derive(Debug)]
 pub(super) struct Bounded {
     cost: Cost,

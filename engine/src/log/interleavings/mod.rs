@@ -7,7 +7,7 @@
 //!  - `scenarios`: whole logs on a simulated disk. Schedules are random, or by random priorities
 //!    (PCT), from a fixed seed that is printed.
 //!
-//! The tests cover M1 to M3 of `committer`, C1 to C3 of `commit`, and that no thread waits for
+//! The tests cover the invariants of `committer` and `commit`, and that no thread waits for
 //! ever. `CAIRNLOG_SCHEDULES` sets the number of schedules. Orders that only weak memory allows are
 //! not covered, see `sync::model`.
 //!
