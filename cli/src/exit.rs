@@ -9,8 +9,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::process::ExitCode;
 
+use cairnlog_engine::Verdict;
+use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{AppendError, ChangeError, OpenError, ReadError, Verdict};
 use cairnlog_replication::{ClientError, ErrorKind, Outcome, ServerError, StreamError};
 
 /// The result of a command, as its exit code.
@@ -26,13 +27,6 @@ pub(crate) enum Exit {
     Poisoned = 3,
 }
 
-impl Exit {
-    /// Ends a command that has said everything, unless all is well.
-    pub(crate) fn unless(self, is_well: bool) -> Result<(), Failure> {
-        if is_well { Ok(()) } else { Err(self.into()) }
-    }
-}
-
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> ExitCode {
         ExitCode::from(exit as u8)
@@ -45,10 +39,10 @@ pub(crate) struct Failure {
     pub(crate) exit: Exit,
     /// One line for standard error; `None` to print nothing.
     pub(crate) message: Option<String>,
-    /// Servers may do the same later.
+    /// Whether a retry of the same request to the servers may succeed.
     pub(crate) is_temporary: bool,
-    /// Numbers of records that are gone, if later ones can be read.
-    pub(crate) gone: Option<Range<u64>>,
+    /// The numbers of records that no longer exist, if the records after them can still be read.
+    pub(crate) missing_records: Option<Range<u64>>,
 }
 
 impl Failure {
@@ -56,7 +50,7 @@ impl Failure {
         Failure { message: Some(message.into()), ..exit.into() }
     }
 
-    /// The answer is no.
+    /// A failure with [`Exit::No`].
     pub(crate) fn no(message: impl Into<String>) -> Failure {
         Failure::new(Exit::No, message)
     }
@@ -69,7 +63,7 @@ impl Failure {
         format!("standard output: {error}").into()
     }
 
-    /// The log does not open.
+    /// The failure for a log that cannot be opened.
     pub(crate) fn open(directory: &Path, error: &OpenError) -> Failure {
         let failure = Failure::from(error.to_string());
         match error {
@@ -78,32 +72,32 @@ impl Failure {
                 format!("{}: {error}", directory.display()).into()
             }
             OpenError::Damaged { report, .. } if may_be_copy(&report.verdict) => failure
-                .and_repair(directory)
+                .with_repair_hint(directory)
                 .and("if this is a copy, made while its log was written, add --copy"),
             OpenError::Damaged { .. } | OpenError::Superblock { .. } => {
-                failure.and_repair(directory)
+                failure.with_repair_hint(directory)
             }
             _ => failure,
         }
     }
 
-    /// Names the command that repairs this log.
-    pub(crate) fn and_repair(self, directory: &Path) -> Failure {
+    /// Adds the command that repairs the log in `directory` to the message.
+    pub(crate) fn with_repair_hint(self, directory: &Path) -> Failure {
         let repair = format!("cairnlog repair --dir {}", directory.display());
         self.and(&format!("`{repair}` shows what can be repaired"))
     }
 
     /// Adds a sentence to the message.
-    pub(crate) fn and(mut self, more: &str) -> Failure {
-        self.message = self.message.map(|message| format!("{message}; {more}"));
+    pub(crate) fn and(mut self, note: &str) -> Failure {
+        self.message = self.message.map(|message| format!("{message}; {note}"));
         self
     }
 }
 
-/// The command has said everything.
+/// A failure without a message, for a command that has already printed the details.
 impl From<Exit> for Failure {
     fn from(exit: Exit) -> Failure {
-        Failure { exit, message: None, is_temporary: false, gone: None }
+        Failure { exit, message: None, is_temporary: false, missing_records: None }
     }
 }
 
@@ -120,15 +114,15 @@ impl From<&str> for Failure {
     }
 }
 
-/// Errors without a meaning of their own.
+/// Converts errors that have no exit code of their own.
 pub(crate) trait Context<T> {
-    /// Fails with the error, and what it concerns: a file, or an operation.
-    fn context(self, what: impl Display) -> Result<T, Failure>;
+    /// Fails with [`Exit::Failed`] and the message `subject: error`.
+    fn context(self, subject: impl Display) -> Result<T, Failure>;
 }
 
 impl<T, E: Display> Context<T> for Result<T, E> {
-    fn context(self, what: impl Display) -> Result<T, Failure> {
-        self.map_err(|error| format!("{what}: {error}").into())
+    fn context(self, subject: impl Display) -> Result<T, Failure> {
+        self.map_err(|error| format!("{subject}: {error}").into())
     }
 }
 
@@ -161,7 +155,7 @@ impl From<ClientError> for Failure {
                 error.kind(),
                 ErrorKind::Busy | ErrorKind::UnknownProducer | ErrorKind::SequenceGap(_)
             );
-        // The text says if the outcome is unknown.
+        // The text of the error reports it if the outcome is unknown.
         Failure { is_temporary, ..Failure::new(exit, error.to_string()) }
     }
 }
@@ -171,10 +165,13 @@ impl From<StreamError> for Failure {
         match error {
             StreamError::Append(error) => Failure::from(error),
             StreamError::Change(error) => Failure::from(error),
-            // Its numbers are those of the log.
-            StreamError::Read(error) => Failure { gone: None, ..Failure::from(error) },
+            // The range of a read error has LSNs, not numbers in the stream.
+            StreamError::Read(error) => Failure { missing_records: None, ..Failure::from(error) },
             StreamError::OutOfRange { sequence, ref range, .. } if sequence < range.start => {
-                Failure { gone: Some(sequence..range.start), ..Failure::no(error.to_string()) }
+                Failure {
+                    missing_records: Some(sequence..range.start),
+                    ..Failure::no(error.to_string())
+                }
             }
             error if error.is_refusal() => Failure::no(error.to_string()),
             error => error.to_string().into(),
@@ -213,8 +210,8 @@ impl From<ReadError> for Failure {
     fn from(error: ReadError) -> Failure {
         match &error {
             ReadError::Lost { range } => {
-                let gone = Some(range.start.get()..range.end.get());
-                Failure { gone, ..Failure::no(error.to_string()) }
+                let missing_records = Some(range.start.get()..range.end.get());
+                Failure { missing_records, ..Failure::no(error.to_string()) }
             }
             ReadError::Corrupt(_) | ReadError::Missing { .. } => Failure::no(error.to_string()),
             _ => error.to_string().into(),

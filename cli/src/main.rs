@@ -12,14 +12,16 @@ mod exit;
 mod health;
 mod http;
 mod output;
+mod progress;
 mod signals;
 
 use std::process::ExitCode;
 
 use args::Command;
 use commands::{
-    append, backup, bench, cert, completions, config, demo, digest, doctor, inspect, leading, log,
-    man, read, repair, restore, rollback, serve, status, stream, token, trim, unpack, verify, work,
+    append, backup, bench, cert, completions, config, demo, digest, doctor, fork, inspect, leading,
+    log, man, read, repair, restore, rollback, serve, status, stream, token, trim, unpack, verify,
+    work,
 };
 use exit::{Exit, Failure};
 
@@ -65,7 +67,7 @@ fn run() -> Result<(), Failure> {
         Command::Log(command) => log::run(command),
         Command::Verify(args) => verify::run(args),
         Command::Digest(args) => digest::run(args),
-        Command::Fork(args) => rollback::show(args),
+        Command::Fork(args) => fork::run(args),
         Command::Inspect(directory) => inspect::run(directory),
         Command::Repair(args) => repair::run(args),
         Command::Trim(args) => trim::run(args),

@@ -5,11 +5,10 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, BufWriter, IsTerminal, Write};
+use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
-use std::time::{Duration, Instant};
 
-use indicatif::{BinaryBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::BinaryBytes;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 
@@ -18,10 +17,6 @@ use crate::exit::Failure;
 
 /// Size of the buffer for standard output.
 const BUFFER_BYTES: usize = 1 << 20;
-/// The progress bar appears after this time.
-const PROGRESS_DELAY: Duration = Duration::from_secs(1);
-/// Interval between two lines of progress, if standard error is no terminal.
-const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Prints a message to standard error. Text in it that comes from users, files and servers cannot
 /// control the terminal.
@@ -33,15 +28,15 @@ pub(crate) fn print_message(message: impl Display) {
 
 /// The text with its control characters escaped, except line ends.
 pub(crate) fn without_controls(text: &str) -> String {
-    let is_plain = |c: char| !c.is_control() || c == '\n';
-    text.chars().fold(String::with_capacity(text.len()), |mut plain, c| {
-        if is_plain(c) {
-            plain.push(c)
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if c.is_control() && c != '\n' {
+            escaped.extend(c.escape_default());
         } else {
-            plain.extend(c.escape_default())
+            escaped.push(c);
         }
-        plain
-    })
+    }
+    escaped
 }
 
 /// Standard output, unbuffered.
@@ -84,75 +79,10 @@ pub(crate) fn reader_is_gone() -> bool {
     has_event(&io::stdout(), PollFlags::ERR)
 }
 
-/// Whether this happened to the file. `ERR` and `HUP` mean that the other end of a pipe is gone.
+/// Whether `poll` reports this event. `ERR` and `HUP` mean that the other end of a pipe is closed.
 pub(crate) fn has_event(file: &impl AsFd, event: PollFlags) -> bool {
     let mut descriptors = [PollFd::new(file, PollFlags::empty())];
-    let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-    poll(&mut descriptors, Some(&now)).is_ok_and(|ready| ready > 0)
+    let no_wait = Timespec { tv_sec: 0, tv_nsec: 0 };
+    poll(&mut descriptors, Some(&no_wait)).is_ok_and(|ready| ready > 0)
         && descriptors[0].revents().contains(event)
-}
-
-/// Progress on standard error. A terminal gets a bar after 1 s. Clones share the bar.
-#[derive(Clone)]
-pub(crate) struct Progress {
-    /// Hidden for the first second, but counts from the start.
-    bar: Option<ProgressBar>,
-    /// What a long job does with bytes, in the past tense. Without a terminal, it prints a line
-    /// every 10 s.
-    job: Option<&'static str>,
-    start: Instant,
-    printed: Instant,
-}
-
-impl Progress {
-    /// Counts bytes if `is_bytes`, otherwise records.
-    pub(crate) fn new(is_bytes: bool, is_allowed: bool) -> Progress {
-        let bar = (is_allowed && io::stderr().is_terminal()).then(|| new_bar(is_bytes));
-        Progress { bar, job: None, start: Instant::now(), printed: Instant::now() }
-    }
-
-    pub(crate) fn of_job(job: &'static str) -> Progress {
-        Progress { job: Some(job), ..Progress::new(true, true) }
-    }
-
-    /// Updates the bar, or prints a line if one is due.
-    pub(crate) fn show(&mut self, done: u64, total: u64) {
-        if let Some(bar) = &self.bar {
-            bar.set_length(total);
-            bar.set_position(done);
-            if bar.is_hidden() && self.start.elapsed() > PROGRESS_DELAY {
-                bar.set_draw_target(ProgressDrawTarget::stderr());
-            }
-        } else if let Some(job) = self.job.filter(|_| self.printed.elapsed() >= LINE_INTERVAL) {
-            self.printed = Instant::now();
-            let seconds = self.start.elapsed().as_secs().max(1);
-            let left = u128::from(total.saturating_sub(done)) * u128::from(seconds);
-            print_message(format_args!(
-                "{job} {} of {}, {}/s, {} s left",
-                BinaryBytes(done),
-                BinaryBytes(total),
-                BinaryBytes(done / seconds),
-                left / u128::from(done.max(1)),
-            ));
-        }
-    }
-
-    /// Removes the bar.
-    pub(crate) fn clear(&self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
-}
-
-fn new_bar(is_bytes: bool) -> ProgressBar {
-    let template = if is_bytes {
-        "{bar:40} {bytes}/{total_bytes}, {binary_bytes_per_sec}, {eta} left"
-    } else {
-        "{bar:40} {human_pos}/{human_len} records, {eta} left"
-    };
-    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::hidden());
-    let style = ProgressStyle::with_template(template);
-    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar
 }

@@ -11,9 +11,11 @@ use clap::{
     Arg, ArgGroup, ArgMatches, Args as ClapArgs, Command, Error, FromArgMatches, Subcommand,
 };
 
-use super::{
-    Cluster, Directory, Format, Moment, Place, parse_lsn, parse_moment, parse_node, seconds,
-};
+use super::location::{Cluster, Directory, Location};
+use super::moment::{Moment, parse_moment};
+use super::peers::parse_node;
+use super::units::seconds;
+use super::values::{Format, parse_lsn};
 
 /// Copy a log to a directory or a bucket, while it is in use.
 ///
@@ -50,22 +52,26 @@ pub(crate) struct BackupArgs {
 
 /// The log to copy; `None` with a subcommand.
 #[derive(Debug)]
-pub(crate) struct BackupSource(pub(crate) Option<Place>);
+pub(crate) struct BackupSource {
+    pub(crate) location: Option<Location>,
+}
 
 impl ClapArgs for BackupSource {
     fn augment_args(command: Command) -> Command {
-        Place::augment_args(command)
+        Location::augment_args(command)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
-        Place::augment_args_for_update(command)
+        Location::augment_args_for_update(command)
     }
 }
 
 impl FromArgMatches for BackupSource {
     fn from_arg_matches(matches: &ArgMatches) -> Result<BackupSource, Error> {
-        let place = matches.subcommand_name().is_none().then(|| Place::from_arg_matches(matches));
-        place.transpose().map(BackupSource)
+        if matches.subcommand_name().is_some() {
+            return Ok(BackupSource { location: None });
+        }
+        Ok(BackupSource { location: Some(Location::from_arg_matches(matches)?) })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {

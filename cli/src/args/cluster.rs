@@ -1,13 +1,17 @@
-//! Flags of the commands that show or manage servers: `status`, `promote`, `handover`, `member`, `cert`, `token`.
+//! Flags of the commands that show or manage servers: `status`, `promote`, `handover`,
+//! `member`, `cert`, `token`.
 
 use std::path::PathBuf;
 
 use cairnlog_replication::NodeId;
 use clap::{Args as ClapArgs, Subcommand, ValueEnum, value_parser};
 
-use super::{
-    Cluster, Format, Moment, Servers, Target, WhichLog, here, named, parse_moment, parse_node,
+use super::location::{
+    Cluster, Servers, Target, WhichLog, default_to_local_server, require_servers,
 };
+use super::moment::{Moment, parse_moment};
+use super::peers::parse_node;
+use super::values::Format;
 
 /// Show the state of a cluster: role, version, progress, and problems.
 ///
@@ -15,7 +19,7 @@ use super::{
 /// a node has all records on disk, and `behind` is what it lacks of the leader's log. Exit code 2 if a server that you
 /// name does not answer.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(here))]
+#[command(verbatim_doc_comment, mut_args(default_to_local_server))]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) cluster: Cluster,
@@ -69,7 +73,7 @@ pub(crate) struct PromoteArgs {
 /// Name all servers. Clients retry the appends that are in flight, and no record that was acknowledged at
 /// `quorum` is lost. Exit code 1 if no server can take over.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(named))]
+#[command(verbatim_doc_comment, mut_args(require_servers))]
 pub(crate) struct HandoverArgs {
     #[command(flatten)]
     pub(crate) servers: Servers,
@@ -86,7 +90,7 @@ pub(crate) struct HandoverArgs {
 /// receives all records, but does not count for a quorum until it is added. A cluster keeps at least
 /// 3 members. Exit code 1 if the change is refused.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(named))]
+#[command(verbatim_doc_comment, mut_args(require_servers))]
 pub(crate) struct MemberArgs {
     /// Change to make.
     #[arg(value_enum)]
@@ -169,7 +173,7 @@ pub(crate) struct TokenArgs {
 mod tests {
     use clap::Parser;
 
-    use crate::args::place::LISTEN;
+    use crate::args::location::DEFAULT_ADDRESS;
     use crate::args::{Args, Command};
 
     #[test]
@@ -181,7 +185,7 @@ mod tests {
                 other => panic!("{other:?}"),
             }
         };
-        assert_eq!(servers(&[]), (vec![LISTEN.to_owned()], false));
+        assert_eq!(servers(&[]), (vec![DEFAULT_ADDRESS.to_owned()], false));
         let named = vec!["a:1".to_owned(), "b:1".to_owned()];
         assert_eq!(servers(&["--server", "a:1,b:1", "--verbose"]), (named.clone(), true));
         assert_eq!(servers(&["--server", "a:1,b:1", "--long"]), (named, true));

@@ -1,4 +1,5 @@
-//! Flags of the commands that check a log or cut it: `verify`, `digest`, `fork`, `repair`, `trim`, `rollback`.
+//! Flags of the commands that check a log or cut it: `verify`, `digest`, `fork`, `repair`,
+//! `trim`, `rollback`.
 
 use std::path::PathBuf;
 
@@ -6,10 +7,10 @@ use cairnlog_engine::Lsn;
 use cairnlog_replication::backup::BackupUrl;
 use clap::Args as ClapArgs;
 
-use super::{
-    ChosenLog, Directory, Format, Moment, Place, RecordFormat, UrlParser, WhichLog, parse_lsn,
-    parse_moment,
-};
+use super::backup::UrlParser;
+use super::location::{ChosenLog, Directory, Location, WhichLog};
+use super::moment::{Moment, parse_moment};
+use super::values::{Format, RecordFormat, parse_lsn};
 
 /// Check every byte of a log for damage.
 ///
@@ -21,12 +22,12 @@ use super::{
 ///
 /// With --against, exit code 1 also if records are not those that `cairnlog digest` has seen.
 #[derive(Debug, ClapArgs)]
-// The variable for the other commands names servers.
+// Ignores `CAIRNLOG_SERVER`, which is usually set for the other commands.
 #[command(verbatim_doc_comment,
           mut_args(|arg| if arg.get_id() == "servers" { arg.env(None) } else { arg }))]
 pub(crate) struct VerifyArgs {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
     /// Files of `cairnlog digest` to compare the records with. With --server, the command does nothing else.
@@ -49,7 +50,7 @@ pub(crate) struct VerifyArgs {
 #[command(verbatim_doc_comment)]
 pub(crate) struct DigestArgs {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
     /// The stream, in whichever log it is. [default: the records without a stream, only with --dir]

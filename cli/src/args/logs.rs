@@ -2,7 +2,8 @@
 
 use clap::{Args as ClapArgs, Subcommand, value_parser};
 
-use super::{Servers, here, parse_bytes, seconds};
+use super::location::{Servers, default_to_local_server};
+use super::units::{parse_bytes, seconds};
 
 /// The greatest number of logs besides log 1.
 const LOGS_MAX: i64 = 11;
@@ -13,7 +14,7 @@ pub(crate) enum LogCommand {
     ///
     /// Without --confirm, the command says what this means, and changes nothing. Older versions cannot open the directory
     /// afterwards. A cluster needs `quorum` coordination, and all its nodes must be connected.
-    #[command(verbatim_doc_comment, mut_args(here))]
+    #[command(verbatim_doc_comment, mut_args(default_to_local_server))]
     Add {
         /// Start of the names, up to a `/`, for example debug/.
         #[arg(long, value_name = "TEXT")]
@@ -36,13 +37,13 @@ pub(crate) enum LogCommand {
         servers: Servers,
     },
     /// List all logs, each with its worst problem on any node.
-    #[command(mut_args(here))]
+    #[command(mut_args(default_to_local_server))]
     List {
         #[command(flatten)]
         servers: Servers,
     },
     /// Change how much a log keeps. Without --confirm, the command says what this removes, and changes nothing.
-    #[command(verbatim_doc_comment, mut_args(here),
+    #[command(verbatim_doc_comment, mut_args(default_to_local_server),
               mut_group("LogLimitArgs", |limits| limits.required(true)))]
     Set {
         /// Number of the log, 2 or greater. The limits of log 1 are in the configuration of each server.
@@ -69,7 +70,7 @@ pub(crate) struct LogLimitArgs {
     pub(crate) retain_bytes: Option<u64>,
 }
 
-/// Servers read 0 as no limit, which is the opposite of what it says.
+/// Refuses 0: servers read it as no limit, while the user would mean to keep nothing.
 fn parse_size_limit(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
         0 => Err("the limit must be at least 1 byte; `none` keeps everything".to_owned()),
@@ -77,7 +78,7 @@ fn parse_size_limit(text: &str) -> Result<u64, String> {
     }
 }
 
-/// `none` is 0.
+/// Extends a parser to accept `none`, as 0, which servers read as no limit.
 fn or_none(
     parse: impl Fn(&str) -> Result<u64, String> + Clone,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone {

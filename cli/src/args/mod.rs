@@ -1,14 +1,18 @@
-//! The command line: every flag, with its unit, default, environment variable and help text. `serve` and `config` also read
-//! a configuration file.
+//! The command line: every flag, with its unit, default, environment variable and help text.
+//! `serve` and `config` also read a configuration file.
+//!
+//! The doc comments of clap items are the help texts, line breaks included, and the names of their
+//! fields are the flags and the keys of the configuration file.
 //!
 //! Precedence: flag, environment variable, configuration file, default.
 
 mod backup;
 mod cluster;
 mod directory;
+mod location;
 mod logs;
 mod moment;
-mod place;
+mod peers;
 mod ready;
 mod records;
 #[cfg(test)]
@@ -16,8 +20,10 @@ mod reference_tests;
 mod serve;
 mod settings;
 mod streams;
+mod units;
 mod usage;
 mod values;
+mod variables;
 
 use std::path::PathBuf;
 
@@ -25,10 +31,27 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
-pub(crate) use self::{backup::*, cluster::*, directory::*, logs::*, moment::*, place::*};
-pub(crate) use self::{records::*, serve::*, settings::*, streams::*, values::*};
 use crate::exit::{Context, Failure};
+pub(crate) use backup::{
+    Backup, BackupArgs, BackupCommand, BackupListArgs, BackupPruneArgs, BackupVerifyArgs,
+    RestoreArgs,
+};
+pub(crate) use cluster::{
+    CertCommand, HandoverArgs, MemberArgs, MemberChange, PromoteArgs, StatusArgs, TokenArgs,
+};
+pub(crate) use directory::{
+    DigestArgs, ForkArgs, RepairArgs, RollbackArgs, RollbackTarget, TrimArgs, VerifyArgs,
+};
+pub(crate) use location::{ChosenLog, Cluster, Directory, Location, Servers};
+pub(crate) use logs::{LogCommand, LogLimitArgs};
+pub(crate) use moment::Moment;
 pub(crate) use ready::ReadyArgs;
+pub(crate) use records::{AppendArgs, BenchArgs, ReadArgs, WorkArgs};
+pub(crate) use serve::{ConfigArgs, Coordination, ServeArgs};
+pub(crate) use settings::{Setting, settings};
+pub(crate) use streams::{StreamCommand, StreamSettingArgs};
+pub(crate) use values::{Format, RecordFormat, Switch, ack_of_directory, config_for};
+pub(crate) use variables::{name_variables, unknown_variables};
 
 /// Crash-safe replicated log.
 ///
@@ -142,7 +165,8 @@ pub(crate) enum Command {
     },
 }
 
-/// Parses the arguments of this process. As usual with clap, `--help` and wrong usage end the process.
+/// Parses the arguments of this process. As usual with clap, `--help` and wrong usage end the
+/// process.
 pub(crate) fn parse() -> Result<Args, Failure> {
     let matches = Args::command().try_get_matches();
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
@@ -163,19 +187,24 @@ fn with_file<T: Into<std::ffi::OsString> + Clone>(
     name: &str,
     arguments: impl IntoIterator<Item = T>,
 ) -> Result<Args, String> {
-    let command = as_defaults(Args::command(), name, text)?;
+    let command = settings::with_file_as_defaults(Args::command(), name, text)?;
     let matches = command.try_get_matches_from(arguments);
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
     args.map_err(|error| match error.kind() {
-        // Not the advice on usage, which does not fit an error in a file.
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => error.to_string(),
-        _ => {
-            let text = name_source(error).to_string();
-            let line = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
-            let tip = text.lines().find_map(|line| line.trim_start().strip_prefix("tip: "));
-            tip.map_or_else(|| line.to_owned(), |tip| format!("{line}; {tip}"))
-        }
+
+        // The advice on usage is left out, because it does not fit an error in a file.
+        _ => on_one_line(&variables::name_source(error).to_string()),
     })
+}
+
+/// Reduces an error of clap to its first line and its tip.
+fn on_one_line(error: &str) -> String {
+    let line = error.lines().next().unwrap_or_default().trim_start_matches("error: ");
+    match error.lines().find_map(|line| line.trim_start().strip_prefix("tip: ")) {
+        Some(tip) => format!("{line}; {tip}"),
+        None => line.to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -1,11 +1,14 @@
-//! Moments as people type them, such as `14:03`, `yesterday 14:03`, `2026-12-22T14:03:00Z` and `2h30m ago`.
+//! Moments as people type them, such as `14:03`, `yesterday 14:03`, `2026-12-22T14:03:00Z` and
+//! `2h30m ago`.
 //!
-//! [`moment_at`] depends only on the text and on the current time, which also has the local time zone.
+//! [`moment_at`] depends only on the text and on the current time, which also has the local time
+//! zone.
 //!
 //! Invariants
-//!  M1. A time of day without a date is never in the future.      test `a_time_of_day_is_the_latest_one`
-//!  M2. A local time that summer time skips moves forward by the length of the gap. If it occurs twice, the first
-//!      one counts.                                                test `changes_of_summer_time_are_defined`
+//!  MOMENT-1. A time of day without a date is never in the future.
+//!            Test: `a_time_of_day_is_the_latest_one`.
+//!  MOMENT-2. A local time that summer time skips moves forward by the length of the gap. If it
+//!            occurs twice, the first one counts. Test: `changes_of_summer_time_are_defined`.
 
 use std::fmt;
 
@@ -14,7 +17,7 @@ use chrono::{
     SecondsFormat, SubsecRound, TimeDelta, TimeZone,
 };
 
-use super::sum_ms;
+use super::units::sum_ms;
 
 /// A moment, to the millisecond, with the time zone that it was given in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,12 +48,12 @@ pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
     moment_at(text, &Local::now())
 }
 
-/// Parses a moment, if it is now `now`. The zone of `now` is the local one.
+/// Parses a moment relative to the current time `now`. The zone of `now` is the local one.
 fn moment_at<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<Moment, String> {
     let text = text.trim();
     let found = match split_zone(text) {
-        Some((text, zone)) => on_the_clock(text, &now.with_timezone(&zone)),
-        None => relative(text, now).or_else(|| on_the_clock(text, now)),
+        Some((text, zone)) => absolute(text, &now.with_timezone(&zone)),
+        None => relative(text, now).or_else(|| absolute(text, now)),
     };
     found.map(|time| Moment(time.trunc_subsecs(3))).ok_or_else(|| {
         "expected a time such as 14:03, 14:03:20, yesterday 14:03, 2026-12-22, 2026-12-22 14:03, \
@@ -63,9 +66,10 @@ fn moment_at<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Result<Moment, Strin
 fn split_zone(text: &str) -> Option<(&str, FixedOffset)> {
     let (rest, zone) = match text.strip_suffix('Z') {
         Some(rest) => (rest, "+00:00"),
-        None => text.split_at_checked(text.len().checked_sub(6)?)?,
+        None => text.split_at_checked(text.len().checked_sub("+01:00".len())?)?,
     };
-    // Without a time, the end of a date could be an offset. The parser of the crate also takes `+0100`, and ignores what follows.
+    // Without a time, the end of a date could be an offset. The parser of chrono also accepts
+    // `+0100`, and ignores what follows.
     let has_form = rest.contains(':') && zone.as_bytes()[3] == b':';
     let zone: FixedOffset = zone.parse().ok()?;
     has_form.then_some((rest, zone))
@@ -75,61 +79,69 @@ fn split_zone(text: &str) -> Option<(&str, FixedOffset)> {
 fn relative<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
     let ago_ms = match text.strip_suffix(" ago") {
         Some(ago) => i64::try_from(sum_ms(ago.trim_end())?).ok()?,
-        None => (text == "now").then_some(0)?,
+        None if text == "now" => 0,
+        None => return None,
     };
     let moment = now.clone().checked_sub_signed(TimeDelta::try_milliseconds(ago_ms)?)?;
     Some(moment.fixed_offset())
 }
 
 /// A date, a time of day, or both, in the zone of `now`. A date alone is its beginning.
-fn on_the_clock<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
+fn absolute<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<FixedOffset>> {
     let zone = now.timezone();
     let today = now.date_naive();
     let yesterday = || today.checked_sub_days(Days::new(1));
     if let Some(time) = time_of_day(text) {
         let moment = in_zone(today.and_time(time), &zone)?;
-        // M1.
+        // MOMENT-1.
         let is_past = moment <= *now;
         return if is_past { Some(moment) } else { in_zone(yesterday()?.and_time(time), &zone) };
     }
-    let parts = text.split_once(' ').or_else(|| text.split_once('T'));
-    let (date, time) = parts.map_or((text, None), |(date, time)| (date, Some(time)));
+    let (date, time) = match text.split_once(' ').or_else(|| text.split_once('T')) {
+        Some((date, time)) => (date, time_of_day(time.trim_start())?),
+        None => (text, NaiveTime::MIN),
+    };
     let date = match date {
         "today" => today,
         "yesterday" => yesterday()?,
         date => calendar_date(date)?,
     };
-    let time = time.map_or(Some(NaiveTime::MIN), |time| time_of_day(time.trim_start()))?;
+
     in_zone(date.and_time(time), &zone)
 }
 
 /// A date such as `2026-12-22`.
 fn calendar_date(text: &str) -> Option<NaiveDate> {
-    let is_digit =
-        |(at, b): (usize, u8)| if [4, 7].contains(&at) { b == b'-' } else { b.is_ascii_digit() };
-    let has_form = text.len() == 10 && text.bytes().enumerate().all(is_digit);
-    has_form.then(|| NaiveDate::parse_from_str(text, "%Y-%m-%d").ok())?
+    // The parser of chrono also accepts shorter numbers, such as `2026-2-3`.
+    let shape = text.bytes().map(|byte| if byte.is_ascii_digit() { b'0' } else { byte });
+    if !shape.eq(*b"0000-00-00") {
+        return None;
+    }
+    NaiveDate::parse_from_str(text, "%Y-%m-%d").ok()
 }
 
 /// A time of day such as `14:03`, `14:03:20` or `14:03:20.5`.
 fn time_of_day(text: &str) -> Option<NaiveTime> {
-    // The parser of the crate also takes spaces and signs.
+    // The parser of chrono also accepts spaces and signs.
     let has_form = text.bytes().all(|b| b.is_ascii_digit() || matches!(b, b':' | b'.'));
+    if !has_form {
+        return None;
+    }
     let format = if text.matches(':').count() == 1 { "%H:%M" } else { "%H:%M:%S%.f" };
-    has_form.then(|| NaiveTime::parse_from_str(text, format).ok())?
+    NaiveTime::parse_from_str(text, format).ok()
 }
 
-/// The moment at which clocks of a zone show a local time (M2).
+/// The moment at which clocks of a zone show a local time (MOMENT-2).
 fn in_zone<Z: TimeZone>(local: NaiveDateTime, zone: &Z) -> Option<DateTime<FixedOffset>> {
-    let is_shown = |moment: &DateTime<Z>| {
+    let shows_local_time = |moment: &DateTime<Z>| {
         let shown = zone.from_utc_datetime(&moment.naive_utc());
         shown.naive_local() == local
     };
     match zone.from_local_datetime(&local) {
         MappedLocalTime::Single(moment) => Some(moment.fixed_offset()),
-        // At the end of the repeated hour, the crate also returns a time that no clock showed.
+        // At the end of the repeated hour, chrono also returns a time that no clock showed.
         MappedLocalTime::Ambiguous(one, other) => {
-            let shown = [one, other].into_iter().filter(is_shown);
+            let shown = [one, other].into_iter().filter(shows_local_time);
             shown.min().map(|moment| moment.fixed_offset())
         }
         MappedLocalTime::None => {
@@ -151,9 +163,8 @@ mod tests {
     struct Changing;
 
     impl Changing {
-        fn offset(is_summer: bool) -> FixedOffset {
-            FixedOffset::east_opt(if is_summer { 7200 } else { 3600 }).unwrap()
-        }
+        const SUMMER: FixedOffset = FixedOffset::east_opt(7200).unwrap();
+        const WINTER: FixedOffset = FixedOffset::east_opt(3600).unwrap();
     }
 
     impl TimeZone for Changing {
@@ -171,7 +182,7 @@ mod tests {
             &self,
             local: &NaiveDateTime,
         ) -> MappedLocalTime<FixedOffset> {
-            let offsets = [true, false].map(Changing::offset);
+            let offsets = [Changing::SUMMER, Changing::WINTER];
             let fits =
                 offsets.map(|offset| self.offset_from_utc_datetime(&(*local - offset)) == offset);
             match fits {
@@ -191,7 +202,8 @@ mod tests {
                 let date = NaiveDate::from_ymd_opt(2026, month, day).unwrap();
                 date.and_hms_opt(1, 0, 0).unwrap()
             };
-            Changing::offset((change(3, 29)..change(10, 25)).contains(utc))
+            let is_summer = (change(3, 29)..change(10, 25)).contains(utc);
+            if is_summer { Changing::SUMMER } else { Changing::WINTER }
         }
     }
 
@@ -232,7 +244,7 @@ mod tests {
         }
     }
 
-    /// M1.
+    /// MOMENT-1.
     #[test]
     fn a_time_of_day_is_the_latest_one() {
         let now = "2026-12-22T14:03:00+01:00";
@@ -243,7 +255,7 @@ mod tests {
         assert_eq!(parsed("00:30+12:00", now), "2026-12-23T00:30:00+12:00");
     }
 
-    /// M2.
+    /// MOMENT-2.
     #[test]
     fn changes_of_summer_time_are_defined() {
         let now = "2026-12-22T14:03:00+01:00";

@@ -2,7 +2,7 @@
 
 use clap::Args as ClapArgs;
 
-use super::parse_address;
+use super::location::parse_address;
 
 /// Ask a server whether it can serve clients.
 ///

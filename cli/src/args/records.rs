@@ -7,10 +7,10 @@ use cairnlog_engine::Lsn;
 use cairnlog_replication::{Ack, Visibility};
 use clap::{Args as ClapArgs, value_parser};
 
-use super::{
-    ACKS, BackendArgs, ChosenLog, Cluster, Limits, Moment, Named, Place, RecordFormat, Target,
-    WhichLog, named, one_of, parse_bytes, parse_duration, parse_lsn, parse_moment, seconds,
-};
+use super::location::{ChosenLog, Cluster, Location, Target, WhichLog, require_servers};
+use super::moment::{Moment, parse_moment};
+use super::units::{parse_bytes, parse_duration, seconds};
+use super::values::{ACKS, BackendArgs, Choice, Limits, RecordFormat, one_of, parse_lsn};
 
 /// Append lines to a log, in a directory or on servers.
 ///
@@ -29,7 +29,7 @@ use super::{
 #[command(verbatim_doc_comment)]
 pub(crate) struct AppendArgs {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     /// Append to this stream. It must exist, unless --create is given. Each batch of lines is stored whole or not at
     /// all, and is acknowledged before the next one is read.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["producer", "print_lsn"])]
@@ -78,14 +78,17 @@ pub(crate) struct AppendArgs {
     pub(crate) limits: Limits,
 }
 
+const DEFAULT_TIMEOUT_SECONDS: u64 = 30;
+
 impl AppendArgs {
     /// The time limit for servers.
     pub(crate) fn timeout(&self) -> Duration {
-        Duration::from_secs(self.timeout.unwrap_or(30))
+        Duration::from_secs(self.timeout.unwrap_or(DEFAULT_TIMEOUT_SECONDS))
     }
 }
 
-/// Parses the name of a producer into the number that the log stores: the bytes of the name, padded with zeros.
+/// Parses the name of a producer into the number that the log stores: the bytes of the name, padded
+/// with zeros.
 fn parse_producer(text: &str) -> Result<u128, String> {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'_' | b'-');
     let mut bytes = [0; 16];
@@ -97,23 +100,31 @@ fn parse_producer(text: &str) -> Result<u128, String> {
 }
 
 fn parse_log_id(text: &str) -> Result<u128, String> {
-    let log_id = u128::from_str_radix(text, 16).ok().filter(|_| text.len() == 32);
-    log_id.ok_or_else(|| "expected 32 hexadecimal digits".to_owned())
+    match u128::from_str_radix(text, 16) {
+        Ok(log_id) if text.len() == 32 => Ok(log_id),
+        _ => Err("expected 32 hexadecimal digits".to_owned()),
+    }
 }
 
 /// The records that a server returns.
-const VISIBILITIES: &Named<Visibility> = &[
-    ("committed", "Committed records. They never leave the log", Visibility::Committed),
-    (
-        "linearizable",
-        "Committed records, with every record that was acknowledged at `quorum` before the read. Only the leader answers",
-        Visibility::Linearizable,
-    ),
-    (
-        "durable",
-        "Records that are durable on the server that answers. A change of leader may remove them from the log",
-        Visibility::Durable,
-    ),
+const VISIBILITIES: &[Choice<Visibility>] = &[
+    Choice {
+        name: "committed",
+        help: "Committed records. They never leave the log",
+        value: Visibility::Committed,
+    },
+    Choice {
+        name: "linearizable",
+        help: "Committed records, with every record that was acknowledged at `quorum` before the \
+               read. Only the leader answers",
+        value: Visibility::Linearizable,
+    },
+    Choice {
+        name: "durable",
+        help: "Records that are durable on the server that answers. A change of leader may remove \
+               them from the log",
+        value: Visibility::Durable,
+    },
 ];
 
 /// Print records to standard output.
@@ -128,7 +139,7 @@ const VISIBILITIES: &Named<Visibility> = &[
 #[command(verbatim_doc_comment)]
 pub(crate) struct ReadArgs {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
     /// Print the records of this stream. --from, --to and `sequence` in JSON are then numbers in the stream, which
@@ -199,7 +210,7 @@ pub(crate) struct ReadArgs {
 ///
 /// SIGTERM and SIGINT end it after the current run. A second signal ends that too, and gives its records back.
 #[derive(Debug, ClapArgs)]
-#[command(verbatim_doc_comment, mut_args(named))]
+#[command(verbatim_doc_comment, mut_args(require_servers))]
 pub(crate) struct WorkArgs {
     #[command(flatten)]
     pub(crate) cluster: Cluster,

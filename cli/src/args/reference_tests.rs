@@ -1,7 +1,8 @@
-//! The part of `REFERENCE.md` that lists every command and flag, rendered from the clap definitions.
+//! The part of `REFERENCE.md` that lists every command and flag, rendered from the clap
+//! definitions.
 //!
 //! Invariants
-//!  R1. The page matches the definitions.                                 test `the_reference_matches_the_flags`
+//!  REFERENCE-1. The page matches the definitions. Test: `the_reference_matches_the_flags`.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -16,7 +17,7 @@ const HEADLINE: &str = "\n## Commands\n";
 /// Set this variable to write the generated part instead of comparing it.
 const WRITE: &str = "CAIRNLOG_WRITE_REFERENCE";
 
-/// R1.
+/// REFERENCE-1.
 #[test]
 fn the_reference_matches_the_flags() {
     let page = std::fs::read_to_string(PAGE).unwrap();

@@ -1,25 +1,23 @@
-//! Flags of `serve` and `config`. A configuration file can set them too: see `file`.
+//! Flags of `serve` and `config`. A configuration file can set them too: see `settings`.
 //!
-//! Bounds: [`MEMBERS_MAX`] nodes, and [`ADDRESSES_MAX`] addresses for each.
+//! Bounds: [`MEMBERS_MAX`] nodes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_replication::NodeId;
 use cairnlog_replication::backup::BackupUrl;
 use cairnlog_replication::events::Level;
+use cairnlog_replication::internals::MEMBERS_MAX;
 use cairnlog_replication::lineage::others_of;
-use cairnlog_replication::wire::frame::MEMBERS_MAX;
 use clap::{Arg, Args as ClapArgs, ValueEnum};
 
-const ADDRESSES_MAX: usize = 16;
-
-use super::{
-    Format, LEVELS, LISTEN, Limits, Switch, UrlParser, milliseconds, one_of, parse_address,
-    parse_bytes, seconds,
-};
+use super::backup::UrlParser;
+use super::location::{DEFAULT_ADDRESS, parse_address};
+use super::peers::{Peer, PeerList, parse_node, parse_peers};
+use super::units::{milliseconds, parse_bytes, seconds};
+use super::values::{Format, LEVELS, Limits, Switch, one_of};
 
 /// Run a log server, alone or as a node of a cluster.
 ///
@@ -180,7 +178,7 @@ pub(crate) struct ServeArgs {
     pub(crate) gso: Option<Switch>,
 }
 
-/// The variable of each flag of `serve`.
+/// The name of the environment variable for a flag of `serve`.
 pub(super) fn variable_for(flag: &str) -> String {
     format!("CAIRNLOG_{}", flag.replace('-', "_").to_uppercase())
 }
@@ -224,12 +222,6 @@ pub(crate) enum Coordination {
     Etcd,
 }
 
-/// A node and its addresses.
-type Peer = (NodeId, Vec<String>);
-
-/// The nodes of one value of `--peer`.
-type PeerList = Arc<[Peer]>;
-
 impl ServeArgs {
     fn peers(&self) -> impl Iterator<Item = &Peer> {
         self.peers.iter().flat_map(|list| list.iter())
@@ -246,35 +238,41 @@ impl ServeArgs {
             return Err(format!("--peer: {count} nodes given; the limit is {MEMBERS_MAX}"));
         }
         let mut members = BTreeMap::new();
-        for (node, addresses) in self.peers() {
+        for Peer { node, addresses } in self.peers() {
             if members.insert(*node, addresses.clone()).is_some() {
                 return Err(format!(
-                    "--peer names node {node} twice: give all its addresses at once, separated by commas"
+                    "--peer names node {node} twice: give all its addresses at once, separated by \
+                     commas"
                 ));
             }
         }
         if !members.is_empty() && !members.contains_key(&self.node_id) {
             return Err(format!(
-                "--peer has no node {}, which is this node: give one --peer for each node, this one included",
+                "--peer has no node {}, which is this node: give one --peer for each node, this \
+                 one included",
                 self.node_id
             ));
         }
         Ok(members)
     }
 
-    /// The method of choosing the leader. Two nodes default to `Manual`: if one fails, the other has no
-    /// majority.
+    /// The method of choosing the leader. Two nodes default to `Manual`: if one fails, the other
+    /// has no majority.
     pub(crate) fn coordination(&self) -> Coordination {
-        let default = || match self.peers().count() {
-            _ if !self.etcd_urls.is_empty() => Coordination::Etcd,
-            0..3 if !self.was_in_quorum() => Coordination::Manual,
-            _ => Coordination::Quorum,
-        };
-        self.coordination.unwrap_or_else(default)
+        if let Some(coordination) = self.coordination {
+            coordination
+        } else if !self.etcd_urls.is_empty() {
+            Coordination::Etcd
+        } else if self.peers().count() >= 3 || self.was_in_quorum() {
+            Coordination::Quorum
+        } else {
+            Coordination::Manual
+        }
     }
 
-    /// Whether the directory belongs to a cluster of three or more nodes that elect their leader. A node
-    /// that is gone for good may be missing from --peer, but it stays a member until it is removed.
+    /// Whether the directory belongs to a cluster of three or more nodes that elect their leader.
+    /// A node that is gone for good may be missing from --peer, but it stays a member until it is
+    /// removed.
     fn was_in_quorum(&self) -> bool {
         self.dir.as_ref().is_some_and(|directory| {
             directory.join(CONTROL_DIRECTORY).is_dir() && others_of(directory) > 1
@@ -283,53 +281,15 @@ impl ServeArgs {
 
     /// The address to listen on.
     pub(crate) fn listen(&self) -> &str {
-        let own = self.peers().find(|(node, _)| *node == self.node_id);
-        let first = own.and_then(|(_, addresses)| addresses.first());
-        self.listen.as_deref().or(first.map(String::as_str)).unwrap_or(LISTEN)
-    }
-}
-
-pub(super) fn parse_node(text: &str) -> Result<NodeId, String> {
-    let number = text.parse().ok().and_then(NodeId::new);
-    number.ok_or_else(|| "expected the number of a node: a whole number, 1 or greater".to_owned())
-}
-
-fn parse_peers(text: &str) -> Result<PeerList, String> {
-    split_peers(text).iter().map(|peer| parse_peer(peer)).collect()
-}
-
-/// Splits a value of `--peer` into its nodes. A comma may separate nodes or the addresses of one node, so a node
-/// begins where its number does.
-pub(super) fn split_peers(text: &str) -> Vec<String> {
-    let mut peers: Vec<String> = Vec::new();
-    for part in text.split(',') {
-        // An empty part is an error of the node before it.
-        let words = part.split_whitespace();
-        for (index, word) in words.chain(part.trim().is_empty().then_some("")).enumerate() {
-            match peers.last_mut() {
-                Some(peer) if index == 0 && !word.contains('=') => {
-                    peer.push(',');
-                    peer.push_str(word);
-                }
-                _ => peers.push(word.to_owned()),
-            }
+        if let Some(address) = &self.listen {
+            return address;
+        }
+        let this_node = self.peers().find(|peer| peer.node == self.node_id);
+        match this_node.and_then(|peer| peer.addresses.first()) {
+            Some(address) => address,
+            None => DEFAULT_ADDRESS,
         }
     }
-    peers
-}
-
-fn parse_peer(text: &str) -> Result<Peer, String> {
-    let form =
-        || "expected a node and its addresses, for example 2=10.0.0.2:7400,host:7400".to_owned();
-    let (node, addresses) = text.split_once('=').ok_or_else(form)?;
-    let node = parse_node(node)?;
-    let addresses: Result<Vec<String>, String> = addresses.split(',').map(parse_address).collect();
-    let addresses = addresses?;
-    if addresses.len() > ADDRESSES_MAX {
-        let count = addresses.len();
-        return Err(format!("{count} addresses given; the limit is {ADDRESSES_MAX}"));
-    }
-    Ok((node, addresses))
 }
 
 #[cfg(test)]

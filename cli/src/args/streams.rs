@@ -4,7 +4,9 @@ use cairnlog_replication::StreamSettings;
 use cairnlog_replication::events::now_ms;
 use clap::{Args as ClapArgs, Subcommand};
 
-use super::{Target, parse_bytes, parse_moment, seconds};
+use super::location::Target;
+use super::moment::parse_moment;
+use super::units::{parse_bytes, seconds};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum StreamCommand {
@@ -100,8 +102,8 @@ pub(crate) enum StreamCommand {
 }
 
 impl StreamCommand {
-    /// The log, and the name of the stream if the command has one.
-    pub(crate) fn place(&self) -> (&Target, Option<&str>) {
+    /// The log that the command addresses, and the name of the stream if the command has one.
+    pub(crate) fn target_and_stream(&self) -> (&Target, Option<&str>) {
         match self {
             StreamCommand::List { target, .. }
             | StreamCommand::CommitLog { target, .. }
@@ -148,7 +150,7 @@ pub(crate) struct StreamSettingArgs {
     content_type: Option<Given<String>>,
     /// Remove the oldest records while the stream is longer than this. Counts the records that are appended from now
     /// on. `none` keeps everything.
-    #[arg(long, value_name = "BYTES", value_parser = or_none(some_bytes))]
+    #[arg(long, value_name = "BYTES", value_parser = or_none(parse_size_limit))]
     keep_bytes: Option<Given<u64>>,
     /// Remove records that are older than this, for example 7d. `none` keeps everything.
     #[arg(long, value_name = "SECONDS", value_parser = or_none(seconds(1..=u64::MAX / 1000)))]
@@ -161,32 +163,35 @@ pub(crate) struct StreamSettingArgs {
     expire_at: Option<Given<u64>>,
 }
 
-fn some_bytes(text: &str) -> Result<u64, String> {
+fn parse_size_limit(text: &str) -> Result<u64, String> {
     match parse_bytes(text)? {
         0 => Err("at least 1 byte; leave the flag out to keep everything".to_owned()),
         bytes => Ok(bytes),
     }
 }
 
-/// Returns milliseconds since 1970.
+/// Parses a moment in the future, into milliseconds since 1970.
 fn parse_future(text: &str) -> Result<u64, String> {
-    let moment = Some(parse_moment(text)?.ms()).filter(|ms| *ms > now_ms());
-    moment.ok_or_else(|| "this time has passed".to_owned())
+    let time_ms = parse_moment(text)?.ms();
+    if time_ms <= now_ms() {
+        return Err("this time has passed".to_owned());
+    }
+    Ok(time_ms)
 }
 
 impl StreamSettingArgs {
-    /// Changes what was given.
-    pub(crate) fn over(&self, mut settings: StreamSettings) -> StreamSettings {
-        fn put<T: Clone>(given: Option<&Given<T>>, setting: &mut Option<T>) {
+    /// Returns `settings` with the changes that the user has given.
+    pub(crate) fn applied_to(&self, mut settings: StreamSettings) -> StreamSettings {
+        fn apply<T: Clone>(given: Option<&Given<T>>, setting: &mut Option<T>) {
             if let Some(Given(value)) = given {
                 setting.clone_from(value);
             }
         }
-        put(self.content_type.as_ref(), &mut settings.content_type);
-        put(self.keep_bytes.as_ref(), &mut settings.retain_bytes);
-        put(self.keep_for.as_ref(), &mut settings.retain_seconds);
-        put(self.expire_idle.as_ref(), &mut settings.expire_idle_seconds);
-        put(self.expire_at.as_ref(), &mut settings.expire_at_ms);
+        apply(self.content_type.as_ref(), &mut settings.content_type);
+        apply(self.keep_bytes.as_ref(), &mut settings.retain_bytes);
+        apply(self.keep_for.as_ref(), &mut settings.retain_seconds);
+        apply(self.expire_idle.as_ref(), &mut settings.expire_idle_seconds);
+        apply(self.expire_at.as_ref(), &mut settings.expire_at_ms);
         settings
     }
 }

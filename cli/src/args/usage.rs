@@ -6,9 +6,11 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Command, CommandFactory, Error};
 
-use super::{Args, name_source, parse_address};
+use super::Args;
+use super::location::parse_address;
+use super::variables::name_source;
 
-/// Words of other programs for commands, which are not similar enough to be found by themselves.
+/// Commands of other programs, each with the command of this program that it stands for.
 const COMMANDS: [(&str, &str); 9] = [
     ("cat", "read"),
     ("check", "verify"),
@@ -21,7 +23,7 @@ const COMMANDS: [(&str, &str); 9] = [
     ("write", "append"),
 ];
 
-/// The same for flags.
+/// Flags of other programs, each with the flag of this program that it stands for.
 const FLAGS: [(&str, &str); 8] = [
     ("addr", "--server"),
     ("data-dir", "--dir"),
@@ -78,54 +80,82 @@ fn name_of(command: &Command) -> &str {
     command.get_bin_name().unwrap_or(command.get_name())
 }
 
-/// What was probably meant.
+/// What the user probably meant to type.
 fn tip(error: &Error, command: &Command, arguments: &[String]) -> Option<String> {
-    let word = |kind| match error.get(kind) {
-        Some(ContextValue::String(word)) => Some(word.as_str()),
-        _ => None,
-    };
-    let found = |table: &[(&str, &'static str)], word: &str| {
-        table.iter().find(|(other, _)| *other == word).map(|(_, ours)| *ours)
-    };
-    if let Some(word) = word(ContextKind::InvalidSubcommand) {
-        let name = name_of(command);
-        if let Some(known) = found(&COMMANDS, word).filter(|_| name == "cairnlog") {
-            return Some(format!("{name} {known}"));
-        }
-        if error.get(ContextKind::SuggestedSubcommand).is_some() {
-            return None;
-        }
-        let typo =
-            command.get_subcommands().map(Command::get_name).find(|known| is_typo(word, known));
-        let meant = typo.map(|known| format!("{name} {known}"));
-        return meant.or_else(|| flag_of(word, command, arguments));
+    if let Some(word) = context_word(error, ContextKind::InvalidSubcommand) {
+        return tip_for_subcommand(word, error, command, arguments);
     }
-    if error.kind() != ErrorKind::UnknownArgument || error.get(ContextKind::SuggestedArg).is_some()
-    {
+    let has_suggestion = error.get(ContextKind::SuggestedArg).is_some();
+    if error.kind() != ErrorKind::UnknownArgument || has_suggestion {
         return None;
     }
-    let word = word(ContextKind::InvalidArg)?;
-    let Some(name) = word.strip_prefix("--") else {
-        return match word.strip_prefix('-') {
-            Some(letter) => long_flags(letter, command),
-            None => flag_of(word, command, arguments).or_else(|| {
-                let takes_lines = name_of(command) == "cairnlog append";
-                takes_lines.then(|| "echo TEXT | cairnlog append --dir DIR".to_owned())
-            }),
-        };
-    };
-    let known = found(&FLAGS, name).filter(|flag| has(command, flag)).map(str::to_owned);
-    let mut longs = command.get_arguments().filter_map(|arg| arg.get_long());
-    known.or_else(|| longs.find(|long| is_typo(name, long)).map(|long| format!("--{long}")))
+
+    let word = context_word(error, ContextKind::InvalidArg)?;
+    if let Some(name) = word.strip_prefix("--") {
+        tip_for_long_flag(name, command)
+    } else if let Some(letter) = word.strip_prefix('-') {
+        long_flags(letter, command)
+    } else if let Some(flag) = flag_of(word, command, arguments) {
+        Some(flag)
+    } else if name_of(command) == "cairnlog append" {
+        Some("echo TEXT | cairnlog append --dir DIR".to_owned())
+    } else {
+        None
+    }
 }
 
-/// Whether one letter is wrong, missing or too much, or two are swapped. clap finds this in longer words.
+fn tip_for_subcommand(
+    word: &str,
+    error: &Error,
+    command: &Command,
+    arguments: &[String],
+) -> Option<String> {
+    let name = name_of(command);
+    if name == "cairnlog"
+        && let Some(subcommand) = translate(&COMMANDS, word)
+    {
+        return Some(format!("{name} {subcommand}"));
+    }
+    if error.get(ContextKind::SuggestedSubcommand).is_some() {
+        return None;
+    }
+    let mut subcommands = command.get_subcommands().map(Command::get_name);
+    match subcommands.find(|subcommand| is_typo(word, subcommand)) {
+        Some(subcommand) => Some(format!("{name} {subcommand}")),
+        None => flag_of(word, command, arguments),
+    }
+}
+
+fn tip_for_long_flag(name: &str, command: &Command) -> Option<String> {
+    if let Some(flag) = translate(&FLAGS, name)
+        && has_flag(command, flag)
+    {
+        return Some(flag.to_owned());
+    }
+    let mut longs = command.get_arguments().filter_map(|arg| arg.get_long());
+    longs.find(|long| is_typo(name, long)).map(|long| format!("--{long}"))
+}
+
+fn context_word(error: &Error, kind: ContextKind) -> Option<&str> {
+    match error.get(kind)? {
+        ContextValue::String(word) => Some(word),
+        _ => None,
+    }
+}
+
+/// Looks a word of another program up in [`COMMANDS`] or [`FLAGS`].
+fn translate(table: &[(&str, &'static str)], word: &str) -> Option<&'static str> {
+    table.iter().find(|(foreign, _)| *foreign == word).map(|(_, translation)| *translation)
+}
+
+/// Whether one letter is wrong, missing or too much, or two are swapped. clap finds this in longer
+/// words.
 fn is_typo(word: &str, known: &str) -> bool {
     strsim::damerau_levenshtein(word, known) == 1
 }
 
 /// Whether the command has the flag at the beginning of this text.
-fn has(command: &Command, flag: &str) -> bool {
+fn has_flag(command: &Command, flag: &str) -> bool {
     let name = flag.split(' ').next().unwrap_or_default().trim_start_matches("--");
     command.get_arguments().any(|arg| arg.get_long() == Some(name))
 }
@@ -133,9 +163,9 @@ fn has(command: &Command, flag: &str) -> bool {
 /// The flags that a short one may stand for. There are no short ones but `-h` and `-V`.
 fn long_flags(letter: &str, command: &Command) -> Option<String> {
     let longs = command.get_arguments().filter_map(|arg| arg.get_long());
-    let begin: Vec<String> =
+    let matching: Vec<String> =
         longs.filter(|long| long.starts_with(letter)).map(|long| format!("--{long}")).collect();
-    (!begin.is_empty()).then(|| begin.join("' or '"))
+    (!matching.is_empty()).then(|| matching.join("' or '"))
 }
 
 /// The flag for a value that came without one.
@@ -150,11 +180,11 @@ fn flag_of(value: &str, command: &Command, arguments: &[String]) -> Option<Strin
         &[]
     };
     let is_given = |flag: &str| arguments.iter().any(|word| word.split('=').next() == Some(flag));
-    let flag = flags.iter().find(|flag| has(command, flag))?;
-    // A log is in one place.
-    let is_placed =
+    let flag = flags.iter().find(|flag| has_flag(command, flag))?;
+    // A command accepts only one of --dir and --server.
+    let has_location =
         ["--dir", "--server"].contains(flag) && (is_given("--dir") || is_given("--server"));
-    (!is_given(flag) && !is_placed).then(|| format!("{flag} {value}"))
+    (!is_given(flag) && !has_location).then(|| format!("{flag} {value}"))
 }
 
 #[cfg(test)]

@@ -1,12 +1,8 @@
-//! Values of flags that several commands share: named ones, sizes and times, and the limits of a log.
-//!
-//! Sizes and times have units, such as `64MiB`, `8GB`, `90s`, `2h30m` and `7d`. A plain number counts in the unit that the
-//! name of the flag states.
+//! Values of flags that several commands share: choices among names, and the limits of a log.
 //!
 //! Invariants
-//!  K1. With `--dir` a level never claims more than one node.          test `a_directory_has_no_quorum`
-
-use std::ops::RangeInclusive;
+//!  VALUES-1. With `--dir` an ack level never claims more than one node.
+//!            Test: `a_directory_has_no_quorum`.
 
 use cairnlog_engine::disk::BackendChoice;
 use cairnlog_engine::{Config, Lsn};
@@ -14,6 +10,8 @@ use cairnlog_replication::Ack::{self, All, Buffered, Local, Quorum};
 use cairnlog_replication::events::Level;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use clap::{Args as ClapArgs, ValueEnum};
+
+use super::units::{parse_bytes, seconds};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Switch {
@@ -47,56 +45,81 @@ pub(crate) enum Format {
     Json,
 }
 
-/// Names of values, each with its help.
-pub(super) type Named<T> = [(&'static str, &'static str, T)];
+/// One of the values that a flag accepts, for types of other crates, which cannot derive
+/// [`ValueEnum`].
+pub(super) struct Choice<T> {
+    pub(super) name: &'static str,
+    pub(super) help: &'static str,
+    pub(super) value: T,
+}
 
-/// A parser of these names.
+/// A parser that accepts the names of these choices.
 pub(super) fn one_of<T: Copy + Send + Sync>(
-    all: &'static Named<T>,
+    choices: &'static [Choice<T>],
 ) -> impl TypedValueParser<Value = T> {
-    let names = all.iter().map(|(name, help, _)| PossibleValue::new(*name).help(*help));
-    PossibleValuesParser::new(names).map(|given| {
-        let found = all.iter().find(|(name, ..)| *name == given);
-        found.expect("clap refuses other names").2
+    let names = choices.iter().map(|choice| PossibleValue::new(choice.name).help(choice.help));
+    PossibleValuesParser::new(names).map(|name| {
+        let choice = choices.iter().find(|choice| choice.name == name);
+        choice.expect("clap refuses other names").value
     })
 }
 
-pub(super) const ACKS: &Named<Ack> = &[
-    ("buffered", "In memory: a crash before the write to disk loses the record", Buffered),
-    ("local", "Durable on this machine, or on the leader: the record survives a power cut", Local),
-    (
-        "quorum",
-        "Durable on a majority of the nodes: the record survives the loss of any minority. Only with --server",
-        Quorum,
-    ),
-    (
-        "all",
-        "Durable on every node in service, and on at least a majority. Only with --server",
-        All,
-    ),
+pub(super) const ACKS: &[Choice<Ack>] = &[
+    Choice {
+        name: "buffered",
+        help: "In memory: a crash before the write to disk loses the record",
+        value: Buffered,
+    },
+    Choice {
+        name: "local",
+        help: "Durable on this machine, or on the leader: the record survives a power cut",
+        value: Local,
+    },
+    Choice {
+        name: "quorum",
+        help: "Durable on a majority of the nodes: the record survives the loss of any minority. \
+               Only with --server",
+        value: Quorum,
+    },
+    Choice {
+        name: "all",
+        help: "Durable on every node in service, and on at least a majority. Only with --server",
+        value: All,
+    },
 ];
 
-/// The level with `--dir`. `place` refuses the flags `--ack quorum` and `--ack all`; from the environment they mean `local`
-/// here, because `CAIRNLOG_ACK` may be set for servers.
+/// The level with `--dir`. `location` refuses the flags `--ack quorum` and `--ack all`. From the
+/// environment they mean `local` here, because `CAIRNLOG_ACK` may be set for servers.
 pub(crate) fn ack_of_directory(requested: Option<Ack>) -> Ack {
-    requested.filter(|ack| *ack <= Local).unwrap_or(Local)
+    match requested {
+        Some(ack) if ack <= Local => ack,
+        _ => Local,
+    }
 }
 
-const BACKENDS: &Named<BackendChoice> = &[
-    (
-        "auto",
-        "io_uring if the kernel allows it, otherwise blocking, with a message that says why",
-        BackendChoice::Auto,
-    ),
-    ("uring", "io_uring only: fail if the kernel refuses it", BackendChoice::Uring),
-    ("blocking", "Blocking system calls", BackendChoice::Blocking),
+const BACKENDS: &[Choice<BackendChoice>] = &[
+    Choice {
+        name: "auto",
+        help: "io_uring if the kernel allows it, otherwise blocking, with a message that says why",
+        value: BackendChoice::Auto,
+    },
+    Choice {
+        name: "uring",
+        help: "io_uring only: fail if the kernel refuses it",
+        value: BackendChoice::Uring,
+    },
+    Choice { name: "blocking", help: "Blocking system calls", value: BackendChoice::Blocking },
 ];
 
-pub(super) const LEVELS: &Named<Level> = &[
-    ("error", "Events that need an operator", Level::Error),
-    ("warn", "Also conditions that should not last", Level::Warn),
-    ("info", "Also changes of state", Level::Info),
-    ("debug", "Also each client that connects or disconnects", Level::Debug),
+pub(super) const LEVELS: &[Choice<Level>] = &[
+    Choice { name: "error", help: "Events that need an operator", value: Level::Error },
+    Choice { name: "warn", help: "Also conditions that should not last", value: Level::Warn },
+    Choice { name: "info", help: "Also changes of state", value: Level::Info },
+    Choice {
+        name: "debug",
+        help: "Also each client that connects or disconnects",
+        value: Level::Debug,
+    },
 ];
 
 #[derive(Debug, ClapArgs)]
@@ -150,106 +173,6 @@ pub(super) fn parse_lsn(text: &str) -> Result<Lsn, String> {
     Ok(Lsn::new(ordinal))
 }
 
-const SIZES: [(&str, u64); 10] = [
-    ("B", 1),
-    ("kB", 1000),
-    ("KB", 1000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("TB", 1_000_000_000_000),
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-    ("TiB", 1 << 40),
-];
-const TIMES_MS: [(&str, u64); 5] =
-    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
-
-/// Parses a size.
-pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
-    let form = || {
-        "expected a number of bytes, or one with kB, MB, GB, TB, KiB, MiB, GiB or TiB, for example 64MiB"
-            .to_owned()
-    };
-    if let Ok(bytes) = text.parse() {
-        return Ok(bytes);
-    }
-    let (number, unit, rest) = first_part(text).ok_or_else(form)?;
-    let factor = factor_of(&SIZES, unit).filter(|_| rest.is_empty()).ok_or_else(form)?;
-    number.checked_mul(factor).ok_or_else(|| "too large: the limit is 2^64 - 1 bytes".to_owned())
-}
-
-/// A parser of whole seconds.
-pub(super) fn seconds(
-    range: RangeInclusive<u64>,
-) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
-    move |text| parse_time(text, "seconds", 1000, &range)
-}
-
-/// A parser of whole milliseconds.
-pub(super) fn milliseconds(
-    range: RangeInclusive<u64>,
-) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
-    move |text| parse_time(text, "milliseconds", 1, &range)
-}
-
-/// Parses the duration of a measurement, in seconds.
-pub(super) fn parse_duration(text: &str) -> Result<f64, String> {
-    let in_seconds = |ms: u64| std::time::Duration::from_millis(ms).as_secs_f64();
-    let seconds = match text.parse() {
-        Ok(seconds) => seconds,
-        Err(_) => in_seconds(sum_ms(text).ok_or_else(|| form_of_times("seconds"))?),
-    };
-    let seconds = Some(seconds).filter(|seconds| (0.01..=86400.0).contains(seconds));
-    seconds.ok_or_else(|| "expected 0.01 to 86400 seconds".to_owned())
-}
-
-fn parse_time(
-    text: &str,
-    unit: &str,
-    unit_ms: u64,
-    range: &RangeInclusive<u64>,
-) -> Result<u64, String> {
-    let parsed = text.parse().ok();
-    let in_unit = || sum_ms(text).filter(|ms| ms.is_multiple_of(unit_ms)).map(|ms| ms / unit_ms);
-    let time = parsed.or_else(in_unit).ok_or_else(|| form_of_times(unit))?;
-    let time = Some(time).filter(|time| range.contains(time));
-    time.ok_or_else(|| format!("expected {} to {} {unit}", range.start(), range.end()))
-}
-
-fn form_of_times(unit: &str) -> String {
-    format!(
-        "expected a number of {unit}, or a time with ms, s, m, h or d, for example 90s, 2h30m or 7d"
-    )
-}
-
-/// The sum of the parts of a time such as `2h30m`, in milliseconds.
-pub(super) fn sum_ms(text: &str) -> Option<u64> {
-    let mut sum_ms = 0_u64;
-    let mut rest = text;
-    loop {
-        let (number, unit, behind) = first_part(rest)?;
-        sum_ms = sum_ms.checked_add(number.checked_mul(factor_of(&TIMES_MS, unit)?)?)?;
-        rest = behind;
-        if rest.is_empty() {
-            return Some(sum_ms);
-        }
-    }
-}
-
-/// Splits a text into its first number, the unit of that number, and the rest.
-fn first_part(text: &str) -> Option<(u64, &str, &str)> {
-    let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
-    let rest = rest.trim_start();
-    let end = rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len());
-    let (unit, rest) = rest.split_at(end);
-    Some((number.parse().ok()?, unit, rest.trim_start()))
-}
-
-fn factor_of(units: &[(&str, u64)], unit: &str) -> Option<u64> {
-    units.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -262,56 +185,5 @@ mod tests {
             assert_eq!(ack_of_directory(Some(ack)), Local);
         }
         assert_eq!(Ack::default(), Quorum, "the level with --server");
-    }
-
-    #[test]
-    fn sizes_have_units() {
-        for (text, bytes) in [
-            ("0", 0),
-            ("65536", 65536),
-            ("64KiB", 65536),
-            ("2 GiB", 2 << 30),
-            ("8TiB", 8 << 40),
-            ("8GB", 8_000_000_000),
-            ("64kB", 64_000),
-            ("18446744073709551615", u64::MAX),
-        ] {
-            assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
-        }
-        for text in ["", "KiB", "-1", "1.5MiB", "64M", "1Mb", "1MiB1KiB", "1MiB 1", "1s"] {
-            assert!(parse_bytes(text).unwrap_err().contains("MiB, GiB or TiB"), "{text}");
-        }
-        assert!(parse_bytes("17179869184GiB").unwrap_err().contains("too large"));
-    }
-
-    #[test]
-    fn times_have_units() {
-        let all = 0..=u64::MAX;
-        for (text, in_seconds, in_ms) in [
-            ("7", Some(7), Some(7)),
-            ("18446744073709551615", Some(u64::MAX), Some(u64::MAX)),
-            ("7d", Some(604_800), Some(604_800_000)),
-            ("2h30m", Some(9000), Some(9_000_000)),
-            ("2h 30 m", Some(9000), Some(9_000_000)),
-            ("1500ms", None, Some(1500)),
-            ("1s500ms", None, Some(1500)),
-            ("5S", None, None),
-            ("5 sec", None, None),
-            ("2h30", None, None),
-            ("1.5h", None, None),
-            ("-5s", None, None),
-            ("", None, None),
-            ("h", None, None),
-            ("1MiB", None, None),
-            ("99999999999999999d", None, None),
-        ] {
-            assert_eq!(seconds(all.clone())(text).ok(), in_seconds, "{text}");
-            assert_eq!(milliseconds(all.clone())(text).ok(), in_ms, "{text}");
-        }
-        assert!(seconds(all)("5w").unwrap_err().contains("ms, s, m, h or d"));
-        assert_eq!(seconds(1..=60)("2m"), Err("expected 1 to 60 seconds".to_owned()));
-        assert_eq!(parse_duration("0.5"), Ok(0.5));
-        assert_eq!(parse_duration("1m500ms"), Ok(60.5));
-        assert!(parse_duration("5w").is_err() && parse_duration("2d").is_err());
     }
 }

@@ -19,30 +19,35 @@ use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
 /// Time limit for a request to a server that may be down.
-pub(super) const REQUEST_MAX: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time limit of a request allows for at least this many round trips.
+const DEADLINE_ROUND_TRIPS_MIN: u32 = 10;
 
-/// Runs the future on this thread. A second thread would cost more in switches than it gains.
+/// Runs the future, and the network, on this thread. A second thread would cost more in switches
+/// than it gains.
 pub(super) fn run<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     run_with(&mut Builder::new_current_thread(), |runtime| runtime.block_on(work))
 }
 
 /// Runs the future with a second thread for the network, for work that may block on standard output
 /// or on processes.
-pub(super) fn run_apart<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+pub(super) fn run_with_network_thread<T>(
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     run_with(Builder::new_multi_thread().worker_threads(1), |runtime| runtime.block_on(work))
 }
 
-/// Runs work of several threads. The network makes progress while this one waits for a future.
+/// Builds a runtime and passes it to `work`, for a command that blocks on it several times.
 pub(super) fn run_with<T>(
     builder: &mut Builder,
     work: impl FnOnce(&Runtime) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let runtime = builder.enable_all().build();
     let runtime = runtime.context("cannot start the network runtime")?;
-    let ended = work(&runtime);
+    let result = work(&runtime);
     // Do not wait for remaining tasks: the process is about to end.
     runtime.shutdown_background();
-    ended
+    result
 }
 
 /// The client configuration for these servers.
@@ -50,19 +55,22 @@ pub(super) fn config(cluster: &Cluster) -> ClientConfig {
     if let Some(folder) = &cluster.tls_dir {
         // Once, because some commands connect several times.
         static ONCE: Once = Once::new();
-        let warn = |warning| print_message(format_args!("warning: {warning}"));
-        ONCE.call_once(|| certificate_warnings(folder).into_iter().for_each(warn));
+        ONCE.call_once(|| {
+            for warning in certificate_warnings(folder) {
+                print_message(format_args!("warning: {warning}"));
+            }
+        });
     }
     let mut config = ClientConfig::new(&cluster.servers).on_slow_connect(print_slow_connect);
     config.tls_folder.clone_from(&cluster.tls_dir);
     config.log = cluster.log.unwrap_or(1);
-    if let Some(ms) = cluster.round_trip_ms {
-        config.round_trip = Duration::from_millis(ms);
+    if let Some(round_trip_ms) = cluster.round_trip_ms {
+        config.round_trip = Duration::from_millis(round_trip_ms);
     }
     config
 }
 
-/// Sentences about certificates in a folder that end soon, or are not valid today.
+/// Sentences about certificates in a folder that expire soon, or are not valid today.
 pub(super) fn certificate_warnings(folder: &Path) -> Vec<String> {
     // Connecting reports files that are missing or damaged.
     let certificates = certificates_in(folder).unwrap_or_default();
@@ -70,7 +78,7 @@ pub(super) fn certificate_warnings(folder: &Path) -> Vec<String> {
     warnings.map(|warning| format!("{}: {warning}", folder.display())).collect()
 }
 
-/// Prints each server once, because some commands connect several times.
+/// Reports a slow connection only once for each server, because some commands connect repeatedly.
 pub(super) fn print_slow_connect(slow: &SlowConnect) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     if PRINTED.lock().insert(slow.server.clone()) {
@@ -84,17 +92,17 @@ pub(super) async fn connect(cluster: &Cluster) -> Result<Client, Failure> {
 
 pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure> {
     let has_certificates = config.tls_folder.is_some();
-    // `cert` makes a folder with one folder for each node, and one for clients.
-    let for_clients = config.tls_folder.as_ref().map(|folder| folder.join("client"));
-    let for_clients = for_clients.filter(|folder| folder.join("ca.pem").exists());
+    // A common mistake is to give the output directory of `cert`, not its subdirectory `client`.
+    let client_folder = config.tls_folder.as_ref().map(|folder| folder.join("client"));
+    let client_folder = client_folder.filter(|folder| folder.join("ca.pem").exists());
     Client::connect(config).await.map_err(|error| {
         let is_refused = matches!(error, ClientError::Unreachable { is_refused: true, .. });
         let failure = match error {
             // The text says what to correct.
-            ClientError::Final(why) => why.text.into(),
+            ClientError::Final(reason) => reason.text.into(),
             error => Failure::from(error),
         };
-        if let Some(folder) = &for_clients {
+        if let Some(folder) = &client_folder {
             return failure.and(&format!("use --tls-dir {}", folder.display()));
         }
         if is_refused && !has_certificates {
@@ -114,15 +122,20 @@ pub(super) async fn connect_to(
 ) -> Result<Client, Failure> {
     let mut config = config(cluster);
     config.servers = vec![server.to_owned()];
-    config.deadline = deadline.max(10 * config.round_trip);
-    if !cluster.servers.iter().any(|named| named == server) {
-        // The user has not named it, and does not wait for it alone.
+    config.deadline = deadline_for(&config, deadline);
+    if !cluster.servers.iter().any(|given| given == server) {
+        // The command has found this server by itself, so a slow connection is not reported.
         config = config.on_slow_connect(|_| ());
     }
     connect_with(config).await
 }
 
-/// Parses an answer in JSON.
-pub(super) fn parse(text: &str) -> Result<Value, Failure> {
+/// Returns `deadline`, or a longer time limit if the round trip to the servers needs one.
+pub(super) fn deadline_for(config: &ClientConfig, deadline: Duration) -> Duration {
+    deadline.max(DEADLINE_ROUND_TRIPS_MIN * config.round_trip)
+}
+
+/// Parses the response of a server.
+pub(super) fn parse_json(text: &str) -> Result<Value, Failure> {
     serde_json::from_str(text).context("the server's answer is not valid JSON")
 }

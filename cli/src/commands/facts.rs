@@ -1,5 +1,4 @@
-//! Formats the JSON answer of a server as text: one line for each key, and for each entry of a
-//! list.
+//! Formats a JSON result as text: one line for each key, and for each entry of a list.
 
 use std::fmt::Write;
 
@@ -10,19 +9,29 @@ use crate::exit::Failure;
 use crate::output::{self, readable, without_controls};
 
 /// Keys that come first, in this order.
-const FIRST: &str = "node_id role leader epoch first_lsn commit_lsn durable_lsn end_lsn degraded";
+const LEADING_KEYS: [&str; 9] = [
+    "node_id",
+    "role",
+    "leader",
+    "epoch",
+    "first_lsn",
+    "commit_lsn",
+    "durable_lsn",
+    "end_lsn",
+    "degraded",
+];
 const KEY_WIDTH: usize = 18;
 
-/// Prints an answer.
-pub(super) fn print(answer: &Value, format: Format) -> Result<(), Failure> {
-    output::print_as(format, &without_controls(&to_text(answer)), answer)
+/// Prints a result in the format that the user has chosen.
+pub(super) fn print(result: &Value, format: Format) -> Result<(), Failure> {
+    output::print_as(format, &without_controls(&to_text(result)), result)
 }
 
-/// Formats an answer.
-pub(super) fn to_text(answer: &Value) -> String {
+/// Formats a result as lines of a key and its value.
+pub(super) fn to_text(result: &Value) -> String {
     let mut text = String::new();
-    let Value::Object(facts) = answer else {
-        return format!("{}\n", plain(answer));
+    let Value::Object(facts) = result else {
+        return format!("{}\n", plain(result));
     };
     for (key, value) in in_order(facts) {
         let lines: Vec<String> = match value {
@@ -45,15 +54,16 @@ fn on_one_line(value: &Value) -> String {
 }
 
 fn in_order(facts: &Map<String, Value>) -> impl Iterator<Item = (&String, &Value)> {
-    let first = FIRST.split(' ').filter_map(|key| facts.get_key_value(key));
-    first.chain(facts.iter().filter(|(key, _)| !FIRST.split(' ').any(|first| first == *key)))
+    let leading = LEADING_KEYS.into_iter().filter_map(|key| facts.get_key_value(key));
+    let others = facts.iter().filter(|(key, _)| !LEADING_KEYS.contains(&key.as_str()));
+    leading.chain(others)
 }
 
-/// The value of a key. Large numbers of bytes are readable.
+/// The value of a key. A large number of bytes also gets its size in binary units.
 fn fact(key: &str, value: &Value) -> String {
-    match value.as_u64().filter(|_| key.ends_with("bytes")) {
-        Some(bytes) => readable(bytes),
-        None => plain(value),
+    match value.as_u64() {
+        Some(bytes) if key.ends_with("bytes") => readable(bytes),
+        _ => plain(value),
     }
 }
 
@@ -73,7 +83,7 @@ mod tests {
 
     #[test]
     fn facts_are_lines() {
-        let answer = json!({
+        let result = json!({
             "end_lsn": 5, "because": "a\nb", "role": "leader", "leader": null,
             "followers": [{"behind_bytes": 0, "node_id": 2}, {"behind_bytes": 7340032, "node_id": 3}],
         });
@@ -83,6 +93,6 @@ mod tests {
                         because            a b\n\
                         followers          node_id 2, behind_bytes 0\n\
                         followers          node_id 3, behind_bytes 7340032 (7.00 MiB)\n";
-        assert_eq!(to_text(&answer), expected);
+        assert_eq!(to_text(&result), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! `log`: give folders of streams logs of their own, and list the logs.
+//! `log`: add logs for a prefix of streams, change their limits, and list them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,66 +8,83 @@ use serde_json::{Value, json};
 
 use super::connecting;
 use super::facts::plain;
-use super::status::{ask_cluster, table};
+use super::status::{query_cluster, table};
 use crate::args::{Format, LogCommand, LogLimitArgs, Servers};
 use crate::exit::{Exit, Failure};
 use crate::health::{ClusterHealth, Kind, Problem};
 use crate::output::{self, without_controls};
 
-const HEAD: [&str; 7] = ["log", "leader", "folders", "streams", "bytes", "keeps", "state"];
+const HEADER: [&str; 7] = ["log", "leader", "folders", "streams", "bytes", "keeps", "state"];
 
 pub(crate) fn run(command: &LogCommand) -> Result<(), Failure> {
     match command {
         LogCommand::List { servers } => list(servers),
         LogCommand::Add { folder, logs, limits, lost, confirm, servers } => {
             let LogLimitArgs { retain_seconds, retain_bytes } = *limits;
-            let folder = folder.clone();
-            let count = *logs;
-            let lost = *lost;
-            let confirm = *confirm;
-            let wish = NewLogs { folder, count, retain_seconds, retain_bytes, confirm, lost };
-            let change = ask(servers, async |client| client.add_logs(&wish).await)?;
+            let parameters = NewLogs {
+                folder: folder.clone(),
+                count: *logs,
+                retain_seconds,
+                retain_bytes,
+                confirm: *confirm,
+                lost: *lost,
+            };
+            let change = request(servers, async |client| client.add_logs(&parameters).await)?;
             let first = change.logs.first().map_or_else(String::new, |first| format!(" {first}"));
-            let mut what = format!("get all new streams below {}", wish.folder);
-            if let Some(kept) = kept(limits) {
-                what += &format!(", and keep them {kept}");
+            let mut effect_text = format!("get all new streams below {}", parameters.folder);
+            if let Some(limits) = describe_limits(limits) {
+                effect_text += &format!(", and keep them {limits}");
             }
-            show(&change, &what, &first, servers.format)
+            print_change(&change, &effect_text, &first, servers.format)
         }
         LogCommand::Set { log, limits, confirm, servers } => {
             let LogLimitArgs { retain_seconds, retain_bytes } = *limits;
-            let wish = LogLimits { log: *log, retain_seconds, retain_bytes, confirm: *confirm };
-            let change = ask(servers, async |client| client.set_log(&wish).await)?;
-            let what = format!("keep its records {}", kept(limits).unwrap_or_default());
-            show(&change, &what, "", servers.format)
+            let parameters =
+                LogLimits { log: *log, retain_seconds, retain_bytes, confirm: *confirm };
+            let change = request(servers, async |client| client.set_log(&parameters).await)?;
+            let effect_text =
+                format!("keep its records {}", describe_limits(limits).unwrap_or_default());
+            print_change(&change, &effect_text, "", servers.format)
         }
     }
 }
 
 fn list(servers: &Servers) -> Result<(), Failure> {
-    let nodes = ask_cluster(&servers.cluster)?;
-    Exit::Failed.unless(!nodes.is_empty())?;
+    let nodes = query_cluster(&servers.cluster)?;
+
+    if nodes.is_empty() {
+        // The error of each server has been printed.
+        return Err(Exit::Failed.into());
+    }
     let health = ClusterHealth::of(&nodes);
     match servers.format {
         Format::Json => {
-            health.logs().into_iter().try_for_each(|log| output::print_json(&to_json(&health, log)))
+            for log in health.logs() {
+                output::print_json(&to_json(&health, log))?;
+            }
+            Ok(())
         }
         Format::Text => output::print(&to_text(&health)),
     }
 }
 
-fn ask<T>(
+fn request<T>(
     servers: &Servers,
-    question: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
+    send: impl AsyncFnOnce(&Client) -> Result<T, ClientError>,
 ) -> Result<T, Failure> {
     connecting::run(async {
         let client = connecting::connect(&servers.cluster).await?;
-        Ok(question(&client).await?)
+        Ok(send(&client).await?)
     })
 }
 
-/// Says what a change means, and how to carry it out.
-fn show(change: &LogChange, what: &str, confirm: &str, format: Format) -> Result<(), Failure> {
+/// Prints what a change would do, and how to confirm it. `confirm_suffix` follows `--confirm`.
+fn print_change(
+    change: &LogChange,
+    effect_text: &str,
+    confirm_suffix: &str,
+    format: Format,
+) -> Result<(), Failure> {
     let LogChange { logs, is_done, effects, .. } = change;
     if format == Format::Json {
         let effects: BTreeMap<_, _> = effects.iter().cloned().collect();
@@ -77,32 +94,33 @@ fn show(change: &LogChange, what: &str, confirm: &str, format: Format) -> Result
         return Ok(());
     }
     let mut text = match &logs[..] {
-        [first, .., last] => format!("logs {first} to {last} would {what}\n"),
-        _ => format!("log {} would {what}\n", logs.first().unwrap_or(&0)),
+        [first, .., last] => format!("logs {first} to {last} would {effect_text}\n"),
+        _ => format!("log {} would {effect_text}\n", logs.first().unwrap_or(&0)),
     };
     for (subject, effect) in effects {
         // Writing to a string does not fail.
         let _ = writeln!(text, "  {subject:<11} {effect}");
     }
-    text += &format!("nothing was changed: run the command again with --confirm{confirm}\n");
+    text += &format!("nothing was changed: run the command again with --confirm{confirm_suffix}\n");
     output::print(&without_controls(&text))
 }
 
 /// How long and how much a log keeps, as it was given. 0 is no limit.
-fn kept(limits: &LogLimitArgs) -> Option<String> {
+fn describe_limits(limits: &LogLimitArgs) -> Option<String> {
     let age = limits.retain_seconds.map(|age| match age {
         0 => "for ever".to_owned(),
-        age => format!("for {}", time(age)),
+        age => format!("for {}", format_time(age)),
     });
     let size = limits.retain_bytes.map(|bytes| match bytes {
         0 => "of any size".to_owned(),
-        bytes => format!("up to {}", size(bytes)),
+        bytes => format!("up to {}", format_size(bytes)),
     });
-    let kept: Vec<String> = age.into_iter().chain(size).collect();
-    (!kept.is_empty()).then(|| kept.join(", "))
+    let parts: Vec<String> = age.into_iter().chain(size).collect();
+    if parts.is_empty() { None } else { Some(parts.join(", ")) }
 }
 
-fn time(seconds: u64) -> String {
+/// The time in the largest unit that divides it, for example `90 minutes`.
+fn format_time(seconds: u64) -> String {
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute"), (1, "second")];
     let unit = units.into_iter().find(|(length, _)| seconds.is_multiple_of(*length));
     let (length, name) = unit.unwrap_or((1, "second"));
@@ -110,7 +128,8 @@ fn time(seconds: u64) -> String {
     format!("{count} {name}{}", if count == 1 { "" } else { "s" })
 }
 
-fn size(bytes: u64) -> String {
+/// The size in a decimal unit, for example `41.2 GB`.
+fn format_size(bytes: u64) -> String {
     let bytes = bytes as f64;
     let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")];
     let unit = units.into_iter().find(|(length, _)| bytes >= *length);
@@ -131,7 +150,7 @@ fn problems_of<'a>(health: &ClusterHealth<'a>, log: u32) -> Vec<NodeProblem<'a>>
             found.push(NodeProblem { node_id: &node["node_id"], problem });
         }
     }
-    found.sort_by_key(|one| one.node_id.as_u64());
+    found.sort_by_key(|entry| entry.node_id.as_u64());
     found
 }
 
@@ -139,13 +158,13 @@ fn problems_of<'a>(health: &ClusterHealth<'a>, log: u32) -> Vec<NodeProblem<'a>>
 /// configuration of each server.
 fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
     let status = health.best(log).unwrap_or(&Value::Null);
-    let with_node = |one: &NodeProblem<'_>| {
-        let mut problem = one.problem.to_json();
-        problem["node_id"] = one.node_id.clone();
+    let with_node = |entry: &NodeProblem<'_>| {
+        let mut problem = entry.problem.to_json();
+        problem["node_id"] = entry.node_id.clone();
         problem
     };
     let problems = problems_of(health, log);
-    let not_ready = problems.iter().find(|one| one.problem.kind == Kind::NotReady);
+    let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
     json!({
         "log": log,
         "leader": status["leader"],
@@ -156,14 +175,14 @@ fn to_json(health: &ClusterHealth<'_>, log: u32) -> Value {
         "retain_bytes": status["retain_bytes"],
         "members": status["members"],
         "ready": not_ready.is_none() && status["ready"] == true,
-        "not_ready_because": not_ready.map(|one| &one.problem.text),
+        "not_ready_because": not_ready.map(|entry| &entry.problem.text),
         "problems": problems.iter().map(with_node).collect::<Value>(),
     })
 }
 
 /// One line for each log.
 pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
-    let mut rows = vec![HEAD.map(str::to_owned)];
+    let mut rows = vec![HEADER.map(str::to_owned)];
     for log in health.logs() {
         let status = health.best(log).unwrap_or(&Value::Null);
         let folder = if log == 1 { "everything else".to_owned() } else { plain(&status["folder"]) };
@@ -172,7 +191,7 @@ pub(super) fn to_text(health: &ClusterHealth<'_>) -> String {
             plain(&status["leader"]),
             folder,
             status["streams"]["streams"].as_u64().unwrap_or(0).to_string(),
-            size(status["log_bytes"].as_u64().unwrap_or(0)),
+            format_size(status["log_bytes"].as_u64().unwrap_or(0)),
             limits_of(log, status),
             state_of(&problems_of(health, log)),
         ]);
@@ -184,15 +203,15 @@ fn limits_of(log: u32, status: &Value) -> String {
     if log == 1 {
         return "as configured".to_owned();
     }
-    let age = status["retain_seconds"].as_u64().map(time);
-    let bytes = status["retain_bytes"].as_u64().map(size);
+    let age = status["retain_seconds"].as_u64().map(format_time);
+    let bytes = status["retain_bytes"].as_u64().map(format_size);
     let limits: Vec<String> = age.into_iter().chain(bytes).collect();
     if limits.is_empty() { "all".to_owned() } else { limits.join(", ") }
 }
 
 /// The worst problem of a log. The table of `status` has all of them.
 fn state_of(problems: &[NodeProblem<'_>]) -> String {
-    let not_ready = problems.iter().find(|one| one.problem.kind == Kind::NotReady);
+    let not_ready = problems.iter().find(|entry| entry.problem.kind == Kind::NotReady);
     let Some(worst) = not_ready.or(problems.first()) else { return "ready".to_owned() };
     let state = format!("on node {}: {}", worst.node_id, worst.problem.text);
     match problems.len() {
@@ -235,6 +254,6 @@ mod tests {
             "{text}"
         );
         let limits = LogLimitArgs { retain_seconds: Some(3600), retain_bytes: Some(0) };
-        assert_eq!(kept(&limits).unwrap(), "for 1 hour, of any size");
+        assert_eq!(describe_limits(&limits).unwrap(), "for 1 hour, of any size");
     }
 }

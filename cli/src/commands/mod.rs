@@ -9,6 +9,7 @@ pub(crate) mod config;
 pub(crate) mod demo;
 pub(crate) mod digest;
 pub(crate) mod doctor;
+pub(crate) mod fork;
 pub(crate) mod inspect;
 pub(crate) mod leading;
 pub(crate) mod log;
@@ -28,6 +29,8 @@ pub(crate) mod work;
 
 mod connecting;
 mod facts;
+mod location;
+mod open;
 mod ownership;
-mod place;
 mod server_logs;
+mod streams;

@@ -4,8 +4,10 @@
 //! `--alone`.
 
 use std::fmt::{Display, Write};
+use std::path::Path;
 
-use cairnlog_engine::{LsnRange, RepairError, RepairReport, RepairStep, repair_copy};
+use cairnlog_engine::LsnRange;
+use cairnlog_engine::offline::{RepairError, RepairReport, RepairStep, repair, repair_copy};
 use cairnlog_replication::lineage::others_of;
 use serde_json::{Value, json};
 
@@ -20,45 +22,59 @@ pub(crate) fn run(args: &RepairArgs) -> Result<(), Failure> {
     let directory = &args.directory.path;
     create_for_owner_of(directory);
     note_left_out(directory, LeftOut::UseDirectory);
-    let repair = |confirmed| {
-        let report = match args.copy {
-            true => repair_copy(directory, others_of(directory) > 0, confirmed),
-            false => cairnlog_engine::repair(directory, confirmed),
-        };
-        match report {
-            Err(RepairError::Open(error)) => Err(Failure::open(directory, &error)),
-            report => report.context(directory.display()),
-        }
-    };
-    let mut report = repair(false)?;
-    let others = if loses_records(&report) && !args.alone { others_of(directory) } else { 0 };
-    if args.confirm && others == 0 {
-        report = repair(true)?;
+
+    let mut report = run_stage(args, directory, Stage::Plan)?;
+    // The number of other replicas that may have the records which the plan would lose.
+    let other_replicas =
+        if loses_records(&report) && !args.alone { others_of(directory) } else { 0 };
+    if args.confirm && other_replicas == 0 {
+        report = run_stage(args, directory, Stage::CarryOut)?;
     }
+
     output::print_as(args.directory.format, &as_text(&report), &as_json(&report))?;
-    if others > 0 {
+    if other_replicas > 0 {
         output::print_message(format_args!(
-            "this is one of {} replicas: to fetch the lost records from the others, start `cairnlog serve`; if the others are \
-             gone for good, add --alone",
-            others + 1
+            "this is one of {} replicas: to fetch the lost records from the others, start \
+             `cairnlog serve`; if the others are gone for good, add --alone",
+            other_replicas + 1
         ));
     }
     let may_be_copy = report.verdict.as_ref().is_some_and(may_be_copy);
-    if !report.is_done && !args.copy && may_be_copy && others == 0 {
+    if !report.is_done && !args.copy && may_be_copy && other_replicas == 0 {
         output::print_message(
-            "if this directory was copied while its log was written, only the copy is incomplete: add --copy to end it \
-             before these records. Otherwise the disk has lost them",
+            "if this directory was copied while its log was written, only the copy is incomplete: \
+             add --copy to end it before these records. Otherwise the disk has lost them",
         );
     }
-    Exit::No.unless(report.is_done || report.steps.is_empty())
+    if report.is_done || report.steps.is_empty() { Ok(()) } else { Err(Exit::No.into()) }
+}
+
+#[derive(PartialEq, Eq)]
+enum Stage {
+    Plan,
+    CarryOut,
+}
+
+fn run_stage(args: &RepairArgs, directory: &Path, stage: Stage) -> Result<RepairReport, Failure> {
+    let is_confirmed = stage == Stage::CarryOut;
+    let result = if args.copy {
+        let has_replicas = others_of(directory) > 0;
+        repair_copy(directory, has_replicas, is_confirmed)
+    } else {
+        repair(directory, is_confirmed)
+    };
+    match result {
+        Err(RepairError::Open(error)) => Err(Failure::open(directory, &error)),
+        result => result.context(directory.display()),
+    }
 }
 
 /// Whether the plan loses records that another replica may have.
 fn loses_records(report: &RepairReport) -> bool {
-    let accepts = |step: &RepairStep| {
+    let accepts_loss = |step: &RepairStep| {
         matches!(step, RepairStep::AcceptLoss { .. } | RepairStep::EndLog { .. })
     };
-    !report.lost().is_empty() || report.steps.iter().any(accepts)
+    !report.lost().is_empty() || report.steps.iter().any(accepts_loss)
 }
 
 fn as_text(report: &RepairReport) -> String {
@@ -103,7 +119,7 @@ fn as_json(report: &RepairReport) -> Value {
 }
 
 fn step_as_json(step: &RepairStep) -> Value {
-    let at = |kind: &str, segment: &u64, offset: &u64, lsns: &LsnRange| {
+    let step_with_range = |kind: &str, segment: &u64, offset: &u64, lsns: &LsnRange| {
         json!({
             "kind": kind, "segment": segment, "offset": offset,
             "from_lsn": lsns.start.get(), "to_lsn": lsns.end.get(),
@@ -113,9 +129,13 @@ fn step_as_json(step: &RepairStep) -> Value {
         RepairStep::RebuildSuperblock => json!({ "kind": "rebuild_superblock" }),
         RepairStep::MendSegment { segment } => json!({ "kind": "mend", "segment": segment }),
         RepairStep::RewriteSegment { segment } => json!({ "kind": "rewrite", "segment": segment }),
-        RepairStep::GiveUp { segment, offset, lsns } => at("give_up", segment, offset, lsns),
+        RepairStep::GiveUp { segment, offset, lsns } => {
+            step_with_range("give_up", segment, offset, lsns)
+        }
         RepairStep::SetAside { name } => json!({ "kind": "set_aside", "name": name }),
-        RepairStep::EndLog { segment, offset, lsns } => at("end_log", segment, offset, lsns),
+        RepairStep::EndLog { segment, offset, lsns } => {
+            step_with_range("end_log", segment, offset, lsns)
+        }
         RepairStep::AcceptLoss { end_lsn } => {
             json!({ "kind": "accept_loss", "end_lsn": end_lsn.get() })
         }

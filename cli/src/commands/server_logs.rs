@@ -1,17 +1,18 @@
-//! The logs in the directory of a server, for the commands that take `--dir`.
+//! The logs in the directory of a server, for the commands that accept `--dir`.
 //!
-//! Invariant: such a command covers all logs, or says which ones it leaves out.
-//!             test `commands_for_one_log_name_the_others` in tests/backup/several_logs.rs
+//! Invariants
+//!  SERVERLOGS-1. Such a command covers all logs, or reports which ones it leaves out.
+//!                Test: `commands_for_one_log_name_the_others` in tests/backup/several_logs.rs.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
-use cairnlog_engine::Inspected;
+use cairnlog_engine::offline::{Inspected, inspect};
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_replication::backup::{directories, directory_of};
 
-use crate::args::{ChosenLog, Place};
+use crate::args::{ChosenLog, Location};
 use crate::health::name_logs;
 use crate::output::print_message;
 
@@ -30,7 +31,7 @@ impl ServerLog {
     }
 
     /// Whether the directory has a log with a superblock that can be read.
-    pub(super) fn is_there(&self) -> bool {
+    pub(super) fn exists(&self) -> bool {
         id_in(&self.directory).is_some()
     }
 
@@ -44,9 +45,10 @@ impl ServerLog {
 /// All logs of a directory by their numbers, also those whose disk is missing. The first one is
 /// that in the directory itself.
 pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
-    // If log 1 is damaged, the directories below it still tell of the other logs.
+    // If log 1 is damaged, the directories below it still reveal the other logs.
     let list = StreamReader::logs_in(directory).unwrap_or_default();
-    // Every log has the list. The directory of log 2 has only log 2.
+    // Every log has a copy of the list. If this log is in it, the directory is that of a further
+    // log, and contains no others.
     if list.logs.iter().any(|entry| Some(entry.log_id) == id_in(directory)) {
         return vec![ServerLog::alone(directory)];
     }
@@ -58,19 +60,19 @@ pub(super) fn all_in(directory: &Path) -> Vec<ServerLog> {
             ids.insert(entry.number, Some(entry.log_id));
         }
     }
-    let log = |(number, listed_id)| ServerLog {
-        number,
-        directory: directory_of(directory, number),
-        listed_id,
-    };
-    ids.into_iter().map(log).collect()
+
+    let mut logs = Vec::new();
+    for (number, listed_id) in ids {
+        logs.push(ServerLog { number, directory: directory_of(directory, number), listed_id });
+    }
+    logs
 }
 
 /// The id of the log in a directory, also of one that does not open.
 fn id_in(directory: &Path) -> Option<u128> {
     let mut log_id = None;
     // Without a superblock that can be read, the id is unknown.
-    let _ = cairnlog_engine::inspect(directory, &mut |found| match found {
+    let _ = inspect(directory, &mut |found| match found {
         Inspected::Superblock { content: Ok(superblock), .. } => {
             log_id = Some(superblock.log_id);
             ControlFlow::Break(())
@@ -81,35 +83,35 @@ fn id_in(directory: &Path) -> Option<u128> {
     log_id
 }
 
-/// The place of the log that has a stream, or would have it, unless `--log` has chosen one.
+/// The location of the log that has a stream, or would have it, unless `--log` has chosen one.
 /// Servers find that log themselves.
-pub(super) fn place_of_stream(place: &Place, chosen: ChosenLog, stream: &str) -> Place {
-    let (Place::Directory(directory), None) = (place, chosen.0) else { return place.clone() };
-    if directories(directory).len() == 1 {
-        return place.clone();
+pub(super) fn location_of_stream(location: &Location, chosen: ChosenLog, stream: &str) -> Location {
+    let Location::Directory(directory) = location else { return location.clone() };
+    if chosen.is_given() || directories(directory).len() == 1 {
+        return location.clone();
     }
     // The command reports a log that cannot be read when it opens it.
     let list = StreamReader::logs_in(directory).unwrap_or_default();
     let candidates = list.logs_with(stream);
     if candidates.len() == 1 {
-        return place.clone();
+        return location.clone();
     }
     let has_stream = |log: &u32| {
         let reader = StreamReader::open(directory_of(directory, *log));
         reader.is_ok_and(|reader| reader.info(stream).is_ok())
     };
     let log = candidates.into_iter().find(has_stream).unwrap_or_else(|| list.log_of(stream));
-    Place::Directory(directory_of(directory, log))
+    Location::Directory(directory_of(directory, log))
 }
 
-/// How the user reaches a log that a command has left out.
+/// The flag with which the user selects a log that a command has left out.
 #[derive(Clone, Copy)]
 pub(super) enum LeftOut {
     UseLogFlag,
     UseDirectory,
 }
 
-/// Says that the command covers only log 1, if the directory has other logs. Reads no log.
+/// Reports that the command covers only log 1, if the directory has other logs. Reads no log.
 pub(super) fn note_left_out(directory: &Path, left_out: LeftOut) {
     let others = directories(directory).split_off(1);
     let Some((first, first_directory)) = others.first() else { return };
@@ -121,7 +123,7 @@ pub(super) fn note_left_out(directory: &Path, left_out: LeftOut) {
     print_left_out(&numbers, &flag);
 }
 
-/// Says that the command does not cover these logs. `flag` reaches the first of them.
+/// Reports that the command does not cover these logs. `flag` selects the first of them.
 pub(super) fn print_left_out(logs: &[u32], flag: &str) {
     let Some(first) = logs.first() else { return };
     let logs = name_logs(logs);

@@ -1,7 +1,8 @@
-//! `status`: asks the servers for their state. One that does not answer does not hide the others.
+//! `status`: requests the state of servers. A server that does not respond does not hide the
+//! others.
 //!
 //! The table for people has one line for each log on each member of the cluster, also if only one
-//! server is named. Exit code, JSON and `--verbose` are about the named servers alone.
+//! server is given. The exit code, JSON and `--verbose` cover only the given servers.
 
 pub(super) mod left_out;
 mod nodes;
@@ -16,18 +17,18 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::Value;
 
-use super::connecting::{self, REQUEST_MAX};
+use super::connecting::{self, REQUEST_TIMEOUT};
 use super::{facts, log};
 use crate::args::{Cluster, Format, StatusArgs};
 use crate::exit::{Exit, Failure};
 use crate::health::{ClusterHealth, KnownAddress, NodeHealth, items};
 use crate::output::{self, print_message};
 
-/// Time limit for the answer of a server that was not named.
-const OTHERS_MAX: Duration = Duration::from_secs(2);
+/// Time limit for the response of a server that the user has not given.
+const OTHERS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The answer of a server.
-struct Answer {
+/// The response of a server to a status request.
+struct Response {
     server: String,
     /// Its status, or why there is none.
     status: Result<Value, String>,
@@ -37,84 +38,92 @@ pub(crate) fn run(args: &StatusArgs) -> Result<(), Failure> {
     if args.watch {
         return watch::run(&args.cluster);
     }
-    let mut answers = ask_each(&args.cluster, &args.cluster.servers, REQUEST_MAX)?;
-    print_failures(&answers);
-    let is_complete = answers.iter().all(|one| one.status.is_ok());
+    let mut responses = query_each(&args.cluster, &args.cluster.servers, REQUEST_TIMEOUT)?;
+    print_failures(&responses);
+    let is_complete = responses.iter().all(|response| response.status.is_ok());
     match args.format {
         Format::Json => {
-            for status in statuses(&answers) {
+            for status in statuses(&responses) {
                 output::print_json(&NodeHealth::added_to(status))?;
             }
         }
         Format::Text if args.verbose => {
-            let texts: Vec<String> = statuses(&answers).map(to_verbose_text).collect();
+            let texts: Vec<String> = statuses(&responses).map(to_verbose_text).collect();
             output::print(&output::without_controls(&texts.join("\n")))?;
         }
         Format::Text => {
-            ask_others(&args.cluster, &mut answers)?;
-            output::print(&nodes::to_text(&answers))?;
-            let health = ClusterHealth::of(statuses(&answers));
+            query_other_members(&args.cluster, &mut responses)?;
+            output::print(&nodes::to_text(&responses))?;
+            let health = ClusterHealth::of(statuses(&responses));
             if health.logs().len() > 1 {
                 output::print(&format!("\n{}", log::to_text(&health)))?;
             }
         }
     }
-    Exit::Failed.unless(is_complete)
+    if is_complete { Ok(()) } else { Err(Exit::Failed.into()) }
 }
 
 /// All facts of a node: first those of log 1, then a paragraph for each further log.
 fn to_verbose_text(node: &Value) -> String {
-    let mut first = NodeHealth::added_to(node);
-    if let Some(fields) = first.as_object_mut() {
+    let mut log_1 = NodeHealth::added_to(node);
+    if let Some(fields) = log_1.as_object_mut() {
         fields.remove("logs");
     }
-    let mut paragraphs = vec![facts::to_text(&first)];
+    let mut paragraphs = vec![facts::to_text(&log_1)];
     for status in items(node, "logs") {
         paragraphs.push(format!("log {}:\n{}", status["log"], facts::to_text(status)));
     }
     paragraphs.join("\n")
 }
 
-/// The status of every node that answers, named or not. Prints the errors of the others.
-pub(super) fn ask_cluster(cluster: &Cluster) -> Result<Vec<Value>, Failure> {
-    let mut answers = ask_each(cluster, &cluster.servers, REQUEST_MAX)?;
-    ask_others(cluster, &mut answers)?;
-    print_failures(&answers);
-    Ok(answers.into_iter().filter_map(|answer| answer.status.ok()).collect())
+/// The status of every node that responds, given or not. Prints the errors of the others.
+pub(super) fn query_cluster(cluster: &Cluster) -> Result<Vec<Value>, Failure> {
+    let mut responses = query_each(cluster, &cluster.servers, REQUEST_TIMEOUT)?;
+    query_other_members(cluster, &mut responses)?;
+    print_failures(&responses);
+    Ok(responses.into_iter().filter_map(|response| response.status.ok()).collect())
 }
 
-/// Asks the members that were not named. A follower names the leader, and the leader names its
-/// followers.
-fn ask_others(cluster: &Cluster, answers: &mut Vec<Answer>) -> Result<(), Failure> {
+/// Adds the responses of the members that the user has not given. This takes two rounds: a follower
+/// reports the address of the leader, and the leader those of its followers.
+fn query_other_members(cluster: &Cluster, responses: &mut Vec<Response>) -> Result<(), Failure> {
     for _ in 0..2 {
-        let others = unasked(answers);
-        answers.extend(ask_each(cluster, &others, OTHERS_MAX)?);
+        let others = unqueried_addresses(responses);
+        responses.extend(query_each(cluster, &others, OTHERS_TIMEOUT)?);
     }
     Ok(())
 }
 
-/// The status of every server that answers, and of the leader if one of them knows its address.
+/// The status of every server that responds, and of the leader if one of them knows its address.
 /// Prints the errors of the others.
-pub(super) fn ask_all(cluster: &Cluster) -> Vec<Value> {
-    let ask = |servers: &[String]| ask_each(cluster, servers, REQUEST_MAX).unwrap_or_default();
-    let mut answers = ask(&cluster.servers);
-    if ClusterHealth::of(statuses(&answers)).leader(1).is_none() {
-        let known = statuses(&answers).find_map(|status| status["leader_address"].as_str());
-        let known = known.map(str::to_owned).filter(|address| !cluster.servers.contains(address));
-        answers.extend(known.into_iter().flat_map(|address| ask(&[address])));
+pub(super) fn query_with_leader(cluster: &Cluster) -> Vec<Value> {
+    let query =
+        |servers: &[String]| query_each(cluster, servers, REQUEST_TIMEOUT).unwrap_or_default();
+    let mut responses = query(&cluster.servers);
+    if ClusterHealth::of(statuses(&responses)).leader(1).is_none() {
+        let address = statuses(&responses).find_map(|status| status["leader_address"].as_str());
+        if let Some(address) = address.map(str::to_owned)
+            && !cluster.servers.contains(&address)
+        {
+            responses.extend(query(&[address]));
+        }
     }
-    print_failures(&answers);
-    answers.into_iter().filter_map(|answer| answer.status.ok()).collect()
+    print_failures(&responses);
+    responses.into_iter().filter_map(|response| response.status.ok()).collect()
 }
 
-/// Asks all servers at the same time, so that several dead ones take no longer than one.
-fn ask_each(cluster: &Cluster, servers: &[String], most: Duration) -> Result<Vec<Answer>, Failure> {
-    let answer = async |server: &String| {
-        let status = ask(cluster, server, most).await;
+/// Queries all servers at the same time, so that several dead ones take no longer than one.
+fn query_each(
+    cluster: &Cluster,
+    servers: &[String],
+    time_limit: Duration,
+) -> Result<Vec<Response>, Failure> {
+    let response = async |server: &String| {
+        let status = query(cluster, server, time_limit).await;
         let status = status.map_err(|failure| reason_of(server, failure));
-        Answer { server: server.clone(), status }
+        Response { server: server.clone(), status }
     };
-    connecting::run(async { Ok(join_all(servers.iter().map(answer)).await) })
+    connecting::run(async { Ok(join_all(servers.iter().map(response)).await) })
 }
 
 /// Why a server gives no status, without its address.
@@ -126,9 +135,10 @@ fn reason_of(server: &str, failure: Failure) -> String {
     text.trim_start_matches(&format!("cannot reach {server}: ")).to_owned()
 }
 
-fn print_failures(answers: &[Answer]) {
-    for Answer { server, status } in answers {
+fn print_failures(responses: &[Response]) {
+    for Response { server, status } in responses {
         if let Err(reason) = status {
+            // "ADDR does not answer" is a sentence, while other reasons follow a colon.
             let colon = if reason.starts_with("does not") { "" } else { ":" };
             print_message(format_args!("{server}{colon} {reason}"));
         }
@@ -138,30 +148,32 @@ fn print_failures(answers: &[Answer]) {
 /// The status of the leader.
 ///
 /// # Errors
-/// None of these servers leads. The text has the reason and the next step, as one of them says.
+/// None of these servers leads. The text has the reason and the next step, as one of them reports
+/// it.
 pub(super) fn leader_of(statuses: &[Value]) -> Result<&Value, String> {
-    let leader = statuses.iter().find(|status| status["role"] == "leader");
-    leader.ok_or_else(|| {
-        let says = |status: &Value| {
-            let because = status["not_ready_because"].as_str()?;
-            Some(format!("none of these servers leads. Node {} says: {because}", status["node_id"]))
-        };
-        let without = || "none of these servers leads: name all servers with --server".to_owned();
-        statuses.iter().find_map(says).unwrap_or_else(without)
-    })
+    if let Some(leader) = statuses.iter().find(|status| status["role"] == "leader") {
+        return Ok(leader);
+    }
+    for status in statuses {
+        if let Some(reason) = status["not_ready_because"].as_str() {
+            let node_id = &status["node_id"];
+            return Err(format!("none of these servers leads. Node {node_id} says: {reason}"));
+        }
+    }
+    Err("none of these servers leads: name all servers with --server".to_owned())
 }
 
 /// The status of one server, with its address as `server`.
-async fn ask(cluster: &Cluster, server: &str, most: Duration) -> Result<Value, Failure> {
-    let client = connecting::connect_to(cluster, server, most).await?;
-    let mut status = connecting::parse(&client.status_of(server).await?)?;
+async fn query(cluster: &Cluster, server: &str, time_limit: Duration) -> Result<Value, Failure> {
+    let client = connecting::connect_to(cluster, server, time_limit).await?;
+    let mut status = connecting::parse_json(&client.status_of(server).await?)?;
     if let Value::Object(facts) = &mut status {
         facts.insert("server".to_owned(), server.into());
     }
     Ok(status)
 }
 
-/// Aligns the columns.
+/// Formats rows as a table with aligned columns, two spaces apart.
 pub(super) fn table(rows: &[impl AsRef<[String]>]) -> String {
     let mut widths: Vec<usize> = Vec::new();
     for row in rows {
@@ -183,20 +195,20 @@ pub(super) fn table(rows: &[impl AsRef<[String]>]) -> String {
     text
 }
 
-/// The addresses of nodes that were not asked, and have not answered at another address.
-fn unasked(answers: &[Answer]) -> Vec<String> {
-    let health = ClusterHealth::of(statuses(answers));
+/// The addresses of nodes that were not queried, and have not responded at another address.
+fn unqueried_addresses(responses: &[Response]) -> Vec<String> {
+    let health = ClusterHealth::of(statuses(responses));
     let mut found: Vec<KnownAddress<'_>> = Vec::new();
     for known in health.addresses() {
-        let is_asked = answers.iter().any(|answer| answer.server == known.address)
+        let is_queried = responses.iter().any(|response| response.server == known.address)
             || health.node(known.node_id).is_some();
-        if !is_asked && !found.iter().any(|other| other.node_id == known.node_id) {
+        if !is_queried && !found.iter().any(|other| other.node_id == known.node_id) {
             found.push(known);
         }
     }
     found.into_iter().map(|known| known.address.to_owned()).collect()
 }
 
-fn statuses(answers: &[Answer]) -> impl Iterator<Item = &Value> {
-    answers.iter().filter_map(|answer| answer.status.as_ref().ok())
+fn statuses(responses: &[Response]) -> impl Iterator<Item = &Value> {
+    responses.iter().filter_map(|response| response.status.as_ref().ok())
 }

@@ -2,7 +2,8 @@
 
 mod list;
 
-use std::path::{Path, PathBuf};
+use std::ops::ControlFlow;
+use std::path::Path;
 
 use cairnlog_engine::streams::StreamReader;
 use cairnlog_replication::backup::directories;
@@ -11,54 +12,55 @@ use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::json;
 
-use super::place::{Part, Streams, of_all_logs};
-use super::server_logs::{LeftOut, note_left_out, place_of_stream};
+use super::location::of_all_logs;
+use super::server_logs::{LeftOut, location_of_stream, note_left_out};
 use super::status::left_out;
+use super::streams::{Access, ReadEvent, ReadRange, Streams};
 use super::{connecting, facts};
-use crate::args::{Format, Place, StreamCommand, StreamSettingArgs};
+use crate::args::{Format, Location, StreamCommand, StreamSettingArgs};
 use crate::exit::Failure;
 use crate::health::name_logs;
 use crate::output::{print, print_message, without_controls};
 
-/// Consumers that are named if one is unknown.
-const NAMED_MAX: usize = 100;
+/// The most consumers that the message about an unknown consumer lists.
+const LISTED_CONSUMERS_MAX: usize = 100;
 
 pub(crate) fn run(command: &StreamCommand) -> Result<(), Failure> {
-    let (target, stream) = command.place();
-    match (command, &target.place) {
-        (StreamCommand::List { prefix, .. }, Place::Servers(cluster)) => {
-            let print = |page: &[StreamInfo]| print_each(page, target.format, list_line);
-            connecting::run_apart(list::list(cluster, prefix, print))
-        }
-        (StreamCommand::ResumeExpiry(_), place) if target.log.0.is_none() => {
-            run_in_all_logs(command, place)
-        }
-        (_, place) => match stream {
-            Some(name) => run_at(command, &place_of_stream(place, target.log, name)),
-            None => {
-                run_at(command, place)?;
-                match place {
-                    _ if target.log.0.is_some() => {}
-                    Place::Directory(directory) => note_left_out(directory, LeftOut::UseLogFlag),
-                    Place::Servers(cluster) => left_out::note(cluster),
-                }
-                Ok(())
-            }
-        },
+    let (target, stream) = command.target_and_stream();
+    let location = &target.location;
+    if let (StreamCommand::List { prefix, .. }, Location::Servers(cluster)) = (command, location) {
+        let print = |page: &[StreamInfo]| print_each(page, target.format, list_line);
+        return connecting::run_with_network_thread(list::list(cluster, prefix, print));
     }
+    if matches!(command, StreamCommand::ResumeExpiry(_)) && !target.log.is_given() {
+        return run_in_all_logs(command, location);
+    }
+    if let Some(name) = stream {
+        return run_at(command, &location_of_stream(location, target.log, name));
+    }
+
+    run_at(command, location)?;
+    if !target.log.is_given() {
+        match location {
+            Location::Directory(directory) => note_left_out(directory, LeftOut::UseLogFlag),
+            Location::Servers(cluster) => left_out::note(cluster),
+        }
+    }
+    Ok(())
 }
 
-/// A log that fails does not keep the command from the others.
-fn run_in_all_logs(command: &StreamCommand, place: &Place) -> Result<(), Failure> {
-    let places = of_all_logs(place)?;
-    if let [(_, only)] = &places[..] {
-        return run_at(command, only);
+/// If the command fails in one log, it still runs in the others.
+fn run_in_all_logs(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
+    let logs = of_all_logs(location)?;
+    if let [only] = &logs[..] {
+        return run_at(command, &only.location);
     }
     let mut failed = Vec::new();
-    for (log, place) in &places {
-        if let Err(failure) = run_at(command, place) {
-            print_message(format_args!("log {log}: {}", failure.message.unwrap_or_default()));
-            failed.push(*log);
+    for log in &logs {
+        if let Err(failure) = run_at(command, &log.location) {
+            let reason = failure.message.unwrap_or_default();
+            print_message(format_args!("log {}: {reason}", log.number));
+            failed.push(log.number);
         }
     }
     if failed.is_empty() {
@@ -67,31 +69,50 @@ fn run_in_all_logs(command: &StreamCommand, place: &Place) -> Result<(), Failure
     Err(format!("not done in {}: run the command again later", name_logs(&failed)).into())
 }
 
-fn run_at(command: &StreamCommand, place: &Place) -> Result<(), Failure> {
-    use StreamCommand::{Info, List, LogConsumers};
-    let (target, stream) = command.place();
-    let appends = !matches!(command, Info(_) | List { .. } | LogConsumers(_));
-    let work = |streams: &Streams<'_>| {
-        carry_out(streams, command, stream, target.format)?;
-        if let (StreamCommand::Create { .. } | StreamCommand::Set { .. }, Some(name)) =
-            (command, stream)
-        {
-            let overruled = streams.info(name)?.overruled;
-            overruled.iter().for_each(print_message);
+fn run_at(command: &StreamCommand, location: &Location) -> Result<(), Failure> {
+    let (target, stream) = command.target_and_stream();
+    let access = match command {
+        StreamCommand::Info(_) | StreamCommand::List { .. } | StreamCommand::LogConsumers(_) => {
+            Access::Read
         }
-        let shown = stream.filter(|_| match command {
-            Info(_) => true,
-            StreamCommand::Delete(_) => false,
-            _ => target.format == Format::Json,
-        });
-        shown.map_or(Ok(()), |name| facts::print(&json!(streams.info(name)?), target.format))?;
-        if let StreamCommand::Trim { stream, .. } = command {
-            let info = streams.info(&stream.name)?;
-            info.consumers.iter().for_each(|consumer| note_missing(&info, &consumer.name));
-        }
-        Ok(())
+        _ => Access::Append,
     };
-    Streams::with(place, appends, work)
+    Streams::with(location, access, |streams| {
+        carry_out(streams, command, stream, target.format)?;
+        match stream {
+            Some(name) => print_outcome(streams, command, name, target.format),
+            None => Ok(()),
+        }
+    })
+}
+
+/// Prints the state of a stream after a command, and the warnings that follow from it.
+fn print_outcome(
+    streams: &Streams<'_>,
+    command: &StreamCommand,
+    name: &str,
+    format: Format,
+) -> Result<(), Failure> {
+    if matches!(command, StreamCommand::Create { .. } | StreamCommand::Set { .. }) {
+        streams.info(name)?.overruled.iter().for_each(print_message);
+    }
+
+    let prints_info = match command {
+        StreamCommand::Info(_) => true,
+        StreamCommand::Delete(_) => false,
+        _ => format == Format::Json,
+    };
+    if prints_info {
+        facts::print(&json!(streams.info(name)?), format)?;
+    }
+
+    if matches!(command, StreamCommand::Trim { .. }) {
+        let info = streams.info(name)?;
+        for consumer in &info.consumers {
+            note_missing(&info, &consumer.name);
+        }
+    }
+    Ok(())
 }
 
 fn list_line(info: &StreamInfo) -> String {
@@ -107,33 +128,35 @@ fn carry_out(
     name: Option<&str>,
     format: Format,
 ) -> Result<(), Failure> {
-    let to = name.map_or_else(StreamAppend::to_log, StreamAppend::to);
+    let append = name.map_or_else(StreamAppend::to_log, StreamAppend::to);
     match command {
         StreamCommand::Info(_) => Ok(()),
         StreamCommand::List { prefix, .. } => {
             streams.list(prefix, |page| print_each(page, format, list_line))
         }
         StreamCommand::LogConsumers(_) => {
-            let text = |one: &ConsumerInfo| format!("{} {} {}", one.name, one.next, one.lag);
+            let text = |item: &ConsumerInfo| format!("{} {} {}", item.name, item.next, item.lag);
             print_each(&streams.consumers(None)?, format, text)
         }
         StreamCommand::Create { settings, .. } => {
-            streams.append(to.creating_new(settings.over(StreamSettings::default())))
+            streams.append(append.creating_new(settings.applied_to(StreamSettings::default())))
         }
         StreamCommand::Set { stream, settings } => {
-            set(streams, to, &streams.info(&stream.name)?, settings)
+            set(streams, append, &streams.info(&stream.name)?, settings)
         }
-        StreamCommand::Close(_) => streams.append(to.closing()),
-        StreamCommand::Trim { before, .. } => streams.append(to.trimming(*before)),
-        StreamCommand::Delete(_) => streams.append(to.deleting()),
+        StreamCommand::Close(_) => streams.append(append.closing()),
+        StreamCommand::Trim { before, .. } => streams.append(append.trimming(*before)),
+        StreamCommand::Delete(_) => streams.append(append.deleting()),
         StreamCommand::Commit { consumer, next, forward, .. }
         | StreamCommand::CommitLog { consumer, next, forward, .. } => {
             let known = streams.consumers(name)?;
             let commit = if *forward { StreamAppend::advancing } else { StreamAppend::committing };
-            streams.append(commit(to, consumer, *next))?;
+            streams.append(commit(append, consumer, *next))?;
             note_unknown(&known, consumer, "is new here");
-            let before = known.iter().find(|known| known.name == *consumer);
-            if let Some(before) = before.map(|known| known.next).filter(|before| next < before) {
+            let previous = known.iter().find(|known| known.name == *consumer);
+            if let Some(&ConsumerInfo { next: before, .. }) = previous
+                && *next < before
+            {
                 print_message(format_args!(
                     "consumer {consumer:?} goes back from {before} to {next}"
                 ));
@@ -142,25 +165,26 @@ fn carry_out(
         }
         StreamCommand::RemoveConsumer { consumer, .. } => {
             note_unknown(&streams.consumers(name)?, consumer, "has no position here");
-            streams.append(to.removing_consumer(consumer))
+            streams.append(append.removing_consumer(consumer))
         }
-        StreamCommand::ResumeExpiry(_) => streams.append(to.resuming_expiry()),
-        StreamCommand::AcceptLoss(_) => streams.append(to.accepting_loss()),
+        StreamCommand::ResumeExpiry(_) => streams.append(append.resuming_expiry()),
+        StreamCommand::AcceptLoss(_) => streams.append(append.accepting_loss()),
     }
 }
 
 /// Changes the settings that are given.
 fn set<'a>(
     streams: &Streams<'_>,
-    to: StreamAppend<'a>,
+    append: StreamAppend<'a>,
     info: &'a StreamInfo,
     given: &StreamSettingArgs,
 ) -> Result<(), Failure> {
     let before = &info.settings;
-    let settings = given.over(info.settings.clone());
-    // Nothing may have changed meanwhile that would not fit.
+    let settings = given.applied_to(info.settings.clone());
+    // The conditions refuse the change if another client has meanwhile changed the content type, or
+    // has appended records that were not checked.
     let old_type = before.content_type.as_deref().unwrap_or("application/octet-stream");
-    let mut set = to.of_type(old_type);
+    let mut set = append.of_type(old_type);
     if settings.is_json() && !before.is_json() {
         check_json(streams, info)?;
         if !info.is_closed {
@@ -172,60 +196,65 @@ fn set<'a>(
 
 /// Checks that the records of a stream are JSON.
 fn check_json(streams: &Streams<'_>, info: &StreamInfo) -> Result<(), Failure> {
-    streams.read(&info.name, Part::default(), |record| {
-        let Some(record) = record else { return Ok(true) };
-        let checked = serde_json::from_slice::<IgnoredAny>(record.data);
-        checked.map(|_| true).map_err(|error| {
+    streams.read(&info.name, ReadRange::default(), |event| {
+        if let ReadEvent::Record(record) = event
+            && let Err(error) = serde_json::from_slice::<IgnoredAny>(record.data)
+        {
             let number = record.sequence.unwrap_or_default();
-            Failure::no(format!("the content type does not fit record {number}: {error}"))
-        })
+            let text = format!("the content type does not fit record {number}: {error}");
+            return Err(Failure::no(text));
+        }
+        Ok(ControlFlow::Continue(()))
     })
 }
 
-/// Says that a consumer is unknown, and which ones there are.
-pub(super) fn note_unknown(known: &[ConsumerInfo], consumer: &str, what: &str) {
+/// If `consumer` is not among the known ones, prints `remark` about it, and lists the others.
+pub(super) fn note_unknown(known: &[ConsumerInfo], consumer: &str, remark: &str) {
     if known.iter().any(|known| known.name == consumer) {
         return;
     }
-    let names = known.iter().take(NAMED_MAX).map(|known| format!("{:?}", known.name));
-    let names = names.reduce(|all, name| format!("{all}, {name}"));
-    let names = names.as_deref().unwrap_or("none");
-    print_message(format_args!("consumer {consumer:?} {what}; others: {names}"));
+    let names = known.iter().take(LISTED_CONSUMERS_MAX).map(|known| format!("{:?}", known.name));
+    let names: Vec<String> = names.collect();
+    let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    print_message(format_args!("consumer {consumer:?} {remark}; others: {names}"));
 }
 
-/// Says which records a consumer has missed.
+/// Reports which records a consumer has missed.
 pub(super) fn note_missing(info: &StreamInfo, consumer: &str) {
     if let Some(missing) = info.missing_of(consumer) {
         let first = missing.start;
         let last = missing.end - 1;
         print_message(format_args!(
-            "{} records were removed before consumer {consumer:?} had processed them: {first} to {last}",
+            "{} records were removed before consumer {consumer:?} had processed them: {first} to \
+             {last}",
             missing.end - first
         ));
     }
 }
 
-/// After a restore or a rollback, nothing expires by itself. Says so if the settings of streams let
-/// one expect it.
+/// After a restore or a rollback, expiry is paused. Reports that, if any stream is set to expire.
 pub(super) fn print_paused_expiry(directory: &Path) {
     // Streams that cannot be read are reported when they are used.
-    let some_expire = |(_, path): &(_, PathBuf)| StreamReader::some_expire(path).unwrap_or(false);
-    if directories(directory).iter().any(some_expire) {
+    let some_expire = directories(directory)
+        .iter()
+        .any(|(_, path)| StreamReader::some_expire(path).unwrap_or(false));
+    if some_expire {
         print_message(
-            "no stream and no record of a stream expires until you run `cairnlog stream resume-expiry` on this log",
+            "no stream and no record of a stream expires until you run `cairnlog stream \
+             resume-expiry` on this log",
         );
     }
 }
 
-/// Prints one line for each.
+/// Prints one line for each item.
 fn print_each<T: Serialize>(
-    all: &[T],
+    items: &[T],
     format: Format,
     text: impl Fn(&T) -> String,
 ) -> Result<(), Failure> {
-    let line = |one: &T| match format {
-        Format::Json => format!("{}\n", json!(one)),
-        Format::Text => without_controls(&text(one)) + "\n",
+    let line = |item: &T| match format {
+        Format::Json => format!("{}\n", json!(item)),
+        Format::Text => without_controls(&text(item)) + "\n",
     };
-    print(&all.iter().map(line).collect::<String>())
+    print(&items.iter().map(line).collect::<String>())
 }

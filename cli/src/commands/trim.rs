@@ -11,7 +11,7 @@ use cairnlog_replication::ConsumerInfo;
 use indicatif::BinaryBytes;
 use serde_json::json;
 
-use super::place;
+use super::open;
 use super::server_logs::{LeftOut, note_left_out};
 use crate::args::{TrimArgs, config_for};
 use crate::exit::Failure;
@@ -27,23 +27,30 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     // the space.
     config.create = false;
     config.spare_segments_max = 0;
-    let (log, opened) = place::open_log(directory, config)?;
+    let (log, report) = open::log(directory, config)?;
     refuse_foreign_log(&log, directory)?;
-    let stored =
-        if log.has_streams() { place::read(directory)?.log_consumers() } else { Vec::new() };
-    let needing = stored.iter().min_by_key(|consumer| consumer.next);
-    let needing = needing.filter(|consumer| consumer.next < args.before.get());
-    let before = needing.map_or(args.before, |consumer| Lsn::new(consumer.next.max(1)));
+
+    let consumers = if log.has_streams() {
+        open::stream_reader(directory)?.log_consumers()
+    } else {
+        Vec::new()
+    };
+    // The slowest consumer limits the trim, if it still needs records before `--before`.
+    let slowest = consumers.iter().min_by_key(|consumer| consumer.next);
+    let blocking = slowest.filter(|consumer| consumer.next < args.before.get());
+    let before = blocking.map_or(args.before, |consumer| Lsn::new(consumer.next.max(1)));
     let first_lsn = log.trim(before)?;
     log.close()?;
-    if let Some(ConsumerInfo { name, next, .. }) = needing {
+
+    if let Some(ConsumerInfo { name, next, .. }) = blocking {
         print_message(format_args!(
-            "records from LSN {next} on stay: consumer {name:?} needs them. Store a later position with \
-             `stream commit-log`, or remove it with `stream remove-consumer`"
+            "records from LSN {next} on stay: consumer {name:?} needs them. Store a later position \
+             with `stream commit-log`, or remove it with `stream remove-consumer`"
         ));
-    } else if first_lsn == opened.first_lsn && args.before > first_lsn {
+    } else if first_lsn == report.first_lsn && args.before > first_lsn {
         print_message(format_args!(
-            "nothing deleted: only whole segments ({}) are. The newest one stays, and what a checkpoint or a named reader needs",
+            "nothing deleted: only whole segments ({}) are. The newest one stays, and what a \
+             checkpoint or a named reader needs",
             BinaryBytes(segment_bytes(directory).unwrap_or_default())
         ));
     }
@@ -52,7 +59,7 @@ pub(crate) fn run(args: &TrimArgs) -> Result<(), Failure> {
     output::print_as(args.directory.format, &text, &json!({ "first_lsn": first_lsn }))
 }
 
-/// The size of the newest segment. A full disk may not have room for a larger one.
+/// The size of the newest segment. A full disk may not have space for a larger one.
 pub(super) fn segment_bytes(directory: &Path) -> Option<u64> {
     let entries = std::fs::read_dir(directory).ok()?.filter_map(Result::ok);
     let is_segment = |path: &Path| path.extension().is_some_and(|extension| extension == "seg");
@@ -61,12 +68,13 @@ pub(super) fn segment_bytes(directory: &Path) -> Option<u64> {
 }
 
 fn refuse_foreign_log(log: &Log, directory: &Path) -> Result<(), Failure> {
-    let why = if !log.cell().is_empty() {
+    let reason = if !log.cell().is_empty() {
         "another program owns this log, and trims it itself"
-    } else if log.checkpoints().len() == 1 || log.has_streams() && log.checkpoints().is_empty() {
-        "the log has only one checkpoint: if it were damaged, all records would be needed. Append to it, and try again"
+    } else if log.checkpoints().len() == 1 || (log.has_streams() && log.checkpoints().is_empty()) {
+        "the log has only one checkpoint: if it were damaged, all records would be needed. Append \
+         to it, and try again"
     } else {
         return Ok(());
     };
-    Err(format!("{}: {why}", directory.display()).into())
+    Err(format!("{}: {reason}", directory.display()).into())
 }

@@ -2,39 +2,74 @@
 
 use std::path::Path;
 
-use cairnlog_engine::{Archive, Log, OpenError, Replica};
+use cairnlog_engine::Log;
+use cairnlog_engine::answers::Archive;
+use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::replica::Replica;
 use cairnlog_replication::backup::directories;
 use indicatif::BinaryBytes;
 use serde_json::json;
 
-use super::doctor::free_bytes;
+use super::doctor::file_system::free_bytes;
+use super::location::of_all_logs;
 use super::ownership::create_for_owner_of;
-use super::place::of_all_logs;
 use super::trim::segment_bytes;
-use crate::args::{Directory, Place, config_for};
+use crate::args::{Directory, Location, config_for};
 use crate::exit::Failure;
 use crate::output::{self, print_message};
+
+/// The length of a segment divided by that of its parity file.
+const PARITY_RATIO: u64 = 30;
 
 pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
     let directory = &args.path;
     create_for_owner_of(directory);
     let present = directories(directory);
-    let listed = of_all_logs(&Place::Directory(directory.clone()))?;
+    let listed = of_all_logs(&Location::Directory(directory.clone()))?;
     let has_several_logs = listed.len() > 1;
-    for (log, _) in listed {
+    for log in listed.iter().map(|log| log.number) {
         if !present.iter().any(|(number, _)| *number == log) {
             print_message(format_args!("log {log} is left out: its directory is missing or empty"));
         }
     }
-    let logs = present.iter().map(|(_, path)| open(path));
-    let logs = logs.collect::<Result<Vec<_>, _>>()?;
-    let packed: Vec<_> = logs.iter().map(Log::archive).collect();
-    // Each plain segment gets a parity file of a 30th of its length, and is written before the
-    // packed one goes.
-    let needed = |log: &Archive| (log.plain_bytes + log.plain_bytes / 30).saturating_sub(log.bytes);
-    let segment = segment_bytes(directory).filter(|_| packed.iter().any(|log| log.packed > 0));
-    let needed = packed.iter().map(needed).sum::<u64>() + segment.unwrap_or_default();
-    // If the free space is unknown, a full disk stops the command, which can be repeated.
+
+    let mut logs = Vec::new();
+    for (_, path) in &present {
+        logs.push(open(path)?);
+    }
+    let archives: Vec<Archive> = logs.iter().map(Log::archive).collect();
+    check_free_space(directory, &archives)?;
+    for log in logs {
+        log.unpack()?;
+        log.close()?;
+    }
+
+    let segments: u64 = archives.iter().map(|archive| archive.packed).sum();
+    let bytes = archives.iter().map(|archive| archive.plain_bytes).sum();
+    let effect = if has_several_logs {
+        "The directory has several logs, so versions with only one still refuse it"
+    } else {
+        "Versions without packing can open this log, if they support its other features"
+    };
+    let text = format!(
+        "unpacked {segments} segments: {}. {effect}. To keep segments plain, set `pack = false`\n",
+        BinaryBytes(bytes)
+    );
+    output::print_as(args.format, &text, &json!({ "segments": segments, "bytes": bytes }))
+}
+
+fn check_free_space(directory: &Path, archives: &[Archive]) -> Result<(), Failure> {
+    let mut needed = 0;
+    for archive in archives {
+        let parity_bytes = archive.plain_bytes / PARITY_RATIO;
+        needed += (archive.plain_bytes + parity_bytes).saturating_sub(archive.bytes);
+    }
+    // Each plain segment is written before its packed one is deleted.
+    if archives.iter().any(|archive| archive.packed > 0) {
+        needed += segment_bytes(directory).unwrap_or_default();
+    }
+
+    // If the free space is unknown, a full disk stops the command, which can be run again.
     let free = free_bytes(directory).unwrap_or(u64::MAX);
     if needed > free {
         let needed = BinaryBytes(needed);
@@ -43,21 +78,7 @@ pub(crate) fn run(args: &Directory) -> Result<(), Failure> {
             format!("plain segments need {needed} more, and {free} are free. Nothing was changed");
         return Err(text.into());
     }
-    for log in logs {
-        log.unpack()?;
-        log.close()?;
-    }
-    let segments: u64 = packed.iter().map(|packed| packed.packed).sum();
-    let bytes = packed.iter().map(|packed| packed.plain_bytes).sum();
-    let effect = match has_several_logs {
-        true => "The directory has several logs, so versions with only one still refuse it",
-        false => "Versions without packing can open this log, if they support its other features",
-    };
-    let text = format!(
-        "unpacked {segments} segments: {}. {effect}. To keep segments plain, set `pack = false`\n",
-        BinaryBytes(bytes)
-    );
-    output::print_as(args.format, &text, &json!({ "segments": segments, "bytes": bytes }))
+    Ok(())
 }
 
 /// Opens the log of a program or a server, without background work that needs space.

@@ -1,58 +1,74 @@
-//! `verify`: check every byte of each log in a directory, and print the engine's reports. `digest`
-//! compares the records with earlier digests.
+//! `verify`: check every byte of each log in a directory, and print the engine's reports.
+//! `digest::compare` compares the records with earlier digests.
 //!
-//! Invariant: the verdict and the exit code cover all logs of a server, unless `--log` chooses one.
-//!                     test `verify_covers_all_logs` in tests/backup/several_logs.rs
+//! Invariants
+//!  VERIFYCMD-1. The verdict and the exit code cover all logs of a server, unless `--log` chooses
+//!               one. Test: `verify_covers_all_logs` in tests/backup/several_logs.rs.
 
 use std::fmt::{Display, Write};
 
-use cairnlog_engine::{Corruption, OpenError, Verdict, VerifyReport};
+use cairnlog_engine::Verdict;
+use cairnlog_engine::errors::{Corruption, OpenError};
+use cairnlog_engine::offline::VerifyReport;
 use serde_json::{Value, json};
 
-use super::digest::{self, Compared};
+use super::digest::compare::{Comparison, compare};
+use super::digest::file::DigestFile;
 use super::server_logs::{self, ServerLog};
-use crate::args::{Format, Place, VerifyArgs};
+use crate::args::{Format, Location, VerifyArgs};
 use crate::exit::{Exit, Failure};
-use crate::output::{self, Progress};
+use crate::output;
+use crate::progress::Progress;
 
 pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
-    let files = digest::files(&args.against)?;
-    let Place::Directory(directory) = &args.place else {
+    let mut files = Vec::new();
+    for path in &args.against {
+        files.push(DigestFile::read(path)?);
+    }
+    let Location::Directory(directory) = &args.location else {
         if args.against.is_empty() {
-            return Err("with --server, the command compares digests only: use --against FILE, or --dir DIR".into());
+            let text = "with --server, the command compares digests only: use --against FILE, or \
+                        --dir DIR";
+            return Err(text.into());
         }
-        let compared = digest::compare(&args.place, &[], &files, args.since)?;
-        return print_compared(args.format, &compared);
+        let comparison = compare(&args.location, &[], &files, args.since)?;
+        return print_comparison(args.format, &comparison);
     };
-    let logs = match args.log.0 {
-        Some(_) => vec![ServerLog::alone(directory)],
-        None => server_logs::all_in(directory),
+
+    let logs = if args.log.is_given() {
+        vec![ServerLog::alone(directory)]
+    } else {
+        server_logs::all_in(directory)
     };
     let mut checked = Vec::new();
     for log in &logs {
         checked.push(Checked { log, finding: examine(log)? });
     }
-    if let [only @ Checked { finding: Finding::Unusable { reason, .. }, .. }] = &checked[..] {
+    if let [only] = &checked[..]
+        && let Finding::Unusable { reason, .. } = &only.finding
+    {
         if args.format == Format::Json {
             output::print_json(&only.as_json())?;
         }
         return Err(Failure::no(reason).and("`cairnlog repair` shows what can be repaired"));
     }
-    let is_intact = checked.iter().all(Checked::is_whole);
-    let compared = match digest::compare(&args.place, &logs, &files, args.since) {
+
+    let is_intact = checked.iter().all(Checked::is_intact);
+    let comparison = match compare(&args.location, &logs, &files, args.since) {
         // The damage may be the reason, and its report matters more.
         Err(failure) if !is_intact => {
             let reason = failure.message.unwrap_or_default();
-            Compared { texts: vec![format!("not compared: {reason}")], ..Compared::default() }
+            Comparison { texts: vec![format!("not compared: {reason}")], ..Comparison::default() }
         }
-        compared => compared?,
+        comparison => comparison?,
     };
-    let mut json = all_as_json(&checked, &compared);
+
+    let mut json = all_as_json(&checked, &comparison);
     if !args.against.is_empty() {
-        json["digests"] = compared.json.clone().into();
+        json["digests"] = comparison.json.clone().into();
     }
-    output::print_as(args.format, &all_as_text(&checked, &compared), &json)?;
-    Exit::No.unless(is_intact && !compared.has_changed)
+    output::print_as(args.format, &all_as_text(&checked, &comparison), &json)?;
+    if is_intact && !comparison.has_changed { Ok(()) } else { Err(Exit::No.into()) }
 }
 
 /// A log, and what was found there.
@@ -77,9 +93,10 @@ fn examine(log: &ServerLog) -> Result<Finding, Failure> {
         let reason = format!("this is another log than log {}: check the links", log.number);
         return unusable("another_log", reason);
     }
-    let mut progress = Progress::new(true, true);
-    let verified =
-        cairnlog_engine::verify(&log.directory, &mut |done, total| progress.show(done, total));
+    let mut progress = Progress::of_bytes();
+    let verified = cairnlog_engine::offline::verify(&log.directory, &mut |done, total| {
+        progress.show(done, total)
+    });
     progress.clear();
     match verified {
         Ok(report) => Ok(Finding::Report(Box::new(report))),
@@ -96,7 +113,7 @@ fn examine(log: &ServerLog) -> Result<Finding, Failure> {
 }
 
 impl Checked<'_> {
-    fn is_whole(&self) -> bool {
+    fn is_intact(&self) -> bool {
         matches!(&self.finding, Finding::Report(report) if report.is_whole())
     }
 
@@ -111,15 +128,15 @@ impl Checked<'_> {
 }
 
 /// The fields of log 1, with the other logs in `logs`. `whole` and `verdict` cover all of them.
-fn all_as_json(checked: &[Checked<'_>], compared: &Compared) -> Value {
+fn all_as_json(checked: &[Checked<'_>], comparison: &Comparison) -> Value {
     let mut json = checked[0].as_json();
-    if let Some(damaged) = checked.iter().find(|one| !one.is_whole()) {
+    if let Some(damaged) = checked.iter().find(|entry| !entry.is_intact()) {
         json["whole"] = false.into();
         json["verdict"] = damaged.as_json()["verdict"].take();
         if checked.len() > 1 {
             json["verdict"]["log"] = damaged.log.number.into();
         }
-    } else if compared.has_changed {
+    } else if comparison.has_changed {
         json["whole"] = false.into();
         json["verdict"] = json!({ "kind": "changed" });
     }
@@ -135,23 +152,23 @@ fn all_as_json(checked: &[Checked<'_>], compared: &Compared) -> Value {
     json
 }
 
-fn all_as_text(checked: &[Checked<'_>], compared: &Compared) -> String {
+fn all_as_text(checked: &[Checked<'_>], comparison: &Comparison) -> String {
     let mut text = String::new();
-    let verdict = if !checked.iter().all(Checked::is_whole) {
+    let verdict = if !checked.iter().all(Checked::is_intact) {
         "damaged"
-    } else if compared.has_changed {
+    } else if comparison.has_changed {
         "changed"
     } else {
         "whole"
     };
     add_line(&mut text, "verdict", &verdict);
-    for digests in &compared.texts {
+    for digests in &comparison.texts {
         add_line(&mut text, "digests", digests);
     }
-    for one in checked {
+    for entry in checked {
         if checked.len() > 1 {
-            let ServerLog { number, directory, .. } = one.log;
-            let state = if one.is_whole() { "whole" } else { "damaged" };
+            let ServerLog { number, directory, .. } = entry.log;
+            let state = if entry.is_intact() { "whole" } else { "damaged" };
             text.push('\n');
             add_line(
                 &mut text,
@@ -159,7 +176,7 @@ fn all_as_text(checked: &[Checked<'_>], compared: &Compared) -> String {
                 &format_args!("{number} in {}: {state}", directory.display()),
             );
         }
-        match &one.finding {
+        match &entry.finding {
             Finding::Report(report) => add_report(&mut text, report),
             Finding::Unusable { reason, .. } => add_line(&mut text, "damage", reason),
         }
@@ -172,22 +189,23 @@ fn add_line(text: &mut String, name: &str, value: &dyn Display) {
     let _ = writeln!(text, "{name:<9} {value}");
 }
 
-fn print_compared(format: Format, compared: &Compared) -> Result<(), Failure> {
-    let is_whole = !compared.has_changed;
-    let (verdict, kind) = if is_whole { ("whole", "clean") } else { ("changed", "changed") };
+fn print_comparison(format: Format, comparison: &Comparison) -> Result<(), Failure> {
+    let is_intact = !comparison.has_changed;
+    let verdict = if is_intact { "whole" } else { "changed" };
+    let kind = if is_intact { "clean" } else { "changed" };
     let json = json!({
-        "whole": is_whole, "verdict": json!({ "kind": kind }), "digests": compared.json,
+        "whole": is_intact, "verdict": json!({ "kind": kind }), "digests": comparison.json,
     });
-    let lines = compared.texts.iter().map(|text| format!("digests   {text}\n"));
+    let lines = comparison.texts.iter().map(|text| format!("digests   {text}\n"));
     let text = format!("verdict   {verdict}\n{}", lines.collect::<String>());
     output::print_as(format, &text, &json)?;
-    Exit::No.unless(is_whole)
+    if is_intact { Ok(()) } else { Err(Exit::No.into()) }
 }
 
 fn add_report(text: &mut String, report: &VerifyReport) {
     let mut line = |name: &str, value: &dyn Display| add_line(text, name, value);
     line("end", &report.verdict);
-    if let (Verdict::TornTail { .. }, true) = (&report.verdict, report.writer_lives) {
+    if matches!(report.verdict, Verdict::TornTail { .. }) && report.writer_lives {
         line("", &"another process has the log open: these are writes in flight");
     }
     let first = report.first_lsn;
@@ -228,14 +246,14 @@ fn as_json(report: &VerifyReport) -> Value {
     };
     let damage: Vec<Value> = report.damage.iter().chain(at_end).map(corruption_as_json).collect();
     // The verdict covers the whole log: it may have a clean end and damage elsewhere.
-    let ends_well = matches!(report.verdict, Verdict::Clean | Verdict::TornTail { .. });
+    let has_clean_end = matches!(report.verdict, Verdict::Clean | Verdict::TornTail { .. });
     let verdict = match damage.first() {
-        Some(first) if ends_well => {
+        Some(first) if has_clean_end => {
             let mut verdict = first.clone();
             verdict["kind"] = "damaged".into();
             verdict
         }
-        _ if ends_well && !report.is_whole() => json!({ "kind": "damaged" }),
+        _ if has_clean_end && !report.is_whole() => json!({ "kind": "damaged" }),
         _ => end.clone(),
     };
     json!({

@@ -3,15 +3,15 @@
 //! This file connects and claims. `processing` takes one claim from its records to its commit.
 //! `run` starts the command once, with the `input` and `output` of a run and below a `supervisor`,
 //! whose handle is `supervised`. `descendants` finds the processes that leave the command's group.
-//! `results` stores what came of a run, and `stop` counts the signals to the worker.
+//! `results` stores the outcome of a run, and `stop` counts the signals to the worker.
 //!
 //! Invariants, with their tests in tests/work/
-//!  W1. A run that was ended or signalled is never committed, whatever its exit code.
-//!                                                   test `a_signalled_run_is_not_committed`
-//!  W2. No process of a command, except a daemon, outlives a worker that dies during the run.
-//!                                                   test `a_command_dies_with_its_worker`
-//!  W3. Only a record that has failed alone goes to `--failed`.
-//!                                                   test `only_the_bad_record_is_a_dead_letter`
+//!  WORKCMD-1. A run that was ended or signalled is never committed, whatever its exit code.
+//!             Test: `a_signalled_run_is_not_committed`.
+//!  WORKCMD-2. No process of a command, except a daemon, outlives a worker that dies during the
+//!             run. Test: `a_command_dies_with_its_worker`.
+//!  WORKCMD-3. Only a record that has failed alone goes to `--failed`.
+//!             Test: `only_the_bad_record_is_a_dead_letter`.
 //!
 //! Bounds: the records of one claim, twice, and the output of one run.
 
@@ -38,9 +38,9 @@ use processing::{CLAIM_SECONDS, Worker};
 use stop::{Stop, Stopping};
 
 /// A claim waits this long for work. The end of an outage is reported after this time at most.
-const WAIT: Duration = Duration::from_secs(5);
+const CLAIM_WAIT: Duration = Duration::from_secs(5);
 /// Pause after a claim has failed.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const OUTAGE: Wording =
     Wording { began: "no leader has responded", ended: "the servers respond again" };
 
@@ -48,11 +48,12 @@ pub(crate) fn run(args: &WorkArgs) -> Result<(), Failure> {
     let mut outputs = args.results.iter().chain(&args.failed);
     if let Some(name) = outputs.find(|name| results::is_claimed(args, name)) {
         let text = format!(
-            "records of {name:?} would come back as work: choose a name outside of --prefix and --stream"
+            "records of {name:?} would come back as work: choose a name outside of --prefix and \
+             --stream"
         );
         return Err(text.into());
     }
-    connecting::run_apart(work(args))
+    connecting::run_with_network_thread(work(args))
 }
 
 async fn work(args: &WorkArgs) -> Result<(), Failure> {
@@ -65,7 +66,7 @@ async fn work(args: &WorkArgs) -> Result<(), Failure> {
     if !args.once {
         let outage = outage.clone();
         config = config.on_slow_connect(|_| ()).on_failed_attempt(move |error| {
-            outage.note_error(error);
+            outage.record_error(error);
             true
         });
     }
@@ -74,10 +75,10 @@ async fn work(args: &WorkArgs) -> Result<(), Failure> {
         client = connecting::connect_with(config) => client?,
     };
     let worker = Worker { args, client: &client, stopping: &stopping };
-    let worked = claim_until_stopped(&worker, &outage).await;
-    // The leader gives no more records to this worker.
+    let result = claim_until_stopped(&worker, &outage).await;
+    // Closing the connection keeps the leader from assigning more records to this worker.
     stopping.unless_late(Stop::AfterRun, client.clone().close()).await;
-    worked
+    result
 }
 
 async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Result<(), Failure> {
@@ -86,7 +87,7 @@ async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Re
         Some(stream) => ClaimOptions::of_stream(&args.consumer, stream),
         None => ClaimOptions::of_folder(&args.consumer, args.prefix.as_deref().unwrap_or_default()),
     };
-    let wait = if args.once { Duration::ZERO } else { WAIT };
+    let wait = if args.once { Duration::ZERO } else { CLAIM_WAIT };
     let options = options.with_limit(args.count).with_seconds(CLAIM_SECONDS).with_wait(wait);
     loop {
         let claimed = tokio::select! {
@@ -102,11 +103,12 @@ async fn claim_until_stopped(worker: &Worker<'_>, outage: &OutageReporter) -> Re
             }
             Ok(None) if args.once => return Ok(()),
             Ok(None) => outage.end(),
-            // Records of a lost response come back.
-            Err(ClientError::Unknown(_)) => sleep(PAUSE).await,
+            // If the lost response had a claim, that claim expires and its records are offered
+            // again.
+            Err(ClientError::Unknown(_)) => sleep(RETRY_PAUSE).await,
             Err(error @ ClientError::Retryable(_)) if !args.once => {
-                outage.note_error(&error);
-                sleep(PAUSE).await;
+                outage.record_error(&error);
+                sleep(RETRY_PAUSE).await;
             }
             Err(error) => return Err(error.into()),
         }

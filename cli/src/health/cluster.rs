@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{Kind, NodeHealth, Problem, Replica, items, replicas_of};
 
-/// How far a node has come in a log, as the leader of that log knows it.
+/// How far a node has come in a log, according to the leader of that log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
     pub(crate) durable_lsn: u64,
@@ -60,7 +60,9 @@ impl<'a> ClusterHealth<'a> {
     pub(crate) fn best(&self, log: u32) -> Option<&'a Value> {
         self.leader(log).or_else(|| {
             let replicas = self.replicas().filter(|replica| replica.log == log);
-            let rank = |one: &Replica<'_>| (!one.is_witness(), one.status["end_lsn"].as_u64());
+            // `false` sorts before `true`, so every replica outranks a witness.
+            let rank =
+                |replica: &Replica<'_>| (!replica.is_witness(), replica.status["end_lsn"].as_u64());
             replicas.max_by_key(rank).map(|replica| replica.status)
         })
     }
@@ -72,7 +74,8 @@ impl<'a> ClusterHealth<'a> {
             let durable_lsn = leader["durable_lsn"].as_u64()?;
             return Some(Progress { durable_lsn, behind_bytes: 0, behind_ms: 0 });
         }
-        let follower = items(leader, "followers").find(|one| one["node_id"] == node_id)?;
+        let follower =
+            items(leader, "followers").find(|follower| follower["node_id"] == node_id)?;
         let durable_lsn = follower["durable_lsn"].as_u64()?;
         // A leader assumes an empty log for a node that was gone before its election.
         if durable_lsn <= 1 && follower["connected"] != true {
@@ -87,12 +90,12 @@ impl<'a> ClusterHealth<'a> {
 
     /// The addresses of the leaders of all logs, and of their followers.
     pub(crate) fn addresses(&self) -> Vec<KnownAddress<'a>> {
-        let mut found = Vec::new();
+        let mut addresses = Vec::new();
         let mut add = |node_id: &Value, address: &'a Value| {
             if let Some(node_id) = node_id.as_u64()
                 && let Some(address) = address.as_str().filter(|address| !address.is_empty())
             {
-                found.push(KnownAddress { node_id, address });
+                addresses.push(KnownAddress { node_id, address });
             }
         };
         for replica in self.replicas() {
@@ -101,7 +104,7 @@ impl<'a> ClusterHealth<'a> {
                 add(&follower["node_id"], &follower["address"]);
             }
         }
-        found
+        addresses
     }
 
     /// The members of any log that are not among the nodes of this report.
@@ -114,7 +117,7 @@ impl<'a> ClusterHealth<'a> {
         self.nodes.iter().copied().find(|node| node["node_id"] == node_id)
     }
 
-    /// The problems of a node, for people: each reason is there once.
+    /// The problems of a node, for people: each reason is listed once.
     pub(crate) fn problems(&self, node: &Value) -> Vec<Problem> {
         // A node reports its own certificate, unless its version is too old.
         let reports_itself =
@@ -122,8 +125,8 @@ impl<'a> ClusterHealth<'a> {
         let logs = self.logs();
         let mut problems = NodeHealth::of(node).problems;
         problems.retain(|problem| {
-            let is_known = problem.certificate_of.is_some_and(reports_itself);
-            logs.contains(&problem.log) && !problem.is_repeated && !is_known
+            let is_reported_by_owner = problem.certificate_of.is_some_and(reports_itself);
+            logs.contains(&problem.log) && !problem.is_duplicate && !is_reported_by_owner
         });
         let replicas = replicas_of(node);
         for log in logs {
@@ -143,13 +146,14 @@ impl<'a> ClusterHealth<'a> {
     /// The problem of a node whose log 1 is not that of most nodes. Each log may look healthy by
     /// itself, as after an emptied node was started without its peers.
     fn other_cluster(&self, node: &Value) -> Option<Problem> {
-        let own = node["log_id"].as_str()?;
+        let own_id = node["log_id"].as_str()?;
         let log_ids = || self.nodes.iter().filter_map(|other| other["log_id"].as_str());
         let count = |log_id: &str| log_ids().filter(|other| *other == log_id).count();
-        let other = log_ids().find(|other| *other != own && count(other) >= count(own))?;
+        // With a tie, either side may be the wrong one, so both are reported.
+        let other = log_ids().find(|other| *other != own_id && count(other) >= count(own_id))?;
         let text = format!(
-            "the node belongs to another cluster: its log has the id {own}, and other nodes have \
-             {other}. Check its directory and its peers"
+            "the node belongs to another cluster: its log has the id {own_id}, and other nodes \
+             have {other}. Check its directory and its peers"
         );
         Some(Problem::new(1, Kind::NotReady, &text))
     }

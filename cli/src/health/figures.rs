@@ -24,14 +24,14 @@ impl Growth {
     /// Returns how much all logs have grown since the last call. A log that one of the two calls
     /// lacks adds nothing: otherwise all its records would count as new when it is opened.
     pub(crate) fn advance(&mut self, by_log: BTreeMap<u32, u64>) -> u64 {
-        let mut grown: u64 = 0;
-        for (log, now) in &by_log {
-            if let Some(before) = self.last.get(log) {
-                grown = grown.saturating_add(now.saturating_sub(*before));
+        let mut growth: u64 = 0;
+        for (log, current) in &by_log {
+            if let Some(previous) = self.last.get(log) {
+                growth = growth.saturating_add(current.saturating_sub(*previous));
             }
         }
         self.last = by_log;
-        grown
+        growth
     }
 }
 

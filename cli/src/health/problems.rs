@@ -69,15 +69,15 @@ pub(crate) struct Problem {
     /// One line for the operator.
     pub(crate) text: String,
     /// Another problem has the same reason. Metrics count this one, and lists for people omit it.
-    pub(super) is_repeated: bool,
-    /// The connected node whose certificate ends.
+    pub(super) is_duplicate: bool,
+    /// The connected node whose certificate expires.
     pub(super) certificate_of: Option<u64>,
 }
 
 impl Problem {
     pub(super) fn new(log: u32, kind: Kind, text: &str) -> Problem {
         let text = text.replace('\n', " ");
-        Problem { log, kind, text, is_repeated: false, certificate_of: None }
+        Problem { log, kind, text, is_duplicate: false, certificate_of: None }
     }
 
     pub(crate) fn to_json(&self) -> Value {
@@ -93,7 +93,7 @@ pub(crate) struct NodeHealth {
 }
 
 impl NodeHealth {
-    /// Judges the status of a node.
+    /// Finds the problems in the status of a node.
     pub(crate) fn of(node: &Value) -> NodeHealth {
         let mut problems = Vec::new();
         for replica in replicas_of(node) {
@@ -102,10 +102,11 @@ impl NodeHealth {
             check.storage();
             check.streams();
             check.followers();
-            match replica.log {
+            if replica.log == 1 {
                 // All logs of a node use the same certificates.
-                1 => check.certificates(),
-                _ => check.setup(node),
+                check.certificates();
+            } else {
+                check.setup(node);
             }
         }
         NodeHealth { problems }
@@ -154,7 +155,7 @@ impl Check<'_> {
         if let Some(reason) = status["refuses_because"].as_str() {
             let text = format!("refuses records: {reason}");
             let problem = Problem::new(self.replica.log, Kind::Refuses, &text);
-            self.problems.push(Problem { is_repeated: not_ready.contains(reason), ..problem });
+            self.problems.push(Problem { is_duplicate: not_ready.contains(reason), ..problem });
         }
         if let Some(reason) = status["degraded_because"].as_str() {
             self.add(Kind::Degraded, reason);
@@ -216,8 +217,8 @@ impl Check<'_> {
         }
     }
 
-    /// Finds a `log add` or a `member` that has stopped halfway. `first` is the status of log 1.
-    fn setup(&mut self, first: &Value) {
+    /// Finds a `log add` or a `member` that has stopped halfway. `log_1` is the status of log 1.
+    fn setup(&mut self, log_1: &Value) {
         let status = self.replica.status;
         if !self.replica.is_leader() {
             return;
@@ -225,11 +226,11 @@ impl Check<'_> {
         if status["folder"].is_null() {
             self.add(Kind::Unfinished, "the log has no folder yet: repeat `log add`");
         }
-        let knows_members = items(first, "members").next().is_some();
-        if knows_members && status["members"] != first["members"] {
+        let has_members = items(log_1, "members").next().is_some();
+        if has_members && status["members"] != log_1["members"] {
             let text = format!(
                 "has the members {}, and log 1 {}: repeat `member`",
-                status["members"], first["members"]
+                status["members"], log_1["members"]
             );
             self.add(Kind::MembersDiffer, &text);
         }

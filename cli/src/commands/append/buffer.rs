@@ -1,125 +1,58 @@
 //! `append --buffer`: a log in a directory keeps the lines until the servers have them.
 //!
-//! The input thread adds lines to the log. The main thread sends them in passes, each with one
-//! connection and one producer. `mark` chooses the producers, `directory` opens the log, and `kept`
-//! reads it.
+//! The input thread adds lines to the log (`writer`). The main thread sends them in passes, each
+//! with one connection and one producer (`reader`). `mark` chooses the producers, `saved` is what
+//! the next start needs to know, `directory` opens the log, and `damage` finds destroyed lines.
 //!
 //! Invariants
-//!  B1. The servers store every line once, also if the command was killed: they know how many lines
-//!      of the buffer they have.          test `a_buffer_survives_its_command` in tests/terminal.rs
-//!  B2. While the input is open, only an error that stays ends the command.
-//!                         test `a_lasting_error_ends_a_command_with_a_buffer` in tests/terminal.rs
-//!  B3. Lines that are kept go to the log and stream for which they came.
-//!                                     test `kept_lines_stay_with_their_stream` in
-//!                                     tests/terminal.rs
-//!  B4. Damage costs only the lines of the damaged batches. The command reports them, and fails at
-//!      its end. test `damage_costs_only_the_damaged_lines` in tests/buffer.rs
+//!  LINEBUFFER-1. The servers store every line once, also if the command was killed: they know how
+//!                many lines of the buffer they have.
+//!                Test: `a_buffer_survives_its_command` in tests/terminal.rs.
+//!  LINEBUFFER-2. While the input is open, only a permanent error ends the command.
+//!                Test: `a_lasting_error_ends_a_command_with_a_buffer` in tests/terminal.rs.
+//!  LINEBUFFER-3. Unsent lines go to the log and the stream for which they were added.
+//!                Test: `kept_lines_stay_with_their_stream` in tests/terminal.rs.
+//!  LINEBUFFER-4. Damage costs only the lines of the damaged batches. The command reports them, and
+//!                fails at its end. Test: `damage_costs_only_the_damaged_lines` in tests/buffer.rs.
 //!
-//! Bounds: [`BYTES_MAX`] on the disk. Then the command stops reading, and the pipe fills.
+//! Units: lines are counted from 0, so line N is the record with LSN N + 1.
 
+mod damage;
 mod directory;
-mod kept;
 mod mark;
+mod reader;
+mod saved;
+mod writer;
 
-use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::{AppendError, ChangeError, Config, Log, Lsn, RECORD_BYTES_MAX};
+use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::{Config, Log, Lsn, RECORD_BYTES_MAX};
 use parking_lot::Mutex;
-use ring::digest::{SHA256, digest};
-use serde::{Deserialize, Serialize};
 
-use super::input::{Input, Lines, Source, Taken};
-use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, Transfer, append_to_servers, join, start};
+use super::input::Input;
+use super::lines::Lines;
+use super::transfer::{Gate, InputThread, Transfer};
+use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, remote};
 use crate::args::Cluster;
 use crate::exit::Failure;
 use crate::output::print_message;
-use kept::{Kept, end_of_damage};
-use mark::Mark;
+use damage::end_of_damage;
+pub(super) use mark::Mark;
+use reader::PassReader;
+use saved::{Destination, Saved};
+use writer::BufferWriter;
 
-/// In unit tests, the first segment fills the buffer.
-const BYTES_MAX: u64 = if cfg!(test) { 1 } else { 1 << 30 };
-/// Time between two looks for room, or for the end of the input.
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// Time between two checks for free space, or for the end of the input.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two attempts to send the lines.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Time between two changes of the mark on the disk.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
-/// A shorter wait for room is not reported: a small buffer is full whenever the input is faster
-/// than the servers.
-const QUIET_WAIT: Duration = Duration::from_secs(1);
-/// Longer names of streams are saved as a hash.
-const NAME_BYTES_MAX: usize = 400;
-
-/// Where the lines belong. `None` if that is not known yet, or for the stream: no stream.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Destination {
-    log_id: Option<String>,
-    stream: Option<String>,
-}
-
-impl Destination {
-    fn of(stream: Option<&str>) -> Destination {
-        let saved = |name: &str| match name.len() {
-            0..=NAME_BYTES_MAX => name.to_owned(),
-            _ => format!("{:?}", digest(&SHA256, name.as_bytes())),
-        };
-        Destination { log_id: None, stream: stream.map(saved) }
-    }
-
-    fn refuse(&self, kept: u64) -> Failure {
-        let stream = self.stream.as_ref().map(|name| format!("the stream {name:?}"));
-        let place = stream.as_deref().unwrap_or("another log");
-        let advice = "send them there first, or use another --buffer";
-        format!("the buffer keeps {kept} lines for {place}: {advice}").into()
-    }
-}
-
-/// What the user cell of the log holds.
-struct Saved {
-    mark: Mark,
-    destination: Destination,
-}
-
-impl Saved {
-    fn decode(cell: &[u8]) -> Option<Saved> {
-        let (mark, destination) = serde_json::from_slice(cell).ok()?;
-        Some(Saved { mark, destination })
-    }
-
-    fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(&(&self.mark, &self.destination)).expect("it has numbers and texts")
-    }
-}
-
-/// How far the sending has come.
-struct Sending {
-    saved: Saved,
-    saved_at: Instant,
-    /// Whether the servers may have lines under the numbers of the mark.
-    is_mark_used: bool,
-    /// Whether the current pass has read the last line of the input.
-    is_drained: Arc<AtomicBool>,
-    /// Lines that damage has destroyed before they were sent.
-    lost: u64,
-}
-
-#[derive(Clone)]
-pub(super) struct Buffer {
-    directory: PathBuf,
-    log: Log,
-    sending: Arc<Mutex<Sending>>,
-    /// The number of the line behind one that a log does not take, or 0.
-    skipped: Arc<AtomicU64>,
-    /// The longest line that the servers take, as far as their refusals have told it.
-    line_bytes_max: Arc<AtomicUsize>,
-    /// Lives until the last line is in the log.
-    filling: Weak<()>,
-}
 
 /// Stores the lines in a buffer, and sends them from there.
 pub(super) fn append(
@@ -128,218 +61,235 @@ pub(super) fn append(
     directory: &Path,
 ) -> Result<(), Failure> {
     let Transfer { args, input, terminal, outage, .. } = transfer;
-    let filling = Arc::new(());
-    let emptying = Arc::new(());
+    let source = input.source.clone();
+    // Each side owns a token while it works. The other side watches it through a `Weak`.
+    let writer_token = Arc::new(());
+    let sender_token = Arc::new(());
     let config = directory::config(directory)?;
     let stream = args.stream.as_deref();
-    let buffer = Buffer::open(directory, &config, Arc::downgrade(&filling), stream)?;
-    let source = input.source.clone();
-    let keeper = Keeper {
+    let buffer = Buffer::open(directory, &config, Arc::downgrade(&writer_token), stream)?;
+
+    let writer = BufferWriter {
         buffer: buffer.clone(),
         source: source.clone(),
         timeout: args.timeout(),
-        emptying: Arc::downgrade(&emptying),
+        sender_token: Arc::downgrade(&sender_token),
     };
+    let gate = Gate::new(move |lines: &[&[u8]], _: u64| {
+        // The closure owns the token, so closing the gate drops it.
+        let _token = &writer_token;
+        writer.add(lines)
+    });
+    terminal.handle_signals(&source, args.timeout(), gate.closer())?;
     let lines = Lines::new(STREAM_LINE_BYTES_MAX.min(config.record_bytes_max), BATCH_BYTES_MAX);
-    let keep = move |lines: &[&[u8]], _| {
-        let _lives = &filling;
-        keeper.keep(lines)
-    };
-    let (feeding, _) = start(input, lines, keep, Some((terminal, 2 * args.timeout())))?;
-    let sent = loop {
+    let input_thread = InputThread::start(input, lines, gate)?;
+
+    let send_result = loop {
         let pass = Transfer {
             args,
-            // `resume` sets where it begins.
+            // `Buffer::resume` replaces the empty reader.
             input: Input::new(source.clone(), Box::new(io::empty())),
             terminal,
             outage: outage.clone(),
             publisher: None,
             buffer: Some(buffer.clone()),
         };
-        match append_to_servers(pass, cluster) {
-            Err(failure)
-                if failure.is_temporary
-                    && outage.note(failure.message.as_deref().unwrap_or_default()) =>
-            {
-                std::thread::sleep(RETRY_INTERVAL);
+        match remote::append(pass, cluster) {
+            Ok(()) => {
+                let has_skipped = buffer.continue_after_skipped_line()?;
+                if !has_skipped && (buffer.is_drained() || terminal.is_stopped()) {
+                    break Ok(());
+                }
             }
-            Ok(()) if buffer.pass_skipped()? => {}
-            Ok(()) if !buffer.is_drained() && !terminal.is_stopped() => {}
-            // The next pass skips what is too long.
-            Err(failure) if buffer.learn_limit(&failure) => {}
-            sent => break sent,
+            Err(failure) => {
+                let reason = failure.message.as_deref().unwrap_or_default();
+                if failure.is_temporary && outage.waits_after(reason) {
+                    std::thread::sleep(RETRY_INTERVAL);
+                } else if !buffer.learn_limit(&failure) {
+                    break Err(failure);
+                }
+            }
         }
     };
-    drop(emptying);
-    // The input thread may wait for a line, and then ends with the process.
-    let waits = sent.is_err() && source.is_open();
-    buffer.finish(sent.and(if waits { Ok(()) } else { join(feeding, terminal) }))
+    drop(sender_token);
+
+    // After a failure the input thread may be blocked on an open input. It ends with the process.
+    let may_be_blocked = send_result.is_err() && source.is_open();
+    let input_result = if may_be_blocked { Ok(()) } else { input_thread.join(terminal) };
+    buffer.finish(send_result.and(input_result))
+}
+
+/// The log with the lines, and the progress of sending them. Clones share both.
+#[derive(Clone)]
+pub(super) struct Buffer {
+    directory: PathBuf,
+    log: Log,
+    sending: Arc<Mutex<Sending>>,
+    /// The number of the line after one that the current pass has skipped; 0 if there is none.
+    line_after_skipped: Arc<AtomicU64>,
+    /// The longest line that the servers accept, as far as their refusals have revealed it.
+    line_bytes_max: Arc<AtomicUsize>,
+    /// Alive until the last line of the input is in the log.
+    writer_token: Weak<()>,
+}
+
+/// The progress of sending.
+struct Sending {
+    saved: Saved,
+    saved_at: Instant,
+    /// Whether the servers may have lines under the producer of the mark.
+    is_mark_used: bool,
+    /// Whether the current pass has read the last line of the input.
+    is_drained: Arc<AtomicBool>,
+    /// Lines that damage has destroyed before they were sent.
+    lost_lines: u64,
 }
 
 impl Buffer {
     fn open(
         directory: &Path,
         config: &Config,
-        filling: Weak<()>,
+        writer_token: Weak<()>,
         stream: Option<&str>,
     ) -> Result<Buffer, Failure> {
         let log = directory::open(directory, config)?;
-        let first = log.first_lsn().since(Lsn::FIRST);
-        let end = log.durable_lsn().since(Lsn::FIRST);
-        let wanted = Destination::of(stream);
-        let saved = match Saved::decode(&log.cell()) {
-            Some(Saved { mark, destination }) if mark.sent < end => {
-                if destination.stream != wanted.stream {
-                    return Err(destination.refuse(end - mark.sent));
-                }
-                Saved { mark: mark.restarted(end, stream), destination }
-            }
-            Some(Saved { mark, .. }) => {
-                Saved { mark: mark.restarted(end, stream), destination: wanted }
-            }
-            None if end == 0 => Saved { mark: Mark::new(0), destination: wanted },
-            None if directory::has_label(directory) => {
-                print_message(format_args!(
-                    "the buffer has lost its note of what was sent: it sends all its {} lines, and \
-                     the servers may store some of them twice",
-                    end - first
-                ));
-                Saved { mark: Mark::new(first), destination: wanted }
-            }
-            None => {
-                return Err(format!("{} has a log that is no buffer", directory.display()).into());
-            }
-        };
+        let saved = Saved::at_start(&log, directory, stream)?;
         directory::add_label(directory);
+
         let sending = Sending {
-            is_mark_used: saved.mark.end.is_some(),
+            is_mark_used: saved.mark.end().is_some(),
             saved,
             saved_at: Instant::now(),
             is_drained: Arc::default(),
-            lost: 0,
+            lost_lines: 0,
         };
         let buffer = Buffer {
             directory: directory.to_owned(),
             log,
             sending: Arc::new(Mutex::new(sending)),
-            skipped: Arc::default(),
+            line_after_skipped: Arc::default(),
             line_bytes_max: Arc::new(RECORD_BYTES_MAX.into()),
-            filling,
+            writer_token,
         };
-        // Before a line is added, so that the next start knows which lines came from this one.
+        // The mark is saved before a line is added, so that the next start knows which lines came
+        // from this start.
         buffer.save(&mut buffer.sending.lock())?;
         Ok(buffer)
     }
 
-    /// The result of the command, with what the buffer has kept and lost.
-    fn finish(&self, mut ended: Result<(), Failure>) -> Result<(), Failure> {
-        let kept = self.kept();
+    /// Adds to the result of the command how many lines are unsent, and how many are lost.
+    fn finish(&self, mut result: Result<(), Failure>) -> Result<(), Failure> {
+        let unsent = self.unsent_lines();
         let mut sending = self.sending.lock();
-        // The servers know the mark, too.
+        // If this fails, the next start learns from the servers how many lines they have.
         let _ = self.save(&mut sending);
-        if sending.lost > 0 {
-            let text = format!("{} lines were lost by damage to the buffer", sending.lost);
-            ended = Err(match ended {
-                Ok(()) => Failure::no(text),
-                Err(failure) => failure.and(&text),
-            });
+
+        if sending.lost_lines > 0 {
+            let text = format!("{} lines were lost by damage to the buffer", sending.lost_lines);
+            result = match result {
+                Ok(()) => Err(Failure::no(text)),
+                Err(failure) => Err(failure.and(&text)),
+            };
         }
-        ended.map_err(|failure| match kept {
-            0 => failure,
-            _ => failure.and(&format!("{kept} lines are kept for the next start")),
-        })
+        match result {
+            Err(failure) if unsent > 0 => {
+                Err(failure.and(&format!("{unsent} lines are kept for the next start")))
+            }
+            result => result,
+        }
     }
 
-    /// Checks that the lines are for the log with this id. Servers without a log do not tell it.
+    /// Checks that the lines are for the log with this id, and saves the id if it is the first one.
+    /// Servers without an open log report no id.
     pub(super) fn check_log(&self, log_id: Option<&str>) -> Result<(), Failure> {
         let Some(log_id) = log_id else { return Ok(()) };
-        let kept = self.kept();
+        let unsent = self.unsent_lines();
         let mut sending = self.sending.lock();
         match &sending.saved.destination.log_id {
-            Some(known) if known == log_id => return Ok(()),
-            Some(_) => return Err(Destination::default().refuse(kept)),
-            None => sending.saved.destination.log_id = Some(log_id.to_owned()),
+            Some(saved_id) if saved_id == log_id => Ok(()),
+            Some(_) => Err(Destination::default().mismatch(unsent)),
+            None => {
+                sending.saved.destination.log_id = Some(log_id.to_owned());
+                self.save(&mut sending)
+            }
         }
-        self.save(&mut sending)
     }
 
     pub(super) fn line_bytes_max(&self) -> usize {
         self.line_bytes_max.load(Ordering::Relaxed)
     }
 
-    /// Whether the servers have refused a line, and named a limit that was not known. Older ones
-    /// tell it only then.
+    /// Lowers the limit for lines if the servers have refused a line as too long: older servers
+    /// reveal their limit only in that way. Returns whether the limit has changed. The next pass
+    /// then skips the line.
     fn learn_limit(&self, failure: &Failure) -> bool {
-        let text = failure.message.as_deref().unwrap_or_default();
-        let limit = text
-            .split_once(" is over the limit of ")
-            .and_then(|(_, limit)| limit.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok());
-        limit.is_some_and(|limit| limit < self.line_bytes_max.fetch_min(limit, Ordering::Relaxed))
+        let Some(limit) = failure.message.as_deref().and_then(limit_in) else { return false };
+        let previous = self.line_bytes_max.fetch_min(limit, Ordering::Relaxed);
+        limit < previous
     }
 
-    /// The number of the next line.
-    fn end(&self) -> u64 {
+    /// The number of the next line that will be added.
+    fn end_line(&self) -> u64 {
         self.log.durable_lsn().since(Lsn::FIRST)
     }
 
-    /// The number of lines that are not known to be sent.
-    fn kept(&self) -> u64 {
-        let sent = self.sending.lock().saved.mark.sent;
-        self.end().saturating_sub(sent)
+    /// The number of lines that the servers are not known to have.
+    fn unsent_lines(&self) -> u64 {
+        let sent = self.sending.lock().saved.mark.sent();
+        self.end_line().saturating_sub(sent)
     }
 
     fn is_drained(&self) -> bool {
         self.sending.lock().is_drained.load(Ordering::Relaxed)
     }
 
-    /// Lets the input begin with the first intact line that the servers do not have. `ask` gets
-    /// from them the number of a mark's producer; see [`Mark::number_at`].
+    /// Starts a pass: lets `input` read from the first intact line that the servers do not have.
+    /// `fetch_number` requests the number that the servers have for the producer of a mark, see
+    /// [`Mark::number_at`]. Returns the mark of the pass.
     pub(super) fn resume(
         &self,
         input: &mut Input,
-        ask: impl FnOnce(&Mark) -> Result<u64, Failure>,
+        fetch_number: impl FnOnce(&Mark) -> Result<u64, Failure>,
     ) -> Result<Mark, Failure> {
         let sending = self.sending.lock();
         let mut mark = sending.saved.mark;
         let is_used = sending.is_mark_used;
         drop(sending);
-        // For a producer that is new to them, servers may search their whole log.
+        // An unused producer is not requested, because servers may search their whole log for it.
         if is_used {
-            mark = mark.confirmed(ask(&mark)?, self.end());
+            mark = mark.confirmed(fetch_number(&mark)?, self.end_line());
         }
-        let intact = self.first_intact_line(mark.sent)?;
-        let lost = intact - mark.sent;
+
+        let first_intact = self.first_intact_line(mark.sent())?;
+        let lost = first_intact - mark.sent();
         if lost > 0 {
             print_message(format_args!(
-                "{}: damage has destroyed {lost} lines before they were sent: lines {} to {intact} \
-                 of the buffer",
+                "{}: damage has destroyed {lost} lines before they were sent: lines {} to \
+                 {first_intact} of the buffer",
                 self.directory.display(),
-                mark.sent + 1
+                mark.sent() + 1
             ));
         }
-        // A log accepts no number after a gap.
+        // A log accepts no gap in the numbers of a producer.
         if lost > 0 || mark.is_finished() {
-            mark = Mark::new(intact);
+            mark = Mark::new(first_intact);
         }
+
         let mut sending = self.sending.lock();
-        let is_new = mark.id != sending.saved.mark.id;
+        let is_new_producer = mark.id() != sending.saved.mark.id();
         sending.saved.mark = mark;
         sending.is_mark_used = true;
         sending.is_drained = Arc::default();
-        sending.lost += lost;
-        if is_new {
+        sending.lost_lines += lost;
+        if is_new_producer {
             self.save(&mut sending)?;
         }
-        input.lines = mark.sent;
-        let start = Lsn::FIRST.plus(mark.sent);
-        input.reader = Box::new(Kept {
-            tail: self.log.tail(start)?,
-            start,
-            end: mark.end.map_or(Lsn::MAX, |end| Lsn::FIRST.plus(end)),
-            text: VecDeque::new(),
-            filling: self.filling.clone(),
-            is_drained: Arc::clone(&sending.is_drained),
-        });
+
+        let start = Lsn::FIRST.plus(mark.sent());
+        let end = mark.end().map_or(Lsn::MAX, |end| Lsn::FIRST.plus(end));
+        let is_drained = Arc::clone(&sending.is_drained);
+        let reader = PassReader::new(&self.log, start..end, self.writer_token.clone(), is_drained)?;
+        input.continue_with(Box::new(reader), mark.sent());
         Ok(mark)
     }
 
@@ -350,50 +300,47 @@ impl Buffer {
             match end_of_damage(&self.log, next) {
                 Ok(Some(end)) => next = end,
                 Ok(None) => return Ok(next.since(Lsn::FIRST)),
-                Err(error) => return Err(Failure::from(error).and_repair(&self.directory)),
+                Err(error) => return Err(Failure::from(error).with_repair_hint(&self.directory)),
             }
         }
     }
 
-    /// The lines before this one are skipped. A log takes no number behind a gap, so that the next
-    /// lines need another producer.
-    pub(super) fn skip(&self, next: u64, is_log: bool) -> Taken {
-        if is_log {
-            self.skipped.store(next, Ordering::Relaxed);
-            return Taken::Over;
-        }
-        self.note_sent(next);
-        Taken::All
+    /// Records that the line before `next_line` was skipped on its way to a log. The pass must end,
+    /// because the lines after the gap need another producer.
+    pub(super) fn note_skipped(&self, next_line: u64) {
+        self.line_after_skipped.store(next_line, Ordering::Relaxed);
     }
 
-    /// Continues behind a line that was skipped. All lines before it are sent.
-    fn pass_skipped(&self) -> Result<bool, Failure> {
-        let next = self.skipped.swap(0, Ordering::Relaxed);
-        if next > 0 {
-            let mut sending = self.sending.lock();
-            sending.saved.mark = Mark::new(next);
-            sending.is_mark_used = false;
-            self.save(&mut sending)?;
+    /// If the last pass has ended at a skipped line, starts a new producer after that line, and
+    /// returns `true`. All lines before the skipped one must have been sent.
+    fn continue_after_skipped_line(&self) -> Result<bool, Failure> {
+        let next_line = self.line_after_skipped.swap(0, Ordering::Relaxed);
+        if next_line == 0 {
+            return Ok(false);
         }
-        Ok(next > 0)
-    }
-
-    /// The servers have all lines before this one, or these are skipped.
-    pub(super) fn note_sent(&self, next: u64) {
         let mut sending = self.sending.lock();
-        sending.saved.mark.sent = next;
+        sending.saved.mark = Mark::new(next_line);
+        sending.is_mark_used = false;
+        self.save(&mut sending)?;
+        Ok(true)
+    }
+
+    /// Records that every line before `next_line` is stored on the servers, or was skipped.
+    pub(super) fn note_sent(&self, next_line: u64) {
+        let mut sending = self.sending.lock();
+        sending.saved.mark.set_sent(next_line);
         if sending.saved_at.elapsed() > SAVE_INTERVAL {
-            // The servers know the mark, too.
+            // If this fails, the next start learns from the servers how many lines they have.
             let _ = self.save(&mut sending);
         }
     }
 
-    /// Notes the mark on the disk, and drops what was sent. The lock of `sending` keeps an older
-    /// mark from replacing a newer one.
+    /// Writes the mark to the disk, and trims the lines that were sent. The lock of `sending` keeps
+    /// an older mark from replacing a newer one.
     fn save(&self, sending: &mut Sending) -> Result<(), Failure> {
         sending.saved_at = Instant::now();
         self.log.set_cell(&sending.saved.encode())?;
-        match self.log.trim(Lsn::FIRST.plus(sending.saved.mark.sent)) {
+        match self.log.trim(Lsn::FIRST.plus(sending.saved.mark.sent())) {
             // The next save tries again.
             Ok(_) | Err(ChangeError::Full(_)) => Ok(()),
             Err(error) => Err(error.into()),
@@ -401,72 +348,10 @@ impl Buffer {
     }
 }
 
-/// Adds the lines of the input to a buffer.
-struct Keeper {
-    buffer: Buffer,
-    source: Source,
-    /// How long to wait for free space after the input has ended.
-    timeout: Duration,
-    /// Lives while lines are sent.
-    emptying: Weak<()>,
-}
-
-/// What a full buffer waits for.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Awaited {
-    Servers,
-    FreeSpace,
-}
-
-impl Keeper {
-    /// Adds lines. Waits for room while lines are sent.
-    fn keep(&self, lines: &[&[u8]]) -> Result<Taken, Failure> {
-        let Buffer { log, sending, directory, .. } = &self.buffer;
-        let mut awaited = Awaited::Servers;
-        let mut since = Instant::now();
-        let mut is_told = false;
-        loop {
-            let has_room = log.stats().segment_bytes <= BYTES_MAX;
-            let now_awaited = match has_room.then(|| log.append_batch(lines)) {
-                Some(Err(AppendError::Full(_))) if self.buffer.kept() == 0 => Awaited::FreeSpace,
-                None | Some(Err(AppendError::Full(_))) => Awaited::Servers,
-                // The line was skipped.
-                Some(Err(AppendError::Empty)) => return Ok(Taken::All),
-                Some(kept) => return Ok(kept.map(|_| Taken::All)?),
-            };
-            if now_awaited != awaited {
-                awaited = now_awaited;
-                since = Instant::now();
-                is_told = false;
-            }
-            if self.emptying.strong_count() == 0 {
-                print_message("the buffer is full: the rest of the input is not kept");
-                return Ok(Taken::Over);
-            }
-            let name = directory.display();
-            let is_late = since.elapsed() > self.timeout && !self.source.is_open();
-            if awaited == Awaited::FreeSpace && is_late {
-                let advice = "free some space, or use another --buffer";
-                let text = "the disk is full, and the rest of the input is not stored";
-                return Err(format!("{name}: {text}: {advice}").into());
-            }
-            if !is_told && since.elapsed() > QUIET_WAIT {
-                is_told = true;
-                match awaited {
-                    Awaited::Servers => print_message(
-                        "the buffer is full: the input waits until the servers take lines",
-                    ),
-                    Awaited::FreeSpace => print_message(format_args!(
-                        "{name}: the disk is full, although the servers have all lines of the \
-                         buffer: the input waits for free space"
-                    )),
-                }
-            }
-            // Drops what was sent. If that fails, there is no room yet.
-            let _ = self.buffer.save(&mut sending.lock());
-            std::thread::sleep(LOOK_INTERVAL);
-        }
-    }
+/// The limit in a message such as `... is over the limit of 9000 bytes`.
+fn limit_in(message: &str) -> Option<usize> {
+    let (_, rest) = message.split_once(" is over the limit of ")?;
+    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 
 #[cfg(test)]
@@ -474,6 +359,7 @@ mod tests {
     use std::net::UdpSocket;
     use std::sync::mpsc::channel;
 
+    use cairnlog_engine::errors::AppendError;
     use clap::Parser;
 
     use super::*;
@@ -496,8 +382,8 @@ mod tests {
         let (ending, ended) = channel();
         std::thread::spawn(move || ending.send(crate::commands::append::run(&args)));
         let ended = ended.recv_timeout(Duration::from_secs(60)).expect("it waits for room");
-        let said = ended.unwrap_err().message.unwrap();
-        assert!(said.contains(&format!("cannot reach {server}")), "{said}");
+        let message = ended.unwrap_err().message.unwrap();
+        assert!(message.contains(&format!("cannot reach {server}")), "{message}");
     }
 
     #[test]

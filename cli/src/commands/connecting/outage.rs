@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use crate::output::print_message;
 
-/// The part of the time limit before an outage is reported. Leaders change more quickly.
-const QUIET_PART: u32 = 10;
+/// An outage is reported after a tenth of the time limit. A change of leader takes less time.
+const QUIET_DIVISOR: u32 = 10;
 const REMIND_INTERVAL: Duration = Duration::from_secs(600);
 
 /// How a command describes the start and the end of an outage.
@@ -21,55 +21,62 @@ pub(in crate::commands) struct Wording {
     pub(in crate::commands) ended: &'static str,
 }
 
-/// Clones share their state.
+/// Tracks failed attempts, and reports those that last. Clones share their state.
 #[derive(Clone)]
 pub(in crate::commands) struct OutageReporter {
     wording: Wording,
-    quiet: Duration,
+    quiet_time: Duration,
     state: Arc<Mutex<State>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    since: Option<Instant>,
-    reported: Option<Instant>,
+    began_at: Option<Instant>,
+    reported_at: Option<Instant>,
 }
 
 impl OutageReporter {
     /// `timeout` is the time limit of a request.
     pub(in crate::commands) fn new(wording: Wording, timeout: Duration) -> OutageReporter {
-        OutageReporter { wording, quiet: timeout / QUIET_PART, state: Arc::default() }
+        OutageReporter { wording, quiet_time: timeout / QUIET_DIVISOR, state: Arc::default() }
     }
 
-    /// An attempt has failed.
-    pub(in crate::commands) fn note(&self, reason: &str) {
+    /// Records a failed attempt, and reports the outage if that is due.
+    pub(in crate::commands) fn record_failure(&self, reason: &str) {
         let mut state = self.state.lock();
-        let since = *state.since.get_or_insert_with(Instant::now);
-        let due = state.reported.map_or(since + self.quiet, |last| last + REMIND_INTERVAL);
+        let began_at = *state.began_at.get_or_insert_with(Instant::now);
+        let due = match state.reported_at {
+            Some(reported_at) => reported_at + REMIND_INTERVAL,
+            None => began_at + self.quiet_time,
+        };
         if Instant::now() >= due {
-            state.reported = Some(Instant::now());
+            state.reported_at = Some(Instant::now());
             let began = self.wording.began;
-            let seconds = since.elapsed().as_secs();
+            let seconds = began_at.elapsed().as_secs();
             print_message(format_args!("{began} for {seconds} s, waiting for one: {reason}"));
         }
     }
 
-    /// An attempt of the client has failed.
-    pub(in crate::commands) fn note_error(&self, error: &ClientError) {
+    /// Records an attempt of the client that has failed with `error`.
+    pub(in crate::commands) fn record_error(&self, error: &ClientError) {
         match error {
             // The client follows a new leader at once.
             error if matches!(error.kind(), ErrorKind::NotLeader(Some(_))) => {}
-            // The reason alone: the client tries again by itself.
-            ClientError::Retryable(why) | ClientError::Unknown(why) => self.note(&why.text),
-            error => self.note(&error.to_string()),
+            // Only the reason is printed, without advice, because the client retries by itself.
+            ClientError::Retryable(reason) | ClientError::Unknown(reason) => {
+                self.record_failure(&reason.text)
+            }
+            error => self.record_failure(&error.to_string()),
         }
     }
 
-    /// A request has succeeded.
+    /// Ends the outage after a request has succeeded, and reports that if its start was reported.
     pub(in crate::commands) fn end(&self) {
-        let State { since, reported } = std::mem::take(&mut *self.state.lock());
-        if let (Some(since), Some(_)) = (since, reported) {
-            let seconds = since.elapsed().as_secs();
+        let State { began_at, reported_at } = std::mem::take(&mut *self.state.lock());
+        if let Some(began_at) = began_at
+            && reported_at.is_some()
+        {
+            let seconds = began_at.elapsed().as_secs();
             print_message(format_args!("{}, after {seconds} s", self.wording.ended));
         }
     }

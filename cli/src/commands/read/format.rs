@@ -6,14 +6,15 @@ use std::io::{self, BufWriter, Write};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::{StreamRecord, is_operation};
-use cairnlog_engine::{Epoch, Lsn, RecordRef};
+use cairnlog_engine::{Lsn, RecordRef};
 
 use crate::args::RecordFormat;
 use crate::exit::Failure;
 
-/// A record to print, from a directory or a server.
-pub(in crate::commands) struct Shown<'a> {
+/// A record from a directory or from a server, with all fields that the output can have.
+pub(in crate::commands) struct OutputRecord<'a> {
     /// Its number in its stream.
     pub(in crate::commands) sequence: Option<u64>,
     /// The name of its stream, if the whole log is read. Empty if the name is no longer known.
@@ -24,46 +25,47 @@ pub(in crate::commands) struct Shown<'a> {
     pub(in crate::commands) data: &'a [u8],
 }
 
-impl<'a> From<RecordRef<'a>> for Shown<'a> {
-    fn from(record: RecordRef<'a>) -> Shown<'a> {
+impl<'a> From<RecordRef<'a>> for OutputRecord<'a> {
+    fn from(record: RecordRef<'a>) -> OutputRecord<'a> {
         let RecordRef { lsn, epoch, time_ms, .. } = record;
-        Shown { sequence: None, stream: None, lsn, epoch, time_ms, data: record.bytes() }
+        OutputRecord { sequence: None, stream: None, lsn, epoch, time_ms, data: record.bytes() }
     }
 }
 
-impl<'a> From<&'a cairnlog_replication::Record> for Shown<'a> {
-    fn from(record: &'a cairnlog_replication::Record) -> Shown<'a> {
-        let lsn = record.lsn;
-        let epoch = record.epoch;
-        let time_ms = record.time_ms;
-        Shown { sequence: None, stream: None, lsn, epoch, time_ms, data: &record.data }
+impl<'a> From<&'a cairnlog_replication::Record> for OutputRecord<'a> {
+    fn from(record: &'a cairnlog_replication::Record) -> OutputRecord<'a> {
+        let cairnlog_replication::Record { lsn, epoch, time_ms, .. } = *record;
+        OutputRecord { sequence: None, stream: None, lsn, epoch, time_ms, data: &record.data }
     }
 }
 
-impl<'a> From<&'a StreamRecord> for Shown<'a> {
-    fn from(record: &'a StreamRecord) -> Shown<'a> {
-        Shown { sequence: Some(record.sequence), ..Shown::from(record.record.borrowed()) }
+impl<'a> From<&'a StreamRecord> for OutputRecord<'a> {
+    fn from(record: &'a StreamRecord) -> OutputRecord<'a> {
+        OutputRecord {
+            sequence: Some(record.sequence),
+            ..OutputRecord::from(record.record.borrowed())
+        }
     }
 }
 
-impl<'a> From<&'a cairnlog_replication::StreamRecord> for Shown<'a> {
-    fn from(record: &'a cairnlog_replication::StreamRecord) -> Shown<'a> {
-        Shown { sequence: Some(record.sequence), ..Shown::from(&record.record) }
+impl<'a> From<&'a cairnlog_replication::StreamRecord> for OutputRecord<'a> {
+    fn from(record: &'a cairnlog_replication::StreamRecord) -> OutputRecord<'a> {
+        OutputRecord { sequence: Some(record.sequence), ..OutputRecord::from(&record.record) }
     }
 }
 
-/// Prints records to standard output.
-pub(in crate::commands) struct Sink {
+/// Writes records to a file or to standard output.
+pub(in crate::commands) struct RecordWriter {
     output: BufWriter<File>,
     format: RecordFormat,
 }
 
-impl Sink {
-    pub(in crate::commands) fn new(output: BufWriter<File>, format: RecordFormat) -> Sink {
-        Sink { output, format }
+impl RecordWriter {
+    pub(in crate::commands) fn new(output: BufWriter<File>, format: RecordFormat) -> RecordWriter {
+        RecordWriter { output, format }
     }
 
-    pub(in crate::commands) fn write(&mut self, record: &Shown<'_>) -> Result<(), Failure> {
+    pub(in crate::commands) fn write(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
         let written = match self.format {
             RecordFormat::Raw => write_raw(&mut self.output, record),
             RecordFormat::Json => write_json(&mut self.output, record),
@@ -76,15 +78,13 @@ impl Sink {
     }
 }
 
-fn write_raw(output: &mut impl Write, record: &Shown<'_>) -> io::Result<()> {
+fn write_raw(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<()> {
     output.write_all(record.data)?;
     output.write_all(b"\n")
 }
 
-fn write_json(output: &mut impl Write, record: &Shown<'_>) -> io::Result<()> {
-    let lsn = record.lsn;
-    let epoch = record.epoch;
-    let time_ms = record.time_ms;
+fn write_json(output: &mut impl Write, record: &OutputRecord<'_>) -> io::Result<()> {
+    let OutputRecord { lsn, epoch, time_ms, .. } = record;
     output.write_all(b"{")?;
     if let Some(sequence) = record.sequence {
         write!(output, r#""sequence":{sequence},"#)?;
@@ -92,7 +92,8 @@ fn write_json(output: &mut impl Write, record: &Shown<'_>) -> io::Result<()> {
     write!(output, r#""lsn":{lsn},"epoch":{epoch},"time_ms":{time_ms},"#)?;
     if let Some(stream) = record.stream {
         output.write_all(br#""stream":"#)?;
-        serde_json::to_writer(&mut *output, &Some(stream).filter(|name| !name.is_empty()))?;
+        let name = if stream.is_empty() { None } else { Some(stream) };
+        serde_json::to_writer(&mut *output, &name)?;
         output.write_all(b",")?;
     } else if record.sequence.is_none() && is_operation(record.data) {
         output.write_all(br#""operation":true,"#)?;

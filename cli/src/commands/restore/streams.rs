@@ -5,7 +5,6 @@
 
 use std::path::Path;
 
-use cairnlog_engine::LogReader;
 use cairnlog_engine::streams::{StreamReader, StreamRecord, has_deletion};
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::events::now_ms;
@@ -15,84 +14,126 @@ use cairnlog_replication::{
 use serde_json::json;
 
 use crate::args::{Cluster, Format};
-use crate::commands::{connecting, facts, place};
+use crate::commands::streams::PAGE_STREAMS;
+use crate::commands::{connecting, facts, open};
 use crate::exit::Failure;
 
-/// Streams that are listed at once.
-const PAGE: usize = 1000;
 /// Records and bytes that are appended at once.
 const RECORDS_MAX: usize = 4096;
 const BYTES_MAX: usize = 1 << 20;
 /// A batch stores the length of each record.
 const LENGTH_BYTES: usize = 4;
 
-/// Copies the stream `name`, or without one all streams whose names begin so.
+/// The end of the message about a stream that was deleted.
+const DELETED_ADVICE: &str = "before the end of the restored log: to have it back, add --to-time \
+                              with an earlier time, and use another --dir";
+
+/// Copies the stream `name`, or if there is none, all streams whose names begin with `name`.
 pub(super) fn copy(
     directory: &Path,
-    (name, new_name): (&str, &str),
+    name: &str,
+    new_name: &str,
     cluster: &Cluster,
     format: Format,
 ) -> Result<(), Failure> {
-    use StreamError::{Deleted, Expired, LeftToBranches};
-    let readers = directories(directory).into_iter().map(|(_, path)| place::read(&path));
-    let readers = readers.collect::<Result<Vec<_>, _>>()?;
-    let earlier = "before the end of the restored log: to have it back, add --to-time with an earlier time, and use another --dir";
-    let folder = format!("{}/", name.trim_end_matches('/'));
-    // If several logs had it, the newest one counts.
-    let exact = readers.iter().rposition(|reader| reader.info(name).is_ok());
-    let is_gone = |reader: &StreamReader| {
-        matches!(reader.info(name), Err(Deleted(_) | Expired(_) | LeftToBranches(_)))
-    };
-    let is_empty =
-        |reader: &StreamReader| reader.list(&folder, None, 1).is_ok_and(|l| l.is_empty());
-    if exact.is_none()
-        && readers.iter().all(is_empty)
-        && (readers.iter().any(is_gone) || was_deleted_earlier(directory, name)?)
-    {
-        return Err(Failure::no(format!("the stream {name:?} was deleted {earlier}")));
+    let mut readers = Vec::new();
+    for (_, path) in directories(directory) {
+        readers.push(open::stream_reader(&path)?);
     }
-    let readers = exact.map_or(&readers[..], |exact| &readers[exact..=exact]);
-    let (streams, records) = connecting::run(async {
+    // If several logs have had the stream, the newest log counts.
+    let reader_with_stream = readers.iter().rfind(|reader| reader.info(name).is_ok());
+    if reader_with_stream.is_none() && was_deleted(directory, &readers, name)? {
+        return Err(Failure::no(format!("the stream {name:?} was deleted {DELETED_ADVICE}")));
+    }
+
+    let counts = connecting::run(async {
         let client = connecting::connect(cluster).await?;
-        let mut streams = 0_u64;
-        let mut records = 0_u64;
-        for reader in readers {
-            let mut page = match exact {
-                Some(_) => vec![reader.info(name)?],
-                None => reader.list(name, None, PAGE)?,
-            };
-            while let Some(last) = page.last().map(|last| last.name.clone()) {
-                for info in &page {
-                    let new_name = format!("{new_name}{}", &info.name[name.len()..]);
-                    let copied = copy_one(&client, reader, info, &new_name).await;
-                    records += copied.map_err(|failure| match streams {
-                        0 => failure,
-                        _ => failure.and(&format!("{streams} streams before it were copied")),
-                    })?;
-                    streams += 1;
-                }
-                page =
-                    if last == name { Vec::new() } else { reader.list(name, Some(&last), PAGE)? };
+        let mut copier = StreamCopier { client, name, new_name, counts: Counts::default() };
+        if let Some(reader) = reader_with_stream {
+            copier.copy(reader, &reader.info(name)?).await?;
+        } else {
+            for reader in &readers {
+                copier.copy_prefix(reader).await?;
             }
         }
-        client.close().await;
-        Ok((streams, records))
+        copier.client.close().await;
+        Ok(copier.counts)
     })?;
-    let answer = json!({ "streams": streams, "records": records });
-    facts::print(&answer, format)?;
-    if streams == 0 {
-        let text = format!(
-            "the backup has no stream whose name begins with {name:?}. Perhaps it was deleted {earlier}"
-        );
-        return Err(Failure::no(text));
+
+    facts::print(&json!({ "streams": counts.streams, "records": counts.records }), format)?;
+    if counts.streams == 0 {
+        return Err(Failure::no(format!(
+            "the backup has no stream whose name begins with {name:?}. Perhaps it was deleted \
+             {DELETED_ADVICE}"
+        )));
     }
     Ok(())
+}
+
+#[derive(Default)]
+struct Counts {
+    streams: u64,
+    records: u64,
+}
+
+/// Copies streams whose names begin with `name`, and replaces that part with `new_name`.
+struct StreamCopier<'a> {
+    client: Client,
+    name: &'a str,
+    new_name: &'a str,
+    counts: Counts,
+}
+
+impl StreamCopier<'_> {
+    async fn copy_prefix(&mut self, reader: &StreamReader) -> Result<(), Failure> {
+        let mut page = reader.list(self.name, None, PAGE_STREAMS)?;
+        while let Some(last) = page.last() {
+            for info in &page {
+                self.copy(reader, info).await?;
+            }
+            page = reader.list(self.name, Some(&last.name), PAGE_STREAMS)?;
+        }
+        Ok(())
+    }
+
+    async fn copy(&mut self, reader: &StreamReader, info: &StreamInfo) -> Result<(), Failure> {
+        let new_name = format!("{}{}", self.new_name, &info.name[self.name.len()..]);
+        match copy_one(&self.client, reader, info, &new_name).await {
+            Ok(records) => {
+                self.counts.streams += 1;
+                self.counts.records += records;
+                Ok(())
+            }
+            Err(failure) if self.counts.streams == 0 => Err(failure),
+            Err(failure) => {
+                let streams = self.counts.streams;
+                Err(failure.and(&format!("{streams} streams before it were copied")))
+            }
+        }
+    }
+}
+
+/// Whether `name` is that of a deleted stream, and not a prefix with streams below it.
+fn was_deleted(directory: &Path, readers: &[StreamReader], name: &str) -> Result<bool, Failure> {
+    use StreamError::{Deleted, Expired, LeftToBranches};
+
+    let prefix = format!("{}/", name.trim_end_matches('/'));
+    let is_prefix_empty = readers
+        .iter()
+        .all(|reader| reader.list(&prefix, None, 1).is_ok_and(|streams| streams.is_empty()));
+    if !is_prefix_empty {
+        return Ok(false);
+    }
+    let is_in_table = readers.iter().any(|reader| {
+        matches!(reader.info(name), Err(Deleted(_) | Expired(_) | LeftToBranches(_)))
+    });
+    Ok(is_in_table || was_deleted_earlier(directory, name)?)
 }
 
 /// Whether a restored log has the deletion of a stream. Its table has only the newest deletions.
 fn was_deleted_earlier(directory: &Path, name: &str) -> Result<bool, Failure> {
     for (_, path) in directories(directory) {
-        let log = LogReader::open(&path).map_err(|error| Failure::open(&path, &error))?;
+        let log = open::log_reader(&path)?;
         if has_deletion(&log, name)? {
             return Ok(true);
         }
@@ -100,6 +141,7 @@ fn was_deleted_earlier(directory: &Path, name: &str) -> Result<bool, Failure> {
     Ok(false)
 }
 
+/// Copies one stream to a new stream `name`, and returns the number of its records.
 async fn copy_one(
     client: &Client,
     reader: &StreamReader,
@@ -124,11 +166,11 @@ async fn copy_one(
     // An incomplete copy would pass for the stream, and would keep the command from being run
     // again. The condition protects records that others have appended meanwhile.
     let delete = StreamAppend::to(name).expecting(copy.records).deleting();
-    let left = match client.append_to_streams(&[delete], AppendOptions::default()).await {
+    let state = match client.append_to_streams(&[delete], AppendOptions::default()).await {
         Ok(_) => format!("{:?} was not copied", info.name),
         Err(_) => format!("{name:?} is incomplete: delete it before you run the command again"),
     };
-    Err(failure.and(&left))
+    Err(failure.and(&state))
 }
 
 /// A stream that gets the records of a restored one.
@@ -166,7 +208,7 @@ impl NewStream<'_> {
     /// Appends records, in as many batches as the servers need.
     async fn append(&mut self, mut records: &[StreamRecord]) -> Result<(), Failure> {
         while !records.is_empty() {
-            let (batch, rest) = records.split_at(self.fitting(records));
+            let (batch, rest) = records.split_at(self.fitting_records(records));
             match self.client.append_to_stream(self.name, batch).await {
                 Ok(_) => {
                     self.records += batch.len() as u64;
@@ -182,13 +224,15 @@ impl NewStream<'_> {
     }
 
     /// The number of records at the front that fit into a batch; at least 1.
-    fn fitting(&self, records: &[StreamRecord]) -> usize {
+    fn fitting_records(&self, records: &[StreamRecord]) -> usize {
         let mut bytes = 0;
-        let fitting = records.iter().take_while(|record| {
+        for (index, record) in records.iter().enumerate() {
             bytes += bytes_in_batch(record);
-            bytes <= self.batch_bytes_max
-        });
-        fitting.count().max(1)
+            if bytes > self.batch_bytes_max {
+                return index.max(1);
+            }
+        }
+        records.len()
     }
 }
 

@@ -3,16 +3,16 @@
 use indicatif::BinaryBytes;
 use serde_json::Value;
 
-use super::{Answer, statuses, table};
+use super::{Response, statuses, table};
 use crate::commands::facts::plain;
 use crate::health::{ClusterHealth, replicas_of};
 use crate::output::without_controls;
 
-const HEAD: [&str; 10] =
+const HEADER: [&str; 10] =
     ["node", "log", "role", "server", "version", "epoch", "durable", "behind", "ready", "problem"];
 const LOG_COLUMN: usize = 1;
 
-/// One line. What is `None` is not known.
+/// One line of the table. `None` means unknown, and is printed as `-`.
 #[derive(Default)]
 struct Row {
     node_id: Option<u64>,
@@ -49,17 +49,17 @@ fn cell(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// The table for the servers that were asked, and for the members that they report.
-pub(super) fn to_text(answers: &[Answer]) -> String {
-    let health = ClusterHealth::of(statuses(answers));
+/// The table for the servers that were queried, and for the members that they report.
+pub(super) fn to_text(responses: &[Response]) -> String {
+    let health = ClusterHealth::of(statuses(responses));
     let mut rows = Vec::new();
-    for answer in answers {
-        match &answer.status {
-            Ok(node) => rows.extend(rows_of_node(&health, &answer.server, node)),
-            Err(reason) => rows.push(row_of_silent(&health, &answer.server, reason)),
+    for response in responses {
+        match &response.status {
+            Ok(node) => rows.extend(rows_of_node(&health, &response.server, node)),
+            Err(reason) => rows.push(row_of_unresponsive(&health, &response.server, reason)),
         }
     }
-    // A server that does not answer may be any of the members.
+    // A server that does not respond may be any of the members.
     if rows.iter().all(|row| row.node_id.is_some()) {
         for node_id in health.missing_members() {
             if !rows.iter().any(|row| row.node_id == Some(node_id)) {
@@ -70,11 +70,11 @@ pub(super) fn to_text(answers: &[Answer]) -> String {
     }
     rows.sort_by_key(|row| row.node_id.unwrap_or(u64::MAX));
 
-    let mut head = HEAD.map(str::to_owned).to_vec();
+    let mut header = HEADER.map(str::to_owned).to_vec();
     if rows.iter().all(|row| row.problem.is_empty()) {
-        head[HEAD.len() - 1].clear();
+        header[HEADER.len() - 1].clear();
     }
-    let mut lines = vec![head];
+    let mut lines = vec![header];
     lines.extend(rows.into_iter().map(Row::into_cells));
     if health.logs().len() <= 1 {
         for line in &mut lines {
@@ -102,7 +102,9 @@ fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Value) -> Vec<R
         };
         if let Some(replica) = replicas.iter().find(|replica| replica.log == log) {
             row.role = replica.role().map(str::to_owned);
-            row.epoch = replica.status["epoch"].as_u64().filter(|_| row.role.is_some());
+            if row.role.is_some() {
+                row.epoch = replica.status["epoch"].as_u64();
+            }
             row.is_ready = replica.status["ready"].as_bool();
             if replica.is_open() {
                 row.durable_lsn = replica.status["durable_lsn"].as_u64();
@@ -115,13 +117,16 @@ fn rows_of_node(health: &ClusterHealth<'_>, server: &str, node: &Value) -> Vec<R
     rows
 }
 
-/// The other nodes may know which node this is, and how far it came.
-fn row_of_silent(health: &ClusterHealth<'_>, server: &str, reason: &str) -> Row {
+/// The row of a server that does not respond. Other nodes may know its id and its progress.
+fn row_of_unresponsive(health: &ClusterHealth<'_>, server: &str, reason: &str) -> Row {
     let known = health.addresses().into_iter().find(|known| known.address == server);
     let node_id = known.map(|known| known.node_id);
     // With several logs, one line cannot have the progress of each.
     let has_one_log = health.logs().len() == 1;
-    let progress = node_id.filter(|_| has_one_log).and_then(|node_id| health.progress(node_id, 1));
+    let progress = match node_id {
+        Some(node_id) if has_one_log => health.progress(node_id, 1),
+        _ => None,
+    };
     Row {
         node_id,
         server: Some(server.to_owned()),

@@ -1,4 +1,4 @@
-//! `ready`: asks one server over HTTP whether it can serve clients.
+//! `ready`: checks over HTTP whether one server can serve clients.
 
 use std::error::Error;
 
@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::args::ReadyArgs;
-use crate::commands::connecting::{self, REQUEST_MAX};
+use crate::commands::connecting::{self, REQUEST_TIMEOUT};
 use crate::exit::{Context, Failure};
 use crate::health::NodeHealth;
 use crate::output;
@@ -37,7 +37,8 @@ fn check_readyz(http: &str) -> Result<(), Failure> {
     Err(Failure::no(format!("not ready: {}", response.text.trim_end())))
 }
 
-/// Judges the status here, so that the check also works with servers of older versions.
+/// Derives the readiness from the status in this process, so that the check also works with servers
+/// of older versions.
 fn check_all_logs(http: &str) -> Result<(), Failure> {
     let response = get(http, "/status")?;
     let status: Value = serde_json::from_str(&response.text).unwrap_or_default();
@@ -46,7 +47,8 @@ fn check_all_logs(http: &str) -> Result<(), Failure> {
         return Err(format!("http://{http}: {text}").into());
     }
     let health = NodeHealth::of(&status);
-    let reasons = health.not_ready().map(|one| format!("log {}: {}", one.log, one.text));
+    let reasons =
+        health.not_ready().map(|problem| format!("log {}: {}", problem.log, problem.text));
     let reasons: Vec<String> = reasons.collect();
     if reasons.is_empty() {
         return output::print("ready\n");
@@ -56,9 +58,11 @@ fn check_all_logs(http: &str) -> Result<(), Failure> {
 
 /// Returns a response with the code 200 or 503.
 fn get(http: &str, path: &str) -> Result<Response, Failure> {
-    let response = connecting::run(async { Ok(timeout(REQUEST_MAX, send(http, path)).await) })?;
-    let late = |_| format!("no answer within {} s", REQUEST_MAX.as_secs()).into();
-    let response = response.map_err(late).flatten().context(format_args!("http://{http}"))?;
+    let result = connecting::run(async { Ok(timeout(REQUEST_TIMEOUT, send(http, path)).await) })?;
+    let result = result.unwrap_or_else(|_elapsed| {
+        Err(format!("no answer within {} s", REQUEST_TIMEOUT.as_secs()).into())
+    });
+    let response = result.context(format_args!("http://{http}"))?;
     match response.code {
         StatusCode::OK | StatusCode::SERVICE_UNAVAILABLE => Ok(response),
         code => {

@@ -5,13 +5,20 @@ use serde_json::json;
 use super::nodes::to_text;
 use super::*;
 
-fn follower(node: u64, behind_bytes: u64, connected: bool) -> Value {
-    json!({"node_id": node, "address": format!("n{node}:1"), "behind_bytes": behind_bytes,
-           "durable_lsn": 90, "connected": connected, "retained": true, "in_service": connected})
+fn disconnected_follower(node: u64, behind_bytes: u64) -> Value {
+    let mut status = follower(node, behind_bytes);
+    status["connected"] = false.into();
+    status["in_service"] = false.into();
+    status
 }
 
-fn answers<const N: usize>(answers: [(&str, Option<Value>); N]) -> Vec<Answer> {
-    let answer = |(server, status): (&str, Option<Value>)| Answer {
+fn follower(node: u64, behind_bytes: u64) -> Value {
+    json!({"node_id": node, "address": format!("n{node}:1"), "behind_bytes": behind_bytes,
+           "durable_lsn": 90, "connected": true, "retained": true, "in_service": true})
+}
+
+fn answers<const N: usize>(answers: [(&str, Option<Value>); N]) -> Vec<Response> {
+    let answer = |(server, status): (&str, Option<Value>)| Response {
         server: server.to_owned(),
         status: status.ok_or_else(|| "does not answer".to_owned()),
     };
@@ -21,7 +28,7 @@ fn answers<const N: usize>(answers: [(&str, Option<Value>); N]) -> Vec<Answer> {
 #[test]
 fn a_node_has_one_line() {
     let leader = json!({"node_id": 2, "role": "leader", "version": "0.2.0", "durable_lsn": 101,
-        "ready": true, "epoch": 3, "followers": [follower(1, 0, true)], "degraded_because": null});
+        "ready": true, "epoch": 3, "followers": [follower(1, 0)], "degraded_because": null});
     let other = json!({"node_id": 1, "role": "follower", "durable_lsn": 101, "ready": true});
     let answers = answers([("a:7400", Some(leader)), ("other:7400", Some(other))]);
     let expected = "\
@@ -37,7 +44,7 @@ fn problems_are_named() {
         |whose: &str| json!({"certificate": whose, "warning": format!("{whose} ends")});
     let leader = json!({"node_id": 1, "role": "leader", "ready": false, "epoch": 3, "members": [1, 2, 3],
         "not_ready_because": "too few\nnodes", "refuses_because": "full", "missing_lsn": 9,
-        "damaged_segments": [1, 2], "followers": [follower(2, 4096, true), follower(3, 8192, false)],
+        "damaged_segments": [1, 2], "followers": [follower(2, 4096), disconnected_follower(3, 8192)],
         "certificates": [certificate("own"), certificate("node-2"), certificate("node-3")],
         "backup": {"error": "no\nbucket"}, "streams": {"expiry_paused_because": "restored"}});
     let other = json!({"node_id": 2, "role": "follower", "ready": true, "certificates": []});
@@ -65,17 +72,18 @@ fn one_answer_leads_to_all_members() {
         "leader_address": "n2:1", "members": [1, 2, 3]});
     let leader = json!({"node_id": 2, "role": "leader", "ready": true, "leader": 2,
         "leader_address": "n2:1", "members": [1, 2, 3],
-        "followers": [follower(1, 0, true), follower(3, 0, true)]});
+        "followers": [follower(1, 0), follower(3, 0)]});
     // Node 1 was asked at another address than the one that the leader knows.
     let one = [("localhost:1", Some(follower_1.clone()))];
-    assert_eq!(unasked(&answers(one)), ["n2:1"]);
+    assert_eq!(unqueried_addresses(&answers(one)), ["n2:1"]);
     let two = [("localhost:1", Some(follower_1.clone())), ("n2:1", Some(leader))];
-    assert_eq!(unasked(&answers(two)), ["n3:1"]);
+    assert_eq!(unqueried_addresses(&answers(two)), ["n3:1"]);
     // Without a leader only the numbers of the other members are known.
     let mut lonely = follower_1;
-    (lonely["leader"], lonely["leader_address"]) = (Value::Null, Value::Null);
+    lonely["leader"] = Value::Null;
+    lonely["leader_address"] = Value::Null;
     let lonely = || ("n1:1", Some(lonely.clone()));
-    assert_eq!(unasked(&answers([lonely()])), [""; 0]);
+    assert_eq!(unqueried_addresses(&answers([lonely()])), [""; 0]);
     let text = to_text(&answers([lonely()]));
     assert_eq!(text.lines().count(), 4, "{text}");
     assert!(text.lines().nth(3).unwrap().starts_with("3     -"), "{text}");
@@ -101,7 +109,7 @@ fn a_new_leader_does_not_guess_the_progress_of_the_dead_one() {
 fn every_log_of_every_node_has_a_line() {
     let leading = json!({"log": 5, "folder": "f/", "node_id": 1, "role": "leader", "ready": true,
         "epoch": 4, "durable_lsn": 90, "backup": {"error": "no bucket"},
-        "followers": [follower(3, 0, true)]});
+        "followers": [follower(3, 0)]});
     let closed = json!({"log": 5, "node_id": 2, "role": "learner", "ready": false, "log_id": null,
         "epoch": 0, "durable_lsn": 0, "not_ready_because": "the disk is gone"});
     let node = |node_id: u64, log: Value| {
@@ -109,7 +117,7 @@ fn every_log_of_every_node_has_a_line() {
             "build_commit": "0badc0de", "logs": [log]}))
     };
     // Log 1 has no leader, and the leader of log 5 knows the address of node 3.
-    assert_eq!(unasked(&answers([("a:1", node(1, leading.clone()))])), ["n3:1"]);
+    assert_eq!(unqueried_addresses(&answers([("a:1", node(1, leading.clone()))])), ["n3:1"]);
     let all = answers([("b:1", node(2, closed)), ("n3:1", None), ("a:1", node(1, leading))]);
     let expected = "\
 node  log  role      server  version         epoch  durable  behind  ready  problem

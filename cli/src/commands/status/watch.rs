@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use chrono::Local;
 
-use super::{OTHERS_MAX, ask_each, ask_others, nodes, statuses};
+use super::{OTHERS_TIMEOUT, nodes, query_each, query_other_members, statuses};
 use crate::args::Cluster;
 use crate::exit::Failure;
 use crate::health::{ClusterHealth, Growth, highest, sum};
@@ -15,10 +15,10 @@ use crate::output;
 /// Time between two updates.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Seconds in a chart.
-const CHART: usize = 60;
+const CHART_SECONDS: usize = 60;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 /// Goes to the first line of the terminal. `LINE_END` and `PAGE_END` remove what was there before.
-const TOP: &str = "\x1b[H";
+const CURSOR_HOME: &str = "\x1b[H";
 const LINE_END: &str = "\x1b[K\n";
 const PAGE_END: &str = "\x1b[J";
 
@@ -27,13 +27,13 @@ pub(super) fn run(cluster: &Cluster) -> Result<(), Failure> {
     let mut history = History::default();
     loop {
         let begun = Instant::now();
-        let mut answers = ask_each(cluster, &cluster.servers, OTHERS_MAX)?;
-        ask_others(cluster, &mut answers)?;
-        let figures = history.advance(&ClusterHealth::of(statuses(&answers)), begun);
+        let mut responses = query_each(cluster, &cluster.servers, OTHERS_TIMEOUT)?;
+        query_other_members(cluster, &mut responses)?;
+        let figures = history.advance(&ClusterHealth::of(statuses(&responses)), begun);
         let time = Local::now().format("%H:%M:%S");
-        let text = format!("{time}  {figures}\n{}", nodes::to_text(&answers));
+        let text = format!("{time}  {figures}\n{}", nodes::to_text(&responses));
         if is_terminal {
-            output::print(&format!("{TOP}{}{PAGE_END}", text.replace('\n', LINE_END)))?;
+            output::print(&format!("{CURSOR_HOME}{}{PAGE_END}", text.replace('\n', LINE_END)))?;
         } else {
             output::print(&format!("{text}\n"))?;
         }
@@ -58,7 +58,9 @@ impl History {
         for log in health.logs() {
             let Some(leader) = health.leader(log) else { continue };
             leaders.push(leader);
-            commit_lsns.extend(leader["commit_lsn"].as_u64().map(|lsn| (log, lsn)));
+            if let Some(lsn) = leader["commit_lsn"].as_u64() {
+                commit_lsns.insert(log, lsn);
+            }
         }
         let records = self.committed.advance(commit_lsns);
         let rate = match self.last_at.replace(at) {
@@ -94,23 +96,23 @@ fn headline(health: &ClusterHealth<'_>) -> String {
     if logs.len() <= 1 {
         return leader_of(1);
     }
-    let each: Vec<String> =
+    let parts: Vec<String> =
         logs.iter().map(|log| format!("log {log}: {}", leader_of(*log))).collect();
-    each.join("; ")
+    parts.join("; ")
 }
 
 fn push(values: &mut VecDeque<f64>, value: f64) {
     values.push_back(value);
-    if values.len() > CHART {
+    if values.len() > CHART_SECONDS {
         values.pop_front();
     }
 }
 
 /// Values as bars, from 0 to the greatest one.
 fn chart(values: &VecDeque<f64>) -> String {
-    let most = values.iter().copied().fold(0.0, f64::max);
+    let maximum = values.iter().copied().fold(0.0, f64::max);
     let bar = |value: &f64| {
-        let share = if most > 0.0 { value / most } else { 0.0 };
+        let share = if maximum > 0.0 { value / maximum } else { 0.0 };
         #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "from 0 to 7")]
         let height = (share * (BARS.len() - 1) as f64).round() as usize;
         BARS[height.min(BARS.len() - 1)]

@@ -3,22 +3,20 @@
 //! A log that is down does not hide the streams of the others. The command lists those, reports
 //! the log with its reason, and fails.
 //!
-//! Bounds: [`PAGE`] streams of each log.
+//! Bounds: [`PAGE_STREAMS`] streams of each log.
 
 use cairnlog_replication::{Client, StreamInfo};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use crate::args::Cluster;
-use crate::commands::connecting::{self, REQUEST_MAX};
+use crate::commands::connecting::{self, REQUEST_TIMEOUT};
+use crate::commands::streams::PAGE_STREAMS;
 use crate::exit::Failure;
 use crate::health::{name_logs, replicas_of};
 use crate::output::print_message;
 
-/// Streams that are requested at once.
-const PAGE: usize = 1000;
-
-/// Passes on all streams whose names begin with `prefix`, by name.
+/// Passes all streams whose names begin with `prefix` to `print`, in pages, ordered by name.
 pub(super) async fn list(
     cluster: &Cluster,
     prefix: &str,
@@ -33,14 +31,15 @@ pub(super) async fn list(
     if has_several {
         // The streams of the other logs do not wait 30 s for one that is down.
         let mut config = connecting::config(cluster);
-        config.deadline = REQUEST_MAX.max(10 * config.round_trip);
+        config.deadline = connecting::deadline_for(&config, REQUEST_TIMEOUT);
         client = connecting::connect_with(config).await?;
     }
     let mut failed = Vec::new();
     let mut last: Option<String> = None;
     loop {
         let after = last.as_deref();
-        let requests = logs.iter().map(|log| client.list_streams_in_log(*log, prefix, after, PAGE));
+        let requests =
+            logs.iter().map(|log| client.list_streams_in_log(*log, prefix, after, PAGE_STREAMS));
         let responses = join_all(requests).await;
         let mut page = Vec::new();
         for (log, response) in logs.iter().zip(responses) {
@@ -57,7 +56,7 @@ pub(super) async fn list(
         // If two logs have a stream with the same name, the newer one counts.
         page.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
         page.dedup_by(|next, first| next.name == first.name);
-        page.truncate(PAGE);
+        page.truncate(PAGE_STREAMS);
         print(&page)?;
         match page.pop() {
             Some(stream) => last = Some(stream.name),
@@ -73,11 +72,12 @@ pub(super) async fn list(
 
 /// The logs that can have streams below `prefix`.
 async fn find_logs(client: &Client, prefix: &str) -> Result<Vec<u32>, Failure> {
-    if let Ok(logs) = timeout(REQUEST_MAX, client.logs_for_prefix(prefix)).await {
+    if let Ok(logs) = timeout(REQUEST_TIMEOUT, client.logs_for_prefix(prefix)).await {
         return Ok(logs?);
     }
-    // Log 1 has the list of logs, and no leader.
-    let status = connecting::parse(&client.status().await?)?;
+
+    // The list of logs is in log 1, which has no leader. The status of any node is used instead.
+    let status = connecting::parse_json(&client.status().await?)?;
     let logs: Vec<u32> = replicas_of(&status).iter().map(|replica| replica.log).collect();
     if logs.len() == 1 {
         // There is nothing else to list meanwhile, and this server may not know all logs.

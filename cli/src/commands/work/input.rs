@@ -14,10 +14,10 @@ use std::time::UNIX_EPOCH;
 use cairnlog_replication::StreamRecord;
 
 use crate::args::RecordFormat;
-use crate::commands::read::format::{Shown, Sink};
+use crate::commands::read::format::{OutputRecord, RecordWriter};
 use crate::exit::{Context, Failure};
 
-const WHAT: &str = "the input of the command";
+const CONTEXT: &str = "the input of the command";
 
 /// What a pipe of an unprivileged process can hold on Linux.
 const PIPE_BYTES_MAX: usize = 1 << 20;
@@ -37,20 +37,21 @@ pub(super) struct Input {
 
 impl Input {
     pub(super) fn new(records: &[StreamRecord], format: RecordFormat) -> Result<Input, Failure> {
-        let mut file = unnamed_file().context(WHAT)?;
-        let mut sink = Sink::new(BufWriter::new(file.try_clone().context(WHAT)?), format);
+        let mut file = unnamed_file().context(CONTEXT)?;
+        let mut writer =
+            RecordWriter::new(BufWriter::new(file.try_clone().context(CONTEXT)?), format);
         let mut starts = Vec::with_capacity(records.len());
         for record in records {
-            starts.push(file.stream_position().context(WHAT)?);
-            let written = sink.write(&Shown::from(record)).and_then(|()| sink.flush());
-            written.map_err(|failure| failure.and(&format!("this is {WHAT}")))?;
+            starts.push(file.stream_position().context(CONTEXT)?);
+            let written = writer.write(&OutputRecord::from(record)).and_then(|()| writer.flush());
+            written.map_err(|failure| failure.and(&format!("this is {CONTEXT}")))?;
         }
-        let bytes = file.stream_position().context(WHAT)?;
+        let bytes = file.stream_position().context(CONTEXT)?;
         if let Ok(reader) = filled_pipe(&file, bytes) {
             return Ok(Input { source: Source::Pipe { reader, bytes }, starts });
         }
-        file.rewind().context(WHAT)?;
-        // If this fails, `records_read` cannot tell that nothing was read.
+        file.rewind().context(CONTEXT)?;
+        // If this fails, `records_read` cannot detect that nothing was read.
         let _ = file.set_times(FileTimes::new().set_accessed(UNIX_EPOCH));
         Ok(Input { source: Source::File(file), starts })
     }
@@ -73,7 +74,8 @@ impl Source {
             }
             Source::File(file) => {
                 let offset = (&*file).stream_position().ok()?;
-                // A command that opens `/dev/stdin` has an offset of its own.
+                // A command that opens `/dev/stdin` has an offset of its own. So offset 0 only
+                // counts if the access time shows that nothing was read.
                 let accessed = file.metadata().and_then(|metadata| metadata.accessed()).ok()?;
                 (offset > 0 || accessed == UNIX_EPOCH).then_some(offset)
             }
@@ -92,8 +94,10 @@ impl AsFd for Input {
 
 /// A pipe with the first `bytes` of a file, whose other end is closed. Fails if they do not fit.
 fn filled_pipe(file: &File, bytes: u64) -> io::Result<PipeReader> {
-    let fitting = usize::try_from(bytes).ok().filter(|bytes| *bytes <= PIPE_BYTES_MAX);
-    let mut content = vec![0; fitting.ok_or(io::ErrorKind::FileTooLarge)?];
+    let mut content = match usize::try_from(bytes) {
+        Ok(bytes) if bytes <= PIPE_BYTES_MAX => vec![0; bytes],
+        _ => return Err(io::ErrorKind::FileTooLarge.into()),
+    };
     file.read_exact_at(&mut content, 0)?;
     let (reader, mut writer) = io::pipe()?;
     #[cfg(target_os = "linux")]
@@ -126,14 +130,16 @@ pub(super) fn has_several_lines(record: &StreamRecord, format: RecordFormat) -> 
 /// from other records.
 pub(super) fn first_run(records: &[StreamRecord], format: RecordFormat) -> &[StreamRecord] {
     let mut bytes = 0;
-    let fitting = records.iter().take_while(|record| {
+    for (index, record) in records.iter().enumerate() {
         let length = record.record.data.len();
         bytes += match format {
             RecordFormat::Raw => length + 1,
             // Enough for Base64, and for text with few control characters.
-            _ => 2 * length + JSON_FIELDS_BYTES,
+            RecordFormat::Json => 2 * length + JSON_FIELDS_BYTES,
         };
-        bytes <= PIPE_BYTES_MAX && !has_several_lines(record, format)
-    });
-    &records[..fitting.count().max(1).min(records.len())]
+        if bytes > PIPE_BYTES_MAX || has_several_lines(record, format) {
+            return &records[..index.max(1)];
+        }
+    }
+    records
 }

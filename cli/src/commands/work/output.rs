@@ -7,8 +7,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::Duration;
 
-use cairnlog_replication::wire::frame::FRAME_BYTES_MAX;
-use cairnlog_replication::wire::request::RECORDS_MAX;
+use cairnlog_replication::internals::{FRAME_BYTES_MAX, RECORDS_MAX};
 use rustix::io::Errno;
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::timeout;
@@ -18,7 +17,7 @@ use crate::output::print_message;
 const BYTES_MAX: usize = FRAME_BYTES_MAX;
 const READ_BYTES: usize = 64 << 10;
 /// After the end of the command, its children get this time for their output.
-const REST_MAX: Duration = Duration::from_secs(2);
+const LATE_OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Output {
@@ -29,7 +28,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Returns also the standard output for the command.
+    /// Collects the output through a pipe. Also returns the standard output for the command.
     pub(super) fn collected() -> io::Result<(Output, OwnedFd)> {
         let (reader, writer) = io::pipe()?;
         let pipe = Receiver::from_owned_fd(reader.into())?;
@@ -63,7 +62,7 @@ impl Output {
     pub(super) async fn finish(mut self) -> Result<Vec<u8>, String> {
         self.read_available()?;
         let bytes_at_end = self.bytes.len();
-        if let Ok(read) = timeout(REST_MAX, self.read_to_end()).await {
+        if let Ok(read) = timeout(LATE_OUTPUT_TIMEOUT, self.read_to_end()).await {
             return read.map(|()| self.bytes);
         }
         // On a busy machine, the time may have passed with output in the pipe.
@@ -79,7 +78,7 @@ impl Output {
         print_message(format_args!(
             "warning: a child of the command still has its standard output {} s after its end. \
              Lines that the child completes from now on are not stored",
-            REST_MAX.as_secs()
+            LATE_OUTPUT_TIMEOUT.as_secs()
         ));
         Ok(self.bytes)
     }
@@ -96,7 +95,7 @@ impl Output {
         Ok(())
     }
 
-    /// Cancel safe.
+    /// Reads until the pipe is closed. Cancel safe.
     async fn read_to_end(&mut self) -> Result<(), String> {
         let mut buffer = vec![0; READ_BYTES];
         while let Some(pipe) = &self.pipe {

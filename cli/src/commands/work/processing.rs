@@ -37,7 +37,7 @@ enum Halt {
     Failed(String),
     /// The worker stops. The records come back at once.
     Stopped,
-    /// The records are no longer those of this worker. Why was reported.
+    /// The records are no longer those of this worker. The reason has been reported.
     Abandoned,
     /// The worker cannot continue. The records come back at once.
     Fatal(Failure),
@@ -69,6 +69,8 @@ impl Worker<'_> {
                 drop(renewal);
                 return self.give_back(claim, &part, halt).await;
             }
+
+            // The next part begins after the committed one, and has not failed yet.
             part.from = part.to;
             part.first = part.to;
             part.attempt = 1;
@@ -122,13 +124,13 @@ impl Worker<'_> {
                 () = self.stopping.reached(Stop::AfterRun) => {}
             }
         }
-        if self.stopping.is_asked() {
+        if self.stopping.is_requested() {
             return Err(Halt::Stopped);
         }
         if records.iter().any(|record| has_several_lines(record, self.args.format)) {
             print_message(format_args!(
-                "warning: record {first} of {stream:?} has a newline, so the command gets it alone, \
-                 as several lines. With --format json, each record is one line"
+                "warning: record {first} of {stream:?} has a newline, so the command gets it \
+                 alone, as several lines. With --format json, each record is one line"
             ));
         }
         let run = Run { args: self.args, stopping: self.stopping, claim: part, records };
@@ -187,7 +189,7 @@ impl Worker<'_> {
     /// Gives the rest of a claim back, from `part` on.
     async fn give_back(&self, claim: &Claim, part: &Claim, halt: Halt) -> Result<(), Failure> {
         let (pause, reason) = match halt {
-            Halt::Failed(reason) => (PAUSE_SECONDS_MAX.min(1 << part.attempt.min(6)), reason),
+            Halt::Failed(reason) => (backoff_seconds(part.attempt), reason),
             Halt::Stopped => (0, "the worker stops".to_owned()),
             Halt::Abandoned => return Ok(()),
             Halt::Unreachable(failure) => return Err(failure),
@@ -202,11 +204,17 @@ impl Worker<'_> {
         Ok(())
     }
 
+    /// Changes the time left of a claim, so that other runs get its records after `seconds`.
     async fn keep_for(&self, claim: &Claim, seconds: u64) {
         // If the request is lost, the claim expires by itself.
         let kept = self.client.keep_claim(claim, seconds);
         let _ = self.stopping.unless_late(Stop::AfterRun, kept).await;
     }
+}
+
+/// The pause after a failed attempt: 2 s, 4 s, 8 s and so on, up to [`PAUSE_SECONDS_MAX`].
+fn backoff_seconds(attempt: u32) -> u64 {
+    2_u64.saturating_pow(attempt).min(PAUSE_SECONDS_MAX)
 }
 
 /// What follows if the log refuses a result.
@@ -224,7 +232,7 @@ fn in_another_log(flag: &str, error: &ClientError) -> Halt {
     Halt::Fatal(failure.and(&advice))
 }
 
-/// Renews a claim until this is dropped.
+/// A task that renews a claim. Dropping the `Renewal` aborts the task.
 struct Renewal {
     is_lost: watch::Receiver<bool>,
     _task: JoinSet<()>,

@@ -1,4 +1,4 @@
-//! Commits records together with what came of them: lines for `--results`, or a dead letter for
+//! Commits records together with their outcome: lines for `--results`, or a dead letter for
 //! `--failed`.
 
 use std::fmt::Display;
@@ -12,10 +12,10 @@ use serde_json::json;
 use crate::args::WorkArgs;
 use crate::output::print_message;
 
-/// Before the name of `--failed`, this names the stream that tells where dead letters come from.
+/// This prefix and the name of `--failed` form the stream with the origin of each dead letter.
 /// A suffix would put that stream below the prefixes from which programs read dead letters.
 const ORIGINS_PREFIX: &str = "origins/";
-/// How often other workers may be faster with their dead letters.
+/// The most retries of a dead letter after another worker has appended one first.
 const RACES_MAX: usize = 100;
 
 /// Whether the worker would claim the records of this stream.
@@ -78,7 +78,8 @@ impl DeadLetter<'_> {
             self.store_with_origin(client, &origins).await
         };
         match stored {
-            // The origin is no reason to hold up a stream.
+            // If the origin is refused, the dead letter is stored alone, so that the work
+            // continues.
             Err(ClientError::Stream(error)) => {
                 self.store_alone(client).await?;
                 warn_of_missing_origin(&origins, &error);

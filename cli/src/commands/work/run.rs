@@ -111,18 +111,20 @@ impl Run<'_> {
         if let Some(code) = ended.code.filter(|code| *code != 0) {
             return Some(failed(&format!("exit code {code}")));
         }
-        // A signal to the process of the command alone is invisible, except in its input.
-        let may_be_signalled = self.stopping.is_asked() || ended.signal_from_inside.is_some();
-        let has_broken_off = (1..self.records.len()).contains(&input.records_read());
-        if may_be_signalled && has_broken_off {
+        // A signal to the process of the command alone is invisible to the supervisor. Its only
+        // trace is that the command has not read all its input.
+        let may_be_signalled = self.stopping.is_requested() || ended.signal_from_inside.is_some();
+        let has_read_partly = (1..self.records.len()).contains(&input.records_read());
+        if may_be_signalled && has_read_partly {
             return Some(self.signalled("it has stopped reading its input after a signal"));
         }
         None
     }
 
-    /// A service manager may signal worker and command together.
+    /// The verdict on a command that got a signal. A service manager may signal worker and command
+    /// together, which is not a failed attempt.
     fn signalled(&self, reason: &str) -> Verdict {
-        if self.stopping.is_asked() { Verdict::Interrupted } else { failed(reason) }
+        if self.stopping.is_requested() { Verdict::Interrupted } else { failed(reason) }
     }
 
     async fn succeed(&self, output: Output, input: &Input) -> Verdict {

@@ -9,7 +9,7 @@ use crate::exit::Failure;
 use crate::signals::Signals;
 
 /// A worker that has to stop waits this long for a response of the servers.
-const RESPONSE_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// When the worker has to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -19,6 +19,7 @@ pub(super) enum Stop {
     Now,
 }
 
+/// Observes the stop that signals have requested so far.
 pub(super) struct Stopping(watch::Receiver<Stop>);
 
 impl Stopping {
@@ -34,17 +35,18 @@ impl Stopping {
         Ok(Stopping(receiver))
     }
 
-    pub(super) fn is_asked(&self) -> bool {
+    pub(super) fn is_requested(&self) -> bool {
         *self.0.borrow() > Stop::Never
     }
 
-    /// Returns when the signals have come that ask for `stop`.
+    /// Returns when signals have requested `stop`, or a more urgent one.
     pub(super) async fn reached(&self, stop: Stop) {
         // The sender ends only after `Stop::Now`.
-        let _ = self.0.clone().wait_for(|asked| *asked >= stop).await;
+        let _ = self.0.clone().wait_for(|requested| *requested >= stop).await;
     }
 
-    /// The result of a request, or `None` if it takes [`RESPONSE_MAX`] after `stop` was reached.
+    /// The result of a request, or `None` if it takes [`RESPONSE_TIMEOUT`] after `stop` was
+    /// reached.
     pub(super) async fn unless_late<T>(
         &self,
         stop: Stop,
@@ -52,7 +54,7 @@ impl Stopping {
     ) -> Option<T> {
         let late = async {
             self.reached(stop).await;
-            sleep(RESPONSE_MAX).await;
+            sleep(RESPONSE_TIMEOUT).await;
         };
         tokio::select! {
             biased;

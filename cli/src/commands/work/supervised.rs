@@ -16,9 +16,9 @@ use tokio::time::{sleep, timeout};
 use super::descendants::{outside_of_group, signal_outside_of_group};
 use super::supervisor::{ARGUMENT, Report};
 
-/// A process group that is asked to end gets this time before it is killed.
-const END_MAX: Duration = Duration::from_secs(10);
-const LOOK_INTERVAL: Duration = Duration::from_millis(50);
+/// A process group that has received SIGTERM gets this time before it is killed.
+const TERMINATE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Dropping this ends the supervisor, and leaves the processes of the command alone.
 pub(super) struct Supervised {
@@ -41,8 +41,8 @@ impl Supervised {
         let (socket, other_end) = UnixStream::pair()?;
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(2))];
         let mut attached = SendAncillaryBuffer::new(&mut space);
-        let has_room = attached.push(SendAncillaryMessage::ScmRights(&files));
-        assert!(has_room, "the space is made for two files");
+        let has_space = attached.push(SendAncillaryMessage::ScmRights(&files));
+        assert!(has_space, "the space is made for two files");
         sendmsg(&socket, &[IoSlice::new(&[0])], &mut attached, SendFlags::empty())?;
         socket.set_nonblocking(true)?;
         let socket = tokio::net::UnixStream::from_std(socket)?;
@@ -83,7 +83,8 @@ impl Supervised {
         }
     }
 
-    /// Ends all processes of the command: with SIGTERM, and after [`END_MAX`] with SIGKILL.
+    /// Ends all processes of the command: with SIGTERM, and after [`TERMINATE_TIMEOUT`] with
+    /// SIGKILL.
     pub(super) async fn end_group(&mut self) {
         let Some(group) = self.group else { return };
         let supervisor = Pid::from_child(&self.supervisor);
@@ -96,10 +97,10 @@ impl Supervised {
             while test_kill_process_group(group).is_ok()
                 || !outside_of_group(supervisor, group).is_empty()
             {
-                sleep(LOOK_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(END_MAX, ended).await.is_err() {
+        if timeout(TERMINATE_TIMEOUT, ended).await.is_err() {
             self.signal(group, Signal::KILL);
         }
     }
@@ -116,7 +117,8 @@ impl Drop for Supervised {
         if let Some(group) = self.group.filter(|_| !self.has_ended) {
             self.signal(group, Signal::KILL);
         }
-        // Before the socket closes: the supervisor would take that for the death of the worker.
+        // The supervisor is killed before the socket closes, which it would mistake for the death
+        // of the worker.
         let _ = self.supervisor.kill();
         let _ = self.supervisor.wait();
     }

@@ -85,15 +85,15 @@ fn supervise(command: &[OsString]) -> io::Result<()> {
     };
     // This fails only if the group is gone.
     let _ = setpgid(None, Some(group));
-    let watched = watch(&worker, group, &mut signals);
+    let result = watch(&worker, group, &mut signals);
     // Only an error leads here: otherwise the worker kills this process, or dies itself.
     kill_command(group);
-    watched
+    result
 }
 
 fn kill_command(group: Pid) {
     signal_outside_of_group(getpid(), group, Signal::KILL);
-    // Last, because this process may be in the group.
+    // The group is killed last, because this process may be in the group.
     let _ = kill_process_group(group, Signal::KILL);
 }
 
@@ -153,7 +153,8 @@ fn wait_for_end(
             Ok(Some((adopted, _))) if adopted != group => continue,
             waited => waited?.map(|(_, status)| status),
         };
-        // After the wait, so that the signal that has ended the command is among them.
+        // Signals are collected after the wait, so that they include one that has ended the
+        // command.
         received.extend(signals.pending());
         let stopped_by = status.and_then(|status| status.stopping_signal());
         let mut needs_terminal = stopped_by.is_some_and(|signal| TERMINAL.contains(&signal));

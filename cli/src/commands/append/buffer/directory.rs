@@ -1,10 +1,10 @@
 //! Opens the directory of a buffer: chooses segments that fit the disk, and repairs damage.
 //!
 //! Invariants
-//!  D1. A log of another program is never repaired.
-//!                                  test `a_damaged_log_that_is_no_buffer_stays` in tests/buffer.rs
-//!  D2. The disk has room for two segments, because a segment is dropped only after the next one
-//!      has begun.                              test `a_small_disk_is_enough` in tests/buffer.rs
+//!  BUFFERDIR-1. A log of another program is never repaired.
+//!               Test: `a_damaged_log_that_is_no_buffer_stays` in tests/buffer.rs.
+//!  BUFFERDIR-2. The disk has space for two segments, because a segment is dropped only after the
+//!               next one has begun. Test: `a_small_disk_is_enough` in tests/buffer.rs.
 
 use std::fs::{self, File};
 use std::ops::ControlFlow;
@@ -15,34 +15,34 @@ use cairnlog_engine::offline::{Inspected, inspect, repair};
 use cairnlog_engine::{Config, Log, Verdict};
 use rustix::process::geteuid;
 
-use super::Saved;
-use crate::commands::place;
+use super::saved::Saved;
+use crate::commands::open;
 use crate::exit::{Context, Failure};
 use crate::output::print_message;
 
-/// Room for the longest line. Each start reads about as much.
+/// Space for the longest line. Each start reads about as much.
 const SEGMENT_BYTES: u64 = 17 << 20;
-/// Room for the longest batch of short lines.
+/// Space for the longest batch of short lines.
 const SEGMENT_BYTES_MIN: u64 = 512 << 10;
-/// Room for the other files of a log, and for the file system's own needs.
+/// Space for the other files of a log, and for the file system's own needs.
 const OTHER_BYTES: u64 = 1 << 20;
-/// A smaller disk gets segments of at most a quarter of its room.
-const SMALL_SEGMENTS: u64 = 4;
-const ROOM_BYTES_MIN: u64 = SMALL_SEGMENTS * SEGMENT_BYTES_MIN;
+/// A smaller disk gets segments of at most a quarter of its space.
+const SEGMENTS_ON_SMALL_DISK: u64 = 4;
+const SPACE_BYTES_MIN: u64 = SEGMENTS_ON_SMALL_DISK * SEGMENT_BYTES_MIN;
 
 /// The space that a buffer has on its disk.
 #[derive(Clone, Copy, Debug, Default)]
-struct Room {
+struct Space {
     free_bytes: u64,
     /// The segment files that it has already.
     own_bytes: u64,
-    /// The longest of them.
+    /// The length of the longest of these files.
     longest_bytes: u64,
 }
 
-impl Room {
+impl Space {
     /// `None` if the file system does not report its size.
-    fn of(directory: &Path) -> Option<Room> {
+    fn of(directory: &Path) -> Option<Space> {
         let path = absolute(directory).ok()?;
         let disk = path.ancestors().find_map(|path| rustix::fs::statvfs(path).ok())?;
         if disk.f_blocks == 0 {
@@ -50,46 +50,49 @@ impl Room {
         }
         let free_blocks = if geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };
         let free_bytes = free_blocks.saturating_mul(disk.f_frsize);
-        let mut room = Room { free_bytes, ..Room::default() };
+        let mut space = Space { free_bytes, ..Space::default() };
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             if entry.path().extension().is_some_and(|ending| ending == "seg" || ending == "spare") {
                 let bytes = entry.metadata().map_or(0, |metadata| metadata.len());
-                room.own_bytes = room.own_bytes.saturating_add(bytes);
-                room.longest_bytes = room.longest_bytes.max(bytes);
+                space.own_bytes = space.own_bytes.saturating_add(bytes);
+                space.longest_bytes = space.longest_bytes.max(bytes);
             }
         }
-        Some(room)
+        Some(space)
     }
 
     fn bytes(self) -> u64 {
         self.free_bytes.saturating_add(self.own_bytes)
     }
 
-    /// The length of new segments. `None` if there is no room for a new buffer. One that exists
+    /// The length of new segments. `None` if there is no space for a new buffer. One that exists
     /// always opens, because its lines must be sent.
     fn segment_bytes(self) -> Option<u64> {
         if self.bytes() >= 2 * SEGMENT_BYTES + OTHER_BYTES {
             return Some(SEGMENT_BYTES);
         }
-        if self.own_bytes == 0 && self.bytes() < ROOM_BYTES_MIN {
+        if self.own_bytes == 0 && self.bytes() < SPACE_BYTES_MIN {
             return None;
         }
+
+        // Two new segments must fit next to the longest old one, which may still hold lines.
         let beside_longest = (self.bytes() - self.longest_bytes) / 2;
-        let most = beside_longest.min(self.bytes() / SMALL_SEGMENTS).max(SEGMENT_BYTES_MIN);
+        let bytes_max =
+            beside_longest.min(self.bytes() / SEGMENTS_ON_SMALL_DISK).max(SEGMENT_BYTES_MIN);
         // A power of two rarely changes between starts, so that the files are reused.
-        Some(1 << most.ilog2())
+        Some(1 << bytes_max.ilog2())
     }
 }
 
 /// The settings of the log in this directory.
 pub(super) fn config(directory: &Path) -> Result<Config, Failure> {
     let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
-    if let Some(room) = Room::of(directory) {
+    if let Some(space) = Space::of(directory) {
         let name = directory.display();
-        let bytes = room.bytes();
-        let Some(segment_bytes) = room.segment_bytes() else {
+        let bytes = space.bytes();
+        let Some(segment_bytes) = space.segment_bytes() else {
             return Err(format!(
-                "{name}: the disk has {bytes} bytes free, and a buffer needs {ROOM_BYTES_MIN}: \
+                "{name}: the disk has {bytes} bytes free, and a buffer needs {SPACE_BYTES_MIN}: \
                  free some space, or use another --buffer"
             )
             .into());
@@ -105,7 +108,7 @@ pub(super) fn config(directory: &Path) -> Result<Config, Failure> {
     }
     config.parity = false;
     config.fork_reserve_bytes = 0;
-    // Most starts need little room, and should not wait for a whole segment.
+    // Most starts need little space, and should not wait for a whole segment.
     config.prewrites_segments = false;
     Ok(config)
 }
@@ -113,7 +116,7 @@ pub(super) fn config(directory: &Path) -> Result<Config, Failure> {
 /// Opens the log. A damaged buffer is repaired first: the program that writes the input cannot
 /// wait for an operator.
 pub(super) fn open(directory: &Path, config: &Config) -> Result<Log, Failure> {
-    let failure = match place::open_log(directory, config.clone()) {
+    let failure = match open::log(directory, config.clone()) {
         Ok((log, _)) => return Ok(log),
         Err(failure) => failure,
     };
@@ -127,7 +130,7 @@ pub(super) fn open(directory: &Path, config: &Config) -> Result<Log, Failure> {
         let path = directory.join(kept);
         print_message(format_args!("{} is the damaged file, and can be removed", path.display()));
     }
-    let (log, _) = place::open_log(directory, config.clone())?;
+    let (log, _) = open::log(directory, config.clone())?;
     Ok(log)
 }
 
@@ -179,11 +182,11 @@ mod tests {
     #[test]
     fn two_segments_always_fit() {
         for free_bytes in (0..80 << 20).step_by(100_000) {
-            match (Room { free_bytes, ..Room::default() }).segment_bytes() {
+            match (Space { free_bytes, ..Space::default() }).segment_bytes() {
                 Some(bytes) => assert!(2 * bytes + OTHER_BYTES <= free_bytes, "{free_bytes}"),
-                None => assert!(free_bytes < ROOM_BYTES_MIN),
+                None => assert!(free_bytes < SPACE_BYTES_MIN),
             }
-            let used = Room { free_bytes, own_bytes: SEGMENT_BYTES, longest_bytes: SEGMENT_BYTES };
+            let used = Space { free_bytes, own_bytes: SEGMENT_BYTES, longest_bytes: SEGMENT_BYTES };
             let bytes = used.segment_bytes().unwrap();
             assert!(bytes <= free_bytes.max(SEGMENT_BYTES_MIN), "{free_bytes}");
         }

@@ -1,4 +1,5 @@
-//! Under which producer the servers know the lines of a buffer, and how many of them they have.
+//! The mark of a buffer: the producer under which the servers know its lines, and how many of the
+//! lines they have.
 //!
 //! The servers compare numbers, not lines. A buffer may be a copy, for example from a machine
 //! image, and nothing in its directory shows that. So each start of the command gives the lines
@@ -15,9 +16,8 @@
 //! copy changes to a new producer.
 //!
 //! Invariants
-//!  M1. A line counts as stored only if the servers got that line.
-//!                                         test `a_copy_of_a_buffer_loses_no_line` in
-//!                                         tests/buffer.rs
+//!  MARK-1. A line counts as stored only if the servers got that line.
+//!          Test: `a_copy_of_a_buffer_loses_no_line` in tests/buffer.rs.
 
 use std::hash::{BuildHasher, RandomState};
 
@@ -35,17 +35,18 @@ const CONTINUED_LINES_MAX: u64 = 1 << 24;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::commands::append) struct Mark {
     /// The producer under which the servers know the lines from `base` on.
-    pub(in crate::commands::append) id: u128,
+    id: u128,
+    /// The first line of this producer.
     base: u64,
     /// The servers have all lines before this one.
-    pub(in crate::commands::append) sent: u64,
+    sent: u64,
     /// Replaces `id` in a stream. Versions without this field use `id`, which the stream does not
     /// know, and so never mistake the epoch of an earlier start for a number of lines.
     #[serde(default)]
     continued: Option<Continued>,
     /// The lines from this one on came from a later start, and need another producer.
     #[serde(default)]
-    pub(super) end: Option<u64>,
+    end: Option<u64>,
 }
 
 /// The producer of an earlier start, which a stream knows already.
@@ -64,6 +65,25 @@ impl Mark {
     /// A new producer, for the lines from `sent` on.
     pub(super) fn new(sent: u64) -> Mark {
         Mark { id: random().into(), base: sent, sent, continued: None, end: None }
+    }
+
+    /// The id of the producer in a log.
+    pub(in crate::commands::append) fn id(&self) -> u128 {
+        self.id
+    }
+
+    /// The first line that the servers are not known to have.
+    pub(in crate::commands::append) fn sent(&self) -> u64 {
+        self.sent
+    }
+
+    pub(super) fn set_sent(&mut self, next_line: u64) {
+        self.sent = next_line;
+    }
+
+    /// The first line that needs another producer. `None` if this producer sends all lines.
+    pub(super) fn end(&self) -> Option<u64> {
+        self.end
     }
 
     /// The name of the producer in a stream.
@@ -86,8 +106,8 @@ impl Mark {
         self.first_number().saturating_add(line.saturating_sub(self.base))
     }
 
-    /// The mark of a start that finds this one, and lines up to `end`. `stream` is where the
-    /// lines of that start go.
+    /// The mark for a new start, which finds this mark and lines up to `end` in the buffer.
+    /// `stream` is where the lines of that start go.
     pub(super) fn restarted(self, end: u64, stream: Option<&str>) -> Mark {
         if self.sent < end {
             return Mark { end: Some(self.end.unwrap_or(end).min(end)), ..self };
@@ -107,6 +127,7 @@ impl Mark {
             return Mark { sent: stored, ..self };
         }
         match self.end {
+            // The original of this buffer has sent all lines that this copy shares with it.
             Some(end) if stored > end && stored - end <= CONTINUED_LINES_MAX => Mark::new(end),
             // The servers have forgotten the producer, their log was rolled back, or a copy of
             // this buffer has taken the producer.

@@ -1,11 +1,11 @@
-//! The place of a log, a directory or servers: `--dir`, `--server` and `--tls-dir` of the commands that
-//! accept both.
+//! The location of a log, a directory or servers: `--dir`, `--server` and `--tls-dir` of the
+//! commands that accept both.
 //!
 //! Invariants
-//!  P1. There is exactly one place. Flags take precedence over the environment: `--server` wins over
-//!      `CAIRNLOG_DIR`.                                                 test `there_is_one_place`
-//!  P2. A flag without a meaning at this place is refused. The same setting from the environment is ignored.
-//!                                                                      test `flags_go_with_a_place`
+//!  LOCATION-1. There is exactly one location. Flags take precedence over the environment:
+//!              `--server` wins over `CAIRNLOG_DIR`. Test: `there_is_one_place`.
+//!  LOCATION-2. A flag without a meaning at this location is refused. The same setting from the
+//!              environment is ignored. Test: `flags_go_with_a_place`.
 
 use std::path::{Path, PathBuf};
 
@@ -15,10 +15,11 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args as ClapArgs, Command, Error, FromArgMatches, value_parser};
 
-use super::{Format, milliseconds};
+use super::units::milliseconds;
+use super::values::Format;
 
-/// The address of a server that was given none.
-pub(super) const LISTEN: &str = "127.0.0.1:7400";
+/// The default address of a server.
+pub(super) const DEFAULT_ADDRESS: &str = "127.0.0.1:7400";
 
 /// Flags that need `--dir`.
 const DIRECTORY_FLAGS: [&str; 7] =
@@ -29,7 +30,7 @@ const SERVER_FLAGS: [&str; 6] =
     ["buffer", "log_id", "min_lsn", "round_trip_ms", "tls_dir", "visibility"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum Location {
     Directory(PathBuf),
     Servers(Cluster),
 }
@@ -56,13 +57,13 @@ pub(crate) struct Cluster {
 }
 
 /// For commands that need servers.
-pub(super) fn named(arg: Arg) -> Arg {
+pub(super) fn require_servers(arg: Arg) -> Arg {
     if arg.get_id() == "servers" { arg.required(true) } else { arg }
 }
 
-/// For commands that ask the server on this machine by default.
-pub(super) fn here(arg: Arg) -> Arg {
-    if arg.get_id() == "servers" { arg.default_value(LISTEN) } else { arg }
+/// For commands that use the server on this machine by default.
+pub(super) fn default_to_local_server(arg: Arg) -> Arg {
+    if arg.get_id() == "servers" { arg.default_value(DEFAULT_ADDRESS) } else { arg }
 }
 
 /// The flags, before they are checked against each other.
@@ -77,7 +78,7 @@ struct Flags {
     log: WhichLog,
 }
 
-impl ClapArgs for Place {
+impl ClapArgs for Location {
     fn augment_args(command: Command) -> Command {
         Flags::augment_args(command)
     }
@@ -87,37 +88,40 @@ impl ClapArgs for Place {
     }
 }
 
-impl FromArgMatches for Place {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Place, Error> {
-        let is_flag = |id| is_flag(matches, id);
+impl FromArgMatches for Location {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Location, Error> {
         let flags = Flags::from_arg_matches(matches)?;
         let has_servers = !flags.cluster.servers.is_empty();
-        let servers_win = is_flag("servers") && !is_flag("directory");
-        let directory_wins = is_flag("directory") && !is_flag("servers");
-        match flags.directory {
+        let directory = match flags.directory {
             None if !has_servers => {
                 let text = "no log given: use --dir DIR or --server ADDR";
-                Err(Error::raw(ErrorKind::MissingRequiredArgument, text))
+                return Err(Error::raw(ErrorKind::MissingRequiredArgument, text));
             }
-            Some(path) if !has_servers || directory_wins => {
-                refuse(matches, &SERVER_FLAGS, "--server, not with --dir")?;
-                refuse_cluster_ack(matches)?;
-                let found = flags.log.directory(&path);
-                found.map(Place::Directory).map_err(|text| Error::raw(ErrorKind::Io, text))
+            // Both are set, so the one on the command line wins over the one in the environment.
+            Some(directory) if has_servers => {
+                if is_flag(matches, "directory") == is_flag(matches, "servers") {
+                    let text = "use either --dir or --server, not both";
+                    return Err(Error::raw(ErrorKind::ArgumentConflict, text));
+                }
+                is_flag(matches, "directory").then_some(directory)
             }
-            Some(_) if !servers_win => {
-                let text = "use either --dir or --server, not both";
-                Err(Error::raw(ErrorKind::ArgumentConflict, text))
-            }
-            _ => {
-                refuse(matches, &DIRECTORY_FLAGS, "--dir, not with --server")?;
-                Ok(Place::Servers(Cluster { log: flags.log.number, ..flags.cluster }))
-            }
+            directory => directory,
+        };
+
+        let Some(directory) = directory else {
+            refuse(matches, &DIRECTORY_FLAGS, "--dir, not with --server")?;
+            return Ok(Location::Servers(Cluster { log: flags.log.number, ..flags.cluster }));
+        };
+        refuse(matches, &SERVER_FLAGS, "--server, not with --dir")?;
+        refuse_cluster_ack(matches)?;
+        match flags.log.directory(&directory) {
+            Ok(directory) => Ok(Location::Directory(directory)),
+            Err(text) => Err(Error::raw(ErrorKind::Io, text)),
         }
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
-        *self = Place::from_arg_matches(matches)?;
+        *self = Location::from_arg_matches(matches)?;
         Ok(())
     }
 }
@@ -128,18 +132,23 @@ fn is_flag(matches: &ArgMatches, id: &str) -> bool {
     exists && matches.value_source(id) == Some(ValueSource::CommandLine)
 }
 
-/// Refuses flags that have no meaning at this place.
+/// Refuses flags that have no meaning at this location.
 fn refuse(matches: &ArgMatches, flags: &[&str], only_with: &str) -> Result<(), Error> {
     let Some(id) = flags.iter().find(|id| is_flag(matches, id)) else { return Ok(()) };
     let text = format!("--{} works only with {only_with}", id.replace('_', "-"));
     Err(Error::raw(ErrorKind::ArgumentConflict, text))
 }
 
+/// Refuses `--ack quorum` and `--ack all`, which a directory cannot reach.
 fn refuse_cluster_ack(matches: &ArgMatches) -> Result<(), Error> {
-    let ack = matches.try_get_one::<Ack>("ack").ok().flatten().filter(|_| is_flag(matches, "ack"));
-    let Some(ack) = ack.filter(|ack| **ack > Ack::Local) else { return Ok(()) };
-    let text = format!("--ack {ack} works only with --server. With --dir, use --ack local");
-    Err(Error::raw(ErrorKind::ArgumentConflict, text))
+    if let Ok(Some(&ack)) = matches.try_get_one::<Ack>("ack")
+        && is_flag(matches, "ack")
+        && ack > Ack::Local
+    {
+        let text = format!("--ack {ack} works only with --server. With --dir, use --ack local");
+        return Err(Error::raw(ErrorKind::ArgumentConflict, text));
+    }
+    Ok(())
 }
 
 #[derive(Clone, Copy, Debug, ClapArgs)]
@@ -150,18 +159,29 @@ pub(crate) struct WhichLog {
 }
 
 impl WhichLog {
-    /// The directory of this log. `directory`: that of log 1.
-    pub(crate) fn directory(self, directory: &Path) -> Result<PathBuf, String> {
-        let Some(log) = self.number.filter(|log| *log > 1) else { return Ok(directory.to_owned()) };
-        let path = directory.join(LOGS_DIRECTORY).join(log.to_string());
-        let missing = || format!("there is no log {log} in {}", directory.display());
-        path.is_dir().then_some(path).ok_or_else(missing)
+    /// The directory of this log, if log 1 is in `root`.
+    pub(crate) fn directory(self, root: &Path) -> Result<PathBuf, String> {
+        let Some(log @ 2..) = self.number else { return Ok(root.to_owned()) };
+        let path = root.join(LOGS_DIRECTORY).join(log.to_string());
+        if !path.is_dir() {
+            return Err(format!("there is no log {log} in {}", root.display()));
+        }
+        Ok(path)
     }
 }
 
-/// The value of `--log` beside a [`Place`], which does not tell `--log 1` from no flag.
+/// Whether the user gave `--log`. The [`Location`] of a directory is the same for `--log 1` and for
+/// no flag.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct ChosenLog(pub(crate) Option<u32>);
+pub(crate) struct ChosenLog {
+    is_given: bool,
+}
+
+impl ChosenLog {
+    pub(crate) fn is_given(self) -> bool {
+        self.is_given
+    }
+}
 
 impl ClapArgs for ChosenLog {
     fn augment_args(command: Command) -> Command {
@@ -175,7 +195,7 @@ impl ClapArgs for ChosenLog {
 
 impl FromArgMatches for ChosenLog {
     fn from_arg_matches(matches: &ArgMatches) -> Result<ChosenLog, Error> {
-        WhichLog::from_arg_matches(matches).map(|log| ChosenLog(log.number))
+        WhichLog::from_arg_matches(matches).map(|log| ChosenLog { is_given: log.number.is_some() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {
@@ -188,7 +208,7 @@ impl FromArgMatches for ChosenLog {
 #[derive(Debug, ClapArgs)]
 pub(crate) struct Target {
     #[command(flatten)]
-    pub(crate) place: Place,
+    pub(crate) location: Location,
     #[command(flatten)]
     pub(crate) log: ChosenLog,
     /// Output format. `json` prints one object per line.
@@ -233,12 +253,12 @@ mod tests {
     use crate::args::{Args, Command};
     use clap::Parser;
 
-    fn place_of(arguments: &[&str]) -> Result<Place, Error> {
+    fn location_of(arguments: &[&str]) -> Result<Location, Error> {
         let args = Args::try_parse_from([&["cairnlog"], arguments].concat())?;
         match args.command {
-            Command::Append(args) => Ok(args.place),
-            Command::Read(args) => Ok(args.place),
-            Command::Bench(args) => Ok(args.target.place),
+            Command::Append(args) => Ok(args.location),
+            Command::Read(args) => Ok(args.location),
+            Command::Bench(args) => Ok(args.target.location),
             other => panic!("{other:?}"),
         }
     }
@@ -246,21 +266,21 @@ mod tests {
     #[test]
     fn there_is_one_place() {
         for command in ["append", "read", "bench"] {
-            let directory = place_of(&[command, "--dir", "x"]).unwrap();
-            assert_eq!(directory, Place::Directory("x".into()));
-            let servers = place_of(&[command, "--server", "a:1,b:2", "--tls-dir", "t"]).unwrap();
+            let directory = location_of(&[command, "--dir", "x"]).unwrap();
+            assert_eq!(directory, Location::Directory("x".into()));
+            let servers = location_of(&[command, "--server", "a:1,b:2", "--tls-dir", "t"]).unwrap();
             let expected = Cluster {
                 servers: vec!["a:1".to_owned(), "b:2".to_owned()],
                 tls_dir: Some("t".into()),
                 round_trip_ms: None,
                 log: None,
             };
-            assert_eq!(servers, Place::Servers(expected));
+            assert_eq!(servers, Location::Servers(expected));
             assert_eq!(
-                place_of(&[command, "--server", "a:1, b:2", "--tls-dir", "t"]).unwrap(),
+                location_of(&[command, "--server", "a:1, b:2", "--tls-dir", "t"]).unwrap(),
                 servers
             );
-            assert!(place_of(&[command]).is_err());
+            assert!(location_of(&[command]).is_err());
             for arguments in [
                 &["--dir", "x", "--server", "a:1"][..],
                 &["--dir", "x", "--tls-dir", "t"],
@@ -270,7 +290,7 @@ mod tests {
                 &["--server", "a:1 b:2"],
                 &["--server", "1=a:1"],
             ] {
-                assert!(place_of(&[&[command], arguments].concat()).is_err(), "{arguments:?}");
+                assert!(location_of(&[&[command], arguments].concat()).is_err(), "{arguments:?}");
             }
         }
     }
@@ -284,20 +304,20 @@ mod tests {
             &["bench", "--retain-bytes", "1"],
             &["bench", "--backend", "auto"],
         ] {
-            assert!(place_of(&[arguments, &["--dir", "x"]].concat()).is_ok(), "{arguments:?}");
-            let error = place_of(&[arguments, &["--server", "a:1"]].concat()).unwrap_err();
+            assert!(location_of(&[arguments, &["--dir", "x"]].concat()).is_ok(), "{arguments:?}");
+            let error = location_of(&[arguments, &["--server", "a:1"]].concat()).unwrap_err();
             assert!(error.to_string().contains(arguments[1]), "{error}");
         }
         for flag in [&["--visibility", "durable"][..], &["--min-lsn", "7"], &["--tls-dir", "t"]] {
             let read = [&["read"], flag].concat();
-            assert!(place_of(&[&read[..], &["--server", "a:1"]].concat()).is_ok(), "{flag:?}");
-            let error = place_of(&[&read[..], &["--dir", "x"]].concat()).unwrap_err();
+            assert!(location_of(&[&read[..], &["--server", "a:1"]].concat()).is_ok(), "{flag:?}");
+            let error = location_of(&[&read[..], &["--dir", "x"]].concat()).unwrap_err();
             assert!(error.to_string().contains(flag[0]), "{error}");
         }
         for ack in ["quorum", "all"] {
             let append = ["append", "--ack", ack];
-            assert!(place_of(&[&append[..], &["--server", "a:1"]].concat()).is_ok(), "{ack}");
-            let error = place_of(&[&append[..], &["--dir", "x"]].concat()).unwrap_err();
+            assert!(location_of(&[&append[..], &["--server", "a:1"]].concat()).is_ok(), "{ack}");
+            let error = location_of(&[&append[..], &["--dir", "x"]].concat()).unwrap_err();
             assert!(error.to_string().contains(ack), "{error}");
         }
     }

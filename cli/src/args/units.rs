@@ -1,0 +1,185 @@
+//! Parses sizes and times with units, such as `64MiB`, `8GB`, `90s`, `2h30m` and `7d`.
+//!
+//! A plain number counts in the unit that the name of the flag states.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+const SIZES: [(&str, u64); 10] = [
+    ("B", 1),
+    ("kB", 1000),
+    ("KB", 1000),
+    ("MB", 1_000_000),
+    ("GB", 1_000_000_000),
+    ("TB", 1_000_000_000_000),
+    ("KiB", 1 << 10),
+    ("MiB", 1 << 20),
+    ("GiB", 1 << 30),
+    ("TiB", 1 << 40),
+];
+const TIMES_MS: [(&str, u64); 5] =
+    [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
+
+/// Parses a size.
+pub(super) fn parse_bytes(text: &str) -> Result<u64, String> {
+    if let Ok(bytes) = text.parse() {
+        return Ok(bytes);
+    }
+    if let Some((quantity, "")) = Quantity::split_off(text)
+        && let Some(factor) = factor_of(&SIZES, quantity.unit)
+    {
+        let bytes = quantity.number.checked_mul(factor);
+        return bytes.ok_or_else(|| "too large: the limit is 2^64 - 1 bytes".to_owned());
+    }
+    let text = "expected a number of bytes, or one with kB, MB, GB, TB, KiB, MiB, GiB or TiB, for \
+                example 64MiB";
+    Err(text.to_owned())
+}
+
+/// A parser of whole seconds.
+pub(super) fn seconds(
+    range: RangeInclusive<u64>,
+) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
+    move |text| parse_time(text, "seconds", 1000, &range)
+}
+
+/// A parser of whole milliseconds.
+pub(super) fn milliseconds(
+    range: RangeInclusive<u64>,
+) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync {
+    move |text| parse_time(text, "milliseconds", 1, &range)
+}
+
+/// Parses the duration of a measurement, in seconds.
+pub(super) fn parse_duration(text: &str) -> Result<f64, String> {
+    let seconds = match text.parse() {
+        Ok(seconds) => seconds,
+        Err(_) => {
+            let ms = sum_ms(text).ok_or_else(|| expected_time_error("seconds"))?;
+            Duration::from_millis(ms).as_secs_f64()
+        }
+    };
+    if !(0.01..=86400.0).contains(&seconds) {
+        return Err("expected 0.01 to 86400 seconds".to_owned());
+    }
+    Ok(seconds)
+}
+
+/// Parses a time into a whole number of `unit`, which is `unit_ms` long.
+fn parse_time(
+    text: &str,
+    unit: &str,
+    unit_ms: u64,
+    range: &RangeInclusive<u64>,
+) -> Result<u64, String> {
+    let time = if let Ok(number) = text.parse() {
+        number
+    } else if let Some(ms) = sum_ms(text)
+        && ms.is_multiple_of(unit_ms)
+    {
+        ms / unit_ms
+    } else {
+        return Err(expected_time_error(unit));
+    };
+    if !range.contains(&time) {
+        return Err(format!("expected {} to {} {unit}", range.start(), range.end()));
+    }
+    Ok(time)
+}
+
+fn expected_time_error(unit: &str) -> String {
+    format!(
+        "expected a number of {unit}, or a time with ms, s, m, h or d, for example 90s, 2h30m or 7d"
+    )
+}
+
+/// The sum of the parts of a time such as `2h30m`, in milliseconds.
+pub(super) fn sum_ms(mut text: &str) -> Option<u64> {
+    let mut sum_ms = 0_u64;
+    loop {
+        let (quantity, rest) = Quantity::split_off(text)?;
+        let ms = quantity.number.checked_mul(factor_of(&TIMES_MS, quantity.unit)?)?;
+        sum_ms = sum_ms.checked_add(ms)?;
+        if rest.is_empty() {
+            return Some(sum_ms);
+        }
+        text = rest;
+    }
+}
+
+/// A number with its unit, such as `30m`.
+struct Quantity<'a> {
+    number: u64,
+    unit: &'a str,
+}
+
+impl Quantity<'_> {
+    /// Returns the quantity at the start of `text`, and the text after it.
+    fn split_off(text: &str) -> Option<(Quantity<'_>, &str)> {
+        let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+        let rest = rest.trim_start();
+        let unit_end = rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len());
+        let (unit, rest) = rest.split_at(unit_end);
+        Some((Quantity { number: number.parse().ok()?, unit }, rest.trim_start()))
+    }
+}
+
+fn factor_of(units: &[(&str, u64)], unit: &str) -> Option<u64> {
+    units.iter().find(|(name, _)| *name == unit).map(|(_, factor)| *factor)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sizes_have_units() {
+        for (text, bytes) in [
+            ("0", 0),
+            ("65536", 65536),
+            ("64KiB", 65536),
+            ("2 GiB", 2 << 30),
+            ("8TiB", 8 << 40),
+            ("8GB", 8_000_000_000),
+            ("64kB", 64_000),
+            ("18446744073709551615", u64::MAX),
+        ] {
+            assert_eq!(parse_bytes(text), Ok(bytes), "{text}");
+        }
+        for text in ["", "KiB", "-1", "1.5MiB", "64M", "1Mb", "1MiB1KiB", "1MiB 1", "1s"] {
+            assert!(parse_bytes(text).unwrap_err().contains("MiB, GiB or TiB"), "{text}");
+        }
+        assert!(parse_bytes("17179869184GiB").unwrap_err().contains("too large"));
+    }
+
+    #[test]
+    fn times_have_units() {
+        let all = 0..=u64::MAX;
+        for (text, in_seconds, in_ms) in [
+            ("7", Some(7), Some(7)),
+            ("18446744073709551615", Some(u64::MAX), Some(u64::MAX)),
+            ("7d", Some(604_800), Some(604_800_000)),
+            ("2h30m", Some(9000), Some(9_000_000)),
+            ("2h 30 m", Some(9000), Some(9_000_000)),
+            ("1500ms", None, Some(1500)),
+            ("1s500ms", None, Some(1500)),
+            ("5S", None, None),
+            ("5 sec", None, None),
+            ("2h30", None, None),
+            ("1.5h", None, None),
+            ("-5s", None, None),
+            ("", None, None),
+            ("h", None, None),
+            ("1MiB", None, None),
+            ("99999999999999999d", None, None),
+        ] {
+            assert_eq!(seconds(all.clone())(text).ok(), in_seconds, "{text}");
+            assert_eq!(milliseconds(all.clone())(text).ok(), in_ms, "{text}");
+        }
+        assert!(seconds(all)("5w").unwrap_err().contains("ms, s, m, h or d"));
+        assert_eq!(seconds(1..=60)("2m"), Err("expected 1 to 60 seconds".to_owned()));
+        assert_eq!(parse_duration("0.5"), Ok(0.5));
+        assert_eq!(parse_duration("1m500ms"), Ok(60.5));
+        assert!(parse_duration("5w").is_err() && parse_duration("2d").is_err());
+    }
+}

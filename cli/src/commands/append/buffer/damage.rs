@@ -1,0 +1,50 @@
+//! Finds out which lines of a buffer damage has destroyed.
+
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::{Log, Lsn};
+
+/// What a read of one line finds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Probe {
+    /// The line, or the end of the buffer.
+    NoDamage,
+    DamageUpTo(Lsn),
+    /// Nothing can be read in the rest of the segment with this number.
+    DamagedRest(u64),
+}
+
+fn probe(log: &Log, line: Lsn) -> Result<Probe, ReadError> {
+    let mut records = log.iter(line..)?;
+    match records.next() {
+        None | Some(Ok(_)) => Ok(Probe::NoDamage),
+        Some(Err(ReadError::Lost { range })) => Ok(Probe::DamageUpTo(range.end)),
+        Some(Err(ReadError::Corrupt(damage))) => {
+            Ok(records.damaged_to().map_or(Probe::DamagedRest(damage.segment), Probe::DamageUpTo))
+        }
+        Some(Err(ReadError::Missing { segment, .. })) => Ok(Probe::DamagedRest(segment)),
+        // A disk that fails to read may recover, so its lines are not discarded.
+        Some(Err(error)) => Err(error),
+    }
+}
+
+/// If this line is destroyed: returns the first line after the damage.
+pub(super) fn end_of_damage(log: &Log, line: Lsn) -> Result<Option<Lsn>, ReadError> {
+    let first_probe = probe(log, line)?;
+    match first_probe {
+        Probe::NoDamage => return Ok(None),
+        Probe::DamageUpTo(end) => return Ok(Some(end)),
+        Probe::DamagedRest(_) => {}
+    }
+    // A binary search for the end of the segment: each probe may read all of it.
+    let mut damaged = line;
+    let mut end = log.durable_lsn();
+    while end.since(damaged) > 1 {
+        let middle = damaged.plus(end.since(damaged) / 2);
+        if probe(log, middle)? == first_probe {
+            damaged = middle;
+        } else {
+            end = middle;
+        }
+    }
+    Ok(Some(end))
+}

@@ -1,0 +1,73 @@
+//! Reads the lines of a buffer for one pass.
+//!
+//! A pass sends lines under one producer. It ends before a line that needs another producer.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::{Log, LsnRange, Tail};
+
+use super::POLL_INTERVAL;
+use crate::commands::append::input::Pause;
+
+/// Yields the lines of a pass as text. Returns the end of the file when the user's input has ended
+/// and all lines are read, and the error [`Pause`] if the pass ends before that.
+pub(super) struct PassReader {
+    tail: Tail,
+    /// The lines of this pass. A line that cannot be read ends the pass early.
+    lsns: LsnRange,
+    /// Bytes that were read from the log, and not returned yet.
+    text: VecDeque<u8>,
+    /// Alive until the last line of the input is in the log.
+    writer_token: Weak<()>,
+    /// Set when the last line of the input was read.
+    is_drained: Arc<AtomicBool>,
+}
+
+impl PassReader {
+    pub(super) fn new(
+        log: &Log,
+        lsns: LsnRange,
+        writer_token: Weak<()>,
+        is_drained: Arc<AtomicBool>,
+    ) -> Result<PassReader, ReadError> {
+        let tail = log.tail(lsns.start)?;
+        Ok(PassReader { tail, lsns, text: VecDeque::new(), writer_token, is_drained })
+    }
+}
+
+impl Read for PassReader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut wait = POLL_INTERVAL;
+        while self.text.len() < buffer.len() && self.tail.next_lsn() < self.lsns.end {
+            // The token is checked before the read, so that no line is missed in between.
+            let has_writer_ended = self.writer_token.strong_count() == 0;
+            match self.tail.next_timeout(wait) {
+                Ok(Some(line)) => {
+                    self.text.extend(line.bytes());
+                    self.text.push_back(b'\n');
+                    wait = Duration::ZERO;
+                }
+                Ok(None) if !self.text.is_empty() => break,
+                Ok(None) if has_writer_ended => {
+                    self.is_drained.store(true, Ordering::Relaxed);
+                    return Ok(0);
+                }
+                Ok(None) => {}
+                // The next pass reports the error, after the lines before it are sent.
+                Err(_) if self.tail.next_lsn() > self.lsns.start => {
+                    self.lsns.end = self.tail.next_lsn()
+                }
+                Err(error) => return Err(io::Error::other(format!("its buffer: {error}"))),
+            }
+        }
+        if self.text.is_empty() {
+            return Err(io::Error::other(Pause));
+        }
+        self.text.read(buffer)
+    }
+}

@@ -1,0 +1,95 @@
+//! What a buffer saves for its next start, in the user cell of its log.
+
+use std::path::Path;
+
+use cairnlog_engine::{Log, Lsn};
+use ring::digest::{SHA256, digest};
+use serde::{Deserialize, Serialize};
+
+use super::directory;
+use super::mark::Mark;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// Longer names of streams are saved as a hash.
+const NAME_BYTES_MAX: usize = 400;
+
+/// The log and the stream for which the lines were added.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Destination {
+    /// `None` until a server has reported the id.
+    pub(super) log_id: Option<String>,
+    /// `None` for lines without a stream.
+    stream: Option<String>,
+}
+
+impl Destination {
+    fn new(stream: Option<&str>) -> Destination {
+        Destination { log_id: None, stream: stream.map(saved_name) }
+    }
+
+    /// The failure of a command with another destination, while the buffer has lines for this one.
+    pub(super) fn mismatch(&self, unsent_lines: u64) -> Failure {
+        let destination = match &self.stream {
+            Some(name) => format!("the stream {name:?}"),
+            None => "another log".to_owned(),
+        };
+        let advice = "send them there first, or use another --buffer";
+        format!("the buffer keeps {unsent_lines} lines for {destination}: {advice}").into()
+    }
+}
+
+fn saved_name(stream: &str) -> String {
+    if stream.len() <= NAME_BYTES_MAX {
+        stream.to_owned()
+    } else {
+        format!("{:?}", digest(&SHA256, stream.as_bytes()))
+    }
+}
+
+/// The content of the cell, which is the JSON array `[mark, destination]`.
+pub(super) struct Saved {
+    pub(super) mark: Mark,
+    pub(super) destination: Destination,
+}
+
+impl Saved {
+    /// The state of a start that appends to `stream`, from what the previous start has saved.
+    pub(super) fn at_start(log: &Log, path: &Path, stream: Option<&str>) -> Result<Saved, Failure> {
+        let first_line = log.first_lsn().since(Lsn::FIRST);
+        let end_line = log.durable_lsn().since(Lsn::FIRST);
+        let requested = Destination::new(stream);
+
+        match Saved::decode(&log.cell()) {
+            Some(Saved { mark, destination }) if mark.sent() < end_line => {
+                if destination.stream != requested.stream {
+                    return Err(destination.mismatch(end_line - mark.sent()));
+                }
+                Ok(Saved { mark: mark.restarted(end_line, stream), destination })
+            }
+            // All lines were sent, so the buffer is free for any destination.
+            Some(Saved { mark, .. }) => {
+                Ok(Saved { mark: mark.restarted(end_line, stream), destination: requested })
+            }
+            None if end_line == 0 => Ok(Saved { mark: Mark::new(0), destination: requested }),
+            None if directory::has_label(path) => {
+                print_message(format_args!(
+                    "the buffer has lost its note of what was sent: it sends all its {} lines, and \
+                     the servers may store some of them twice",
+                    end_line - first_line
+                ));
+                Ok(Saved { mark: Mark::new(first_line), destination: requested })
+            }
+            None => Err(format!("{} has a log that is no buffer", path.display()).into()),
+        }
+    }
+
+    pub(super) fn decode(cell: &[u8]) -> Option<Saved> {
+        let (mark, destination) = serde_json::from_slice(cell).ok()?;
+        Some(Saved { mark, destination })
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(&(&self.mark, &self.destination)).expect("it has numbers and texts")
+    }
+}

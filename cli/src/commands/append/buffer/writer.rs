@@ -1,0 +1,111 @@
+//! Adds the lines of the input to a buffer, and waits while the buffer is full.
+//!
+//! Bounds: [`BYTES_MAX`] on the disk. Then the command stops reading, and the pipe fills.
+
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::errors::AppendError;
+
+use super::{Buffer, POLL_INTERVAL};
+use crate::commands::append::input::Submitted;
+use crate::commands::append::source::Source;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// In unit tests, the first segment fills the buffer.
+const BYTES_MAX: u64 = if cfg!(test) { 1 } else { 1 << 30 };
+/// A shorter wait is not reported: a small buffer is full whenever the input is faster than the
+/// servers.
+const QUIET_WAIT: Duration = Duration::from_secs(1);
+
+pub(super) struct BufferWriter {
+    pub(super) buffer: Buffer,
+    pub(super) source: Source,
+    /// How long to wait for free space after the input has ended.
+    pub(super) timeout: Duration,
+    /// Alive while the main thread sends lines.
+    pub(super) sender_token: Weak<()>,
+}
+
+/// What a full buffer waits for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WaitFor {
+    /// Sending lines will free space.
+    Servers,
+    /// All lines are sent, so other files fill the disk.
+    FreeSpace,
+}
+
+struct Wait {
+    reason: WaitFor,
+    since: Instant,
+    is_reported: bool,
+}
+
+impl Wait {
+    fn new(reason: WaitFor) -> Wait {
+        Wait { reason, since: Instant::now(), is_reported: false }
+    }
+}
+
+impl BufferWriter {
+    /// Adds lines to the buffer. While the buffer is full, waits as long as lines are being sent.
+    pub(super) fn add(&self, lines: &[&[u8]]) -> Result<Submitted, Failure> {
+        let mut wait = Wait::new(WaitFor::Servers);
+        while let Some(reason) = self.try_add(lines)? {
+            if reason != wait.reason {
+                wait = Wait::new(reason);
+            }
+            if self.sender_token.strong_count() == 0 {
+                print_message("the buffer is full: the rest of the input is not kept");
+                return Ok(Submitted::Stopped);
+            }
+            let is_late = wait.since.elapsed() > self.timeout && !self.source.is_open();
+            if reason == WaitFor::FreeSpace && is_late {
+                let text = "the disk is full, and the rest of the input is not stored";
+                let advice = "free some space, or use another --buffer";
+                return Err(format!("{}: {text}: {advice}", self.buffer.directory.display()).into());
+            }
+            if !wait.is_reported && wait.since.elapsed() > QUIET_WAIT {
+                wait.is_reported = true;
+                self.report_wait(reason);
+            }
+
+            // Saving trims the lines that were sent. If it fails, there is no free space yet.
+            let _ = self.buffer.save(&mut self.buffer.sending.lock());
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(Submitted::Accepted)
+    }
+
+    /// Returns `None` if the lines were added, and otherwise what to wait for.
+    fn try_add(&self, lines: &[&[u8]]) -> Result<Option<WaitFor>, Failure> {
+        let log = &self.buffer.log;
+        if log.stats().segment_bytes > BYTES_MAX {
+            return Ok(Some(WaitFor::Servers));
+        }
+        match log.append_batch(lines) {
+            // The batch is empty if its only line was skipped.
+            Ok(_) | Err(AppendError::Empty) => Ok(None),
+            Err(AppendError::Full(_)) if self.buffer.unsent_lines() == 0 => {
+                Ok(Some(WaitFor::FreeSpace))
+            }
+            Err(AppendError::Full(_)) => Ok(Some(WaitFor::Servers)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn report_wait(&self, reason: WaitFor) {
+        match reason {
+            WaitFor::Servers => {
+                print_message("the buffer is full: the input waits until the servers take lines");
+            }
+            WaitFor::FreeSpace => print_message(format_args!(
+                "{}: the disk is full, although the servers have all lines of the buffer: the \
+                 input waits for free space",
+                self.buffer.directory.display()
+            )),
+        }
+    }
+}

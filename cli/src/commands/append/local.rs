@@ -1,0 +1,95 @@
+//! Appends lines to a log or a stream in a directory.
+//!
+//! Bounds: [`TICKETS_MAX`] batches in flight, and the log's own limit of bytes.
+
+use std::path::Path;
+use std::sync::mpsc::sync_channel;
+
+use cairnlog_engine::{RECORD_BYTES_MAX, Ticket};
+use cairnlog_replication::{Ack, ClientError, StreamAppend};
+
+use super::input::Submitted;
+use super::lines::Lines;
+use super::producer::{Producer, StoredLines, last_record_of};
+use super::tally::{Failed, Response, Stored};
+use super::transfer::Transfer;
+use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, stream};
+use crate::args::ack_of_directory;
+use crate::commands::open;
+use crate::exit::Failure;
+
+/// Submitted batches that are not durable yet.
+const TICKETS_MAX: usize = 1024;
+/// On one node, a durable record has reached every level.
+const DURABLE_ACK: Ack = Ack::All;
+
+pub(super) fn append_to_log(mut transfer: Transfer<'_>, directory: &Path) -> Result<(), Failure> {
+    let config = transfer.args.limits.config();
+    let line_bytes_max = config.record_bytes_max.min(RECORD_BYTES_MAX);
+    let lines = Lines::new(line_bytes_max, BATCH_BYTES_MAX.min(config.batch_bytes_max));
+    let (log, report) = open::log(directory, config)?;
+    if report.created {
+        transfer.terminal.report_new_log(directory);
+    }
+
+    let producer_id = transfer.args.producer;
+    if let Some(id) = producer_id {
+        let stored_lines = log.next_sequence(id)?.unwrap_or(0);
+        let log_to_search = log.clone();
+        let fetch_last = Box::new(move |_: &[u8]| last_record_of(&log_to_search, id));
+        let mut producer = Producer::new(id, stored_lines, StoredLines::Skip, fetch_last);
+        if let Some(publisher) = &transfer.publisher {
+            producer.look_up_lsns(&log, publisher)?;
+        }
+        transfer.input.producer = Some(producer);
+    }
+
+    // With `--ack buffered`, LSNs are published when they are assigned, before they are durable.
+    let is_buffered = ack_of_directory(transfer.args.ack) == Ack::Buffered;
+    let early_publisher = if is_buffered { transfer.publisher.take() } else { None };
+    let (ticket_sender, tickets) = sync_channel(TICKETS_MAX);
+    let appender = log.in_order();
+    let submit = move |lines: &[&[u8]], next_line: u64| {
+        let ticket = match producer_id {
+            Some(id) => appender.submit_batch_as(id, next_line - lines.len() as u64, lines)?,
+            None => appender.submit_batch(lines)?,
+        };
+        if let Some(publisher) = &early_publisher {
+            publisher.publish(&ticket.lsns_if_durable());
+        }
+        match ticket_sender.send(ticket) {
+            Ok(()) => Ok(Submitted::Accepted),
+            Err(_) => Ok(Submitted::Stopped),
+        }
+    };
+    transfer.run(lines, submit, tickets.into_iter().map(wait_until_durable), || Ok(log.close()?))
+}
+
+fn wait_until_durable(ticket: Ticket) -> Response {
+    let lsns = ticket.lsns_if_durable();
+    match ticket.wait() {
+        Ok(_) => Ok(Stored::in_log(lsns, DURABLE_ACK)),
+        Err(error) => Err(Failed { failure: error.into(), may_be_stored: false }),
+    }
+}
+
+pub(super) fn append_to_stream(
+    transfer: Transfer<'_>,
+    directory: &Path,
+    name: &str,
+) -> Result<(), Failure> {
+    let mut config = transfer.args.limits.config();
+    config.create = transfer.args.create;
+    let line_bytes_max = config.record_bytes_max.min(STREAM_LINE_BYTES_MAX);
+    let lines = Lines::new(line_bytes_max, BATCH_BYTES_MAX.min(config.batch_bytes_max));
+    let log = open::stream_log(directory, config)?;
+
+    let log_of_input_thread = log.clone();
+    let append = move |append: StreamAppend<'_>| {
+        log_of_input_thread.append_all(&[append]).map_err(ClientError::Stream)?;
+        Ok(DURABLE_ACK)
+    };
+    let info = || log.info(name).map_err(ClientError::Stream);
+    let close = || Ok(log.clone().close()?);
+    stream::append(transfer, name, lines, append, info, close)
+}

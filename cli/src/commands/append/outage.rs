@@ -1,0 +1,50 @@
+//! Decides whether `append` waits for servers that accept no lines, and reports the wait.
+//!
+//! Invariants
+//!  OUTAGE-1. While the input is open, the command waits for servers. After that, the client's own
+//!            time limit applies. Test: `a_service_outlives_an_outage` in tests/terminal.rs.
+
+use std::time::Duration;
+
+use cairnlog_replication::ClientError;
+
+use super::source::Source;
+use crate::commands::connecting::outage::{OutageReporter, Wording};
+
+const WORDING: Wording =
+    Wording { began: "no server has taken lines", ended: "the servers take lines again" };
+
+#[derive(Clone)]
+pub(super) struct Outage {
+    source: Source,
+    reporter: OutageReporter,
+}
+
+impl Outage {
+    pub(super) fn new(source: Source, timeout: Duration) -> Outage {
+        Outage { source, reporter: OutageReporter::new(WORDING, timeout) }
+    }
+
+    /// Records an attempt that has failed for `reason`. Returns whether to keep waiting.
+    pub(super) fn waits_after(&self, reason: &str) -> bool {
+        let is_open = self.source.is_open();
+        if is_open {
+            self.reporter.record_failure(reason);
+        }
+        is_open
+    }
+
+    /// Records an attempt of the client that has failed. Returns whether to keep waiting.
+    pub(super) fn waits_after_error(&self, error: &ClientError) -> bool {
+        let is_open = self.source.is_open();
+        if is_open {
+            self.reporter.record_error(error);
+        }
+        is_open
+    }
+
+    /// Ends an outage, if there is one, because the servers have accepted lines.
+    pub(super) fn end(&self) {
+        self.reporter.end();
+    }
+}

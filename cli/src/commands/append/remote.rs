@@ -1,0 +1,195 @@
+//! Appends lines to a log or a stream on servers.
+
+use cairnlog_engine::RECORD_BYTES_MAX;
+use cairnlog_replication::{
+    AppendOptions, Client, ClientConfig, ClientError, ErrorKind, Outcome, ReadOptions, StreamAppend,
+};
+use tokio::runtime::{Builder, Runtime};
+
+use super::buffer::Buffer;
+use super::input::Submitted;
+use super::lines::Lines;
+use super::producer::{Producer, StoredLines};
+use super::tally::{Failed, Stored};
+use super::transfer::Transfer;
+use super::{BATCH_BYTES_MAX, STREAM_LINE_BYTES_MAX, stream};
+use crate::args::Cluster;
+use crate::commands::connecting;
+use crate::exit::Failure;
+
+/// Approximate size of a batch of lines for a log. It fits into the smallest segment.
+const LOG_BATCH_BYTES_MAX: usize = 32 << 10;
+/// If short segments limit the size of records, a batch for a stream leaves this much of the limit
+/// for what the log stores with the records.
+const STREAM_OVERHEAD_BYTES: usize = 512;
+
+pub(super) fn append(transfer: Transfer<'_>, cluster: &Cluster) -> Result<(), Failure> {
+    let config = client_config(&transfer, cluster);
+    let mut builder = match transfer.args.stream {
+        // For a stream the main thread blocks on a channel, so it cannot drive the network.
+        Some(_) => Builder::new_multi_thread(),
+        None => Builder::new_current_thread(),
+    };
+    connecting::run_with(builder.worker_threads(1), |runtime| {
+        // Nothing is read before there is a connection, so that no line is consumed in vain.
+        let client = runtime.block_on(connecting::connect_with(config))?;
+        let status = connecting::parse_json(&runtime.block_on(client.status())?)?;
+        if let Some(buffer) = &transfer.buffer {
+            buffer.check_log(status["log_id"].as_str())?;
+        }
+
+        let mut line_bytes_max =
+            transfer.buffer.as_ref().map_or(RECORD_BYTES_MAX, Buffer::line_bytes_max);
+        // Older servers and a witness do not report their limit.
+        if let Ok(reported) = serde_json::from_value(status["record_bytes_max"].clone()) {
+            line_bytes_max = line_bytes_max.min(reported);
+        }
+
+        match &transfer.args.stream {
+            Some(name) => append_to_stream(transfer, runtime, client, name, line_bytes_max),
+            None => append_to_log(transfer, runtime, client, line_bytes_max),
+        }
+    })
+}
+
+fn client_config(transfer: &Transfer<'_>, cluster: &Cluster) -> ClientConfig {
+    let outage = transfer.outage.clone();
+    let source = transfer.input.source.clone();
+    let mut config = connecting::config(cluster)
+        .on_failed_attempt(move |error| outage.waits_after_error(error))
+        .on_slow_connect(move |slow| {
+            // While the input is open, `Outage` reports that the command waits.
+            if !source.is_open() {
+                connecting::print_slow_connect(slow);
+            }
+        });
+    config.deadline = connecting::deadline_for(&config, transfer.args.timeout());
+    config
+}
+
+fn append_to_log(
+    mut transfer: Transfer<'_>,
+    runtime: &Runtime,
+    client: Client,
+    line_bytes_max: usize,
+) -> Result<(), Failure> {
+    let ack = transfer.args.ack.unwrap_or_default();
+    let mut options = AppendOptions::default().with_ack(ack);
+    if let Some(id) = transfer.args.producer {
+        options = resume_producer(&mut transfer, runtime, &client, id, options)?;
+    }
+    let mut next_line = 0;
+    if let Some(buffer) = &transfer.buffer {
+        let mark = buffer.resume(&mut transfer.input, |mark| {
+            match runtime.block_on(client.next_sequence(mark.id(), ack)) {
+                Err(error) if error.kind() == ErrorKind::UnknownProducer => Ok(0),
+                result => Ok(result?),
+            }
+        })?;
+        next_line = mark.sent();
+        options = options.with_sequence(mark.id(), mark.number_at(next_line));
+    }
+
+    let (mut submitter, mut receiver) = runtime.block_on(client.appender(options))?.split();
+    let handle = runtime.handle().clone();
+    let submit = move |lines: &[&[u8]], _: u64| {
+        handle.block_on(submitter.submit(lines))?;
+        Ok(Submitted::Accepted)
+    };
+
+    let policy = transfer.input.producer.as_ref().map_or(StoredLines::Skip, Producer::policy);
+    let outage = transfer.outage.clone();
+    let buffer = transfer.buffer.clone();
+    let responses = std::iter::from_fn(|| {
+        let appended = match runtime.block_on(receiver.next())? {
+            Ok(appended) => appended,
+            Err(error) => return Some(Err(failed(error, policy))),
+        };
+        outage.end();
+        let stored = Stored::in_log(appended.lsns, appended.ack);
+        next_line += stored.records;
+        if let Some(buffer) = &buffer {
+            buffer.note_sent(next_line);
+        }
+        Some(Ok(stored))
+    });
+    let lines = Lines::new(line_bytes_max, LOG_BATCH_BYTES_MAX);
+    transfer.run(lines, submit, responses, || close(runtime, client))
+}
+
+/// Prepares the input for `--producer`. Returns `options` with the sequence of the first line that
+/// is submitted.
+fn resume_producer(
+    transfer: &mut Transfer<'_>,
+    runtime: &Runtime,
+    client: &Client,
+    id: u128,
+    options: AppendOptions,
+) -> Result<AppendOptions, Failure> {
+    let ack = transfer.args.ack.unwrap_or_default();
+    let stored_lines = runtime.block_on(client.next_sequence(id, ack))?;
+    let needs_lsns = transfer.publisher.is_some() && stored_lines > 0;
+    let policy = if needs_lsns { StoredLines::Resubmit } else { StoredLines::Skip };
+
+    let last_options = options.with_sequence(id, stored_lines.saturating_sub(1));
+    let handle = runtime.handle().clone();
+    let client = client.clone();
+    let fetch_last =
+        Box::new(move |line: &[u8]| handle.block_on(stored_record(&client, line, last_options)));
+    transfer.input.producer = Some(Producer::new(id, stored_lines, policy, fetch_last));
+
+    let first_sequence = if needs_lsns { 0 } else { stored_lines };
+    Ok(options.with_sequence(id, first_sequence))
+}
+
+/// The record that the servers hold under the sequence in `options`. They respond to a duplicate
+/// with the LSN of the original, and store nothing.
+async fn stored_record(client: &Client, line: &[u8], options: AppendOptions) -> Option<Vec<u8>> {
+    let lsns = client.append(&[line], options).await.ok()?.lsns;
+    let range = ReadOptions::default().with_from(lsns.start).with_to(lsns.end);
+    let mut reader = client.read(range.with_min_lsn(lsns.end)).await.ok()?;
+    let record = reader.next_record().await.ok()??;
+    (record.lsn == lsns.start).then(|| record.bytes().to_vec())
+}
+
+fn failed(error: ClientError, policy: StoredLines) -> Failed {
+    let may_be_stored = error.outcome() == Outcome::Unknown;
+    let is_forgotten =
+        policy == StoredLines::Resubmit && error.kind() == ErrorKind::UnknownProducer;
+    let mut failure = Failure::from(error);
+    if is_forgotten {
+        failure = failure.and(
+            "the servers have forgotten the LSNs of some lines: try again without --print-lsn",
+        );
+    }
+    Failed { failure, may_be_stored }
+}
+
+fn append_to_stream(
+    transfer: Transfer<'_>,
+    runtime: &Runtime,
+    client: Client,
+    name: &str,
+    record_bytes_max: usize,
+) -> Result<(), Failure> {
+    let line_bytes_max = if record_bytes_max == RECORD_BYTES_MAX {
+        STREAM_LINE_BYTES_MAX
+    } else {
+        record_bytes_max.saturating_sub(STREAM_OVERHEAD_BYTES)
+    };
+    let lines = Lines::new(line_bytes_max, BATCH_BYTES_MAX.min(line_bytes_max));
+
+    let options = AppendOptions::default().with_ack(transfer.args.ack.unwrap_or_default());
+    let handle = runtime.handle().clone();
+    let client_of_input_thread = client.clone();
+    let append = move |append: StreamAppend<'_>| {
+        Ok(handle.block_on(client_of_input_thread.append_to_streams(&[append], options))?.ack)
+    };
+    let info = || runtime.block_on(client.stream_info(name));
+    stream::append(transfer, name, lines, append, info, || close(runtime, client.clone()))
+}
+
+fn close(runtime: &Runtime, client: Client) -> Result<(), Failure> {
+    runtime.block_on(client.close());
+    Ok(())
+}

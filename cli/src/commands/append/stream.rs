@@ -1,0 +1,89 @@
+//! Appends lines to a stream, one batch at a time, in a directory or on servers.
+
+use std::sync::mpsc::channel;
+
+use cairnlog_replication::{
+    Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
+};
+
+use super::buffer::Mark;
+use super::input::Submitted;
+use super::lines::Lines;
+use super::tally::Stored;
+use super::transfer::Transfer;
+use crate::exit::Failure;
+
+/// Appends the lines to the stream `name`. The three functions are the operations of the log that
+/// has the stream. `append` returns the level that the batch has reached.
+pub(super) fn append(
+    mut transfer: Transfer<'_>,
+    name: &str,
+    lines: Lines,
+    append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError> + Send + 'static,
+    info: impl FnOnce() -> Result<StreamInfo, ClientError>,
+    close: impl FnOnce() -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    // The stream is checked before anything is read, so that no line is consumed in vain.
+    if transfer.args.create {
+        append(StreamAppend::to(name).creating(StreamSettings::default()))?;
+    } else if let StreamInfo { name, sequences, is_closed: true, .. } = info()? {
+        return Err(StreamError::Closed { name, next_sequence: sequences.end }.into());
+    }
+
+    let buffer = transfer.buffer.clone();
+    let mut producer = None;
+    if let Some(buffer) = &buffer {
+        let mark = buffer.resume(&mut transfer.input, |mark| stored_epoch(&append, name, mark))?;
+        producer = Some(BufferProducer { name: mark.producer(), mark });
+    }
+
+    let (response_sender, responses) = channel();
+    let outage = transfer.outage.clone();
+    let name = name.to_owned();
+    let submit = move |lines: &[&[u8]], next_line: u64| {
+        let mut batch = StreamAppend::to(&name).records(lines);
+        if let Some(producer) = &producer {
+            batch = batch.by_producer(&producer.name, producer.mark.number_at(next_line), 0);
+        }
+        let ack = match append(batch) {
+            Ok(ack) => ack,
+            Err(error @ ClientError::Stream(StreamError::NotJson { .. })) => {
+                return Ok(Submitted::NotJson(error.into()));
+            }
+            // A copy of the buffer uses the producer too. The next pass finds out how to continue.
+            Err(ClientError::Stream(StreamError::Fenced { .. })) if buffer.is_some() => {
+                return Ok(Submitted::Stopped);
+            }
+            Err(error) => return Err(error.into()),
+        };
+
+        // This cannot fail, because the main thread receives until this closure is dropped.
+        let _ = response_sender.send(Ok(Stored { records: lines.len() as u64, lsns: None, ack }));
+        outage.end();
+        if let Some(buffer) = &buffer {
+            buffer.note_sent(next_line);
+        }
+        Ok(Submitted::Accepted)
+    };
+    transfer.run(lines, submit, responses.into_iter(), close)
+}
+
+/// The producer that makes the appends from a buffer idempotent. Its epoch counts the lines.
+struct BufferProducer {
+    name: String,
+    mark: Mark,
+}
+
+/// Returns the epoch that the stream has for the producer of `mark`. The probe is an empty append
+/// with epoch 0: a stream with a higher epoch refuses it, and reports that epoch.
+fn stored_epoch(
+    append: impl Fn(StreamAppend<'_>) -> Result<Ack, ClientError>,
+    stream: &str,
+    mark: &Mark,
+) -> Result<u64, Failure> {
+    match append(StreamAppend::to(stream).by_producer(&mark.producer(), 0, 0)) {
+        Ok(_) => Ok(0),
+        Err(ClientError::Stream(StreamError::Fenced { epoch, .. })) => Ok(epoch),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,159 @@
+//! Counts the outcomes of the appends, and derives the result of the command from them.
+
+use std::sync::Arc;
+
+use cairnlog_engine::LsnRange;
+use cairnlog_replication::Ack;
+
+use super::lsn_printer::Publisher;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// The outcome of one append.
+pub(super) type Response = Result<Stored, Failed>;
+
+/// Records that were stored.
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub(super) records: u64,
+    /// `None` for records of a stream.
+    pub(super) lsns: Option<LsnRange>,
+    /// The level that the records have reached.
+    pub(super) ack: Ack,
+}
+
+impl Stored {
+    pub(super) fn in_log(lsns: LsnRange, ack: Ack) -> Stored {
+        Stored { records: lsns.end.since(lsns.start), lsns: Some(lsns), ack }
+    }
+}
+
+/// An append that has failed.
+pub(super) struct Failed {
+    pub(super) failure: Failure,
+    /// Whether the outcome is unknown, so that the log may have the records nevertheless.
+    pub(super) may_be_stored: bool,
+}
+
+/// The outcome of all lines.
+#[derive(Default)]
+pub(super) struct Tally {
+    requested_ack: Ack,
+    publisher: Option<Arc<Publisher>>,
+    /// Records that reached the requested level, before any failure.
+    acknowledged: u64,
+    /// Records that were stored, but only at a lower level, because the servers are degraded.
+    degraded: u64,
+    /// Records that were stored after an append that failed.
+    after_failure: u64,
+    first_failure: Option<Failure>,
+    has_unknown_outcome: bool,
+}
+
+impl Tally {
+    pub(super) fn new(requested_ack: Ack, publisher: Option<Arc<Publisher>>) -> Tally {
+        Tally { requested_ack, publisher, ..Tally::default() }
+    }
+
+    /// Counts the records, and publishes their LSNs if they count as acknowledged.
+    pub(super) fn add_stored(&mut self, stored: &Stored) {
+        let Stored { records, lsns, ack } = stored;
+        if self.has_failed() {
+            self.after_failure += records;
+        } else if *ack < self.requested_ack {
+            if self.degraded == 0 {
+                print_message(format_args!(
+                    "the servers are degraded: they acknowledge records only at level {ack}"
+                ));
+            }
+            self.degraded += records;
+        } else {
+            self.acknowledged += records;
+            if let (Some(publisher), Some(lsns)) = (&self.publisher, lsns) {
+                publisher.publish(lsns);
+            }
+        }
+    }
+
+    pub(super) fn add_failed(&mut self, failed: Failed) {
+        self.has_unknown_outcome |= failed.may_be_stored;
+        self.first_failure.get_or_insert(failed.failure);
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.first_failure.is_some()
+    }
+
+    /// The result of the command. `other_result` is that of everything but the appends.
+    pub(super) fn result(self, other_result: Result<(), Failure>) -> Result<(), Failure> {
+        let Tally { requested_ack, acknowledged, degraded, after_failure, .. } = self;
+        let Some(mut failure) = self.first_failure.or(other_result.err()) else {
+            if degraded == 0 {
+                return Ok(());
+            }
+            return Err(Failure::no(format!(
+                "{degraded} lines are stored, but did not reach the level {requested_ack}"
+            )));
+        };
+
+        failure = failure.and(&format!("lines stored: {acknowledged}"));
+        if degraded > 0 {
+            failure = failure.and(&format!("lines stored at a lower level: {degraded}"));
+        }
+        if after_failure > 0 {
+            failure = failure.and(&format!("lines stored after the error: {after_failure}"));
+        }
+        if self.has_unknown_outcome {
+            failure = failure.and("it is unknown whether more lines were stored");
+        }
+        Err(failure)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_engine::Lsn;
+
+    use super::*;
+    use crate::exit::Exit;
+
+    fn stored(start: u64, end: u64, ack: Ack) -> Stored {
+        Stored::in_log(Lsn::new(start)..Lsn::new(end), ack)
+    }
+
+    #[test]
+    fn a_failure_says_what_is_known() {
+        let mut tally = Tally::new(Ack::Quorum, None);
+        tally.add_stored(&stored(1, 4, Ack::Quorum));
+        tally.add_failed(Failed {
+            failure: Failure::new(Exit::No, "not the leader"),
+            may_be_stored: false,
+        });
+        tally.add_stored(&stored(4, 6, Ack::Quorum));
+        let failure = tally.result(Ok(())).unwrap_err();
+        let text = failure.message.unwrap();
+        assert_eq!(failure.exit, Exit::No);
+        assert!(text.contains("not the leader; lines stored: 3"), "{text}");
+        assert!(text.contains("stored after the error: 2"), "{text}");
+        assert!(!text.contains("unknown"), "{text}");
+
+        let mut tally = Tally::new(Ack::Quorum, None);
+        tally.add_failed(Failed {
+            failure: Failure::new(Exit::Failed, "the answer did not come"),
+            may_be_stored: false,
+        });
+        tally
+            .add_failed(Failed { failure: Failure::new(Exit::No, "another"), may_be_stored: true });
+        let text = tally.result(Ok(())).unwrap_err().message.unwrap();
+        assert!(text.contains("did not come") && text.contains("unknown"), "{text}");
+    }
+
+    #[test]
+    fn a_lower_level_is_no_success() {
+        let mut tally = Tally::new(Ack::Quorum, None);
+        tally.add_stored(&stored(1, 4, Ack::Local));
+        tally.add_stored(&stored(4, 6, Ack::All));
+        assert_eq!((tally.acknowledged, tally.degraded), (2, 3));
+        assert_eq!(tally.result(Ok(())).unwrap_err().exit, Exit::No);
+    }
+}

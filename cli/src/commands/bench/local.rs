@@ -1,0 +1,173 @@
+//! Measures appends to a log in a directory, with one thread for each writer.
+//!
+//! Invariants
+//!  BENCH-1. In a log with other records, segments are deleted only if the user gives
+//!           `--retain-bytes`. Test: `bench_drops_nothing_of_others`.
+
+use std::collections::VecDeque;
+use std::panic::resume_unwind;
+use std::path::Path;
+use std::thread::{self, ScopedJoinHandle};
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::errors::{AppendError, OpenError};
+use cairnlog_engine::{Config, Log, LogReader, Lsn};
+use cairnlog_replication::Ack;
+
+use super::latencies::Latencies;
+use super::phase::Phase;
+use super::{Measurement, random_bytes, record_bytes, show};
+use crate::args::{BenchArgs, ack_of_directory, config_for};
+use crate::commands::open;
+use crate::exit::{Context, Failure};
+use crate::output::print_message;
+
+const RETAIN_BYTES: u64 = 256 << 20;
+/// Time limit for filling the log before the measurement.
+const FILL_TIMEOUT: Duration = Duration::from_secs(10);
+const FILL_RECORD_BYTES: usize = 256 << 10;
+const FILL_IN_FLIGHT: usize = 16;
+const STACK_BYTES: usize = 256 << 10;
+/// Marks a log that holds only records of this command. Stored in the log's durable cell, with the
+/// end of the log.
+const MARK: &str = "cairnlog bench up to";
+
+pub(super) fn run(args: &BenchArgs, directory: &Path) -> Result<(), Failure> {
+    let ack = ack_of_directory(args.ack);
+    let mut config = config_for(args.segment_bytes);
+    config.backend = args.driver.backend;
+    let record_bytes = record_bytes(args, config.record_bytes_max)?;
+    let fill_bytes = FILL_RECORD_BYTES.min(config.record_bytes_max);
+
+    let is_bench_log = holds_only_bench_records(directory, &config)?;
+    let may_delete = args.retain_bytes.is_some() || is_bench_log;
+    if may_delete {
+        config.retain_bytes = Some(args.retain_bytes.unwrap_or(RETAIN_BYTES));
+    } else {
+        print_message(
+            "this log holds other records, or an earlier bench was interrupted: nothing is \
+             deleted, and the random records of this bench stay in it",
+        );
+    }
+
+    let (log, _) = open::log(directory, config)?;
+    let backend = log.stats().backend;
+    let filled = if may_delete { fill(&log, fill_bytes) } else { Ok(()) };
+    let measured = filled.and_then(|()| measure(&log, args, ack, record_bytes));
+    if is_bench_log {
+        // Records that another program appends later are after this LSN.
+        log.sync()?;
+        log.set_cell(&mark(log.end_lsn()))?;
+    }
+    // An error of the measurement is reported first, because it may have caused the other one.
+    let closed = log.close();
+    let measured = measured?;
+    closed?;
+    show(args, &measured, ack, backend)
+}
+
+fn mark(end_lsn: Lsn) -> Vec<u8> {
+    format!("{MARK} {end_lsn}").into_bytes()
+}
+
+/// Whether the directory has no log, an empty log, or one with only records of this command (see
+/// [`MARK`]).
+fn holds_only_bench_records(directory: &Path, config: &Config) -> Result<bool, Failure> {
+    match LogReader::open(directory) {
+        Err(OpenError::NotFound(_)) => return Ok(true),
+        Ok(reader) if reader.range().end == Lsn::FIRST => return Ok(true),
+        // After an error, the next open reports it.
+        _ => {}
+    }
+    let opened = Log::open(directory, config.clone());
+    let (log, _) = opened.map_err(|error| Failure::open(directory, &error))?;
+    let has_mark = log.cell() == mark(log.end_lsn());
+    log.close()?;
+    Ok(has_mark)
+}
+
+/// Appends until segments are recycled, so that the measurement excludes the creation of new ones.
+fn fill(log: &Log, record_bytes: usize) -> Result<(), Failure> {
+    let start = Instant::now();
+    let record = random_bytes(record_bytes, 0);
+    let mut tickets = VecDeque::new();
+    while log.stats().segments_recycled == 0 && start.elapsed() < FILL_TIMEOUT {
+        tickets.push_back(log.submit(&record)?);
+        if tickets.len() > FILL_IN_FLIGHT
+            && let Some(oldest) = tickets.pop_front()
+        {
+            oldest.wait()?;
+        }
+    }
+    for ticket in tickets {
+        ticket.wait()?;
+    }
+    Ok(())
+}
+
+fn measure(
+    log: &Log,
+    args: &BenchArgs,
+    ack: Ack,
+    record_bytes: usize,
+) -> Result<Measurement, Failure> {
+    let phase = &Phase::default();
+    let in_flight = usize::try_from(args.in_flight).unwrap_or(1);
+    thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for number in 0..args.writers {
+            let record = random_bytes(record_bytes, u64::from(number) + 1);
+            let write = move || match ack {
+                Ack::Buffered => {
+                    append_until_over(phase, 1, || log.append_buffered(&record), |_| Ok(()))
+                }
+                _ if in_flight == 1 => {
+                    append_until_over(phase, 1, || log.append(&record), |_| Ok(()))
+                }
+                _ => append_until_over(
+                    phase,
+                    in_flight,
+                    || log.submit(&record),
+                    |ticket| ticket.wait().map(drop),
+                ),
+            };
+            match thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, write) {
+                Ok(thread) => threads.push(thread),
+                Err(error) => {
+                    phase.stop();
+                    return Err(error).context(format_args!("start {} threads", args.writers));
+                }
+            }
+        }
+
+        let has_ended = || threads.iter().any(ScopedJoinHandle::is_finished);
+        let elapsed = phase.drive(args.seconds, has_ended);
+        let mut latencies = Latencies::new();
+        for thread in threads {
+            latencies.add(&thread.join().unwrap_or_else(|panic| resume_unwind(panic))?);
+        }
+        Ok(Measurement { latencies, elapsed })
+    })
+}
+
+/// Appends until the measurement is over, with up to `in_flight` appends at a time. Then waits for
+/// the last ones.
+fn append_until_over<T>(
+    phase: &Phase,
+    in_flight: usize,
+    submit: impl Fn() -> Result<T, AppendError>,
+    wait: impl Fn(T) -> Result<(), AppendError>,
+) -> Result<Latencies, AppendError> {
+    let mut latencies = Latencies::new();
+    let mut tickets = VecDeque::with_capacity(in_flight);
+    loop {
+        if tickets.len() < in_flight && !phase.is_over() {
+            let start = Instant::now();
+            tickets.push_back((start, submit()?));
+            continue;
+        }
+        let Some((start, ticket)) = tickets.pop_front() else { return Ok(latencies) };
+        wait(ticket)?;
+        phase.record(&mut latencies, start);
+    }
+}

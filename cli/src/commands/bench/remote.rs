@@ -1,0 +1,126 @@
+//! Measures appends to servers, with one connection and one task for each writer.
+
+use std::collections::VecDeque;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::time::Instant;
+
+use cairnlog_engine::RECORD_BYTES_MAX;
+use cairnlog_replication::{
+    APPENDS_IN_FLIGHT_MAX, Ack, AppendOptions, Appender, Client, ClientConfig,
+};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::task::{AbortHandle, JoinHandle, spawn_blocking};
+
+use super::latencies::Latencies;
+use super::phase::Phase;
+use super::{Measurement, random_bytes, record_bytes, show};
+use crate::args::{BenchArgs, Cluster};
+use crate::commands::connecting;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// Bytes in flight to servers for each record, besides the record itself.
+const OVERHEAD_BYTES: usize = 64;
+/// Maximum number of connections that are opened in parallel.
+const CONNECTING_MAX: usize = 64;
+
+/// What each writer does.
+#[derive(Clone, Copy)]
+struct Load {
+    ack: Ack,
+    record_bytes: usize,
+    in_flight: usize,
+}
+
+pub(super) fn run(args: &BenchArgs, cluster: &Cluster) -> Result<(), Failure> {
+    let record_bytes = record_bytes(args, RECORD_BYTES_MAX)?;
+    let in_flight = usize::try_from(args.in_flight).unwrap_or(usize::MAX);
+    if in_flight > APPENDS_IN_FLIGHT_MAX {
+        let limit = format!("with --server the limit is {APPENDS_IN_FLIGHT_MAX}");
+        return Err(format!("--in-flight {in_flight}: {limit}").into());
+    }
+    print_message("the records of this bench stay in the log of the servers");
+
+    let mut config = connecting::config(cluster);
+    let in_flight_bytes = in_flight.saturating_mul(record_bytes + OVERHEAD_BYTES);
+    config.in_flight_bytes_max = config.in_flight_bytes_max.max(in_flight_bytes);
+
+    let load = Load { ack: args.ack.unwrap_or_default(), record_bytes, in_flight };
+    let measurement = connecting::run(measure(args, &config, load))?;
+    show(args, &measurement, load.ack, "server")
+}
+
+async fn measure(
+    args: &BenchArgs,
+    config: &ClientConfig,
+    load: Load,
+) -> Result<Measurement, Failure> {
+    // All writers connect before the first one appends.
+    let writers: Vec<Writer> = stream::iter(0..args.writers)
+        .map(|_| Writer::connect(config.clone(), load))
+        .buffer_unordered(CONNECTING_MAX)
+        .try_collect()
+        .await?;
+
+    let phase = Arc::new(Phase::default());
+    let mut tasks = Vec::new();
+    for (seed, writer) in (1..).zip(writers) {
+        let record = random_bytes(load.record_bytes, seed);
+        tasks.push(tokio::spawn(writer.append_until_over(record, Arc::clone(&phase))));
+    }
+
+    let handles: Vec<AbortHandle> = tasks.iter().map(JoinHandle::abort_handle).collect();
+    let has_writer_ended = move || handles.iter().any(AbortHandle::is_finished);
+    let seconds = args.seconds;
+    let driver = spawn_blocking(move || phase.drive(seconds, has_writer_ended));
+
+    let mut latencies = Latencies::new();
+    for task in tasks {
+        latencies.add(&task.await.unwrap_or_else(|panic| resume_unwind(panic.into_panic()))?);
+    }
+    let elapsed = driver.await.map_err(|error| error.to_string())?;
+    Ok(Measurement { latencies, elapsed })
+}
+
+struct Writer {
+    appender: Appender,
+    /// Keeps the connection open.
+    _client: Client,
+    load: Load,
+}
+
+impl Writer {
+    async fn connect(config: ClientConfig, load: Load) -> Result<Writer, Failure> {
+        let client = connecting::connect_with(config).await?;
+        let appender = client.appender(AppendOptions::default().with_ack(load.ack)).await?;
+        Ok(Writer { appender, _client: client, load })
+    }
+
+    /// Appends until the measurement is over, and then waits for the appends in flight.
+    async fn append_until_over(
+        mut self,
+        record: Vec<u8>,
+        phase: Arc<Phase>,
+    ) -> Result<Latencies, Failure> {
+        let mut latencies = Latencies::new();
+        let mut starts = VecDeque::with_capacity(self.load.in_flight);
+        loop {
+            if starts.len() < self.load.in_flight && !phase.is_over() {
+                starts.push_back(Instant::now());
+                self.appender.submit(&[&record]).await?;
+                continue;
+            }
+            let Some(start) = starts.pop_front() else { return Ok(latencies) };
+            let Some(response) = self.appender.next().await else {
+                return Err("the connection closed before all appends were answered".into());
+            };
+            let reached = response?.ack;
+            if reached < self.load.ack {
+                let text = "the servers are degraded: they acknowledge records only at level";
+                return Err(Failure::no(format!("{text} {reached}")));
+            }
+            phase.record(&mut latencies, start);
+        }
+    }
+}

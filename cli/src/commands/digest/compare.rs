@@ -1,0 +1,205 @@
+//! `verify --against`: compares the records of logs with digest files.
+
+use std::ops::Range;
+
+use chrono::SecondsFormat;
+use serde_json::{Value, json};
+
+use super::file::{DigestFile, Line, LineHasher};
+use super::format_ranges;
+use super::subject::Subject;
+use crate::args::{Location, Moment};
+use crate::commands::server_logs::ServerLog;
+use crate::commands::streams::{Access, Streams};
+use crate::exit::{Exit, Failure};
+
+/// The result for all files.
+#[derive(Default)]
+pub(in crate::commands) struct Comparison {
+    pub(in crate::commands) has_changed: bool,
+    /// The result for people, one line each.
+    pub(in crate::commands) texts: Vec<String>,
+    /// One object for each file.
+    pub(in crate::commands) json: Vec<Value>,
+}
+
+/// Compares each file with its log. `logs` are the logs of `location` if that is a directory.
+/// Servers find the log of a stream themselves.
+pub(in crate::commands) fn compare(
+    location: &Location,
+    logs: &[ServerLog],
+    files: &[DigestFile],
+    since: Option<Moment>,
+) -> Result<Comparison, Failure> {
+    let mut comparison = Comparison::default();
+    if files.is_empty() {
+        return Ok(comparison);
+    }
+    Streams::with(location, Access::Read, |streams| {
+        for file in files {
+            match logs.iter().find(|log| log.listed_id == Some(file.log_id())) {
+                Some(log) if !log.exists() => {
+                    comparison.add_error(file, &format!("log {} is missing", log.number));
+                }
+                Some(log) => {
+                    comparison.add_file(&Streams::Directory(&log.directory), file, since)?
+                }
+                None => comparison.add_file(streams, file, since)?,
+            }
+        }
+        Ok(())
+    })?;
+    Ok(comparison)
+}
+
+impl Comparison {
+    fn add_file(
+        &mut self,
+        streams: &Streams<'_>,
+        file: &DigestFile,
+        since: Option<Moment>,
+    ) -> Result<(), Failure> {
+        // One retry, because retention may have removed records during the first attempt.
+        match check_file(streams, file).or_else(|_| check_file(streams, file)) {
+            Ok(check) => self.add_check(file, &check, since),
+            // For example, the stream was deleted, or its records are damaged.
+            Err(Failure { exit: Exit::No, message, .. }) => {
+                self.add_error(file, &message.unwrap_or_default());
+            }
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    /// Adds a file that cannot be compared, which counts as a change.
+    fn add_error(&mut self, file: &DigestFile, reason: &str) {
+        self.has_changed = true;
+        self.texts.push(format!("{}: {reason}", file.subject_name()));
+        self.json.push(json!({ "stream": file.stream(), "error": reason }));
+    }
+
+    fn add_check(&mut self, file: &DigestFile, check: &FileCheck, since: Option<Moment>) {
+        let subject = file.subject_name();
+        let mut lines = Vec::new();
+        for (line, &state) in file.lines().iter().zip(&check.states) {
+            let Range { start, end } = line.numbers;
+            if let Some(problem) = problem_of(line, state, &check.lost, since) {
+                self.has_changed = true;
+                self.texts.push(format!("{subject}: records {start} to {} {problem}", end - 1));
+            }
+            let time = line.time.to_rfc3339_opts(SecondsFormat::Secs, true);
+            lines.push(json!({ "start": start, "end": end, "time": time, "state": state.name() }));
+        }
+        self.texts.push(check.summary(&subject));
+
+        let lost: Vec<Value> =
+            check.lost.iter().map(|lost| json!({ "start": lost.start, "end": lost.end })).collect();
+        self.json.push(json!({ "stream": file.stream(), "lines": lines, "lost": lost }));
+    }
+}
+
+/// The state of the records that a line covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LineState {
+    Intact,
+    Changed,
+    /// Retention or a trim has removed some of the records, so the digest cannot be checked.
+    PartlyRemoved,
+    Removed,
+}
+
+impl LineState {
+    fn name(self) -> &'static str {
+        match self {
+            LineState::Intact => "whole",
+            LineState::Changed => "changed",
+            LineState::PartlyRemoved => "partly kept",
+            LineState::Removed => "no longer kept",
+        }
+    }
+}
+
+/// The result for one file.
+struct FileCheck {
+    /// One for each line of the file.
+    states: Vec<LineState>,
+    /// The numbers of lost records.
+    lost: Vec<Range<u64>>,
+}
+
+impl FileCheck {
+    fn count(&self, state: LineState) -> usize {
+        self.states.iter().filter(|other| **other == state).count()
+    }
+
+    fn summary(&self, subject: &str) -> String {
+        let mut removed = String::new();
+        for state in [LineState::PartlyRemoved, LineState::Removed] {
+            let lines = self.count(state);
+            if lines > 0 {
+                removed += &format!(", {lines} {}", state.name());
+            }
+        }
+        let intact = self.count(LineState::Intact);
+        format!("{subject}: whole lines {intact} of {}{removed}", self.states.len())
+    }
+}
+
+/// Computes the digests of all lines again, in one read.
+fn check_file(streams: &Streams<'_>, file: &DigestFile) -> Result<FileCheck, Failure> {
+    let subject = Subject::open(streams, file.stream())?;
+    subject.check_log_id(file).map_err(Failure::no)?;
+    let kept = subject.numbers();
+    let lines = file.lines();
+
+    let mut hashers = Vec::new();
+    for (index, line) in lines.iter().enumerate() {
+        hashers.push(LineHasher::new(file.text_before(index), line.fields()));
+    }
+    let start = lines.first().map_or(kept.end, |line| line.numbers.start.max(kept.start));
+    let end = file.end().min(kept.end);
+    let lost = subject.for_each_record(start..end, |number, record| {
+        let index = lines.partition_point(|line| line.numbers.end <= number);
+        if lines.get(index).is_some_and(|line| line.numbers.contains(&number)) {
+            hashers[index].add(number, record);
+        }
+    })?;
+
+    let mut states = Vec::new();
+    for (line, hasher) in lines.iter().zip(hashers) {
+        states.push(if line.numbers.end <= kept.start {
+            LineState::Removed
+        } else if line.numbers.start < kept.start {
+            LineState::PartlyRemoved
+        } else if hasher.finish() == line.digest {
+            LineState::Intact
+        } else {
+            LineState::Changed
+        });
+    }
+    Ok(FileCheck { states, lost })
+}
+
+/// What is wrong with the records of a line, as the end of a sentence. Removed records are a
+/// problem only if their line was written at or after `since`.
+fn problem_of(
+    line: &Line,
+    state: LineState,
+    lost: &[Range<u64>],
+    since: Option<Moment>,
+) -> Option<String> {
+    let day = line.time.format("%Y-%m-%d %H:%M UTC");
+    match state {
+        LineState::Intact => None,
+        LineState::Changed => {
+            let mut lost = lost.to_vec();
+            lost.retain(|lost| lost.start < line.numbers.end && line.numbers.start < lost.end);
+            let label = if lost.is_empty() { "" } else { ". Lost: " };
+            Some(format!("are not those of {day}{label}{}", format_ranges(&lost)))
+        }
+        LineState::PartlyRemoved | LineState::Removed => {
+            let must_be_kept = line.time.timestamp_millis() >= since?.ms().cast_signed();
+            must_be_kept.then(|| format!("of {day} are {}", state.name()))
+        }
+    }
+}

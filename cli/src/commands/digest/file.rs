@@ -1,0 +1,177 @@
+//! The format of a digest file, and the hash of a line, as cli/DIGESTS.md defines them.
+
+use std::fs;
+use std::ops::Range;
+use std::path::Path;
+
+use chrono::{DateTime, Utc};
+use ring::digest::SHA256;
+
+use crate::commands::inspect::hex_digest;
+use crate::commands::read::format::OutputRecord;
+use crate::exit::{Context, Failure};
+use crate::output::without_controls;
+
+const HEADER_PREFIX: &str = "cairnlog-digests 1 ";
+const DIGEST_DIGITS: usize = 64;
+const LOG_ID_DIGITS: usize = 32;
+
+pub(in crate::commands) struct DigestFile {
+    log_id: u128,
+    stream: Option<String>,
+    /// The first line, which names the log and the stream, with its newline.
+    header: String,
+    /// In the order of their records, without overlaps.
+    lines: Vec<Line>,
+}
+
+/// A line of the form `START END TIME DIGEST`.
+pub(super) struct Line {
+    pub(super) numbers: Range<u64>,
+    pub(super) time: DateTime<Utc>,
+    pub(super) digest: String,
+    /// The line as it was written, with its newline.
+    text: String,
+}
+
+impl DigestFile {
+    pub(super) fn new(log_id: u128, stream: Option<&str>) -> DigestFile {
+        let name = stream.map(|name| format!(" {name}")).unwrap_or_default();
+        let header = format!("{HEADER_PREFIX}{log_id:032x}{name}\n");
+        DigestFile { log_id, stream: stream.map(str::to_owned), header, lines: Vec::new() }
+    }
+
+    pub(in crate::commands) fn read(path: &Path) -> Result<DigestFile, Failure> {
+        let bytes = fs::read(path).context(path.display())?;
+        DigestFile::parse(&bytes).context(path.display())
+    }
+
+    pub(super) fn parse(bytes: &[u8]) -> Result<DigestFile, String> {
+        let text = std::str::from_utf8(bytes).map_err(|_| "this is no text in UTF-8")?;
+        // Some editors begin files with a byte order mark.
+        let mut lines = text.strip_prefix('\u{feff}').unwrap_or(text).lines();
+        let mut file = DigestFile::from_header(lines.next().unwrap_or_default())?;
+
+        for (number, line) in (2_u64..).zip(lines.map(str::trim_end)) {
+            if !line.is_empty() && !file.push(format!("{line}\n")) {
+                return Err(format!(
+                    "line {number}: expected `START END TIME DIGEST`, after the numbers of the \
+                     lines before. If a full disk has cut the line off, delete it"
+                ));
+            }
+        }
+        Ok(file)
+    }
+
+    fn from_header(header: &str) -> Result<DigestFile, String> {
+        let Some(fields) = header.strip_prefix(HEADER_PREFIX) else {
+            return Err(format!(
+                "this is no file of `cairnlog digest`: it does not begin with {HEADER_PREFIX:?}"
+            ));
+        };
+        let (id, stream) = match fields.split_once(' ') {
+            Some((id, stream)) => (id, Some(stream)),
+            None => (fields, None),
+        };
+        match u128::from_str_radix(id, 16) {
+            Ok(log_id) if id.len() == LOG_ID_DIGITS => Ok(DigestFile::new(log_id, stream)),
+            _ => Err("line 1 has no id of a log".to_owned()),
+        }
+    }
+
+    /// Adds a line. Returns `false` if the text is not valid, or overlaps the previous line.
+    pub(super) fn push(&mut self, text: String) -> bool {
+        match Line::parse(text) {
+            Some(line) if line.numbers.start >= self.end() => {
+                self.lines.push(line);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    pub(super) fn log_id(&self) -> u128 {
+        self.log_id
+    }
+
+    pub(super) fn stream(&self) -> Option<&str> {
+        self.stream.as_deref()
+    }
+
+    pub(super) fn header(&self) -> &str {
+        &self.header
+    }
+
+    pub(super) fn lines(&self) -> &[Line] {
+        &self.lines
+    }
+
+    /// The number after the last record that a line covers; 0 without lines.
+    pub(super) fn end(&self) -> u64 {
+        self.lines.last().map_or(0, |last| last.numbers.end)
+    }
+
+    /// The text that precedes the line with this index: the previous line, or the header.
+    pub(super) fn text_before(&self, index: usize) -> &str {
+        if index == 0 { &self.header } else { &self.lines[index - 1].text }
+    }
+
+    /// What the file covers, for messages.
+    pub(super) fn subject_name(&self) -> String {
+        self.stream().map_or("records without a stream".to_owned(), without_controls)
+    }
+
+    pub(super) fn to_text(&self) -> String {
+        let mut text = self.header.clone();
+        text.extend(self.lines.iter().map(|line| line.text.as_str()));
+        text
+    }
+}
+
+impl Line {
+    fn parse(text: String) -> Option<Line> {
+        let fields: Vec<&str> = text.trim_end().split(' ').collect();
+        let [start, end, time, digest] = fields[..] else { return None };
+        let numbers: Range<u64> = start.parse().ok()?..end.parse().ok()?;
+        let time = time.parse().ok()?;
+
+        let is_digest = digest.len() == DIGEST_DIGITS
+            && digest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        if numbers.is_empty() || !is_digest {
+            return None;
+        }
+        Some(Line { numbers, time, digest: digest.to_owned(), text })
+    }
+
+    /// The text before the digest: `START END TIME `.
+    pub(super) fn fields(&self) -> &str {
+        &self.text[..self.text.len() - DIGEST_DIGITS - "\n".len()]
+    }
+}
+
+/// Computes the digest of a line. It includes the previous line, so the lines form a hash chain.
+pub(super) struct LineHasher(ring::digest::Context);
+
+impl LineHasher {
+    /// `fields` is the text of the line before its digest.
+    pub(super) fn new(previous_line: &str, fields: &str) -> LineHasher {
+        let mut context = ring::digest::Context::new(&SHA256);
+        context.update(previous_line.as_bytes());
+        context.update(fields.as_bytes());
+        LineHasher(context)
+    }
+
+    pub(super) fn add(&mut self, number: u64, record: &OutputRecord<'_>) {
+        // The format has a field for the headers of a record, but records have none yet.
+        let headers = 0;
+        for field in [number, record.lsn.get(), record.time_ms, headers, record.data.len() as u64] {
+            self.0.update(&field.to_le_bytes());
+        }
+        self.0.update(record.data);
+    }
+
+    /// Returns the digest in hexadecimal.
+    pub(super) fn finish(self) -> String {
+        hex_digest(self.0.finish().as_ref())
+    }
+}

@@ -1,0 +1,207 @@
+//! Reads the records that a digest file covers: those of one stream, or those without a stream.
+//!
+//! Units: the *number* of a record is its sequence number in the stream, or without a stream its
+//! LSN.
+
+use std::ops::{ControlFlow, Range};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::Lsn;
+use cairnlog_replication::backup::{DirectorySource, Source, SourceError};
+
+use super::file::DigestFile;
+use crate::commands::open;
+use crate::commands::read::format::OutputRecord;
+use crate::commands::streams::{ReadEvent, ReadRange, Streams};
+use crate::exit::Failure;
+
+/// How long to wait for a committed record that a lagging server does not have yet.
+const LAG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The records that a file covers, as the log has them now.
+pub(super) struct Subject<'a> {
+    streams: &'a Streams<'a>,
+    stream: Option<&'a str>,
+    /// [`Lsn::NONE`] without a stream.
+    stream_id: Lsn,
+    log_id: u128,
+    numbers: Range<u64>,
+    commit_lsn: Lsn,
+}
+
+impl<'a> Subject<'a> {
+    pub(super) fn open(
+        streams: &'a Streams<'a>,
+        stream: Option<&'a str>,
+    ) -> Result<Subject<'a>, Failure> {
+        let state = match (streams, stream) {
+            (Streams::Directory(directory), _) => {
+                DirectorySource::open(directory).and_then(|mut source| source.state())
+            }
+            (Streams::Servers { .. }, None) => {
+                let text = "servers do not say which records belong to no stream";
+                return Err(format!("{text}: use --dir, or --stream").into());
+            }
+            (Streams::Servers { runtime, client }, Some(name)) => {
+                let client = runtime.block_on(client.of_stream(name))?;
+                let _guard = runtime.enter();
+                client.log_source().state()
+            }
+        };
+        let state = state.map_err(|error| match error {
+            SourceError::Damaged(verdict) => Failure::no(verdict.to_string()),
+            error => error.to_string().into(),
+        })?;
+
+        let mut subject = Subject {
+            streams,
+            stream,
+            stream_id: Lsn::NONE,
+            log_id: state.log_id,
+            numbers: state.first_lsn.get()..state.end_lsn.get(),
+            commit_lsn: state.commit_lsn,
+        };
+        if let Some(name) = stream {
+            let info = streams.info(name)?;
+            subject.stream_id = info.id;
+            subject.numbers = info.sequences;
+        }
+        Ok(subject)
+    }
+
+    pub(super) fn log_id(&self) -> u128 {
+        self.log_id
+    }
+
+    pub(super) fn stream(&self) -> Option<&str> {
+        self.stream
+    }
+
+    pub(super) fn stream_id(&self) -> Lsn {
+        self.stream_id
+    }
+
+    /// The numbers of the records that the log still keeps.
+    pub(super) fn numbers(&self) -> Range<u64> {
+        self.numbers.clone()
+    }
+
+    /// The number after the last committed record.
+    pub(super) fn committed_end(&self) -> Result<u64, Failure> {
+        Ok(match (self.streams, self.stream) {
+            (Streams::Directory(directory), Some(name)) => {
+                let reader = open::stream_reader(directory)?;
+                reader.sequence_at(name, self.commit_lsn)?.min(self.numbers.end)
+            }
+            (Streams::Directory(_), None) => self.commit_lsn.get(),
+            // Servers report committed records only.
+            (Streams::Servers { .. }, _) => self.numbers.end,
+        })
+    }
+
+    pub(super) fn check_log_id(&self, file: &DigestFile) -> Result<(), String> {
+        if file.log_id() != self.log_id {
+            return Err(format!(
+                "this file is for another log: its id is {:032x}, not {:032x}",
+                file.log_id(),
+                self.log_id
+            ));
+        }
+        Ok(())
+    }
+
+    /// Passes the records with these numbers to `visit`. Returns the numbers of the records that
+    /// are lost, for example because a repair has marked them so.
+    pub(super) fn for_each_record(
+        &self,
+        mut numbers: Range<u64>,
+        mut visit: impl FnMut(u64, &OutputRecord<'_>),
+    ) -> Result<Vec<Range<u64>>, Failure> {
+        let mut lost = Vec::new();
+        while !numbers.is_empty() {
+            let missing = match self.read(numbers.clone(), &mut visit) {
+                Ok(end) if end >= numbers.end => break,
+                Ok(end) => end..numbers.end,
+                Err(Failure { missing_records: Some(missing), .. })
+                    if self.is_retained(missing.start) =>
+                {
+                    missing
+                }
+                Err(failure) => return Err(failure),
+            };
+            numbers.start = missing.end;
+            lost.push(missing);
+        }
+        Ok(lost)
+    }
+
+    /// Whether neither retention nor a trim has removed this record since the subject was opened.
+    fn is_retained(&self, number: u64) -> bool {
+        let Some(name) = self.stream else { return true };
+        self.streams.info(name).is_ok_and(|info| info.sequences.start <= number)
+    }
+
+    /// Passes the records with these numbers to `visit`. Returns the number at which the read has
+    /// ended.
+    fn read(
+        &self,
+        numbers: Range<u64>,
+        visit: &mut impl FnMut(u64, &OutputRecord<'_>),
+    ) -> Result<u64, Failure> {
+        match (self.streams, self.stream) {
+            (_, Some(name)) => self.read_stream(name, numbers, visit),
+            (Streams::Directory(directory), None) => read_without_stream(directory, numbers, visit),
+            // `open` refuses this case.
+            (Streams::Servers { .. }, None) => Ok(numbers.end),
+        }
+    }
+
+    fn read_stream(
+        &self,
+        name: &str,
+        numbers: Range<u64>,
+        visit: &mut impl FnMut(u64, &OutputRecord<'_>),
+    ) -> Result<u64, Failure> {
+        // A server that lags will have the last records soon, so the read waits for them.
+        let follows = matches!(self.streams, Streams::Servers { .. });
+        let range =
+            ReadRange { from: Some(numbers.start), end: Some(numbers.end), since_ms: 0, follows };
+
+        let mut next = numbers.start;
+        let mut last_record_at = Instant::now();
+        self.streams.read(name, range, |event| {
+            let ReadEvent::Record(record) = event else {
+                if last_record_at.elapsed() > LAG_TIMEOUT {
+                    let text =
+                        format!("the server has no record {next} of {name:?}: ask another one");
+                    return Err(text.into());
+                }
+                return Ok(ControlFlow::Continue(()));
+            };
+            let number = record.sequence.unwrap_or_default();
+            next = number + 1;
+            last_record_at = Instant::now();
+            if number < numbers.end {
+                visit(number, record);
+            }
+            Ok(if next < numbers.end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        Ok(next)
+    }
+}
+
+fn read_without_stream(
+    directory: &Path,
+    lsns: Range<u64>,
+    visit: &mut impl FnMut(u64, &OutputRecord<'_>),
+) -> Result<u64, Failure> {
+    let reader = open::log_reader(directory)?;
+    let mut records = reader.iter(Lsn::new(lsns.start)..Lsn::new(lsns.end))?;
+    while let Some((record, stream_id)) = records.next_of_any()? {
+        if stream_id.is_none() {
+            visit(record.lsn.get(), &record.into());
+        }
+    }
+    Ok(lsns.end)
+}

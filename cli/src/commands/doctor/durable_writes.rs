@@ -1,0 +1,80 @@
+//! Measures how long a durable write of one block takes, on a temporary file.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use cairnlog_engine::disk::{ALIGNMENT, Aligned, direct_block_bytes};
+use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::io::{Errno, ReadWriteFlags};
+
+/// Blocks to write before the measurement, so that the measured writes change no metadata.
+const BLOCKS: u64 = 128;
+/// The measurement makes at least this many rounds, even if it exceeds [`TIME_LIMIT`].
+const ROUNDS_MIN: u64 = 5;
+const TIME_LIMIT: Duration = Duration::from_millis(1500);
+
+/// The median times of the two ways to write durably.
+pub(super) struct WriteTimes {
+    /// Whether the writes bypass the page cache.
+    pub(super) is_direct: bool,
+    /// A `pwritev2` with `RWF_DSYNC`. `None` if that is not supported.
+    pub(super) dsync_us: Option<f64>,
+    /// A `pwrite` followed by `fdatasync`.
+    pub(super) write_sync_us: f64,
+}
+
+pub(super) fn measure(directory: &Path) -> io::Result<WriteTimes> {
+    let file = tempfile::tempfile_in(directory)?;
+    // The flag stays off where a log would not use it: it could make these writes fail.
+    let is_direct =
+        direct_block_bytes(&file).is_some() && fcntl_setfl(&file, OFlags::DIRECT).is_ok();
+    let block = Aligned::zeroed(ALIGNMENT);
+    let block_bytes = block.len() as u64;
+    for number in 0..BLOCKS {
+        write(&file, &block, number * block_bytes, ReadWriteFlags::empty())?;
+    }
+    file.sync_all()?;
+
+    let mut dsync_times = Some(Vec::new());
+    let mut write_sync_times = Vec::new();
+    let begun = Instant::now();
+    for round in 0..BLOCKS / 2 {
+        if round >= ROUNDS_MIN && begun.elapsed() > TIME_LIMIT {
+            break;
+        }
+        let offset = 2 * round * block_bytes;
+        let start = Instant::now();
+        if let Some(times) = &mut dsync_times {
+            match write(&file, &block, offset, ReadWriteFlags::DSYNC) {
+                Err(error) if error.raw_os_error() == Some(Errno::OPNOTSUPP.raw_os_error()) => {
+                    dsync_times = None;
+                }
+                Err(error) => return Err(error),
+                Ok(()) => times.push(start.elapsed()),
+            }
+        }
+        let start = Instant::now();
+        write(&file, &block, offset + block_bytes, ReadWriteFlags::empty())?;
+        file.sync_data()?;
+        write_sync_times.push(start.elapsed());
+    }
+    Ok(WriteTimes {
+        is_direct,
+        dsync_us: dsync_times.map(median_us),
+        write_sync_us: median_us(write_sync_times),
+    })
+}
+
+fn write(file: &File, block: &[u8], offset: u64, flags: ReadWriteFlags) -> io::Result<()> {
+    let written = rustix::io::pwritev2(file, &[io::IoSlice::new(block)], offset, flags)?;
+    if written == block.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
+}
+
+/// The median in microseconds, rounded to one decimal.
+fn median_us(mut times: Vec<Duration>) -> f64 {
+    times.sort_unstable();
+    let middle = times.get(times.len() / 2).copied().unwrap_or_default();
+    (middle.as_secs_f64() * 1e7).round() / 10.0
+}

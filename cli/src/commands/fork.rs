@@ -1,0 +1,132 @@
+//! `fork`: list the records that truncations have removed, print them, or append them again.
+
+use std::ops::Range;
+use std::path::Path;
+
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::offline::{ForkError, ForkReader};
+use cairnlog_engine::{LogReader, Lsn};
+use cairnlog_replication::lineage::{self, LineageError, others_of};
+use serde_json::json;
+
+use super::ownership::create_for_owner_of;
+use super::read::format::{OutputRecord, RecordWriter};
+use super::server_logs::{LeftOut, note_left_out};
+use super::stream::print_paused_expiry;
+use crate::args::{ForkArgs, RecordFormat};
+use crate::exit::{Exit, Failure};
+use crate::output::{self, print_message};
+
+pub(crate) fn run(args: &ForkArgs) -> Result<(), Failure> {
+    let directory = &args.directory;
+    note_left_out(directory, LeftOut::UseDirectory);
+    let forks = ForkReader::list(directory);
+    let has_forks = forks.as_ref().is_ok_and(|forks| !forks.is_empty());
+    // A wrong directory must not look like a log without forks.
+    if !has_forks && let Err(error @ OpenError::NotFound(_)) = LogReader::open(directory) {
+        return Err(Failure::open(directory, &error));
+    }
+    let forks = forks.map_err(|error| error.to_string())?;
+    let Some(lsn) = args.lsn else { return list(directory, &forks, args.format) };
+
+    let mut epochs = Vec::new();
+    for &(fork_lsn, epoch) in &forks {
+        if fork_lsn == lsn && args.epoch.is_none_or(|wanted| epoch.get() == wanted) {
+            epochs.push(epoch);
+        }
+    }
+    match &epochs[..] {
+        [] => Err(Failure::no(format!(
+            "no fork begins at LSN {lsn}: list all forks with `cairnlog fork` without --lsn"
+        ))),
+        [.., newest] if !args.restore => print(directory, lsn, *newest, args.format),
+        [epoch] => restore(directory, lsn, *epoch),
+        _ => {
+            let epochs: Vec<String> = epochs.iter().map(Epoch::to_string).collect();
+            let choices = epochs.join(" or ");
+            Err(format!("several forks begin at LSN {lsn}: name one with --epoch, {choices}")
+                .into())
+        }
+    }
+}
+
+fn list(directory: &Path, forks: &[(Lsn, Epoch)], format: RecordFormat) -> Result<(), Failure> {
+    let mut result = Ok(());
+    for (lsn, epoch) in forks {
+        let fork = match ForkReader::open(directory, *lsn, *epoch) {
+            Ok(fork) => fork,
+            Err(error) => {
+                print_message(&error);
+                result = Err(exit_of(&error).into());
+                continue;
+            }
+        };
+        let header = fork.header();
+        let lsn = lsn.get();
+        let end_lsn = header.end_lsn.get();
+        let epoch = epoch.get();
+        let records = end_lsn.saturating_sub(lsn);
+        let time_ms = header.time_ms;
+        let text = match format {
+            RecordFormat::Raw => format!(
+                "LSN {lsn}..{end_lsn}, {records} records, up to epoch {epoch}, removed at \
+                 {time_ms} ms since 1970"
+            ),
+            RecordFormat::Json => json!({
+                "lsn": lsn,
+                "end_lsn": end_lsn,
+                "records": records,
+                "epoch": epoch,
+                "time_ms": time_ms,
+                "bytes": header.content_bytes,
+            })
+            .to_string(),
+        };
+        output::print(&(text + "\n"))?;
+    }
+    result
+}
+
+/// Prints the records of a fork.
+fn print(directory: &Path, lsn: Lsn, epoch: Epoch, format: RecordFormat) -> Result<(), Failure> {
+    let mut fork = ForkReader::open(directory, lsn, epoch).map_err(unreadable)?;
+    let mut writer = RecordWriter::new(output::stdout()?, format);
+    loop {
+        let next = fork.next_record();
+        if let Ok(Some(record)) = &next {
+            writer.write(&OutputRecord::from(record.borrowed()))?;
+            continue;
+        }
+        // Print the records before the error.
+        writer.flush()?;
+        return next.map(drop).map_err(unreadable);
+    }
+}
+
+/// Undoes a rollback.
+fn restore(directory: &Path, lsn: Lsn, epoch: Epoch) -> Result<(), Failure> {
+    create_for_owner_of(directory);
+    let others = others_of(directory);
+    let undone = lineage::undo(directory, lsn, epoch).map_err(|error| match error {
+        LineageError::Open(error) => Failure::open(directory, &error),
+        LineageError::Fork(error) => unreadable(error),
+        error => format!("{}: {error}", directory.display()).into(),
+    });
+    let Range { start, end } = undone?;
+    print_message(format_args!("the log has its records from LSN {start} to {end} again"));
+    if others > 0 {
+        print_message("start this node first, and every other node once with `serve --adopt`");
+    }
+    print_paused_expiry(directory);
+    Ok(())
+}
+
+fn unreadable(error: ForkError) -> Failure {
+    Failure::new(exit_of(&error), error.to_string())
+}
+
+/// The exit code is 1 for damage, and 2 for a file that cannot be read.
+fn exit_of(error: &ForkError) -> Exit {
+    if matches!(error, ForkError::Damaged { .. }) { Exit::No } else { Exit::Failed }
+}

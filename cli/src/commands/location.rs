@@ -1,0 +1,54 @@
+//! Finds all logs at a location, for the commands that cover every log of a server.
+
+use tokio::time::timeout;
+
+use super::connecting::{self, REQUEST_TIMEOUT};
+use super::server_logs;
+use crate::args::{Cluster, Location};
+use crate::exit::Failure;
+use crate::health::replicas_of;
+use crate::output::print_message;
+
+/// One of the logs of a server, and the location that addresses this log alone.
+pub(super) struct LogLocation {
+    pub(super) number: u32,
+    pub(super) location: Location,
+}
+
+/// The locations of all logs, with log 1 first. A log that the user has chosen with `--log` is the
+/// only one, and gets the number 1.
+pub(super) fn of_all_logs(location: &Location) -> Result<Vec<LogLocation>, Failure> {
+    let mut logs = Vec::new();
+    match location {
+        Location::Directory(directory) => {
+            for log in server_logs::all_in(directory) {
+                let location = Location::Directory(log.directory);
+                logs.push(LogLocation { number: log.number, location });
+            }
+        }
+        Location::Servers(cluster) if cluster.log.is_some() => {
+            logs.push(LogLocation { number: 1, location: location.clone() });
+        }
+        Location::Servers(cluster) => {
+            for number in connecting::run(log_numbers(cluster))? {
+                let location = Location::Servers(Cluster { log: Some(number), ..cluster.clone() });
+                logs.push(LogLocation { number, location });
+            }
+        }
+    }
+    Ok(logs)
+}
+
+async fn log_numbers(cluster: &Cluster) -> Result<Vec<u32>, Failure> {
+    let client = connecting::connect(cluster).await?;
+    if let Ok(Ok(logs)) = timeout(REQUEST_TIMEOUT, client.logs()).await {
+        return Ok(logs);
+    }
+
+    // Only the leader has the complete list. Without a leader, the status of any node is used.
+    let status = connecting::parse_json(&client.status().await?)?;
+    if status["ready"] != true {
+        print_message("there is no leader: logs that this server does not know are left out");
+    }
+    Ok(replicas_of(&status).iter().map(|replica| replica.log).collect())
+}

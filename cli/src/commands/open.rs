@@ -1,0 +1,55 @@
+//! Opens the log in a directory, and turns the errors into failures of the command.
+
+use std::path::Path;
+
+use cairnlog_engine::streams::{StreamLog, StreamReader};
+use cairnlog_engine::{Config, Log, LogReader, RecoveryReport, Verdict};
+use cairnlog_replication::StreamError;
+
+use super::ownership::create_for_owner_of;
+use crate::exit::Failure;
+use crate::output::print_message;
+
+/// Opens the log for writing. Prints a message if recovery changed something, or if io_uring is not
+/// available.
+pub(super) fn log(directory: &Path, config: Config) -> Result<(Log, RecoveryReport), Failure> {
+    create_for_owner_of(directory);
+    let (log, report) =
+        Log::open(directory, config).map_err(|error| Failure::open(directory, &error))?;
+    if report.verdict != Verdict::Clean {
+        print_message(format_args!("recovered: {}", report.verdict));
+    }
+    for note in &report.notes {
+        print_message(format_args!("recovered: {note}"));
+    }
+    if !report.backend_reason.is_empty() {
+        print_message(format_args!(
+            "using the {} driver: {}",
+            report.backend, report.backend_reason
+        ));
+    }
+    Ok((log, report))
+}
+
+/// Opens the log for reading, also while another process writes to it.
+pub(super) fn log_reader(directory: &Path) -> Result<LogReader, Failure> {
+    LogReader::open(directory).map_err(|error| Failure::open(directory, &error))
+}
+
+/// Opens the streams in a directory for writing.
+pub(super) fn stream_log(directory: &Path, config: Config) -> Result<StreamLog, Failure> {
+    create_for_owner_of(directory);
+    StreamLog::open(directory, config).map_err(|error| failure_of(directory, error))
+}
+
+/// Opens the streams in a directory for reading, also while another process writes to them.
+pub(super) fn stream_reader(directory: &Path) -> Result<StreamReader, Failure> {
+    StreamReader::open(directory).map_err(|error| failure_of(directory, error))
+}
+
+fn failure_of(directory: &Path, error: StreamError) -> Failure {
+    match error {
+        StreamError::Open(error) => Failure::open(directory, &error),
+        error => Failure::from(error),
+    }
+}

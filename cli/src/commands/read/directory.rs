@@ -1,0 +1,262 @@
+//! Prints the records of a log in a directory, which may be damaged, and which another process may
+//! write, trim or repair meanwhile.
+
+use std::fmt::Display;
+use std::io::{self, IsTerminal};
+use std::path::Path;
+
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::offline::{RepairError, Salvage, Salvaged};
+use cairnlog_engine::streams::StreamReader;
+use cairnlog_engine::{LogReader, Lsn, LsnRange, Records, Verdict};
+
+use super::check_order;
+use super::format::OutputRecord;
+use super::printer::Printer;
+use crate::args::{ReadArgs, RecordFormat};
+use crate::commands::open;
+use crate::commands::streams::ReadEvent;
+use crate::exit::{Exit, Failure};
+use crate::output::print_message;
+use crate::progress::Progress;
+
+/// Records between two updates of the progress bar.
+const PROGRESS_RECORDS: u64 = 4096;
+const SALVAGE_HINT: &str = "later records may be intact: --salvage prints them";
+
+pub(super) fn print(
+    args: &ReadArgs,
+    directory: &Path,
+    printer: &mut Printer,
+) -> Result<(), Failure> {
+    let reader = open::log_reader(directory)?;
+    let range = reader.range();
+    let mut from = args.from.unwrap_or(range.start);
+    let to = args.to.unwrap_or(Lsn::MAX);
+    check_order(from, to)?;
+
+    if printer.since_ms() > 0 {
+        match reader.lsn_at_time(printer.since_ms()) {
+            Ok(lsn) => from = from.max(lsn),
+            // Damage hides the first record of the period, so the printer looks at all records.
+            Err(_) if args.salvage => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    // The library would start at LSN 1, and hide that no record has the LSN which the user gave.
+    if from == Lsn::NONE {
+        return Err(ReadError::OutOfRange { lsn: from, range }.into());
+    }
+    // After damage at the end of the log there may be more records. To find them, the read starts
+    // at the damage.
+    let start = if from > range.end && is_damage(reader.verdict()) { range.end } else { from };
+    let records = reader.iter(start..to)?;
+
+    let names = StreamNames::default();
+    let mut read =
+        DirectoryRead { args, directory, reader, records, names, printer, from, to, skipped: None };
+    let result = read.run();
+    if let Some(skipped) = &read.skipped {
+        read.printer.flush()?;
+        report_skipped(skipped);
+        return result.and(Err(Exit::No.into()));
+    }
+    result
+}
+
+fn report_skipped(lsns: &LsnRange) {
+    print_message(format_args!("records {}..{} were skipped", lsns.start, lsns.end));
+}
+
+struct DirectoryRead<'a> {
+    args: &'a ReadArgs,
+    directory: &'a Path,
+    reader: LogReader,
+    records: Records,
+    names: StreamNames,
+    printer: &'a mut Printer,
+    from: Lsn,
+    to: Lsn,
+    /// The last range of skipped records. It is reported when it is complete.
+    skipped: Option<LsnRange>,
+}
+
+impl DirectoryRead<'_> {
+    fn run(&mut self) -> Result<(), Failure> {
+        let follows = self.printer.follows();
+        let shows_progress = !follows && !io::stdout().is_terminal();
+        let mut progress = if shows_progress { Progress::of_records() } else { Progress::hidden() };
+        loop {
+            let result = self.print_known_records(&mut progress);
+            progress.clear();
+            result?;
+            if self.printer.is_done() || self.records.next_lsn() >= self.to {
+                return Ok(());
+            }
+
+            if is_damage(self.reader.verdict()) {
+                // The writer may have repaired the damage since the log was opened.
+                if self.reader.refresh().is_err() || is_damage(self.reader.verdict()) {
+                    return self.end_at_damage();
+                }
+                self.continue_at(self.records.next_lsn().max(self.from))?;
+                continue;
+            }
+
+            let mut has_more = false;
+            while !has_more && !is_damage(self.reader.verdict()) {
+                if !follows || self.printer.handle(ReadEvent::Idle)?.is_break() {
+                    return Ok(());
+                }
+                let result = self.reader.follow(&mut self.records);
+                has_more = result.map_err(|error| Failure::open(self.directory, &error))?;
+            }
+        }
+    }
+
+    /// Prints records up to the end of the log, as the reader knows it now.
+    fn print_known_records(&mut self, progress: &mut Progress) -> Result<(), Failure> {
+        let end = self.reader.range().end.min(self.to);
+        let total = end.since(self.records.next_lsn()).min(self.printer.remaining_records());
+        while !self.printer.is_done() {
+            match self.records.next_of_any() {
+                Ok(None) => break,
+                Ok(Some((record, stream_id))) => {
+                    let name = match stream_id {
+                        // Only JSON shows the name.
+                        Some(id) if self.args.format == RecordFormat::Json => {
+                            Some(self.names.get(self.directory, id, self.reader.range().end))
+                        }
+                        _ => None,
+                    };
+                    self.printer
+                        .print(&OutputRecord { stream: name.as_deref(), ..record.into() })?;
+                    if self.printer.printed_records().is_multiple_of(PROGRESS_RECORDS) {
+                        progress.show(self.printer.printed_records(), total);
+                    }
+                }
+                Err(error) if self.args.salvage => self.skip_damage(error)?,
+                Err(error) => self.resume_after_change(error)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn continue_at(&mut self, lsn: Lsn) -> Result<(), Failure> {
+        self.records = self.reader.iter(lsn..self.to)?;
+        Ok(())
+    }
+
+    /// Continues after unreadable records.
+    fn skip_damage(&mut self, error: ReadError) -> Result<(), Failure> {
+        let next = self.records.next_lsn();
+        let end = self.reader.range().end;
+        let after = match &error {
+            ReadError::Lost { range } => range.end,
+            ReadError::Corrupt(_) => self.records.damaged_to().unwrap_or(next.next()),
+            // The end of the damage is unknown: try record by record.
+            ReadError::Missing { .. } | ReadError::Io(_) if next < end => next.next(),
+            _ => return self.resume_after_change(error),
+        };
+        self.note_skipped(next..after, &error);
+        self.continue_at(after.min(end))
+    }
+
+    /// Adds records to the skipped range. If they start a new range, reports the previous range,
+    /// and the reason for the new one.
+    fn note_skipped(&mut self, lsns: LsnRange, reason: &dyn Display) {
+        if let Some(skipped) = &mut self.skipped
+            && skipped.end == lsns.start
+        {
+            skipped.end = lsns.end;
+            return;
+        }
+        if let Some(previous) = self.skipped.replace(lsns) {
+            report_skipped(&previous);
+        }
+        print_message(reason);
+    }
+
+    /// Continues if the error comes from a change by the writer, and no record was missed.
+    /// Otherwise explains the error.
+    fn resume_after_change(&mut self, error: ReadError) -> Result<(), Failure> {
+        let next = self.records.next_lsn();
+        // While a writer opens the log, the newest records are not known to be durable.
+        let waits_for_writer = matches!(error, ReadError::Io(_))
+            && next >= self.reader.range().end
+            && self.reader.writer_lives()
+            && self.printer.follows();
+
+        if self.reader.refresh().is_ok() {
+            let first = self.reader.range().start;
+            let is_removed = first > next || matches!(error, ReadError::Truncated { .. });
+            let may_start_over = self.printer.printed_records() == 0 && self.args.from.is_none();
+            if is_removed && may_start_over {
+                let start = self.reader.lsn_at_time(self.printer.since_ms()).unwrap_or(first);
+                return self.continue_at(start);
+            }
+            if waits_for_writer {
+                return self.continue_at(next);
+            }
+            if first > next {
+                let text = format!(
+                    "records {next}..{first} were deleted by retention before they were read; \
+                     continue with --from {first}"
+                );
+                return Err(text.into());
+            }
+        }
+        let failure = Failure::from(error);
+        Err(if failure.exit == Exit::No { failure.and(SALVAGE_HINT) } else { failure })
+    }
+
+    /// Reports the damage at which recovery would end the log. With `--salvage`, prints the intact
+    /// records after it, unless another process writes to the log.
+    fn end_at_damage(&mut self) -> Result<(), Failure> {
+        let verdict = self.reader.verdict().to_string();
+        if !self.args.salvage || self.reader.writer_lives() {
+            return Err(Failure::no(verdict).and(SALVAGE_HINT));
+        }
+        let next = self.records.next_lsn().max(self.from);
+        let salvage = Salvage::open(self.directory, next);
+        let mut salvage = salvage.map_err(|error| match error {
+            RepairError::Open(error) => Failure::open(self.directory, &error),
+            error => Failure::no(format!("{verdict}; cannot read the records after it: {error}")),
+        })?;
+        while !self.printer.is_done() {
+            match salvage.next_found()? {
+                Some(Salvaged::Record(record)) if record.lsn < self.to => {
+                    self.printer.print(&record.borrowed().into())?;
+                }
+                Some(Salvaged::Lost(lsns)) if lsns.start < self.to => {
+                    self.note_skipped(lsns.start..lsns.end.min(self.to), &verdict);
+                }
+                _ => break,
+            }
+        }
+        Err(Exit::No.into())
+    }
+}
+
+/// Looks up the names of streams by their ids. The id of a stream is the LSN of its creation.
+#[derive(Default)]
+struct StreamNames {
+    reader: Option<StreamReader>,
+    /// The end of the log when `reader` was opened. It does not know the streams from there on.
+    known_end: Lsn,
+}
+
+impl StreamNames {
+    /// Returns an empty name if the stream was deleted. `log_end` is the current end of the log.
+    fn get(&mut self, directory: &Path, id: Lsn, log_end: Lsn) -> String {
+        if self.reader.is_none() || id >= self.known_end {
+            self.reader = StreamReader::open(directory).ok();
+            self.known_end = log_end;
+        }
+        self.reader.as_ref().and_then(|reader| reader.name_of(id)).unwrap_or_default()
+    }
+}
+
+fn is_damage(verdict: &Verdict) -> bool {
+    matches!(verdict, Verdict::Damaged(_) | Verdict::LostDurable { .. })
+}

@@ -1,0 +1,88 @@
+//! Prints the records that `--since`, `--until` and `--count` select.
+
+use std::ops::ControlFlow;
+
+use cairnlog_replication::events::now_ms;
+
+use super::format::{OutputRecord, RecordWriter};
+use crate::args::ReadArgs;
+use crate::commands::streams::{HandlerResult, ReadEvent};
+use crate::exit::Failure;
+use crate::output;
+
+pub(super) struct Printer {
+    writer: RecordWriter,
+    /// The start of the period to print, in milliseconds since 1970. 0 without `--since`.
+    since_ms: u64,
+    /// The first time that is not printed.
+    until_ms: u64,
+    has_follow_flag: bool,
+    remaining_records: u64,
+    printed_records: u64,
+}
+
+impl Printer {
+    pub(super) fn new(args: &ReadArgs) -> Result<Printer, Failure> {
+        Ok(Printer {
+            writer: RecordWriter::new(output::stdout()?, args.format),
+            since_ms: args.since.map_or(0, |since| since.ms()),
+            until_ms: args.until.map_or(u64::MAX, |until| until.ms()),
+            has_follow_flag: args.follow,
+            remaining_records: args.count.unwrap_or(u64::MAX),
+            printed_records: 0,
+        })
+    }
+
+    /// Ends the read when no further record is wanted, or when nobody reads standard output.
+    pub(super) fn handle(&mut self, event: ReadEvent<'_>) -> HandlerResult {
+        let stops = match event {
+            ReadEvent::Record(record) => {
+                self.print(record)?;
+                self.is_done()
+            }
+            ReadEvent::Idle => {
+                self.flush()?;
+                output::reader_is_gone()
+            }
+        };
+        Ok(if stops { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    /// Prints the record if it is selected.
+    pub(super) fn print(&mut self, record: &OutputRecord<'_>) -> Result<(), Failure> {
+        if record.time_ms >= self.until_ms {
+            self.remaining_records = 0;
+        } else if record.time_ms >= self.since_ms && !self.is_done() {
+            self.writer.write(record)?;
+            self.remaining_records -= 1;
+            self.printed_records += 1;
+        }
+        Ok(())
+    }
+
+    pub(super) fn flush(&mut self) -> Result<(), Failure> {
+        self.writer.flush()
+    }
+
+    /// Whether to wait for more records at the end of the log.
+    pub(super) fn follows(&self) -> bool {
+        self.has_follow_flag && !self.is_done() && self.until_ms > now_ms()
+    }
+
+    /// Whether `--count` or `--until` has been reached.
+    pub(super) fn is_done(&self) -> bool {
+        self.remaining_records == 0
+    }
+
+    pub(super) fn since_ms(&self) -> u64 {
+        self.since_ms
+    }
+
+    pub(super) fn remaining_records(&self) -> u64 {
+        self.remaining_records
+    }
+
+    pub(super) fn printed_records(&self) -> u64 {
+        self.printed_records
+    }
+}

@@ -1,0 +1,274 @@
+//! The streams of a log, with the same functions for a directory and for servers.
+//!
+//! Bounds: [`PAGE_STREAMS`] streams, and the buffers of the readers.
+
+use std::future::ready;
+use std::ops::ControlFlow;
+use std::path::Path;
+use std::pin::pin;
+use std::time::Duration;
+
+use cairnlog_engine::Config;
+use cairnlog_replication::{
+    AppendOptions, Client, ClientError, ConsumerInfo, ErrorKind, Outcome, StreamAppend, StreamInfo,
+    StreamReadOptions,
+};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::sleep;
+
+use super::read::format::OutputRecord;
+use super::{connecting, open};
+use crate::args::Location;
+use crate::exit::{Exit, Failure};
+
+/// The number of streams that are listed at once.
+pub(super) const PAGE_STREAMS: usize = 1000;
+/// Time between two [`ReadEvent::Idle`] events.
+const IDLE_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The streams at a location.
+pub(super) enum Streams<'a> {
+    Directory(&'a Path),
+    Servers { runtime: &'a Runtime, client: Client },
+}
+
+/// What a command does with the streams.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Read,
+    /// The command appends. At its end it waits until the servers know that the connection is
+    /// closed.
+    Append,
+}
+
+/// The records of a stream to read. The default is all records that the stream has now.
+#[derive(Clone, Copy, Default)]
+pub(super) struct ReadRange {
+    /// The number of the first record. `None`: the oldest record that was appended at or after
+    /// `since_ms`.
+    pub(super) from: Option<u64>,
+    /// The first number that is not wanted. Servers may send later records, so the handler must
+    /// stop the read there.
+    pub(super) end: Option<u64>,
+    /// Milliseconds since 1970.
+    pub(super) since_ms: u64,
+    /// Whether to wait for more records at the end of the stream.
+    pub(super) follows: bool,
+}
+
+/// What a read passes to its handler.
+#[derive(Clone, Copy)]
+pub(super) enum ReadEvent<'a> {
+    Record(&'a OutputRecord<'a>),
+    /// The next record has not arrived yet. The handler can flush its output, or end the read.
+    Idle,
+}
+
+/// The result of the handler of a read. `Break` ends the read without an error.
+pub(super) type HandlerResult = Result<ControlFlow<()>, Failure>;
+
+impl Streams<'_> {
+    /// Connects if the location is servers, and calls `work` with the streams.
+    pub(super) fn with<T>(
+        location: &Location,
+        access: Access,
+        work: impl FnOnce(&Streams<'_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let cluster = match location {
+            Location::Directory(directory) => return work(&Streams::Directory(directory)),
+            Location::Servers(cluster) => cluster,
+        };
+        connecting::run_with(Builder::new_multi_thread().worker_threads(1), |runtime| {
+            let client = runtime.block_on(connecting::connect(cluster))?;
+            let result = work(&Streams::Servers { runtime, client: client.clone() })?;
+            if access == Access::Append {
+                runtime.block_on(client.close());
+            }
+            Ok(result)
+        })
+    }
+
+    pub(super) fn info(&self, stream: &str) -> Result<StreamInfo, Failure> {
+        Ok(match self {
+            Streams::Directory(directory) => open::stream_reader(directory)?.info(stream)?,
+            Streams::Servers { runtime, client } => runtime.block_on(client.stream_info(stream))?,
+        })
+    }
+
+    /// The consumers of a stream, or of the whole log.
+    pub(super) fn consumers(&self, stream: Option<&str>) -> Result<Vec<ConsumerInfo>, Failure> {
+        Ok(match (self, stream) {
+            (_, Some(stream)) => self.info(stream)?.consumers,
+            (Streams::Directory(directory), None) => {
+                open::stream_reader(directory)?.log_consumers()
+            }
+            (Streams::Servers { runtime, client }, None) => {
+                runtime.block_on(client.log_consumers())?
+            }
+        })
+    }
+
+    /// Passes all streams whose names begin with `prefix` to `handle`, in pages, ordered by name.
+    pub(super) fn list(
+        &self,
+        prefix: &str,
+        handle: impl Fn(&[StreamInfo]) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match self {
+            Streams::Directory(directory) => {
+                let reader = open::stream_reader(directory)?;
+                for_each_page(|after| Ok(reader.list(prefix, after, PAGE_STREAMS)?), handle)
+            }
+            Streams::Servers { runtime, client } => for_each_page(
+                |after| Ok(runtime.block_on(client.list_streams(prefix, after, PAGE_STREAMS))?),
+                handle,
+            ),
+        }
+    }
+
+    /// Appends records or a change.
+    pub(super) fn append(&self, append: StreamAppend<'_>) -> Result<(), Failure> {
+        match self {
+            Streams::Directory(directory) => {
+                let mut config = Config::default();
+                config.create = append.stream_name().is_some() && append.may_begin_streams();
+                let log = open::stream_log(directory, config)?;
+                let appended = log.append_all(&[append]);
+                log.close()?;
+                appended?;
+            }
+            Streams::Servers { runtime, client } => {
+                let options = AppendOptions::default();
+                runtime.block_on(client.append_to_streams(&[append], options))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Passes the records of a stream to `handle`.
+    pub(super) fn read(
+        &self,
+        stream: &str,
+        range: ReadRange,
+        handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
+    ) -> Result<(), Failure> {
+        match self {
+            Streams::Directory(directory) => read_directory(directory, stream, range, handle),
+            Streams::Servers { runtime, client } => {
+                runtime.block_on(read_servers(client, stream, range, handle))
+            }
+        }
+    }
+}
+
+/// `fetch_page` gets the name of the last stream of the previous page.
+fn for_each_page(
+    fetch_page: impl Fn(Option<&str>) -> Result<Vec<StreamInfo>, Failure>,
+    handle: impl Fn(&[StreamInfo]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let mut page = fetch_page(None)?;
+    while let Some(last) = page.last() {
+        handle(&page)?;
+        page = fetch_page(Some(&last.name))?;
+    }
+    Ok(())
+}
+
+fn read_directory(
+    directory: &Path,
+    stream: &str,
+    range: ReadRange,
+    mut handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
+) -> Result<(), Failure> {
+    let mut reader = open::stream_reader(directory)?;
+    let first = if range.since_ms > 0 {
+        let first_since = reader.sequence_at_time(stream, range.since_ms)?;
+        first_since.max(range.from.unwrap_or(0))
+    } else if let Some(from) = range.from {
+        from
+    } else {
+        reader.info(stream)?.sequences.start
+    };
+
+    // The records end when their stream is deleted, even if a new stream gets the same name.
+    let mut records = reader.read(stream, first)?;
+    while range.end.is_none_or(|end| records.next_sequence() < end) {
+        if let Some(record) = records.next_record()? {
+            if handle(ReadEvent::Record(&OutputRecord::from(&record)))?.is_break() {
+                break;
+            }
+            continue;
+        }
+        let may_grow = range.follows && records.ended_at().is_none();
+        if !may_grow || handle(ReadEvent::Idle)?.is_break() {
+            break;
+        }
+        std::thread::sleep(IDLE_INTERVAL);
+        reader.refresh()?;
+    }
+    Ok(())
+}
+
+async fn read_servers(
+    client: &Client,
+    stream: &str,
+    range: ReadRange,
+    handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
+) -> Result<(), Failure> {
+    if let (Some(from), Some(end)) = (range.from, range.end)
+        && from >= end
+    {
+        return Ok(());
+    }
+    let mut options = StreamReadOptions::default().with_follow(range.follows);
+    if let Some(from) = range.from {
+        options = options.with_from(from);
+    } else if range.since_ms > 0 {
+        options = options.with_since_ms(range.since_ms);
+    }
+    let mut reader = client.read_stream(stream, options).await?;
+    forward_records(async || reader.next_record().await, handle).await
+}
+
+/// Passes the records that `next` receives from servers to `handle`.
+pub(super) async fn forward_records<R>(
+    mut next: impl AsyncFnMut() -> Result<Option<R>, ClientError>,
+    mut handle: impl FnMut(ReadEvent<'_>) -> HandlerResult,
+) -> Result<(), Failure>
+where
+    for<'a> OutputRecord<'a>: From<&'a R>,
+{
+    loop {
+        // One future serves the whole wait, because each new call would restart its time limit.
+        let mut next = pin!(next());
+        let received = tokio::select! {
+            biased;
+            received = &mut next => received,
+            // The next record is not ready at once.
+            () = ready(()) => loop {
+                if handle(ReadEvent::Idle)?.is_break() {
+                    return Ok(());
+                }
+                tokio::select! {
+                    received = &mut next => break received,
+                    () = sleep(IDLE_INTERVAL) => {}
+                }
+            },
+        };
+        let Some(record) = received.map_err(read_failure)? else { return Ok(()) };
+        if handle(ReadEvent::Record(&OutputRecord::from(&record)))?.is_break() {
+            return Ok(());
+        }
+    }
+}
+
+/// The failure for an error of a read from servers. Damage has exit code 1, as with a directory,
+/// and so has a log with another id than the expected one.
+pub(super) fn read_failure(error: ClientError) -> Failure {
+    let is_about_data = matches!(error.kind(), ErrorKind::Storage | ErrorKind::AnotherLog(_));
+    if is_about_data && error.outcome() == Outcome::Final {
+        Failure { exit: Exit::No, ..Failure::from(error) }
+    } else {
+        Failure::from(error)
+    }
+}
