@@ -101,7 +101,7 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// M1 of `commands/append/buffer/mark.rs`.
+/// MARK-1.
 #[test]
 fn a_copy_of_a_buffer_loses_no_line() {
     for place in PLACES {
@@ -206,7 +206,7 @@ fn assert_only_reported_lines_are_lost(output: &Output, all: &str, stored: &str)
     assert!(stored.lines().eq(expected.into_iter().flatten()), "{said}");
 }
 
-/// B4 of `commands/append/buffer.rs`, in the newest segment: the log does not open as it is.
+/// LINEBUFFER-4, in the newest segment: the log does not open as it is.
 #[test]
 fn damage_costs_only_the_damaged_lines() {
     for place in PLACES {
@@ -226,7 +226,7 @@ fn damage_costs_only_the_damaged_lines() {
     }
 }
 
-/// B4, in older segments: only the reader finds the damage.
+/// LINEBUFFER-4, in older segments: only the reader finds the damage.
 #[test]
 fn damage_in_sealed_segments_is_passed() {
     let target = Target::start(PLACES[1]);
@@ -258,7 +258,7 @@ fn a_buffer_without_its_superblock_sends_its_lines() {
     target.node.stop();
 }
 
-/// D1 of `commands/append/buffer/directory.rs`.
+/// BUFFERDIR-1.
 #[test]
 fn a_damaged_log_that_is_no_buffer_stays() {
     let scratch = Scratch::new();
@@ -272,7 +272,7 @@ fn a_damaged_log_that_is_no_buffer_stays() {
     assert!(contents(&log) == before, "{output:?}");
 }
 
-/// D2 of `commands/append/buffer/directory.rs`.
+/// BUFFERDIR-2.
 #[test]
 fn a_small_disk_is_enough() {
     for (place, disk_bytes) in [(PLACES[0], 3 << 20), (PLACES[1], 20 << 20)] {
@@ -332,7 +332,7 @@ fn a_buffer_of_the_release_is_sent() {
     }
 }
 
-/// N2 of `commands/append/answers.rs`.
+/// NAMEDINPUT-2.
 #[test]
 fn another_input_under_a_used_name_is_refused() {
     let target = Target::start(PLACES[0]);

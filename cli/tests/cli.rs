@@ -332,7 +332,7 @@ fn trim_drops_what_is_before_an_lsn() {
     answer(&mut cairnlog("verify", &scratch.log()));
 }
 
-/// Invariant C1 of `commands/config.rs`.
+/// CONFIG-1.
 #[test]
 fn config_is_what_serve_reads() {
     let scratch = Scratch::new();

@@ -31,7 +31,13 @@ fn metric(node: &Node, name: &str) -> u64 {
 /// A client that keeps its unfinished requests open.
 struct Stormer {
     connection: ClientConnection,
-    _lanes: Vec<(Option<LaneSender>, LaneReceiver)>,
+    _lanes: Vec<OpenLane>,
+}
+
+struct OpenLane {
+    /// `None` if a task owns the sender.
+    _sender: Option<LaneSender>,
+    _receiver: LaneReceiver,
 }
 
 /// Sends the first half of an append, or two reads whose answers it does not take.
@@ -54,7 +60,7 @@ async fn storm(
             let _sent = sender.send(frame).await;
             std::future::pending::<()>().await;
         });
-        lanes.push((None, receiver));
+        lanes.push(OpenLane { _sender: None, _receiver: receiver });
     } else {
         for _ in 0..2 {
             let read = Request::Read {
@@ -67,7 +73,7 @@ async fn storm(
             };
             let (mut sender, receiver) = connection.open().await?.split();
             sender.send(encode_request(&read)).await?;
-            lanes.push((Some(sender), receiver));
+            lanes.push(OpenLane { _sender: Some(sender), _receiver: receiver });
         }
     }
     Ok(Stormer { connection, _lanes: lanes })

@@ -207,7 +207,7 @@ fn signals_end_the_server_cleanly() {
     }
 }
 
-/// L1 of the log, from the start with its version to the end.
+/// EVENTLOG-1, from the start with its version to the end.
 #[test]
 fn every_line_has_a_time_and_a_node() {
     let scratch = Scratch::new();

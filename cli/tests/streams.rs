@@ -165,7 +165,7 @@ fn streams_work(place: &[&str]) {
     assert!(strange.contains("no name for a stream"), "{strange}");
 }
 
-/// F1 of `commands/append/input.rs`.
+/// INPUT-1.
 fn a_bad_line_costs_no_other_one(place: &[&str]) {
     let scratch = Scratch::new();
     let rejected = scratch.path().join("rejected");

@@ -131,7 +131,7 @@ fn an_ignored_ctrl_c_stays_ignored() {
     assert!(status.success() && said.ends_with("1 record stored, LSN 1\r\n"), "{said}");
 }
 
-/// T1 of `commands/append/terminal.rs`.
+/// TERMINAL-1.
 #[test]
 fn ctrl_c_says_how_many_records_are_stored() {
     let scratch = Scratch::new();
@@ -255,7 +255,7 @@ impl Piped {
     }
 }
 
-/// T2 of `commands/append/terminal.rs`.
+/// TERMINAL-2.
 #[test]
 fn what_a_service_says_while_it_stops_is_stored() {
     for (signal, code) in [(Signal::TERM, Some(0)), (Signal::INT, None)] {
@@ -315,7 +315,7 @@ fn lines_at(place: &[&str], address: &str) -> String {
     all.split_inclusive('\n').filter(is_own).collect()
 }
 
-/// Row N9, and O1 of `commands/append/terminal.rs`.
+/// Row N9, and OUTAGE-1.
 #[test]
 fn a_service_outlives_an_outage() {
     let scratch = Scratch::new();
@@ -345,7 +345,7 @@ fn a_service_outlives_an_outage() {
     node.stop();
 }
 
-/// B1 of `commands/append/buffer.rs`.
+/// LINEBUFFER-1.
 #[test]
 fn a_buffer_survives_its_command() {
     let scratch = Scratch::new();
@@ -407,7 +407,7 @@ fn a_buffer_survives_its_command() {
     node.stop();
 }
 
-/// B2 of `commands/append/buffer.rs`.
+/// LINEBUFFER-2.
 #[test]
 fn a_lasting_error_ends_a_command_with_a_buffer() {
     let scratch = Scratch::new();
@@ -437,7 +437,7 @@ fn a_lasting_error_ends_a_command_with_a_buffer() {
     node.stop();
 }
 
-/// B3 of `commands/append/buffer.rs`.
+/// LINEBUFFER-3.
 #[test]
 fn kept_lines_stay_with_their_stream() {
     let scratch = Scratch::new();

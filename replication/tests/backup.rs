@@ -33,20 +33,46 @@ fn store_in(folder: &Path) -> Arc<dyn Store> {
 }
 
 fn copy(store: &Arc<dyn Store>, directory: &Path) -> Result<Copied, BackupError> {
-    copy_with(store, directory, false)
+    copy_with(store, directory, Objects::Plain)
 }
 
-fn copy_with(store: &Arc<dyn Store>, directory: &Path, packs: bool) -> Result<Copied, BackupError> {
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Objects {
+    Plain,
+    Packed,
+}
+
+fn copy_with(
+    store: &Arc<dyn Store>,
+    directory: &Path,
+    objects: Objects,
+) -> Result<Copied, BackupError> {
     let mut source = DirectorySource::open(directory)?;
-    Copier::new(Arc::clone(store)).with_packing(packs).copy(&mut source, true, &mut |_| ())
+    Copier::new(Arc::clone(store)).with_packing(objects == Objects::Packed).copy(
+        &mut source,
+        true,
+        &mut |_| (),
+    )
 }
 
-/// LSN, epoch, time and content of every record.
-fn records_of(directory: &Path) -> Vec<(Lsn, Epoch, u64, Vec<u8>)> {
+/// The fields of a record that a restore must preserve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct StoredRecord {
+    lsn: Lsn,
+    epoch: Epoch,
+    time_ms: u64,
+    bytes: Vec<u8>,
+}
+
+fn records_of(directory: &Path) -> Vec<StoredRecord> {
     let reader = LogReader::open(directory).unwrap();
-    let parts =
-        |record: Record| (record.lsn, record.epoch, record.time_ms, record.bytes().to_vec());
-    reader.iter(..).unwrap().map(|record| parts(record.unwrap())).collect()
+    let fields = |record: Record| StoredRecord {
+        lsn: record.lsn,
+        epoch: record.epoch,
+        time_ms: record.time_ms,
+        bytes: record.bytes().to_vec(),
+    };
+    reader.iter(..).unwrap().map(|record| fields(record.unwrap())).collect()
 }
 
 /// Appends batches of several records from producers, and epochs between them.
@@ -74,7 +100,7 @@ fn a_restore_ends_at_every_record() {
     fill(&directory, 3, |_| _ = copy(&store, &directory).unwrap());
     let all = records_of(&directory);
     let copied = copy(&store, &directory).unwrap();
-    assert_eq!((copied.end_lsn, copied.bytes), (all.last().unwrap().0.next(), 0));
+    assert_eq!((copied.end_lsn, copied.bytes), (all.last().unwrap().lsn.next(), 0));
     // The start of the log, places in and between batches, and the end.
     for lsn in [1, 2, 9, 77, all.len() as u64, all.len() as u64 + 1] {
         let restored = folder.path().join(format!("restored-{lsn}"));
@@ -111,7 +137,8 @@ fn a_backup_may_have_both_kinds_of_objects() {
     let store = store_in(folder.path());
     let mut seen = Vec::new();
     fill(&directory, 5, |round| {
-        copy_with(&store, &directory, round % 2 == 1).unwrap();
+        let objects = if round % 2 == 1 { Objects::Packed } else { Objects::Plain };
+        copy_with(&store, &directory, objects).unwrap();
         seen.push(packed_in(folder.path()));
     });
     assert_eq!(seen[0], ('1', 0));
@@ -121,7 +148,7 @@ fn a_backup_may_have_both_kinds_of_objects() {
     let plain_bytes: u64 = manifest.all().map(|(_, bytes, _)| bytes).sum();
     assert!(stored.damaged.is_empty() && stored.bytes < plain_bytes, "{stored:?}");
     let all = records_of(&directory);
-    for target in [Target::End, Target::Time(all[150].2), Target::Lsn(Lsn::new(99))] {
+    for target in [Target::End, Target::Time(all[150].time_ms), Target::Lsn(Lsn::new(99))] {
         let restored = folder.path().join(format!("{target:?}"));
         let options = RestoreOptions::default().with_target(target);
         restore(&*store, &restored, options, &mut |_| ()).unwrap();
@@ -134,15 +161,15 @@ fn a_backup_may_have_both_kinds_of_objects() {
 
 #[test]
 fn every_damaged_object_is_found() {
-    [false, true].into_iter().for_each(find_every_damaged_object);
+    [Objects::Plain, Objects::Packed].into_iter().for_each(find_every_damaged_object);
 }
 
-fn find_every_damaged_object(packs: bool) {
+fn find_every_damaged_object(objects: Objects) {
     let folder = tempfile::tempdir().unwrap();
     let directory = folder.path().join("log");
     let store = store_in(folder.path());
     fill(&directory, 2, |_| ());
-    copy_with(&store, &directory, packs).unwrap();
+    copy_with(&store, &directory, objects).unwrap();
     let whole = verify(&*store, false, &mut |_| ()).unwrap();
     assert!(whole.damaged.is_empty() && whole.read_bytes == whole.bytes && whole.objects > 2);
     let again = verify(&*store, false, &mut |_| ()).unwrap();
@@ -182,13 +209,13 @@ fn find_every_damaged_object(packs: bool) {
         let options = RestoreOptions::default().with_salvage(true);
         let found = restore(&*store, &salvaged, options, &mut |_| ()).unwrap();
         let lost = |lsn: &Lsn| found.lost.iter().any(|range| range.contains(lsn));
-        let kept = records_of(&directory).into_iter().filter(|record| !lost(&record.0));
+        let kept = records_of(&directory).into_iter().filter(|record| !lost(&record.lsn));
         let kept: Vec<_> = kept.collect();
         assert!(!found.lost.is_empty() && !kept.is_empty());
         let reader = LogReader::open(&salvaged).unwrap();
-        let whole = kept.iter().map(|record| reader.iter(record.0..record.0.next()).unwrap());
+        let whole = kept.iter().map(|record| reader.iter(record.lsn..record.lsn.next()).unwrap());
         let whole = whole.flat_map(|mut one| one.next()).map(|record| record.unwrap().lsn);
-        assert!(whole.eq(kept.iter().map(|record| record.0)), "{what}");
+        assert!(whole.eq(kept.iter().map(|record| record.lsn)), "{what}");
         std::fs::remove_dir_all(&salvaged).unwrap();
         std::fs::write(path(0), &first).unwrap();
         std::fs::write(path(1), &second).unwrap();

@@ -83,10 +83,8 @@ async fn all_logs_are_restored() {
     let mut config = alone(folder.path());
     let server = start_again(&config).await;
     let client = client_of(std::slice::from_ref(&server), folder.path()).await;
-    let mut wish = NewLogs::default();
-    wish.folder = "debug/".to_owned();
-    wish.count = 1;
-    wish.confirm = Some(2);
+    let wish =
+        NewLogs { folder: "debug/".to_owned(), count: 1, confirm: Some(2), ..NewLogs::default() };
     assert!(client.add_logs(&wish).await.unwrap().is_done);
     let create = async |server: &Server, name: &str| {
         let create = StreamAppend::to(name).creating_new(StreamSettings::default()).record(name);
@@ -198,12 +196,26 @@ async fn a_backup_that_is_gone_is_not_begun_again() {
     }
 }
 
-/// Everything that a client reads from a cluster: LSN, epoch, time and content.
-async fn read_all(client: &Client) -> Vec<(Lsn, u64, u64, Vec<u8>)> {
+/// The fields of a record that a restore must preserve.
+#[derive(Debug, PartialEq, Eq)]
+struct StoredRecord {
+    lsn: Lsn,
+    epoch: u64,
+    time_ms: u64,
+    bytes: Vec<u8>,
+}
+
+/// Everything that a client reads from a cluster.
+async fn read_all(client: &Client) -> Vec<StoredRecord> {
     let mut reader = client.read(ReadOptions::default()).await.unwrap();
     let mut all = Vec::new();
     while let Some(record) = reader.next().await.unwrap() {
-        all.push((record.lsn, record.epoch.get(), record.time_ms, record.data.to_vec()));
+        all.push(StoredRecord {
+            lsn: record.lsn,
+            epoch: record.epoch.get(),
+            time_ms: record.time_ms,
+            bytes: record.data.to_vec(),
+        });
     }
     all
 }

@@ -60,11 +60,17 @@ async fn serve(lane: Lane, log: Log) {
     }
 }
 
-fn node() -> (Endpoint, String, Log) {
+struct FakeNode {
+    endpoint: Endpoint,
+    address: String,
+    log: Log,
+}
+
+fn node() -> FakeNode {
     node_with(&Limits::default())
 }
 
-fn node_with(limits: &Limits) -> (Endpoint, String, Log) {
+fn node_with(limits: &Limits) -> FakeNode {
     let security = Security::throw_away().unwrap();
     let any = "127.0.0.1:0".parse().unwrap();
     let endpoint = Endpoint::bind(any, &security, limits).unwrap();
@@ -82,12 +88,12 @@ fn node_with(limits: &Limits) -> (Endpoint, String, Log) {
             });
         }
     });
-    (endpoint, address, log)
+    FakeNode { endpoint, address, log }
 }
 
 #[tokio::test]
 async fn appends_and_reads() {
-    let (_endpoint, address, log) = node();
+    let FakeNode { endpoint: _endpoint, address, log } = node();
     let client = Client::connect(ClientConfig::new([&address])).await.unwrap();
     let first = client.append(&[b"1".to_vec()], AppendOptions::default()).await.unwrap();
     assert_eq!(first.lsns, Lsn::new(1)..Lsn::new(2));
@@ -121,7 +127,7 @@ async fn appends_and_reads() {
 /// Each reader has more data waiting than one connection had room for.
 #[tokio::test]
 async fn paused_readers_do_not_delay_appends() {
-    let (_endpoint, address, log) = node();
+    let FakeNode { endpoint: _endpoint, address, log } = node();
     append(&log, vec![vec![7; 1 << 20]; 40]);
     let client = Client::connect(ClientConfig::new([&address])).await.unwrap();
     let mut readers = Vec::new();
@@ -143,7 +149,8 @@ async fn paused_readers_do_not_delay_appends() {
 /// Each appender keeps its lane, and a connection is limited to two.
 #[tokio::test]
 async fn lanes_over_the_limit_use_another_connection() {
-    let (_endpoint, address, log) = node_with(&Limits { lanes_max: 2, ..Limits::default() });
+    let FakeNode { endpoint: _endpoint, address, log } =
+        node_with(&Limits { lanes_max: 2, ..Limits::default() });
     let client = Client::connect(ClientConfig::new([&address])).await.unwrap();
     let mut appenders = Vec::new();
     for _ in 0..5 {
@@ -162,7 +169,7 @@ async fn lanes_over_the_limit_use_another_connection() {
 
 #[tokio::test]
 async fn an_append_to_a_closed_node_has_an_unknown_outcome() {
-    let (endpoint, address, _log) = node();
+    let FakeNode { endpoint, address, log: _log } = node();
     let client = Client::connect(ClientConfig::new([&address])).await.unwrap();
     let mut appender = client.appender(AppendOptions::default()).await.unwrap();
     appender.submit(&[b"1".to_vec()]).await.unwrap();

@@ -49,10 +49,7 @@ async fn connect(server: &Server, tls: Option<&Path>) -> Client {
 }
 
 fn new_logs(folder: &str) -> NewLogs {
-    let mut wish = NewLogs::default();
-    wish.folder = folder.to_owned();
-    wish.count = 1;
-    wish
+    NewLogs { folder: folder.to_owned(), count: 1, ..NewLogs::default() }
 }
 
 /// Makes the next logs, after a look at what they would do.
@@ -341,10 +338,7 @@ async fn a_log_keeps_what_its_limits_say() {
     assert!(look(&streams, "debug/a").await.unwrap().sequences.start > 0);
     // The limit goes, and everything stays.
     let client = connect(&server, None).await;
-    let mut limits = LogLimits::default();
-    limits.log = 2;
-    limits.retain_bytes = Some(0);
-    limits.confirm = true;
+    let limits = LogLimits { log: 2, retain_bytes: Some(0), confirm: true, ..LogLimits::default() };
     assert!(client.set_log(&limits).await.unwrap().is_done);
     until("the limit is gone", || server.status().logs[0].entry.retain_bytes.is_none()).await;
     // The list has no other door.
@@ -466,8 +460,7 @@ async fn every_node_has_every_log() {
 }
 
 /// Repeats the request until it is done.
-async fn change_member(tls: &Path, servers: &[Server], number: u64, counts: bool) {
-    let wish = MembershipChange { node: node(number), counts };
+async fn change_member(tls: &Path, servers: &[Server], wish: MembershipChange) {
     let deadline = Instant::now() + Duration::from_secs(60);
     loop {
         let leader = &servers[some_leader(servers).await];
@@ -489,7 +482,7 @@ async fn members_change_in_all_logs() {
     before.iter_mut().for_each(|config| config.peers.retain(|node, _| node.get() < 4));
     let mut servers = begin(folder.path(), &before).await;
     servers.push(start_again(&configs[3]).await);
-    change_member(folder.path(), &servers, 4, true).await;
+    change_member(folder.path(), &servers, MembershipChange { node: node(4), counts: true }).await;
     until("it is a member of both logs", || {
         servers.iter().all(|server| has_members(&server.status(), 1, 4))
     })
@@ -509,7 +502,8 @@ async fn members_change_in_all_logs() {
         client.promote(&address, false).await.unwrap();
     }
     client.close().await;
-    change_member(folder.path(), &servers, goes, false).await;
+    change_member(folder.path(), &servers, MembershipChange { node: node(goes), counts: false })
+        .await;
     servers.remove(place).shutdown().await.unwrap();
     until("the others are the members", || {
         servers.iter().all(|server| has_members(&server.status(), 1, 3))
@@ -614,7 +608,7 @@ async fn a_lost_log_is_replaced() {
         assert_eq!(texts(&servers[1].streams(), name).await.len(), records);
     }
     // All logs can answer.
-    change_member(folder.path(), &servers, 1, true).await;
+    change_member(folder.path(), &servers, MembershipChange { node: node(1), counts: true }).await;
     for server in servers {
         server.shutdown().await.unwrap();
     }
@@ -627,10 +621,8 @@ async fn one_node_goes_on_with_the_newest_list() {
     let servers = begin(folder.path(), &configs).await;
     let end_lsn = servers[some_leader(&servers).await].status().end_lsn;
     let client = connect(&servers[some_leader(&servers).await], Some(folder.path())).await;
-    let mut limits = LogLimits::default();
-    limits.log = 2;
-    limits.retain_bytes = Some(1 << 30);
-    limits.confirm = true;
+    let limits =
+        LogLimits { log: 2, retain_bytes: Some(1 << 30), confirm: true, ..LogLimits::default() };
     assert!(client.set_log(&limits).await.unwrap().is_done);
     // This waits until all logs have the list.
     let mut wish = new_logs("debug/");

@@ -20,8 +20,12 @@ use cairnlog_replication::protocol::node_id::NodeId;
 use cairnlog_replication::protocol::register::Register;
 use stateright::{Checker, Model, Property};
 
-/// An entry is identified by its place, its epoch, and whether it starts the epoch.
-type Entry = (Epoch, bool);
+/// An entry is identified by its position, its epoch, and whether it starts the epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct Entry {
+    epoch: Epoch,
+    starts_epoch: bool,
+}
 
 /// Limits of the model.
 #[derive(Clone, Copy, Debug)]
@@ -57,8 +61,14 @@ struct Replica {
     /// The newest set that this replica knows.
     members: Members,
     /// An epoch that the register has granted to it, and for which it does not campaign yet.
-    given: Option<(Epoch, Sets)>,
+    given: Option<Grant>,
     role: Role,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Grant {
+    epoch: Epoch,
+    sets: Sets,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -102,7 +112,7 @@ fn id(index: usize) -> NodeId {
 }
 
 fn last(log: &[Entry]) -> Epoch {
-    log.last().map_or(Epoch::NONE, |entry| entry.0)
+    log.last().map_or(Epoch::NONE, |entry| entry.epoch)
 }
 
 impl State {
@@ -140,13 +150,14 @@ impl State {
             wanted: wanted.map(|wanted| wanted.directories),
         };
         self.register = self.register.claimed(1, leader, &claim).ok()?;
-        replica.given = Some((self.register.epoch, self.register.sets.clone()));
+        replica.given =
+            Some(Grant { epoch: self.register.epoch, sets: self.register.sets.clone() });
         Some(())
     }
 
     fn campaign(&mut self, index: usize) -> Option<()> {
         let replica = &mut self.replicas[index];
-        let (epoch, sets) = replica.given.take()?;
+        let Grant { epoch, sets } = replica.given.take()?;
         if epoch <= replica.promised || !sets.members.counts(id(index), replica.directory) {
             return None;
         }
@@ -178,12 +189,13 @@ impl State {
         is_member.then(|| _ = sealed.insert(id(to), promised))
     }
 
-    fn begin(&mut self, index: usize, forgets: bool) -> Option<()> {
+    fn begin(&mut self, index: usize, cluster: &Cluster) -> Option<()> {
         let Role::Candidate(sets, sealed) = &self.replicas[index].role else { return None };
         let promised: Vec<_> =
             sealed.iter().map(|(node, (of, last))| (*node, *of, *last)).collect();
         let newest = Sets::of(sets.members.clone());
-        if !if forgets { &newest } else { sets }.is_elected_by(&promised) {
+        let electorate = if cluster.forgets { &newest } else { sets };
+        if !electorate.is_elected_by(&promised) {
             return None;
         }
         let sealed = sealed.keys().map(|node| usize::try_from(node.get() - 1).unwrap());
@@ -196,7 +208,7 @@ impl State {
         }
         let members = sets.members.clone();
         let mut log = self.replicas[best].log.clone();
-        log.push((epoch, true));
+        log.push(Entry { epoch, starts_epoch: true });
         let replica = &mut self.replicas[index];
         let has = BTreeMap::from([(id(index), (replica.directory, log.len()))]);
         replica.log = log;
@@ -207,7 +219,7 @@ impl State {
     fn append(&mut self, index: usize) -> Option<()> {
         let replica = &mut self.replicas[index];
         let Role::Leader(_, has) = &mut replica.role else { return None };
-        replica.log.push((replica.promised, false));
+        replica.log.push(Entry { epoch: replica.promised, starts_epoch: false });
         has.insert(id(index), (replica.directory, replica.log.len()));
         self.records += 1;
         Some(())
@@ -262,7 +274,7 @@ impl State {
     fn activate(&mut self, index: usize) -> Option<()> {
         let epoch = self.replicas[index].promised;
         let leads = matches!(self.replicas[index].role, Role::Leader(..));
-        let has_committed = self.committed.contains(&(epoch, true));
+        let has_committed = self.committed.contains(&Entry { epoch, starts_epoch: true });
         let is_due =
             leads && has_committed && self.register.epoch == epoch && !self.register.is_active;
         is_due.then(|| self.register = self.register.activated())
@@ -346,7 +358,7 @@ impl Model for Cluster {
             }
             Step::Stand(index) => state.campaign(index)?,
             Step::Promise(from, to) => state.promise(from, to)?,
-            Step::Begin(index) => state.begin(index, self.forgets)?,
+            Step::Begin(index) => state.begin(index, self)?,
             Step::Append(index) => state.append(index)?,
             Step::Send(from, to) => state.send(from, to)?,
             Step::Activate(index) => state.activate(index)?,
@@ -367,13 +379,14 @@ impl Model for Cluster {
                 state.records != usize::MAX
             }),
             Property::sometimes("two leaders have followed the first", |_, state: &State| {
-                state.committed.iter().filter(|(_, begins)| *begins).count() == 3
+                state.committed.iter().filter(|entry| entry.starts_epoch).count() == 3
             }),
             Property::sometimes(
                 "other directories count, and records are committed",
                 |_, state: &State| {
                     let since = state.register.sets.members.since;
-                    since > Epoch::NONE && state.committed.contains(&(since, false))
+                    since > Epoch::NONE
+                        && state.committed.contains(&Entry { epoch: since, starts_epoch: false })
                 },
             ),
         ]

@@ -139,9 +139,16 @@ async fn a_wiped_node_votes_again() {
     shut_down(servers).await;
 }
 
+fn adding(node: u64) -> MembershipChange {
+    MembershipChange { node: NodeId::new(node).unwrap(), counts: true }
+}
+
+fn removing(node: u64) -> MembershipChange {
+    MembershipChange { counts: false, ..adding(node) }
+}
+
 /// Asks the leader to change the members until it has done so.
-async fn change(folder: &Path, servers: &[Server], node: u64, counts: bool, members: &str) {
-    let wish = MembershipChange { node: NodeId::new(node).unwrap(), counts };
+async fn change(folder: &Path, servers: &[Server], wish: MembershipChange, members: &str) {
     let deadline = Instant::now() + Duration::from_secs(30);
     loop {
         let led = leader(servers).map(|led| &servers[led]);
@@ -169,16 +176,16 @@ async fn members_are_added_and_removed() {
     servers.push(start_again(&configs[3]).await);
     until("it gets the records as a learner", || servers[3].status().commit_lsn == 2).await;
     assert_eq!(servers[3].status().role, Role::Learner);
-    change(folder.path(), &servers, 4, true, "[1,2,3,4]").await;
+    change(folder.path(), &servers, adding(4), "[1,2,3,4]").await;
     append_somewhere(folder.path(), &servers, "1").await;
     let goes = (some_leader(&servers).await + 1) % 3;
     let left: Vec<u64> = (1..=4).filter(|node| *node != goes as u64 + 1).collect();
     let members = format!("{left:?}").replace(' ', "");
-    change(folder.path(), &servers, goes as u64 + 1, false, &members).await;
+    change(folder.path(), &servers, removing(goes as u64 + 1), &members).await;
     until("it gets the records as a learner", || servers[goes].status().role == Role::Learner)
         .await;
     // The removed node joins again with its old directory.
-    change(folder.path(), &servers, goes as u64 + 1, true, "[1,2,3,4]").await;
+    change(folder.path(), &servers, adding(goes as u64 + 1), "[1,2,3,4]").await;
     until("it counts and votes", || {
         let status = servers[goes].status();
         status.is_ready && status.role != Role::Learner
@@ -187,7 +194,7 @@ async fn members_are_added_and_removed() {
     let goes = (some_leader(&servers).await + 1) % 3;
     let left: Vec<u64> = (1..=4).filter(|node| *node != goes as u64 + 1).collect();
     let members = format!("{left:?}").replace(' ', "");
-    change(folder.path(), &servers, goes as u64 + 1, false, &members).await;
+    change(folder.path(), &servers, removing(goes as u64 + 1), &members).await;
     until("it gets the records as a learner", || servers[goes].status().role == Role::Learner)
         .await;
     servers.remove(goes).shutdown().await.unwrap();
@@ -225,8 +232,8 @@ async fn a_lost_node_is_replaced() {
     let mut servers = start_all(&[0, 1].map(|index| naming(index, &[1, 2]))).await;
     append_somewhere(folder.path(), &servers, "1").await;
     servers.push(start_again(&naming(3, &[1, 2, 4])).await);
-    change(folder.path(), &servers, 4, true, "[1,2,3,4]").await;
-    change(folder.path(), &servers, 3, false, "[1,2,4]").await;
+    change(folder.path(), &servers, adding(4), "[1,2,3,4]").await;
+    change(folder.path(), &servers, removing(3), "[1,2,4]").await;
     until("all nodes vote", || servers.iter().all(|server| server.status().is_ready)).await;
     let gone = some_leader(&servers).await;
     servers.remove(gone).shutdown().await.unwrap();
@@ -255,7 +262,7 @@ async fn a_manual_cluster_changes_to_quorum() {
     shut_down(servers).await;
     let servers = start_all(&configs).await;
     promote(folder.path(), &servers, 0).await;
-    change(folder.path(), &servers, 3, true, "[1,2,3]").await;
+    change(folder.path(), &servers, adding(3), "[1,2,3]").await;
     append_somewhere(folder.path(), &servers, "1").await;
     let led = some_leader(&servers).await;
     assert_eq!(read_all(folder.path(), &servers[led]).await, ["0", "1"]);

@@ -2,7 +2,7 @@
 //!
 //! | peer | an append returns after | survives a power cut |
 //! | --- | --- | --- |
-//! | [`direct`] | `pwritev2(RWF_DSYNC)` | yes, but it is not a log: no length, checksum or recovery |
+//! | [`direct`] | `pwritev2(RWF_DSYNC)` | yes, but no log: no length, checksum or recovery |
 //! | `okaywal` | `fdatasync` of the segment, shared by a group of appends | yes |
 //! | `fjall` | `fsync` of the journal, one per append | yes |
 //! | `raft_engine` | `fdatasync` of the log file, shared by a group of appends | yes |

@@ -21,7 +21,7 @@ use cairnlog_benches::report::Figures;
 
 use crate::resp;
 use crate::target::Target;
-use crate::workload::{Level, Workload};
+use crate::workload::Workload;
 
 const NODES: usize = 3;
 
@@ -92,8 +92,7 @@ impl Target for Redis {
     }
 
     fn measure(&mut self, workload: &Workload, duration: Duration) -> Result<Figures> {
-        let is_quorum = workload.level == Level::Quorum;
         let record = record_of(workload.record_bytes);
-        resp::drive(self.ports[0], workload.in_flight, is_quorum, &record, duration)
+        resp::drive(self.ports[0], workload.in_flight, workload.level, &record, duration)
     }
 }

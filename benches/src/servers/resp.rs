@@ -18,6 +18,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 use crate::target::WARM_UP;
+use crate::workload::Level;
 
 /// The key of the stream.
 pub(crate) const STREAM: &str = "log";
@@ -30,15 +31,15 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(30);
 pub(crate) fn drive(
     port: u16,
     connections: usize,
-    is_quorum: bool,
+    level: Level,
     record: &[u8],
     duration: Duration,
 ) -> Result<Figures> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let append = append_of(record, is_quorum)?;
+    let append = append_of(record, level)?;
     let deadline = WARM_UP + duration + RESPONSE_TIME_MAX;
     let connections = runtime.block_on(async {
-        let all = run_all(port, connections, is_quorum, &append, duration);
+        let all = run_all(port, connections, level, &append, duration);
         tokio::time::timeout(deadline, all).await.map_err(|_| "Redis does not respond")?
     })?;
     let appends = connections.iter().map(|connection| connection.appends).sum();
@@ -50,7 +51,7 @@ pub(crate) fn drive(
 async fn run_all(
     port: u16,
     connections: usize,
-    is_quorum: bool,
+    level: Level,
     append: &[u8],
     duration: Duration,
 ) -> Result<Vec<Connection>> {
@@ -65,7 +66,7 @@ async fn run_all(
     let start = |stream| {
         let recorder = Recorder::new(SAMPLES_MAX / connections);
         let connection = Connection { measured_from, measured_until, recorder, appends: 0 };
-        tokio::spawn(connection.run(stream, append.to_vec(), is_quorum))
+        tokio::spawn(connection.run(stream, append.to_vec(), level))
     };
     let tasks: Vec<JoinHandle<Result<Connection>>> = streams.into_iter().map(start).collect();
     let mut finished = Vec::new();
@@ -85,18 +86,13 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(
-        mut self,
-        mut stream: TcpStream,
-        append: Vec<u8>,
-        is_quorum: bool,
-    ) -> Result<Self> {
+    async fn run(mut self, mut stream: TcpStream, append: Vec<u8>, level: Level) -> Result<Self> {
         let mut answer = Vec::with_capacity(RESPONSE_BYTES_MAX);
         let mut started = Instant::now();
         while started < self.measured_until {
             stream.write_all(&append).await?;
             answer.clear();
-            while !is_acknowledged(&answer, is_quorum)? {
+            while !is_acknowledged(&answer, level)? {
                 if answer.len() >= RESPONSE_BYTES_MAX {
                     return Err("the response of Redis is too long".into());
                 }
@@ -116,13 +112,13 @@ impl Connection {
 }
 
 /// Encodes XADD, and for a quorum also WAIT for one replica without a timeout.
-fn append_of(record: &[u8], is_quorum: bool) -> Result<Vec<u8>> {
+fn append_of(record: &[u8], level: Level) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     write!(bytes, "*5\r\n$4\r\nXADD\r\n${}\r\n{STREAM}\r\n$1\r\n*\r\n", STREAM.len())?;
     write!(bytes, "$1\r\nd\r\n${}\r\n", record.len())?;
     bytes.extend_from_slice(record);
     bytes.extend_from_slice(b"\r\n");
-    if is_quorum {
+    if level == Level::Quorum {
         bytes.extend_from_slice(b"*3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n");
     }
     Ok(bytes)
@@ -130,13 +126,13 @@ fn append_of(record: &[u8], is_quorum: bool) -> Result<Vec<u8>> {
 
 /// Whether `answer` is complete: the id of the entry, such as `$15\r\n1700000000000-0\r\n`, and for
 /// a quorum the number of replicas that have it, such as `:1\r\n`.
-fn is_acknowledged(answer: &[u8], is_quorum: bool) -> Result<bool> {
+fn is_acknowledged(answer: &[u8], level: Level) -> Result<bool> {
     let Some((head, rest)) = line_of(answer) else { return Ok(false) };
     if !head.starts_with(b"$") {
         return Err(format!("unexpected response of Redis: {}", head.escape_ascii()).into());
     }
     let Some((_id, rest)) = line_of(rest) else { return Ok(false) };
-    if !is_quorum {
+    if level != Level::Quorum {
         return if rest.is_empty() {
             Ok(true)
         } else {
@@ -166,11 +162,11 @@ mod tests {
     fn an_incomplete_response_is_no_acknowledgement() {
         let whole = b"$15\r\n1700000000000-0\r\n:1\r\n";
         for end in 0..whole.len() {
-            let is_there = is_acknowledged(&whole[..end], true);
+            let is_there = is_acknowledged(&whole[..end], Level::Quorum);
             assert!(!is_there.expect("no error"), "{end}");
         }
-        assert!(is_acknowledged(whole, true).expect("no error"));
-        assert!(is_acknowledged(&whole[..whole.len() - 4], false).expect("no error"));
+        assert!(is_acknowledged(whole, Level::Quorum).expect("no error"));
+        assert!(is_acknowledged(&whole[..whole.len() - 4], Level::Local).expect("no error"));
     }
 
     #[test]
@@ -181,14 +177,14 @@ mod tests {
             b"$15\r\n1700000000000-0\r\n-ERR no\r\n",
             b"$15\r\n1700000000000-0\r\n:1\r\n:1\r\n",
         ] {
-            assert!(is_acknowledged(answer, true).is_err(), "{}", answer.escape_ascii());
+            assert!(is_acknowledged(answer, Level::Quorum).is_err(), "{}", answer.escape_ascii());
         }
-        assert!(is_acknowledged(b"$1\r\n1\r\n:1\r\n", false).is_err());
+        assert!(is_acknowledged(b"$1\r\n1\r\n:1\r\n", Level::Local).is_err());
     }
 
     #[test]
     fn commands_are_encoded() {
-        let bytes = append_of(b"ab", true).expect("a vector takes all");
+        let bytes = append_of(b"ab", Level::Quorum).expect("a vector takes all");
         let expected = "*5\r\n$4\r\nXADD\r\n$3\r\nlog\r\n$1\r\n*\r\n$1\r\nd\r\n$2\r\nab\r\n\
                         *3\r\n$4\r\nWAIT\r\n$1\r\n1\r\n$1\r\n0\r\n";
         assert_eq!(String::from_utf8(bytes).expect("text"), expected);

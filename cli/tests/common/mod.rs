@@ -66,7 +66,7 @@ pub(crate) fn in_front(command: &Command) -> Command {
     env
 }
 
-/// The same command of another program.
+/// A command with the arguments of `command` that runs another program.
 pub(crate) fn of_program(program: &Path, command: &Command) -> Command {
     let mut other = Command::new(program);
     other.args(command.get_args()).stdin(Stdio::null()).stdout(Stdio::piped());

@@ -8,7 +8,7 @@ use cairnlog_engine::disk::BackendChoice;
 
 use crate::common::serving::{Node, eventually, text};
 use crate::common::{answer, assert_code, bare, cairnlog, feed};
-use crate::fuse::faults::Faults;
+use crate::fuse::faults::{Faults, Unreadable};
 use crate::fuse::filesystem::Way;
 use crate::fuse::mount::{Mount, under_both_drivers};
 use crate::fuse::program::flag;
@@ -101,7 +101,9 @@ fn d4_a_node_with_an_unreadable_sector_recovers() {
         let (segment, batches) = newest_batches(&mount.log());
         let inode = segment.metadata().unwrap().ino();
         let at = batches[batches.len() / 2];
-        mount.device.faults(|faults| faults.unreadable = Some((inode, at..at + 1)));
+        mount
+            .device
+            .faults(|faults| faults.unreadable = Some(Unreadable { inode, bytes: at..at + 1 }));
         cluster.start(1);
         cluster.nodes[&1].wait_for_log(&[" error opened_damaged: "]);
         eventually("a node that has all records again", || match cluster.status(1) {
@@ -133,7 +135,9 @@ fn d4_a_voter_with_an_unreadable_sector_recovers() {
         let (segment, batches) = newest_batches(&seats()[0].join("log"));
         let inode = segment.metadata().unwrap().ino();
         let at = batches[batches.len() / 2];
-        mount.device.faults(|faults| faults.unreadable = Some((inode, at..at + 1)));
+        mount
+            .device
+            .faults(|faults| faults.unreadable = Some(Unreadable { inode, bytes: at..at + 1 }));
         cluster.start(1);
         eventually("another seat", || match seats() {
             seats if seats.len() == 2 => Ok(()),

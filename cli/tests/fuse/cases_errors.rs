@@ -27,7 +27,7 @@ fn program_meets(backend: BackendChoice, operation: Operation, nth: u64) -> Opti
     let mount = Mount::new(Store::default(), Way::Cached);
     let first = lines(10);
     assert_code(&append_lines(&mount.log(), backend, &first), 0);
-    mount.device.faults(|faults| faults.arm(operation, ".seg", nth, EIO, false));
+    mount.device.faults(|faults| faults.arm(operation, ".seg", nth, EIO));
     let output = append_lines(&mount.log(), backend, &lines(1000));
     let struck = mount.device.faults(|faults| faults.hits() > 0);
     let printed = lsns(&output.stdout);
@@ -97,7 +97,7 @@ fn d3_eio_on_fsync_is_final() {
             let mut model = Model::default();
             model.append_together(&log, 3).unwrap();
             wait_until_quiet(&mount);
-            mount.device.faults(|faults| faults.arm(Operation::Sync, ".seg", 1, EIO, false));
+            mount.device.faults(|faults| faults.arm(Operation::Sync, ".seg", 1, EIO));
             assert!(model.append_together(&log, together).is_err());
             // Syncs would succeed again. But none may be tried: the page cache has dropped the
             // bytes.
@@ -121,10 +121,10 @@ fn d1_short_write_is_completed() {
         if uring {
             // Not every write, because FUSE cannot handle that: see `cases_nth`.
             for nth in [2, 5, 8, 11] {
-                mount.device.faults(|f| f.arm(Operation::Write, ".seg", nth, Effect::Short, false));
+                mount.device.faults(|f| f.arm(Operation::Write, ".seg", nth, Effect::Short));
             }
         } else {
-            mount.device.faults(|f| f.arm(Operation::Write, "", 1, Effect::Short, true));
+            mount.device.faults(|f| f.arm_lasting(Operation::Write, "", Effect::Short));
         }
         let all = lines(300);
         let output = append_lines(&mount.log(), backend, &all);
@@ -136,8 +136,15 @@ fn d1_short_write_is_completed() {
     });
 }
 
-/// Makes a log with several segments. Returns the first LSN of each.
-fn segments(backend: BackendChoice) -> (Mount, Model, Vec<Lsn>) {
+struct SegmentedLog {
+    mount: Mount,
+    model: Model,
+    /// The first LSN of each segment.
+    starts: Vec<Lsn>,
+}
+
+/// Makes a log with several segments.
+fn segments(backend: BackendChoice) -> SegmentedLog {
     let mount = Mount::new(Store::default(), Way::Cached);
     let mut model = Model::default();
     let (log, _) = Log::open(mount.log(), config(backend, DurableWrite::Dsync)).unwrap();
@@ -152,7 +159,7 @@ fn segments(backend: BackendChoice) -> (Mount, Model, Vec<Lsn>) {
     log.close().unwrap();
     // A new mount, so that the page cache is empty.
     let mount = mount.after_power_cut(Lost::All, &mut Random::new());
-    (mount, model, starts)
+    SegmentedLog { mount, model, starts }
 }
 
 /// Reads until the first error. Returns the LSN after the last record, and the error.
@@ -176,11 +183,11 @@ fn read_on(
 #[test]
 fn d4_eio_on_read_of_a_sealed_segment() {
     under_both_drivers(|backend| {
-        let (mount, mut model, starts) = segments(backend);
+        let SegmentedLog { mount, mut model, starts } = segments(backend);
         let name = "00000000000000000002.seg";
         let (log, _) = Log::open(mount.log(), config(backend, DurableWrite::Dsync)).unwrap();
         let reader = LogReader::open(mount.log()).unwrap();
-        mount.device.faults(|faults| faults.arm(Operation::Read, name, 1, EIO, true));
+        mount.device.faults(|faults| faults.arm_lasting(Operation::Read, name, EIO));
         let read_live = |from: Lsn| read_on(log.iter(from..).unwrap(), from);
         let read_other = |from: Lsn| read_on(reader.iter(from..).unwrap(), from);
         for read in [&read_live as &dyn Fn(Lsn) -> (Lsn, Option<ReadError>), &read_other] {
@@ -224,10 +231,10 @@ fn d4_eio_on_read_of_a_sealed_segment() {
 #[test]
 fn d4_eio_at_the_end_of_the_log_is_no_torn_tail() {
     under_both_drivers(|backend| {
-        let (mount, mut model, _) = segments(backend);
+        let SegmentedLog { mount, mut model, .. } = segments(backend);
         let config = config(backend, DurableWrite::Dsync);
         let last = "00000000000000000005.seg";
-        mount.device.faults(|faults| faults.arm(Operation::Read, last, 1, EIO, true));
+        mount.device.faults(|faults| faults.arm_lasting(Operation::Read, last, EIO));
         let before = mount.device.left(Lost::Nothing, &mut Random::new());
         let opened = Log::open(mount.log(), config.clone());
         assert!(matches!(opened, Err(OpenError::Io(_) | OpenError::Damaged { .. })), "{opened:?}");
@@ -242,7 +249,7 @@ fn d4_eio_at_the_end_of_the_log_is_no_torn_tail() {
 fn d20_read_only_remount() {
     under_both_drivers(|backend| {
         for durable_write in [DurableWrite::Dsync, DurableWrite::WriteThenSync] {
-            let (mount, mut model, _) = segments(backend);
+            let SegmentedLog { mount, mut model, .. } = segments(backend);
             let config = config(backend, durable_write);
             let (log, _) = Log::open(mount.log(), config.clone()).unwrap();
             model.append(&log).unwrap();

@@ -239,7 +239,7 @@ fn d21_emfile_is_no_damage() {
     });
 }
 
-/// The same command with a limit for file descriptors.
+/// Wraps a command in a shell that limits its file descriptors.
 fn limited(command: &Command, descriptors: u32) -> Command {
     let mut shell = Command::new("sh");
     shell.args(["-c", "ulimit -n $0 && exec \"$@\"", &descriptors.to_string()]);

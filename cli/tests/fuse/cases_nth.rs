@@ -79,7 +79,7 @@ impl Each {
         let mut mount = Mount::new(Store::default(), self.ways[turn(1)]);
         let mut model = Model::default();
         let config = config(self.backend, self.durable_writes[turn(2)]);
-        mount.device.faults(|faults| faults.arm(self.operation, "", nth, self.effect, false));
+        mount.device.faults(|faults| faults.arm(self.operation, "", nth, self.effect));
         let ended = model.run(&mount.log(), &config);
         match ended {
             Ok(()) => ends.done += 1,

@@ -148,7 +148,7 @@ fn c7_directory_sync_before_ack() {
 /// Cuts the power in the middle of a write.
 fn torn(backend: BackendChoice, nth: u64, random: &mut Random, model: &mut Model) -> Mount {
     let mount = Mount::new(Store::default(), Way::Cached);
-    mount.device.faults(|f| f.arm(Operation::Write, "", nth, Effect::PowerOff, false));
+    mount.device.faults(|f| f.arm(Operation::Write, "", nth, Effect::PowerOff));
     let ended = model.run(&mount.log(), &config(backend, DurableWrite::WriteThenSync));
     assert!(ended.is_err());
     mount.after_power_cut(Lost::Some, random)
@@ -169,7 +169,7 @@ fn c8_power_cuts_during_recovery() {
             let mut mount = torn(backend, nth, &mut random, &mut model);
             // The power goes one operation later in each recovery.
             for nth in 1.. {
-                mount.device.faults(|f| f.arm(operation, "", nth, Effect::PowerOff, false));
+                mount.device.faults(|f| f.arm(operation, "", nth, Effect::PowerOff));
                 let opened = Log::open(mount.log(), config.clone());
                 let struck = mount.device.faults(|faults| faults.hits() > 0);
                 assert!(struck || opened.is_ok(), "{opened:?}");

@@ -59,6 +59,13 @@ struct Fault {
     lasts: bool,
 }
 
+/// Bytes of a file whose reads fail, also after a write.
+#[derive(Debug)]
+pub(crate) struct Unreadable {
+    pub(crate) inode: u64,
+    pub(crate) bytes: Range<u64>,
+}
+
 /// The armed faults, and the counts.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
@@ -73,8 +80,7 @@ pub(crate) struct Faults {
     busy_until: Option<Instant>,
     /// The disk is full when all files together have this many bytes.
     pub(crate) bytes_max: Option<u64>,
-    /// Reads of these bytes of an inode fail, also after a write.
-    pub(crate) unreadable: Option<(u64, Range<u64>)>,
+    pub(crate) unreadable: Option<Unreadable>,
     pub(crate) read_only: bool,
     pub(crate) power_is_off: bool,
     counts: BTreeMap<Operation, u64>,
@@ -82,18 +88,26 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Arms a fault for the `nth` operation of this kind on files with this suffix. With `lasts`
-    /// all later ones fail too.
+    /// Arms a fault for the `nth` operation of this kind on files with this suffix.
     pub(crate) fn arm(
         &mut self,
         operation: Operation,
         end_of_name: &'static str,
         nth: u64,
         effect: Effect,
-        lasts: bool,
     ) {
         assert!(nth > 0, "counted from 1");
-        self.armed.push(Fault { operation, end_of_name, left: nth, effect, lasts });
+        self.armed.push(Fault { operation, end_of_name, left: nth, effect, lasts: false });
+    }
+
+    /// Arms a fault for all operations of this kind on files with this suffix, from now on.
+    pub(crate) fn arm_lasting(
+        &mut self,
+        operation: Operation,
+        end_of_name: &'static str,
+        effect: Effect,
+    ) {
+        self.armed.push(Fault { operation, end_of_name, left: 1, effect, lasts: true });
     }
 
     /// Removes all faults except a power cut.
@@ -134,7 +148,7 @@ impl Faults {
     /// Whether a read includes unreadable bytes.
     pub(crate) fn is_unreadable(&self, inode: u64, read: &Range<u64>) -> bool {
         let touches = |bad: &Range<u64>| bad.start < read.end && read.start < bad.end;
-        matches!(&self.unreadable, Some((bad, range)) if *bad == inode && touches(range))
+        matches!(&self.unreadable, Some(bad) if bad.inode == inode && touches(&bad.bytes))
     }
 
     pub(crate) fn is_held(&self, operation: Operation) -> bool {

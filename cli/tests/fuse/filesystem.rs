@@ -47,16 +47,30 @@ pub(crate) enum Way {
     Direct,
 }
 
+/// What makes a write with `O_DSYNC` through the page cache durable. It depends on the kernel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CachedDsync {
+    /// The flag in the write request.
+    ByFlag,
+    /// A separate sync request.
+    BySync,
+}
+
 /// The simulated disk with its faults, shared by the file system and the test.
 #[derive(Debug)]
 pub(crate) struct Device {
     state: Mutex<State>,
     changed: Condvar,
     way: Way,
-    /// Whether `O_DSYNC` in the flags of a write makes it durable, see the module.
-    dsync_counts: bool,
+    cached_dsync: CachedDsync,
     /// Whether the disk ignores that flag.
     ignores_dsync: AtomicBool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum WriteMode {
+    Plain,
+    Dsync,
 }
 
 #[derive(Debug)]
@@ -68,11 +82,11 @@ struct State {
 }
 
 impl Device {
-    pub(crate) fn new(store: Store, way: Way, dsync_counts: bool) -> Arc<Device> {
+    pub(crate) fn new(store: Store, way: Way, cached_dsync: CachedDsync) -> Arc<Device> {
         let state = State { store, faults: Faults::default(), at_cut: None };
         let changed = Condvar::new();
         let ignores_dsync = AtomicBool::new(false);
-        Arc::new(Device { state: Mutex::new(state), changed, way, dsync_counts, ignores_dsync })
+        Arc::new(Device { state: Mutex::new(state), changed, way, cached_dsync, ignores_dsync })
     }
 
     /// From now on `RWF_DSYNC` leaves the bytes in a cache, as with LazyFS or 9p.
@@ -135,7 +149,7 @@ impl Device {
         self.lock().store.name_of(ino).to_owned()
     }
 
-    fn write(&self, ino: Ino, offset: u64, bytes: &[u8], dsync: bool) -> Result<usize, Errno> {
+    fn write(&self, ino: Ino, offset: u64, bytes: &[u8], mode: WriteMode) -> Result<usize, Errno> {
         let time = self.lock().faults.time_to_write(bytes.len());
         std::thread::sleep(time);
         let (mut state, effect) = self.enter(Operation::Write, &self.name_of(ino))?;
@@ -155,8 +169,12 @@ impl Device {
         if effect == Some(Effect::PowerOff) {
             return Err(state.cut());
         }
-        let dsync_counts = self.dsync_counts || self.way == Way::Direct;
-        if dsync && answer.is_ok() && dsync_counts && !self.ignores_dsync.load(Ordering::Relaxed) {
+        let dsync_counts = self.cached_dsync == CachedDsync::ByFlag || self.way == Way::Direct;
+        if mode == WriteMode::Dsync
+            && answer.is_ok()
+            && dsync_counts
+            && !self.ignores_dsync.load(Ordering::Relaxed)
+        {
             state.store.sync_range(ino, offset, written);
         }
         answer
@@ -186,8 +204,11 @@ impl Device {
         let mut state = self.pass(operation, name)?;
         // A new name needs room too.
         state.has_room(1)?;
-        let is_directory = operation == Operation::MakeDirectory;
-        let ino = state.store.make(directory, name, is_directory).ok_or(Errno::ENOENT)?;
+        let kind = match operation {
+            Operation::MakeDirectory => FileType::Directory,
+            _ => FileType::RegularFile,
+        };
+        let ino = state.store.make(directory, name, kind).ok_or(Errno::ENOENT)?;
         Ok(state.attributes(ino))
     }
 
@@ -259,15 +280,22 @@ fn to_u64(number: usize) -> u64 {
 #[derive(Debug)]
 pub(crate) struct Served(pub(crate) Arc<Device>);
 
+struct DirectoryEntry {
+    ino: Ino,
+    kind: FileType,
+    name: String,
+}
+
 impl Served {
-    fn list(&self, ino: Ino) -> Result<Vec<(Ino, FileType, String)>, Errno> {
+    fn list(&self, ino: Ino) -> Result<Vec<DirectoryEntry>, Errno> {
         let state = self.0.pass(Operation::List, "")?;
-        let mut entries: Vec<_> =
-            [".", ".."].map(|name| (ino, FileType::Directory, name.to_owned())).into();
+        let mut entries: Vec<_> = [".", ".."]
+            .map(|name| DirectoryEntry { ino, kind: FileType::Directory, name: name.to_owned() })
+            .into();
         entries.extend(state.store.list(ino).into_iter().map(|(name, ino)| {
             let is_directory = state.store.is_directory(ino);
             let kind = if is_directory { FileType::Directory } else { FileType::RegularFile };
-            (ino, kind, name)
+            DirectoryEntry { ino, kind, name }
         }));
         Ok(entries)
     }
@@ -426,7 +454,8 @@ impl Filesystem for Served {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        let written = self.0.write(ino.0, offset, data, flags.0 & O_DSYNC != 0);
+        let mode = if flags.0 & O_DSYNC == 0 { WriteMode::Plain } else { WriteMode::Dsync };
+        let written = self.0.write(ino.0, offset, data, mode);
         match written {
             Ok(bytes) => reply.written(u32::try_from(bytes).expect("a request is below 4 GiB")),
             Err(errno) => reply.error(errno),
@@ -470,7 +499,9 @@ impl Filesystem for Served {
             Err(errno) => return reply.error(errno),
         };
         let skipped = usize::try_from(offset).expect("64-bit targets");
-        for (next, (ino, kind, name)) in (offset + 1..).zip(entries.into_iter().skip(skipped)) {
+        for (next, DirectoryEntry { ino, kind, name }) in
+            (offset + 1..).zip(entries.into_iter().skip(skipped))
+        {
             if reply.add(INodeNo(ino), next, kind, name) {
                 break;
             }

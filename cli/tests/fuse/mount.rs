@@ -29,7 +29,7 @@ use rustix::thread::UnshareFlags;
 
 use crate::common::Random;
 use crate::fuse::faults::Operation;
-use crate::fuse::filesystem::{Device, Served, Way};
+use crate::fuse::filesystem::{CachedDsync, Device, Served, Way};
 use crate::fuse::store::{Lost, Store};
 
 /// For one disk driver. On an idle machine no test needs a fifth of it.
@@ -66,12 +66,18 @@ impl Mount {
 
     fn with_servers(store: Store, way: Way, servers: usize) -> Mount {
         let dsync_counts = *DSYNC_COUNTS.get().expect("in a case").as_ref().expect("FUSE is here");
-        let mounted = Mount::try_new(store, way, dsync_counts, servers);
+        let cached_dsync = if dsync_counts { CachedDsync::ByFlag } else { CachedDsync::BySync };
+        let mounted = Mount::try_new(store, way, cached_dsync, servers);
         mounted.expect("it could be mounted before")
     }
 
-    fn try_new(store: Store, way: Way, dsync_counts: bool, servers: usize) -> io::Result<Mount> {
-        let device = Device::new(store, way, dsync_counts);
+    fn try_new(
+        store: Store,
+        way: Way,
+        cached_dsync: CachedDsync,
+        servers: usize,
+    ) -> io::Result<Mount> {
+        let device = Device::new(store, way, cached_dsync);
         let directory = tempfile::tempdir()?;
         let fuse = OpenOptions::new().read(true).write(true).open("/dev/fuse")?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", fuse.as_raw_fd());
@@ -197,7 +203,7 @@ fn guarded() -> Option<Guard> {
 
 /// Whether the kernel sends no FSYNC after a write with `RWF_DSYNC`.
 fn probe() -> io::Result<bool> {
-    let mount = Mount::try_new(Store::default(), Way::Cached, false, SERVERS)?;
+    let mount = Mount::try_new(Store::default(), Way::Cached, CachedDsync::BySync, SERVERS)?;
     let mut options = File::options();
     options.read(true).write(true).create_new(true).mode(0o640);
     let file = options.open(mount.path().join("probe"))?;

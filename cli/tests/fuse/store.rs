@@ -13,6 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fuser::FileType;
+
 use crate::common::Random;
 
 pub(crate) type Ino = u64;
@@ -57,18 +59,35 @@ struct Names {
     live: BTreeMap<String, Ino>,
     durable: BTreeMap<String, Ino>,
     /// Changes since the last sync. Each entry is atomic.
-    pending: Vec<Vec<(String, Option<Ino>)>>,
+    pending: Vec<Vec<NameChange>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct NameChange {
+    name: String,
+    /// `None` removes the name.
+    ino: Option<Ino>,
+}
+
+impl NameChange {
+    fn link(name: &str, ino: Ino) -> NameChange {
+        NameChange { name: name.to_owned(), ino: Some(ino) }
+    }
+
+    fn unlink(name: &str) -> NameChange {
+        NameChange { name: name.to_owned(), ino: None }
+    }
 }
 
 impl Names {
-    fn change(&mut self, change: Vec<(String, Option<Ino>)>) {
+    fn change(&mut self, change: Vec<NameChange>) {
         apply(&mut self.live, &change);
         self.pending.push(change);
     }
 }
 
-fn apply(names: &mut BTreeMap<String, Ino>, change: &[(String, Option<Ino>)]) {
-    for (name, ino) in change {
+fn apply(names: &mut BTreeMap<String, Ino>, change: &[NameChange]) {
+    for NameChange { name, ino } in change {
         match ino {
             Some(ino) => names.insert(name.clone(), *ino),
             None => names.remove(name),
@@ -181,26 +200,30 @@ impl Store {
         directories.flat_map(|names| names.live.values()).map(|ino| self.len(*ino)).sum()
     }
 
-    pub(crate) fn make(&mut self, directory: Ino, name: &str, is_directory: bool) -> Option<Ino> {
+    pub(crate) fn make(&mut self, directory: Ino, name: &str, kind: FileType) -> Option<Ino> {
         let ino = self.next;
-        self.names_mut(directory)?.change(vec![(name.to_owned(), Some(ino))]);
+        self.names_mut(directory)?.change(vec![NameChange::link(name, ino)]);
         self.next += 1;
         let file = Content { name: name.to_owned(), ..Content::default() };
-        let node = if is_directory { Node::Directory(Names::default()) } else { Node::File(file) };
+        let node = if kind == FileType::Directory {
+            Node::Directory(Names::default())
+        } else {
+            Node::File(file)
+        };
         self.nodes.insert(ino, node);
         Some(ino)
     }
 
     pub(crate) fn unlink(&mut self, directory: Ino, name: &str) -> Option<()> {
         self.find(directory, name)?;
-        self.names_mut(directory)?.change(vec![(name.to_owned(), None)]);
+        self.names_mut(directory)?.change(vec![NameChange::unlink(name)]);
         Some(())
     }
 
     /// Within one directory.
     pub(crate) fn rename(&mut self, directory: Ino, from: &str, to: &str) -> Option<()> {
         let ino = self.find(directory, from)?;
-        let change = vec![(from.to_owned(), None), (to.to_owned(), Some(ino))];
+        let change = vec![NameChange::unlink(from), NameChange::link(to, ino)];
         self.names_mut(directory)?.change(change);
         if let Some(content) = self.file_mut(ino) {
             to.clone_into(&mut content.name);

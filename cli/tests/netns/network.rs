@@ -103,13 +103,13 @@ pub(crate) struct Rule {
     pub(crate) fault: Fault,
 }
 
-/// The same fault from every host in `from` to every host in `to`, and not back.
+/// Rules that apply a fault from every host in `from` to every host in `to`, and not back.
 pub(crate) fn one_way(from: &[Host], to: &[Host], fault: Fault) -> Vec<Rule> {
     let pairs = from.iter().flat_map(|from| to.iter().map(move |to| (*from, *to)));
     pairs.filter(|(from, to)| from != to).map(|(from, to)| Rule { from, to, fault }).collect()
 }
 
-/// The same fault in both directions.
+/// Rules that apply a fault between two groups of hosts, in both directions.
 pub(crate) fn both_ways(some: &[Host], others: &[Host], fault: Fault) -> Vec<Rule> {
     let back = one_way(others, some, fault);
     one_way(some, others, fault).into_iter().chain(back).collect()

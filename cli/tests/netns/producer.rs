@@ -96,16 +96,16 @@ pub(crate) struct Producer {
 impl Producer {
     /// Starts a producer with short records on this host.
     pub(crate) fn start(cluster: &Cluster<Network>, name: &'static str, host: Host) -> Producer {
-        Producer::begin(cluster, name, host, (100, PAUSE), 2)
+        Producer::begin(cluster, name, host, 100, PAUSE, 2)
     }
 
-    /// The same for tests that wipe disks.
+    /// Starts a producer with short records for a test that wipes disks, so one replica is enough.
     pub(crate) fn start_amid_losses(
         cluster: &Cluster<Network>,
         name: &'static str,
         host: Host,
     ) -> Producer {
-        Producer::begin(cluster, name, host, (100, PAUSE), 1)
+        Producer::begin(cluster, name, host, 100, PAUSE, 1)
     }
 
     /// Starts a producer with records of this length, without pauses.
@@ -115,14 +115,15 @@ impl Producer {
         host: Host,
         record_bytes: usize,
     ) -> Producer {
-        Producer::begin(cluster, name, host, (record_bytes, Duration::ZERO), 2)
+        Producer::begin(cluster, name, host, record_bytes, Duration::ZERO, 2)
     }
 
     fn begin(
         cluster: &Cluster<Network>,
         name: &'static str,
         host: Host,
-        (record_bytes, pause): (usize, Duration),
+        record_bytes: usize,
+        pause: Duration,
         replicas_min: usize,
     ) -> Producer {
         let journal = Mutex::default();

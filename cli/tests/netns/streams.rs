@@ -30,8 +30,14 @@ const APPENDS_FOR_ONE: usize = 25;
 /// More than a test makes.
 const STREAMS_MAX: usize = 10_000;
 
-/// For each stream, the numbers of acknowledged records and their texts.
-type Acknowledged = BTreeMap<(String, u64), String>;
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct RecordId {
+    stream: String,
+    sequence: u64,
+}
+
+/// The texts of the acknowledged records.
+type Acknowledged = BTreeMap<RecordId, String>;
 
 /// The number of the log with this folder.
 fn log_of(folder: &str) -> u32 {
@@ -98,10 +104,12 @@ async fn append_all(
         let first = number % 3;
         let new = format!("{folder}new-{number}");
         let is_new = number % APPENDS_FOR_ONE == 1;
-        let names = match number.is_multiple_of(5) {
-            _ if is_new => vec![&new],
-            true => vec![&streams[first], &streams[(first + 1) % 3]],
-            false => vec![&streams[first]],
+        let names = if is_new {
+            vec![&new]
+        } else if number.is_multiple_of(5) {
+            vec![&streams[first], &streams[(first + 1) % 3]]
+        } else {
+            vec![&streams[first]]
         };
         let parts = names.iter().map(|name| match StreamAppend::to(name).record(&text) {
             // The log asks the older ones first.
@@ -112,7 +120,8 @@ async fn append_all(
         match client.append_to_streams(&parts, AppendOptions::default()).await {
             Ok(appended) => {
                 for (name, place) in names.iter().zip(appended.places) {
-                    acknowledged.insert(((*name).clone(), place.sequences.start), text.clone());
+                    let id = RecordId { stream: (*name).clone(), sequence: place.sequences.start };
+                    acknowledged.insert(id, text.clone());
                 }
             }
             Err(error) => *failure.lock().unwrap() = format!("{number}: {error}"),
@@ -217,7 +226,7 @@ impl StreamLoad {
         let all = all.join().unwrap();
         println!("{folder}: {} records were acknowledged", acknowledged.len());
         assert!(!acknowledged.is_empty());
-        for ((stream, sequence), text) in &acknowledged {
+        for (RecordId { stream, sequence }, text) in &acknowledged {
             let found = usize::try_from(*sequence).ok().and_then(|at| all[stream].get(at));
             assert_eq!(found, Some(text), "{stream}, record {sequence}");
         }

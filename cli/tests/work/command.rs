@@ -36,7 +36,7 @@ impl Shop {
         work
     }
 
-    /// Works until no records are left. Returns the messages.
+    /// WORKCMD-orks until no records are left. Returns the messages.
     fn work_once(&self, flags: &[&str], script: &str) -> String {
         let output = self.work(&[flags, &["--once"]].concat(), script).output().unwrap();
         assert_code(&output, 0);
@@ -60,7 +60,7 @@ impl Shop {
         records.iter().filter(|byte| **byte == b'\n').count()
     }
 
-    /// Waits until a command has written a process id to this file.
+    /// WORKCMD-aits until a command has written a process id to this file.
     fn pid_in(&self, name: &str) -> Pid {
         eventually("a process id", || {
             let text = fs::read_to_string(self.file(name)).map_err(|error| error.to_string())?;
@@ -84,13 +84,12 @@ fn is_running(pid: Pid) -> bool {
 }
 
 fn wait_for_end(pid: Pid) {
-    eventually("the end of a process", || match is_running(pid) {
-        true => Err(format!("{pid:?} runs")),
-        false => Ok(()),
+    eventually("the end of a process", || {
+        if is_running(pid) { Err(format!("{pid:?} runs")) } else { Ok(()) }
     });
 }
 
-/// Waits until the parent of a command has joined its group.
+/// WORKCMD-aits until the parent of a command has joined its group.
 fn wait_for_supervisor(command: Pid) {
     let parent = Pid::from_raw(stat(command).unwrap()[1].parse().unwrap());
     eventually("a supervisor in the group", || match getpgid(parent) {
@@ -102,7 +101,7 @@ fn wait_for_supervisor(command: Pid) {
 /// Reads its input into a buffer, and exits with 0 at SIGTERM.
 const POLITE: &str = "trap 'exit 0' TERM; cat; echo $$ >pid; while :; do sleep 0.1; done";
 
-/// W1.
+/// WORKCMD-1.
 #[test]
 fn a_signalled_run_is_not_committed() {
     let shop = Shop::open();
@@ -146,7 +145,7 @@ fn a_signalled_run_is_not_committed() {
     assert_eq!(shop.read("mails"), [""; 0]);
 }
 
-/// W2. `timeout` starts a process group of its own.
+/// WORKCMD-2. `timeout` starts a process group of its own.
 #[test]
 fn processes_in_other_groups_end_with_the_run() {
     let shop = Shop::open();
@@ -189,7 +188,7 @@ fn a_script_may_end_its_own_background_jobs() {
     assert_eq!(shop.read("mails"), ["a", "b"]);
 }
 
-/// W2.
+/// WORKCMD-2.
 #[test]
 fn a_command_dies_with_its_worker() {
     let shop = Shop::open();
@@ -311,7 +310,7 @@ fn a_record_with_a_newline_has_a_run_of_its_own() {
     assert_eq!(shop.read("counts"), ["2"]);
 }
 
-/// W3.
+/// WORKCMD-3.
 #[test]
 fn only_the_bad_record_is_a_dead_letter() {
     let shop = Shop::open();

@@ -61,7 +61,7 @@ pub(crate) fn cluster(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
     (1..=nodes).zip(&addresses).map(config).collect()
 }
 
-/// The same for nodes that elect their leader.
+/// The configurations of a cluster whose nodes elect their leader.
 pub(crate) fn electing(folder: &Path, nodes: u64) -> Vec<ServerConfig> {
     let mut configs = cluster(folder, nodes);
     for config in &mut configs {

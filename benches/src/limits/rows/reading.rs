@@ -60,7 +60,8 @@ impl Experiment for Reading {
         let answer = self.reader.ask("read")?;
         let (bytes, elapsed_ns) =
             answer.split_once(' ').ok_or("the answer of the reader has no time")?;
-        let (bytes, elapsed_ns): (f64, f64) = (bytes.parse()?, elapsed_ns.parse()?);
+        let bytes: f64 = bytes.parse()?;
+        let elapsed_ns: f64 = elapsed_ns.parse()?;
         if bytes < f64::from(LOG_BYTES) {
             return Err(format!("the client read {bytes} of {LOG_BYTES} bytes").into());
         }
