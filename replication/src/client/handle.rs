@@ -39,7 +39,7 @@ impl Client {
     /// [`ClientConfig::on_slow_connect`] reports that after 1 s.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if no server answered before the deadline, or at once if the
+    /// [`ClientError::Unreachable`] if no server responded before the deadline, or at once if the
     /// names of all servers do not exist; [`ClientError::Final`] if no address has the form
     /// `host:port`, if the certificates are invalid, or if no server was given.
     pub async fn connect(config: ClientConfig) -> Result<Client, ClientError> {
@@ -129,7 +129,7 @@ impl Client {
     /// Starts a pipeline of appends: many in flight, stored in order.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if no server answered before the deadline;
+    /// [`ClientError::Unreachable`] if no server responded before the deadline;
     /// [`ClientError::Final`] if the system has no random numbers.
     pub async fn appender(&self, options: AppendOptions) -> Result<Appender, ClientError> {
         let (mut route, _) = self.cluster.route_to_leader();
@@ -155,7 +155,7 @@ impl Client {
     /// load.
     ///
     /// # Errors
-    /// [`ClientError::Unreachable`] if no server answered before the deadline.
+    /// [`ClientError::Unreachable`] if no server responded before the deadline.
     pub async fn read(&self, options: ReadOptions) -> Result<Reader, ClientError> {
         Reader::start(Arc::clone(&self.cluster), options).await
     }
@@ -170,11 +170,11 @@ impl Client {
         time_search::lsn_at_time(&self.cluster, time_ms).await
     }
 
-    /// The status of the first server that answers, as JSON: see
+    /// The status of the first server that responds, as JSON: see
     /// [`Status::to_json`](crate::Status::to_json).
     ///
     /// # Errors
-    /// No server answered before the deadline, or one refused.
+    /// No server responded before the deadline, or one refused.
     pub async fn status(&self) -> Result<String, ClientError> {
         let mut route = self.cluster.route_from_last_server();
         self.cluster.request_from_any(&mut route, &Request::Status, decode_json_text).await
@@ -183,7 +183,7 @@ impl Client {
     /// The status of this server, as JSON. Does not retry.
     ///
     /// # Errors
-    /// The server did not answer before the deadline, or refused.
+    /// The server did not respond before the deadline, or refused.
     pub async fn status_of(&self, server: &str) -> Result<String, ClientError> {
         self.request_json(server, &Request::Status).await.map_err(ClientError::into_not_done)
     }
@@ -193,7 +193,7 @@ impl Client {
     ///
     /// # Errors
     /// The server refuses the request or cannot be reached; [`ClientError::Unknown`] if it did
-    /// not answer before the deadline: then look at its status.
+    /// not respond before the deadline: then look at its status.
     pub async fn promote(&self, server: &str, dry_run: bool) -> Result<String, ClientError> {
         self.request_json(server, &Request::Promote { dry_run }).await
     }
@@ -203,7 +203,7 @@ impl Client {
     ///
     /// # Errors
     /// The server refused, does not lead or cannot be reached; [`ClientError::Unknown`] if the
-    /// change was not done before the deadline: then ask again.
+    /// change was not done before the deadline: then retry.
     pub async fn change_member(
         &self,
         server: &str,

@@ -145,14 +145,14 @@ pub enum Ack {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Visibility {
-    /// Committed records, which never leave the log. Any server answers; a follower may be a little
-    /// behind.
+    /// Committed records, which never leave the log. Any server responds; a follower may lag a
+    /// little.
     #[default]
     Committed,
     /// Committed records, from the leader: includes every record that was acknowledged at
     /// [`Ack::Quorum`] before the read began.
     Linearizable,
-    /// All records that are on the disk of the server that answers. They may leave the log if
+    /// All records that are on the disk of the server that responds. They may leave the log if
     /// another node takes over.
     Durable,
 }

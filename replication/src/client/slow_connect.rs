@@ -21,7 +21,7 @@ const SLOW_ROUND_TRIPS: u32 = 4;
 pub struct SlowConnect {
     /// The server that the client tried last.
     pub server: String,
-    /// Why that failed. `None` if the server has not answered yet.
+    /// Why that failed. `None` if the server has not responded yet.
     pub reason: Option<String>,
     /// The time limit of the call: [`ClientConfig::deadline`](crate::ClientConfig::deadline).
     pub deadline: Duration,

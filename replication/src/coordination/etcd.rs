@@ -80,7 +80,7 @@ pub struct EtcdStore {
     endpoints: Vec<Arc<Endpoint>>,
     /// In base64, as the gateway expects.
     key: String,
-    /// The endpoint that answered last.
+    /// The endpoint that responded last.
     preferred: AtomicUsize,
     user: Option<Arc<User>>,
 }
@@ -226,7 +226,7 @@ impl ConfigStore for EtcdStore {
         Box::pin(async {
             // Read first, because that finds an endpoint that responds.
             let held = self.read().await?;
-            // A full etcd answers reads and refuses transactions with a write, even if their
+            // A full etcd serves reads and refuses transactions with a write, even if their
             // condition is false.
             self.compare_and_set(VERSION_NEVER, Register::default()).await?;
             Ok(held)
@@ -533,7 +533,7 @@ mod tests {
     async fn a_dead_address_causes_a_short_delay() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("it has one");
-        // Reserved for documentation, so nothing answers there.
+        // Reserved for documentation, so nothing responds there.
         let dead = SocketAddr::from(([192, 0, 2, 1], 2379));
         let connected = tokio::time::timeout(REQUEST_MAX, connect(vec![dead, address])).await;
         assert_eq!(

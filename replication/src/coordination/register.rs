@@ -61,7 +61,7 @@ pub trait ConfigStore: Debug + Send + Sync {
     /// change is needed. Without an implementation of its own, a store only reads.
     ///
     /// # Errors
-    /// [`StoreError`] if the register does not answer, or cannot be changed.
+    /// [`StoreError`] if the register does not respond, or cannot be changed.
     fn check(&self) -> Answer<'_, Versioned> {
         self.read()
     }

@@ -22,7 +22,7 @@ use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
 use crate::transport::Endpoint;
 
-/// Lanes of all clients together.
+/// Most lanes of all clients together.
 pub(super) const LANES_MAX: u32 = 1 << 16;
 
 /// A running server. Clones are cheap and refer to the same server.

@@ -423,7 +423,8 @@ impl Client {
         self.memory.reads.take(self.memory.read_bytes).await
     }
 
-    /// Memory for usual responses: long ones with reading ahead, or short ones if many clients read.
+    /// Memory for usual responses: long ones with reading ahead, or short ones if many clients
+    /// read.
     pub(super) async fn response_budget(&self) -> ResponseBudget {
         if let Some(permit) = self.memory.responses.try_take(READ_AHEAD_BYTES) {
             let holds = Holds::TwoResponses;

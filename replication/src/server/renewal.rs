@@ -93,11 +93,10 @@ mod tests {
 
     #[test]
     fn warnings_come_once_a_day() {
-        let certificate = |name: &str, ends_ms| {
-            let mut status = CertificateStatus::default();
-            status.certificate = name.to_owned();
-            status.ends_ms = ends_ms;
-            status
+        let certificate = |name: &str, ends_ms| CertificateStatus {
+            certificate: name.to_owned(),
+            starts_ms: 0,
+            ends_ms,
         };
         let all =
             [certificate("own", 1), certificate("authority", u64::MAX), certificate("node-2", 1)];

@@ -107,7 +107,8 @@ impl Spreading {
                 if is_promoted { WAIT_MAX } else { (2 * self.wait).clamp(wait_min, WAIT_MAX) };
         }
 
-        // The longer wait is for a successor that runs but gave the log back, not for one that died.
+        // The longer wait is for a successor that runs but gave the log back, not for one that
+        // died.
         let is_successor_running =
             self.handed_to.is_some_and(|node| status.connected.contains(&node));
         if !is_successor_running && !is_promoted {

@@ -283,8 +283,8 @@ impl Endpoint {
     /// time of a handshake. `own` is the number of this node.
     ///
     /// # Errors
-    /// [`TransportError::NotThatNode`] if another node answered and this one did not; otherwise the
-    /// error of the last address.
+    /// [`TransportError::NotThatNode`] if another node responded and this one did not; otherwise
+    /// the error of the last address.
     pub async fn connect_peer(
         &self,
         own: NodeId,
@@ -324,10 +324,10 @@ impl Endpoint {
     }
 
     /// Connects to a node as a client, by `host:port`. If the name has several addresses, starts
-    /// after the one that answered last.
+    /// after the one that responded last.
     ///
     /// # Errors
-    /// [`TransportError::Connect`] if no node answers, or if it does not accept this client.
+    /// [`TransportError::Connect`] if no node responds, or if it does not accept this client.
     pub async fn connect_server(&self, address: &str) -> Result<ClientConnection, TransportError> {
         let targets = self.resolve(address).await?;
         // All addresses together get 1.4 times the time of one handshake.
@@ -455,7 +455,7 @@ fn semaphore(permits: usize) -> Arc<Semaphore> {
 }
 
 /// Random connection ids. quinn's default ids identify the process, and packets with unknown ids
-/// would get no answer.
+/// would get no response.
 struct RandomIds;
 
 impl ConnectionIdGenerator for RandomIds {

@@ -45,7 +45,7 @@ pub enum TransportError {
         /// The error of the system.
         source: io::Error,
     },
-    /// No suitable node answered at this address. Retry later, or try another address.
+    /// No suitable node responded at this address. Retry later, or try another address.
     #[error("cannot connect to {address}: {reason}")]
     Connect {
         /// The address.
@@ -60,13 +60,13 @@ pub enum TransportError {
     /// authority.
     #[error("certificate not accepted: {0}")]
     Untrusted(String),
-    /// Another node answered. Correct the addresses.
+    /// Another node responded. Correct the addresses.
     #[error("expected node {wanted}, but {} answered",
         found.map_or_else(|| "no node".to_owned(), |found| format!("node {found}")))]
     NotThatNode {
         /// The requested node.
         wanted: NodeId,
-        /// The node that answered, if it was one.
+        /// The node that responded, if it was one.
         found: Option<NodeId>,
     },
     /// The connection or stream has ended. Connect again.

@@ -57,7 +57,8 @@ pub struct Limits {
     pub round_trip_ms: u64,
     /// A node that has connected to another node sends a keep-alive after this much silence.
     pub keep_alive_ms: u64,
-    /// A client sends a keep-alive after this much silence. A node may have a thousand idle clients.
+    /// A client sends a keep-alive after this much silence. A node may have a thousand idle
+    /// clients.
     pub client_keep_alive_ms: u64,
     /// A connection ends after this long without any packet.
     pub idle_ms: u64,

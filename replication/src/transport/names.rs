@@ -75,7 +75,8 @@ impl Found {
         let is_silent = |address: &SocketAddr| {
             self.silent_since.get(address).is_some_and(|since| since.elapsed() < SILENT_MAX)
         };
-        // IPv4 first: many servers listen on IPv4 only, and a closed IPv6 port may give no answer.
+        // IPv4 first: many servers listen on IPv4 only, and a closed IPv6 port may give no
+        // response.
         addresses.sort_by_key(|address| (is_silent(address), address.is_ipv6()));
         addresses
     }

@@ -3,8 +3,8 @@
 //!
 //! - This socket waits only for packets. quinn's also waits until it is writable, so each packet
 //!   that has left wakes the thread.
-//! - A read that returns fewer packets than there are buffers has emptied the socket. quinn's socket
-//!   reads once more to find out.
+//! - A read that returns fewer packets than there are buffers has emptied the socket. quinn's
+//!   socket reads once more to find out.
 //! - The buffers are large. If the system grants smaller ones, transfers are slower, and the server
 //!   warns.
 
@@ -121,7 +121,8 @@ impl AsyncUdpSocket for QuicSocket {
                     return Poll::Ready(Ok(packets));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
-                // The error concerns one packet. If it were returned, quinn would end all connections.
+                // The error concerns one packet. If it were returned, quinn would end all
+                // connections.
                 Err(_) => {}
             }
         }

@@ -71,11 +71,11 @@ pub(super) enum VoterResponse {
     /// The node does not have this voter, does not lead the voters, or is not sure that it does. It
     /// also refuses a voter of a node that may not vote. Try again.
     NotNow,
-    /// Like [`VoterResponse::NotNow`], in response to a read: the node follows another leader. Older
-    /// versions send [`VoterResponse::NotNow`].
+    /// Like [`VoterResponse::NotNow`], in response to a read: the node follows another leader.
+    /// Older versions send [`VoterResponse::NotNow`].
     Led,
-    /// Like [`VoterResponse::NotNow`], in response to a request to vote: the node knows no voters. Older
-    /// versions send [`VoterResponse::NotNow`].
+    /// Like [`VoterResponse::NotNow`], in response to a request to vote: the node knows no voters.
+    /// Older versions send [`VoterResponse::NotNow`].
     Voteless,
 }
 

@@ -1,9 +1,8 @@
 //! A server on a simulated disk that is full at times, or gone.
 
-use std::time::{Duration, Instant};
-
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};

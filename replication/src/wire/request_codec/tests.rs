@@ -1,5 +1,5 @@
-//! Tests of the bytes of requests and responses: CODEC-1 to CODEC-3, and that a count is checked before
-//! memory is allocated for it.
+//! Tests of the bytes of requests and responses: CODEC-1 to CODEC-3, and that a count is checked
+//! before memory is allocated for it.
 
 use super::*;
 use crate::golden_tests::assert_kept;
@@ -149,7 +149,8 @@ fn every_message_comes_back() {
     }
 }
 
-/// Checks CODEC-2 for this message with its end cut off, with one more byte, and with each bit flipped.
+/// Checks CODEC-2 for this message with its end cut off, with one more byte, and with each bit
+/// flipped.
 fn attack<T: PartialEq + std::fmt::Debug>(
     message: &T,
     encode: impl Fn(&T) -> Vec<u8>,

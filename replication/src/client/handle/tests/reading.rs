@@ -111,7 +111,7 @@ async fn a_reader_knows_its_log() {
     assert!(reader.next().await.is_ok());
 }
 
-/// L2 of `lineages`: node `b` leads a lineage that an operator gave up, and cannot reach the nodes
+/// CLIENT-LINEAGES-1: node `b` leads a lineage that an operator gave up, and cannot reach the nodes
 /// of the new one.
 #[tokio::test(start_paused = true)]
 async fn a_server_is_told_of_a_later_lineage() {
@@ -165,7 +165,7 @@ fn have_times(fake: &Fake, times: &[u64]) {
     fake.with(|world| world.log = (1..).zip(times).map(record).collect());
 }
 
-/// T1 of `time_search`.
+/// TIME-SEARCH-1.
 #[tokio::test(start_paused = true)]
 async fn a_record_is_found_by_its_time() {
     let fake = Fake::new();
@@ -188,7 +188,7 @@ async fn a_record_is_found_by_its_time() {
     assert!(client.lsn_at_time(20).await.is_err());
 }
 
-/// T1 of `time_search`.
+/// TIME-SEARCH-1.
 #[tokio::test(start_paused = true)]
 async fn lost_records_do_not_stop_a_search() {
     let fake = Fake::new();

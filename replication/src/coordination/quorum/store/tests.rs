@@ -199,7 +199,8 @@ async fn a_long_delay_does_not_cause_longer_elections() {
     }
 }
 
-/// QUORUM-STORE-6: the new voter has another number, so that it cannot vote a second time for the old one.
+/// QUORUM-STORE-6: the new voter has another number, so that it cannot vote a second time for the
+/// old one.
 #[tokio::test]
 async fn a_voter_without_its_folder_is_replaced() {
     let scratch = tempfile::tempdir().unwrap();
@@ -229,8 +230,8 @@ async fn a_voter_without_its_folder_is_replaced() {
     }
 }
 
-/// QUORUM-STORE-7: voters 1 and 2 are restored from older copies, and elect a leader that never had what voter
-/// 3 has committed.
+/// QUORUM-STORE-7: voters 1 and 2 are restored from older copies, and elect a leader that never had
+/// what voter 3 has committed.
 #[tokio::test]
 async fn a_voter_with_an_abandoned_history_is_replaced() {
     let scratch = tempfile::tempdir().unwrap();
