@@ -13,7 +13,7 @@
 //!  SERVER-LOGS-3. Retention removes records only while this node is ready in log 1, which has the
 //!      limits. `Process::apply_retention` ensures this.
 //!  SERVER-LOGS-4. The age limit of a restored log removes nothing until an operator resumes
-//!  expiry.
+//!      expiry.
 //!      Test: `a_restored_log_keeps_its_old_records` in `cli/tests/backup/several_logs.rs`.
 //!
 //! Bounds: [`LOGS_MAX`](super::changing_logs::LOGS_MAX) logs.
