@@ -164,21 +164,25 @@ fn the_workers_of_the_manual_work() {
     assert!(run_script(&scratch, &script).ends_with("6 6\n"));
 }
 
+/// The text of all Rust files below a folder.
+fn rust_sources_in(folder: &Path) -> String {
+    let mut sources = String::new();
+    for entry in fs::read_dir(folder).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            sources += &rust_sources_in(&path);
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            sources += &fs::read_to_string(path).unwrap();
+        }
+    }
+    sources
+}
+
 /// Every code that the server can answer with is in the table.
 #[test]
 fn every_refusal_is_explained() {
     let page = page("HTTP.md");
-    let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/src/http");
-    let files = [
-        sources.to_owned(),
-        format!("{sources}/s2"),
-        format!("{sources}/common"),
-        format!("{sources}/durable"),
-    ]
-    .into_iter()
-    .flat_map(|folder| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()));
-    let sources = files.filter(|path| path.extension().is_some_and(|end| end == "rs"));
-    let sources: String = sources.map(|path| fs::read_to_string(path).unwrap()).collect();
+    let sources = rust_sources_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/http"));
     let refusals = (400..600).filter_map(|code| {
         let reason = StatusCode::from_u16(code).ok()?.canonical_reason()?;
         let name = reason.to_uppercase().replace([' ', '-'], "_");

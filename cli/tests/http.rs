@@ -178,7 +178,7 @@ fn node_ask(node: &Node, path: &str, token: &str) -> String {
     ask(node, "GET", path, &[("authorization", token)], "").text().to_owned()
 }
 
-/// S8, T2.
+/// S8, TOKENS-2.
 #[test]
 fn a_changed_file_is_used() {
     let scratch = Scratch::new();
@@ -206,7 +206,7 @@ fn a_changed_file_is_used() {
     node.stop();
 }
 
-/// T3.
+/// TOKENS-3.
 #[test]
 fn a_revoked_token_reads_no_more() {
     let scratch = Scratch::new();
@@ -337,7 +337,7 @@ fn limits_are_told() {
     node.stop();
 }
 
-/// K1, K2.
+/// CONDITION-1, CONDITION-2.
 #[test]
 fn writes_have_conditions() {
     let scratch = Scratch::new();
@@ -666,7 +666,7 @@ fn follow(node: &Node, path: &str, headers: &[(&str, &str)]) -> BufReader<TcpStr
     reader
 }
 
-/// L1.
+/// SSE-1.
 #[test]
 fn a_reader_gets_the_last_records() {
     let scratch = Scratch::new();
@@ -684,7 +684,7 @@ fn a_reader_gets_the_last_records() {
     node.stop();
 }
 
-/// L4.
+/// SSE-2.
 #[test]
 fn an_event_source_comes_back() {
     let scratch = Scratch::new();
@@ -719,7 +719,7 @@ fn an_event_source_comes_back() {
     node.stop();
 }
 
-/// L3.
+/// SSEDATA-2.
 #[test]
 fn events_keep_every_text() {
     let scratch = Scratch::new();

@@ -182,7 +182,7 @@ fn what_cannot_be_stored_is_refused() {
     assert_eq!(get(&node, "basins").0, 501);
 }
 
-/// M1.
+/// S2API-1.
 #[test]
 fn changes_refuse_conditions_of_the_other_door() {
     let scratch = Scratch::new();
@@ -298,7 +298,7 @@ fn head_has_the_headers_of_get() {
     assert!(head.iter().any(|line| line.starts_with("content-type: text/event-stream")));
 }
 
-/// H11, E2.
+/// H11, S2READ-1.
 #[test]
 fn a_long_record_names_the_other_door() {
     let scratch = Scratch::new();
@@ -383,7 +383,7 @@ fn events_resume_and_count_on() {
     assert_eq!(ask_with(&node, "GET", path, &headers, "").0, 204, "a browser stops asking");
 }
 
-/// H9, E1.
+/// H9, S2EVENTS-1.
 #[test]
 fn a_stopping_node_says_so() {
     let scratch = Scratch::new();
@@ -499,7 +499,7 @@ fn bodies_of(batch: &[(String, String)]) -> Vec<String> {
     records.map(|record| record["body"].as_str().unwrap().to_owned()).collect()
 }
 
-/// E3.
+/// S2EVENTS-2.
 #[test]
 fn events_continue_behind_a_long_record() {
     let scratch = Scratch::new();
@@ -518,7 +518,7 @@ fn events_continue_behind_a_long_record() {
     assert_eq!(field(&event(&mut events), "data"), "[DONE]", "the long one does not count");
 }
 
-/// E3.
+/// S2EVENTS-2.
 #[test]
 fn events_belong_to_one_stream() {
     let scratch = Scratch::new();

@@ -158,7 +158,7 @@ fn wrong_claims_are_refused() {
     node.stop();
 }
 
-/// H10, H13, R1 of `s2::folder`.
+/// H10, H13, S2PREFIX-1.
 #[test]
 fn a_folder_is_followed() {
     let scratch = Scratch::new();

@@ -5,12 +5,12 @@
 //!            Test: `config_is_what_serve_reads` in tests/cli.rs.
 
 use cairnlog_replication::certificates_in;
+use cairnlog_replication::frontend::Tokens;
 use toml::Value;
 
 use super::serve::configuration;
 use crate::args::{ConfigArgs, ServeArgs, Setting, settings};
 use crate::exit::Failure;
-use crate::http::tokens::Tokens;
 use crate::output;
 
 pub(crate) fn run(args: &ConfigArgs) -> Result<(), Failure> {
@@ -21,7 +21,7 @@ pub(crate) fn run(args: &ConfigArgs) -> Result<(), Failure> {
 fn check(args: &ServeArgs) -> Result<(), Failure> {
     configuration::from_args(args)?;
     if let Some(path) = &args.token_file {
-        Tokens::read(path)?;
+        Tokens::read(path).map_err(|error| error.to_string())?;
     }
     check_certificates(args)
 }

@@ -29,6 +29,7 @@ use std::thread::available_parallelism;
 use std::time::{Duration, Instant};
 
 use cairnlog_replication::events::EventSender;
+use cairnlog_replication::frontend::{AccessPolicy, Resources};
 use cairnlog_replication::{Event, EventKind, NodeId, Server, ServerConfig, ServerError};
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Handle};
@@ -38,7 +39,7 @@ use super::connecting;
 use super::ownership::create_for_owner_of;
 use crate::args::{ServeArgs, unknown_variables};
 use crate::exit::{Context, Failure};
-use crate::http::{Observed, Site, raise_open_files};
+use crate::http::{Observed, Site, SiteConfig, raise_open_files};
 use crate::signals::Signals;
 use log::EventLog;
 
@@ -104,6 +105,18 @@ fn start_thread(name: &str) -> io::Result<Handle> {
     Ok(handle)
 }
 
+fn site_config(args: &ServeArgs) -> Result<SiteConfig, Failure> {
+    let access = match &args.token_file {
+        Some(path) => AccessPolicy::with_token_file(path).context("--token-file")?,
+        None => AccessPolicy::local_only(),
+    };
+    Ok(SiteConfig {
+        access: Arc::new(access),
+        resources: Resources::default(),
+        tls_dir: args.tls_dir.clone(),
+    })
+}
+
 async fn serve(
     config: ServerConfig,
     args: &ServeArgs,
@@ -121,9 +134,7 @@ async fn serve(
     let server_slot = Arc::default();
     let recent_events = log.recent_events();
     let events = move || recent_events.to_vec();
-    let files = (args.token_file.as_deref(), args.tls_dir.clone());
-    let site = Site::new(observer(node, Arc::clone(&server_slot)), events, files);
-    let site = site.context("--token-file")?;
+    let site = Site::new(observer(node, Arc::clone(&server_slot)), events, site_config(args)?);
     tokio::spawn(Arc::clone(&site).serve(listener, log.sender(), http_threads));
     if let Some(folder) = args.etcd_tls_dir.clone() {
         tokio::spawn(watch_certificates(folder, log.sender()));

@@ -8,12 +8,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use cairnlog_replication::events::now_ms;
+use cairnlog_replication::frontend::{Token, Tokens};
 use chrono::{DateTime, SecondsFormat};
 
 use super::ownership::create_for_owner_of;
 use crate::args::{Moment, TokenArgs};
 use crate::exit::{Context, Failure};
-use crate::http::tokens::{Token, Tokens};
 use crate::output;
 
 /// The token file contains names of streams, so only its owner may read it.
@@ -24,18 +24,15 @@ pub(crate) fn run(args: &TokenArgs) -> Result<(), Failure> {
     let path = &args.file;
     let old_text = read_file_without_token(path, &args.name)?;
 
-    let mut token = Token {
-        name: args.name.clone(),
-        expires: args.expires.and_then(to_rfc3339),
-        read: args.read.clone(),
-        append: args.append.clone(),
-        manage: args.manage.clone(),
-        ..Token::default()
-    };
-    let secret = token.make()?;
+    let mut token = Token::named(&args.name);
+    token.expires = args.expires.and_then(to_rfc3339);
+    token.read.clone_from(&args.read);
+    token.append.clone_from(&args.append);
+    token.manage.clone_from(&args.manage);
+    let secret = token.generate_secret().map_err(|error| error.to_string())?;
 
     // The entry is appended as text, so that the rest of the file keeps its comments.
-    let entry = Tokens { tokens: vec![token] }.to_text();
+    let entry = Tokens::from(vec![token]).to_toml();
     let separator = if old_text.is_empty() || old_text.ends_with("\n\n") { "" } else { "\n" };
     let text = format!("{old_text}{separator}{entry}");
     Tokens::parse(&text).context(format_args!("{}: a token cannot be added", path.display()))?;
@@ -65,7 +62,7 @@ fn read_file_without_token(path: &Path, name: &str) -> Result<String, Failure> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(String::new()),
         result => result.context(path.display())?,
     };
-    let existing = Tokens::read(path)?;
+    let existing = Tokens::read(path).map_err(|error| error.to_string())?;
     if existing.tokens.iter().any(|token| token.name == name) {
         let advice = "choose another name, or delete its entry";
         return Err(format!("{} has a token {name:?}: {advice}", path.display()).into());

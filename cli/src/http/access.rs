@@ -1,225 +1,176 @@
-//! Who may use streams and the page over HTTP.
+//! Finds the permissions of a request.
 //!
-//! Without a file of tokens, programs on this machine may do everything, and others nothing. With
-//! one, each request needs a token, which travels over HTTPS or on this machine only.
+//! [`AccessPolicy`] has the rules that hold for every protocol. This module adds what is special
+//! about HTTP: the bearer token, and browsers and proxies, through which a stranger can reach a
+//! server from its own machine.
 //!
 //! Invariants
-//!  A1. A web page of another site cannot use the streams of this machine.
-//!      test `other_sites_are_refused`
-//!  A2. Without tokens, a request that a proxy marks as passed on is refused.
-//!      test `requests_of_proxies_are_refused`
-//!  A3. A token is never part of a URL or of an error.                           by the callers
+//!  ORIGIN-1. Without tokens, a web page of another site cannot use the streams of this machine.
+//!      Test: `other_sites_are_refused`.
+//!  ORIGIN-2. Without tokens, a request that a proxy marks as forwarded is refused.
+//!      Test: `requests_of_proxies_are_refused`.
+//!  ORIGIN-3. A token is accepted only from the `Authorization` header, never from a URL, and no
+//!      refusal quotes it.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Weak};
 
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, REFERER};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, Uri, Version};
+use cairnlog_replication::frontend::{AccessError, AccessPolicy, Caller, Permissions};
 
 use super::common::Refusal;
-use super::tokens::{Token, TokenFile};
 
-const WAY_OUT: &str = "start the server with --token-file, and send a token";
+const USE_TOKENS: &str = "start the server with --token-file, and send a token";
 
-/// What a token allows.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Right {
-    /// Read records, and see that the stream exists.
-    Read,
-    /// Append records, and close the stream.
-    Append,
-    /// Create and delete the stream.
-    Manage,
-}
-
-impl Right {
-    fn verb(self) -> &'static str {
-        match self {
-            Right::Read => "read",
-            Right::Append => "append to",
-            Right::Manage => "create or delete",
-        }
-    }
-}
-
-/// How a request came.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Caller {
-    /// From this machine, to an address that only this machine reaches.
-    pub(super) is_local: bool,
-    pub(super) is_encrypted: bool,
-}
-
-impl Caller {
-    pub(super) fn new(peer: IpAddr, own: IpAddr, is_encrypted: bool) -> Caller {
-        let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
-        Caller { is_local: is_loopback(peer) && is_loopback(own), is_encrypted }
-    }
-}
-
-/// What a request may do.
-#[derive(Clone, Debug)]
-pub(crate) enum Rights {
-    All,
-    /// They end when the file no longer has this token.
-    Of(Weak<Token>),
-}
-
-impl Rights {
-    pub(crate) fn may(&self, right: Right, stream: &str) -> bool {
-        match self {
-            Rights::All => true,
-            Rights::Of(token) => {
-                token.upgrade().is_some_and(|token| !token.has_ended() && token.may(right, stream))
-            }
-        }
-    }
-
-    /// The starts of the names that it may read, in order. None is the start of another one.
-    pub(super) fn readable(&self) -> Vec<String> {
-        let mut all = match self {
-            Rights::All => vec![String::new()],
-            Rights::Of(token) => {
-                token.upgrade().map(|token| token.read.clone()).unwrap_or_default()
-            }
-        };
-        all.sort_unstable();
-        all.dedup_by(|next, kept| next.starts_with(&**kept));
-        all
-    }
-
-    pub(super) fn check(&self, right: Right, stream: &str) -> Result<(), Refusal> {
-        if self.may(right, stream) {
-            return Ok(());
-        }
-        let text = format!("the token may not {} the stream {stream:?}", right.verb());
-        Err(Refusal::new(StatusCode::FORBIDDEN, text))
-    }
-}
-
-/// The rights of a request, or why it has none.
+/// The permissions of a request, or why it has none.
 pub(super) fn authorize(
-    tokens: Option<&TokenFile>,
+    policy: &AccessPolicy,
     caller: Caller,
-    (uri, headers): (&Uri, &HeaderMap),
-) -> Result<Rights, Refusal> {
-    let forbidden = |text: &str| Err(Refusal::new(StatusCode::FORBIDDEN, text));
-    let Some(tokens) = tokens else {
-        if !caller.is_local {
-            return forbidden(
-                "streams are for programs on this machine: for others, start the server with --token-file and --tls-dir",
-            );
-        }
-        if let Some(sign) = sign_of_others(uri, headers) {
-            return forbidden(&sign);
-        }
-        return Ok(Rights::All);
-    };
-    if !caller.is_encrypted && !caller.is_local {
-        return forbidden("streams need https: from other machines, tokens travel encrypted only");
+    uri: &Uri,
+    headers: &HeaderMap,
+) -> Result<Permissions, Refusal> {
+    if policy.requires_token() {
+        return policy.authorize(caller, bearer_token(headers)).map_err(refusal_for);
     }
-    let sent = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
-    let sent = sent.and_then(|value| {
-        let (scheme, token) = value.split_once(' ')?;
-        scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
-    });
-    let refuse = |text: &str| {
-        Err(Refusal::new(StatusCode::UNAUTHORIZED, text).with("www-authenticate", "Bearer"))
-    };
-    let Some(sent) = sent else {
-        return refuse("a token is needed: send the header `Authorization: Bearer TOKEN`");
-    };
-    match tokens.find(sent) {
-        Some(token) if token.has_ended() => refuse("the token has expired"),
-        Some(token) => Ok(Rights::Of(Arc::downgrade(&token))),
-        None => refuse("the token is unknown"),
+
+    let permissions = policy.authorize(caller, None).map_err(refusal_for)?;
+    check_origin(headers)?;
+    check_host(uri, headers)?;
+    check_not_forwarded(headers)?;
+    Ok(permissions)
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let authorization = headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = authorization.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+fn refusal_for(error: AccessError) -> Refusal {
+    match error {
+        AccessError::NotLocal => forbidden(format!(
+            "{error}: for others, start the server with --token-file and --tls-dir"
+        )),
+        AccessError::NotEncrypted => forbidden(format!("streams need https: {error}")),
+        AccessError::TokenMissing => {
+            unauthorized(format!("{error}: send the header `Authorization: Bearer TOKEN`"))
+        }
+        _ => unauthorized(error.to_string()),
     }
 }
 
-/// What shows that a request is not from a program or page of this machine, and the way out. A page
-/// of another site sends its address, or has made its own name lead here.
-fn sign_of_others(uri: &Uri, headers: &HeaderMap) -> Option<String> {
-    if !is_local_origin(headers) {
-        let page = headers.get(ORIGIN).or_else(|| headers.get(REFERER));
-        let page = page.map_or_else(|| "another site".to_owned(), |page| format!("{page:?}"));
-        return Some(format!("pages of {page} may not use the streams of this machine: {WAY_OUT}"));
-    }
-    let host = headers.get(HOST).map(|host| host.to_str().unwrap_or("?"));
-    let host = uri.authority().map(|authority| authority.as_str()).or(host);
-    // No site has a name without a dot.
-    let is_own = |host: &&str| is_local_host(host) || !host.contains(['.', '?', '[']);
-    if let Some(host) = host.filter(|host| !is_own(host)) {
-        return Some(format!(
-            "the header `Host: {host}` names another machine, and without tokens only programs that ask for localhost may use \
-             streams: {WAY_OUT}. Or ask for localhost. A proxy that does so lets all its visitors use all streams"
-        ));
-    }
-    // The address in it may be that of another proxy on this machine.
-    let (name, value) = mark_of_proxy(headers)?;
-    Some(format!(
-        "a proxy passed this request on (`{name}` is {value:?}), perhaps for another machine, and without tokens only \
-         programs on this machine may use streams: {WAY_OUT}"
-    ))
+fn forbidden(message: String) -> Refusal {
+    Refusal::new(StatusCode::FORBIDDEN, message)
 }
 
-/// A header that proxies add to what they pass on. Programs do not send these for themselves.
-fn mark_of_proxy(headers: &HeaderMap) -> Option<(&HeaderName, &HeaderValue)> {
-    let is_mark = |name: &str| {
+fn unauthorized(message: String) -> Refusal {
+    Refusal::new(StatusCode::UNAUTHORIZED, message).with_header("www-authenticate", "Bearer")
+}
+
+/// Refuses a request that a browser sends for a page of another site.
+fn check_origin(headers: &HeaderMap) -> Result<(), Refusal> {
+    if is_local_origin(headers) {
+        return Ok(());
+    }
+    let site = match headers.get(ORIGIN).or_else(|| headers.get(REFERER)) {
+        Some(url) => format!("{url:?}"),
+        None => "another site".to_owned(),
+    };
+    Err(forbidden(format!("pages of {site} may not use the streams of this machine: {USE_TOKENS}")))
+}
+
+/// Refuses a request for a public host name. A site can make its own name resolve to this machine
+/// (DNS rebinding), and the browser then sends no foreign origin.
+fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), Refusal> {
+    let host = match (uri.authority(), headers.get(HOST)) {
+        (Some(authority), _) => authority.as_str(),
+        // The placeholder for a host that is not text is refused below.
+        (None, Some(host)) => host.to_str().unwrap_or("?"),
+        (None, None) => return Ok(()),
+    };
+    // No public site has a name without a dot. A bracket begins an IPv6 address.
+    let is_bare_name = !host.contains(['.', '?', '[']);
+    if is_local_host(host) || is_bare_name {
+        return Ok(());
+    }
+    Err(forbidden(format!(
+        "the header `Host: {host}` names another machine, and without tokens only programs that \
+         ask for localhost may use streams: {USE_TOKENS}. Or ask for localhost. A proxy that does \
+         so lets all its visitors use all streams"
+    )))
+}
+
+/// Refuses every request from a proxy. A loopback address in the proxy's header proves nothing: it
+/// may be that of a second proxy on this machine.
+fn check_not_forwarded(headers: &HeaderMap) -> Result<(), Refusal> {
+    let Some((name, value)) = proxy_header(headers) else { return Ok(()) };
+    Err(forbidden(format!(
+        "a proxy passed this request on (`{name}` is {value:?}), perhaps for another machine, and \
+         without tokens only programs on this machine may use streams: {USE_TOKENS}"
+    )))
+}
+
+/// The first of the headers that proxies add to a request, and that programs do not send.
+fn proxy_header(headers: &HeaderMap) -> Option<(&HeaderName, &HeaderValue)> {
+    headers.iter().find(|(name, _)| {
+        let name = name.as_str();
         matches!(name, "forwarded" | "via" | "x-real-ip") || name.starts_with("x-forwarded-")
-    };
-    headers.iter().find(|(name, _)| is_mark(name.as_str()))
+    })
 }
 
-/// Whether only a length tells the client that an answer is whole. HTTP/1.0 has no chunks, and some
-/// proxies pass on an answer that breaks off as if it had ended.
-pub(super) fn needs_length(version: Version, headers: &HeaderMap) -> bool {
-    version < Version::HTTP_11 || mark_of_proxy(headers).is_some()
+/// Whether the client needs a `Content-Length` to notice a truncated response. HTTP/1.0 has no
+/// chunked encoding, and some proxies forward a response that breaks off as if it were complete.
+pub(super) fn needs_content_length(version: Version, headers: &HeaderMap) -> bool {
+    version < Version::HTTP_11 || proxy_header(headers).is_some()
 }
 
-/// Whether the request comes from a page of this machine, or from no page.
+/// Whether the request comes from a web page of this machine, or from no web page at all.
 pub(super) fn is_local_origin(headers: &HeaderMap) -> bool {
-    let is_local = |page: &HeaderValue| {
-        let page = page.to_str().unwrap_or("?");
-        page.split_once("://").is_some_and(|(_, host)| is_local_host(host))
-    };
+    if let Some(origin) = headers.get(ORIGIN) {
+        return is_local_url(origin);
+    }
     // Browsers leave the origin out for links, images and scripts, and for what a page reads from
     // its own site.
-    headers.get(ORIGIN).map_or_else(
-        || {
-            headers.get("sec-fetch-site").is_none_or(|site| site != "cross-site")
-                && headers.get(REFERER).is_none_or(is_local)
-        },
-        is_local,
-    )
+    let is_cross_site = headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
+    !is_cross_site && headers.get(REFERER).is_none_or(is_local_url)
 }
 
+fn is_local_url(url: &HeaderValue) -> bool {
+    let Ok(url) = url.to_str() else { return false };
+    url.split_once("://").is_some_and(|(_, after_scheme)| is_local_host(after_scheme))
+}
+
+/// Whether a host, which a port and a path may follow, is a loopback address or `localhost`.
 fn is_local_host(host: &str) -> bool {
-    let without_port = match host.strip_prefix('[') {
-        Some(address) => address.split(']').next().unwrap_or_default(),
+    let name = match host.strip_prefix('[') {
+        Some(ipv6) => ipv6.split(']').next().unwrap_or_default(),
         None => host.split([':', '/']).next().unwrap_or_default(),
     };
-    let is_loopback = |address: IpAddr| address.to_canonical().is_loopback();
-    without_port.parse().is_ok_and(is_loopback)
-        || without_port.eq_ignore_ascii_case("localhost")
-        || without_port.to_ascii_lowercase().ends_with(".localhost")
+    name.parse().is_ok_and(|address: IpAddr| address.to_canonical().is_loopback())
+        || name.eq_ignore_ascii_case("localhost")
+        || name.to_ascii_lowercase().ends_with(".localhost")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use super::*;
 
     fn local() -> Caller {
-        Caller { is_local: true, is_encrypted: false }
+        Caller::plain(Ipv4Addr::LOCALHOST.into(), Ipv4Addr::LOCALHOST.into())
     }
 
-    fn rights(caller: Caller, all: &[(&'static str, &str)]) -> Result<Rights, u16> {
+    /// Authorizes a request to a server without tokens. The error is the status code.
+    fn permissions(caller: Caller, headers: &[(&'static str, &str)]) -> Result<Permissions, u16> {
         let headers =
-            all.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-        let found = authorize(None, caller, (&"/v1/stream/a".parse().unwrap(), &headers.collect()));
-        found.map_err(|refusal| refusal.into_response().status().as_u16())
+            headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        let uri = "/v1/stream/a".parse().unwrap();
+        authorize(&AccessPolicy::local_only(), caller, &uri, &headers.collect())
+            .map_err(|refusal| refusal.into_response().status().as_u16())
     }
 
-    /// A1, S9.
+    /// ORIGIN-1, S9.
     #[test]
     fn other_sites_are_refused() {
         for fine in [
@@ -230,7 +181,7 @@ mod tests {
             &[("host", "[::1]:7480"), ("origin", "http://[::1]:80")],
             &[("host", "127.0.0.1:7480"), ("referer", "http://localhost/app?a=b")],
         ] {
-            rights(local(), fine).unwrap();
+            permissions(local(), fine).unwrap();
         }
         for wrong in [
             &[("host", "localhost"), ("origin", "https://example.com")][..],
@@ -243,11 +194,11 @@ mod tests {
             // nginx puts the address of the server there, and passes the rest on.
             &[("host", "127.0.0.1:7480"), ("referer", "https://logs.example.com/app")],
         ] {
-            assert_eq!(rights(local(), wrong).unwrap_err(), 403, "{wrong:?}");
+            assert_eq!(permissions(local(), wrong).unwrap_err(), 403, "{wrong:?}");
         }
     }
 
-    /// A2.
+    /// ORIGIN-2.
     #[test]
     fn requests_of_proxies_are_refused() {
         for (name, value) in [
@@ -261,17 +212,17 @@ mod tests {
             ("via", "1.1 cache"),
         ] {
             let headers = [("host", "localhost:7480"), (name, value)];
-            assert_eq!(rights(local(), &headers).unwrap_err(), 403, "{name}");
+            assert_eq!(permissions(local(), &headers).unwrap_err(), 403, "{name}");
         }
-        rights(local(), &[("x-request-id", "1"), ("traceparent", "00-1-2-01")]).unwrap();
+        permissions(local(), &[("x-request-id", "1"), ("traceparent", "00-1-2-01")]).unwrap();
     }
 
     #[test]
     fn other_machines_need_tokens() {
         let address = |text: &str| text.parse().unwrap();
-        let caller = Caller::new(address("10.0.0.2"), address("10.0.0.1"), true);
-        assert_eq!(rights(caller, &[]).unwrap_err(), 403);
-        assert!(!Caller::new(address("127.0.0.1"), address("10.0.0.1"), true).is_local);
-        assert!(Caller::new(address("::ffff:127.0.0.1"), address("::1"), true).is_local);
+        let caller = Caller::encrypted(address("10.0.0.2"), address("10.0.0.1"));
+        assert_eq!(permissions(caller, &[]).unwrap_err(), 403);
+        assert!(!Caller::encrypted(address("127.0.0.1"), address("10.0.0.1")).is_local());
+        assert!(Caller::encrypted(address("::ffff:127.0.0.1"), address("::1")).is_local());
     }
 }

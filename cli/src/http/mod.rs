@@ -1,22 +1,29 @@
-//! The HTTP side of a server: probes, status and metrics, streams, and the page for people.
+//! The HTTP side of a server: two protocols for streams, probes and metrics, and the web UI.
 //!
-//! `site` leads each request to its answer. `connections` carries them, `access` decides who may do
-//! what.
+//! A module imports only from those in the rows below its own, and streams are reached only through
+//! `cairnlog_replication::frontend`. `tests/tidy.rs` checks both rules.
+//!
+//! | module | does |
+//! | --- | --- |
+//! | `site` | routes each request, and adds the headers for browsers (`cors`) |
+//! | `connections` | accepts and limits connections |
+//! | `page` | serves the web UI |
+//! | `monitoring` | reports probes, status and metrics |
+//! | `s2`, `durable` | the S2 API at `/v1/streams`, and Durable Streams at `/v1/stream/` |
+//! | `cors` | decides which web pages may see a response |
+//! | `access` | finds the permissions of a request |
+//! | `common` | parses requests, and builds responses and refusals |
 
 mod access;
 mod common;
 mod connections;
+mod cors;
 mod durable;
-mod exposition;
-mod history;
-mod metrics;
+mod monitoring;
 mod page;
-mod request_body;
-mod router;
 mod s2;
 mod site;
-pub(crate) mod tokens;
 
 pub(crate) use connections::raise_open_files;
-pub(crate) use router::Observed;
-pub(crate) use site::Site;
+pub(crate) use monitoring::Observed;
+pub(crate) use site::{Site, SiteConfig};

@@ -1,311 +1,369 @@
-//! Everything that the HTTP address of a server answers.
+//! The HTTP address of a server: routes each request, and keeps tokens and certificates current.
 //!
-//! Probes and metrics need no token and name no stream, unless the caller may see all. `streams`
-//! answers for streams, `page` for people.
+//! Probes and metrics need no token. They name streams only to a client that may read all streams.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Extension;
-use axum::http::header::{CONTENT_SECURITY_POLICY, HOST, ORIGIN, VARY, WWW_AUTHENTICATE};
+use axum::http::header::HOST;
 use axum::http::request::Parts;
-use axum::http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
-};
+use axum::http::{Method, Request, Response, StatusCode, Version};
+use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_replication::events::EventSender;
-use cairnlog_replication::{Event, EventKind, NodeStreams, https_settings};
+use cairnlog_replication::frontend::{
+    AccessPolicy, Caller, NodeStreams, Permission, Resources, TokenFileError,
+};
+use cairnlog_replication::{Event, EventKind, https_settings};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
+use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_rustls::rustls::ServerConfig;
 use tower_http::CompressionLevel;
 use tower_http::compression::CompressionLayer;
 use tower_http::compression::predicate::{NotForContentType, Predicate, SizeAbove};
 
-use super::access::{Caller, Right, authorize, is_local_origin};
-use super::common::{self, Call, Memory, Refusal};
-use super::connections::{Answering, Connections, Limits};
-use super::durable;
-use super::history::History;
-use super::page;
-use super::router::{self, Observed};
-use super::s2;
-use super::tokens::{self, TokenFile};
+use super::access::authorize;
+use super::common::{Context, Refusal, Reply};
+use super::connections::{Connections, Handler, Limits};
+use super::durable::{self, ProducerRequest};
+use super::monitoring::probes::{self, Report};
+use super::monitoring::{Monitor, Observed, hide_stream_names};
+use super::{cors, page, s2};
 
-/// Answers on their way are finished within this time when the server stops.
-const LAST_ANSWERS_MAX: Duration = Duration::from_secs(3);
-/// Shorter answers are not compressed.
+/// When the server stops, it waits this long for the responses in flight.
+const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(3);
+/// Shorter responses are not compressed.
 const COMPRESSED_BYTES_MIN: u16 = 1024;
 
-/// What pages of other origins may send besides what they ask for, and what they may see.
-const ALLOWED: &str = "authorization, content-type, if-match, if-none-match, last-event-id, stream-seq, stream-ttl, stream-expires-at, \
-    stream-closed, stream-forked-from, stream-fork-offset, stream-fork-sub-offset, producer-id, producer-epoch, \
-    producer-seq, cairnlog-ack";
-const EXPOSED: &str = "etag, location, stream-next-offset, stream-cursor, stream-up-to-date, stream-closed, stream-ttl, \
-    stream-expires-at, stream-sse-data-encoding, producer-epoch, producer-seq, producer-expected-seq, \
-    producer-received-seq, retry-after, cairnlog-ack, s2-provision-result";
+/// The settings of a [`Site`].
+pub(crate) struct SiteConfig {
+    /// Shared with any other front end. The site reloads its token file.
+    pub(crate) access: Arc<AccessPolicy>,
+    /// Shared with any other front end.
+    pub(crate) resources: Resources,
+    /// The directory with the certificate for HTTPS.
+    pub(crate) tls_dir: Option<PathBuf>,
+}
 
-/// See the module documentation.
+/// Everything that a server offers over HTTP.
 pub(crate) struct Site {
-    observe: Box<dyn Fn() -> Observed + Send + Sync>,
-    /// The newest events, for the page.
-    pub(super) events: Box<dyn Fn() -> Vec<Value> + Send + Sync>,
-    tokens: Option<TokenFile>,
-    tls_folder: Option<PathBuf>,
+    config: SiteConfig,
+    monitor: Monitor,
+    /// The last usable content of the TLS directory.
     tls: Mutex<Option<Arc<ServerConfig>>>,
     /// Set when the log is open.
     streams: OnceLock<NodeStreams>,
-    bodies: Memory,
-    pub(super) answers: Memory,
-    pub(super) history: History,
     router: TowerToHyperService<Router>,
     connections: Arc<Connections>,
 }
 
-/// What each request to the router has: the site, and how the request came.
-pub(super) type Asked = Extension<(Arc<Site>, Caller)>;
+/// The extension with which a request passes through the router.
+#[derive(Clone)]
+struct Visit {
+    site: Arc<Site>,
+    caller: Caller,
+}
 
-impl Site {
-    /// # Errors
-    /// A sentence: the file of tokens cannot be used.
-    pub(crate) fn new(
-        observe: impl Fn() -> Observed + Send + Sync + 'static,
-        events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
-        (token_file, tls_folder): (Option<&Path>, Option<PathBuf>),
-    ) -> Result<Arc<Site>, String> {
-        let is_worth_it = SizeAbove::new(COMPRESSED_BYTES_MIN)
-            .and(NotForContentType::IMAGES)
-            .and(NotForContentType::SSE)
-            .and(NotForContentType::const_new("application/octet-stream"));
-        let compression =
-            CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(is_worth_it);
-        let others = |Extension((site, caller)): Asked, request: Request<Body>| async move {
-            site.answer_others(caller, request).await
-        };
-        let router = router::probes().fallback(others).layer(compression);
-        Ok(Arc::new(Site {
-            observe: Box::new(observe),
-            events: Box::new(events),
-            tokens: token_file.map(TokenFile::open).transpose()?,
-            tls: Mutex::new(tls_folder.as_deref().and_then(|folder| https_settings(folder).ok())),
-            tls_folder,
-            streams: OnceLock::new(),
-            bodies: Memory::default(),
-            answers: Memory::default(),
-            history: History::default(),
-            router: TowerToHyperService::new(router),
-            connections: Arc::new(Connections::new(Limits::default())),
-        }))
+/// The parts of the site that need permissions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Api {
+    DurableStreams,
+    S2,
+    WebUi,
+}
+
+impl Api {
+    fn at(path: &str) -> Option<Api> {
+        if durable::owns(path) {
+            Some(Api::DurableStreams)
+        } else if s2::owns(path) {
+            Some(Api::S2)
+        } else if page::is_api(path) {
+            Some(Api::WebUi)
+        } else {
+            None
+        }
     }
 
-    /// Answers until the process ends, also on these threads.
+    /// The response for a refusal, in the format of this API.
+    fn refusal_response(self, refusal: Refusal) -> Response<Body> {
+        match self {
+            Api::S2 => s2::refusal_response(refusal),
+            Api::DurableStreams | Api::WebUi => refusal.into_response(),
+        }
+    }
+}
+
+impl Site {
+    /// A site without streams, until [`Site::open`]. `observe` describes the node, and
+    /// `recent_events` returns its newest events for the web UI.
+    pub(crate) fn new(
+        observe: impl Fn() -> Observed + Send + Sync + 'static,
+        recent_events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
+        config: SiteConfig,
+    ) -> Arc<Site> {
+        let site = Site {
+            config,
+            monitor: Monitor::new(observe, recent_events),
+            tls: Mutex::default(),
+            streams: OnceLock::new(),
+            router: TowerToHyperService::new(router()),
+            connections: Arc::new(Connections::new(Limits::default())),
+        };
+        site.load_certificate();
+        Arc::new(site)
+    }
+
+    /// Serves until the process ends, on the current runtime and on `more_threads`.
     pub(crate) async fn serve(
         self: Arc<Site>,
         listener: TcpListener,
         events: EventSender,
-        threads: Vec<Handle>,
+        more_threads: Vec<Handle>,
     ) {
-        tokio::spawn(Arc::clone(&self).refresh(events));
-        tokio::spawn(Arc::clone(&self).sample());
-        Arc::clone(&self.connections).serve(listener, self, threads).await;
+        tokio::spawn(Arc::clone(&self).keep_credentials_current(events));
+        let site = Arc::clone(&self);
+        tokio::spawn(async move { site.monitor.record_history().await });
+        Arc::clone(&self.connections).serve(listener, self, more_threads).await;
     }
 
-    /// The log is open: streams can be used.
+    /// Begins to serve streams. Call this when the log is open.
     pub(crate) fn open(&self, streams: NodeStreams) {
         self.streams.get_or_init(|| streams);
     }
 
-    /// Finishes the answers that are on their way.
+    /// Finishes the responses in flight, and closes the connections.
     pub(crate) async fn end(&self) {
-        self.connections.end(LAST_ANSWERS_MAX).await;
+        self.connections.shut_down(SHUTDOWN_TIME_MAX).await;
     }
 
-    /// Uses changed tokens and certificates.
-    async fn refresh(self: Arc<Site>, events: EventSender) {
-        let mut reported = String::new();
+    /// Reloads the certificate and the tokens regularly. Warns once about each new error.
+    async fn keep_credentials_current(self: Arc<Site>, events: EventSender) {
+        let mut last_error = None;
         loop {
-            sleep(tokens::LOOK).await;
+            sleep(AccessPolicy::RELOAD_INTERVAL).await;
             let site = Arc::clone(&self);
-            let read = tokio::task::spawn_blocking(move || {
-                // The node reports unusable certificates itself. The old ones stay in use.
-                if let Some(Ok(settings)) = site.tls_folder.as_deref().map(https_settings) {
-                    *site.tls.lock() = Some(settings);
-                }
-                site.tokens.as_ref().map_or(Ok(()), TokenFile::refresh)
-            });
-            match read.await {
-                Ok(Err(reason)) if reason != reported => {
-                    let text = format!("the tokens stay as they were: {reason}");
-                    events.send(Event::new(EventKind::Warning).text("reason", text));
-                    reported = reason;
-                }
-                Ok(Ok(())) => reported.clear(),
-                _ => {}
+            let Ok(reloaded) = spawn_blocking(move || site.reload_credentials()).await else {
+                continue;
+            };
+
+            let error = reloaded.err().map(|error| error.to_string());
+            if let Some(reason) = &error
+                && error != last_error
+            {
+                let text = format!("the tokens stay as they were: {reason}");
+                events.send(Event::new(EventKind::Warning).text("reason", text));
             }
+            last_error = error;
         }
     }
 
-    async fn sample(self: Arc<Site>) {
-        loop {
-            sleep(super::history::INTERVAL).await;
-            let observed = self.observe();
-            if observed.is_open {
-                self.history.sample(&observed);
-            }
+    fn reload_credentials(&self) -> Result<(), TokenFileError> {
+        self.load_certificate();
+        self.config.access.reload()
+    }
+
+    /// If the certificate is unusable, the previous one stays in use. The node reports that itself.
+    fn load_certificate(&self) {
+        if let Some(dir) = &self.config.tls_dir
+            && let Ok(settings) = https_settings(dir)
+        {
+            *self.tls.lock() = Some(settings);
         }
     }
 
-    pub(super) fn observe(&self) -> Observed {
-        (self.observe)()
-    }
-
-    /// The node, with names of streams only for a caller who may read all.
-    pub(super) fn observe_for(&self, caller: Caller, head: &Parts) -> Observed {
-        let mut observed = self.observe();
-        let rights = authorize(self.tokens.as_ref(), caller, (&head.uri, &head.headers));
-        if !matches!(rights, Ok(rights) if rights.may(Right::Read, "")) {
-            router::hide_names(&mut observed.status);
+    /// The node, with the names of streams only if the client may read all streams.
+    fn observe_for(&self, caller: Caller, head: &Parts) -> Observed {
+        let mut observed = self.monitor.observe();
+        let permissions = authorize(&self.config.access, caller, &head.uri, &head.headers);
+        if !permissions.is_ok_and(|permissions| permissions.allows(Permission::Read, "")) {
+            hide_stream_names(&mut observed.status);
         }
         observed
     }
 
-    fn streams(&self) -> Result<&NodeStreams, Refusal> {
-        self.streams.get().ok_or_else(|| Refusal::later("the log is being opened: try again"))
-    }
+    /// Responds to any request that is not a probe.
+    async fn route(&self, caller: Caller, request: Request<Body>) -> Response<Body> {
+        if let Err(refusal) = check_host_header(&request) {
+            return refusal.into_response();
+        }
+        let Some(api) = Api::at(request.uri().path()) else { return respond_with_file(&request) };
 
-    /// Answers for streams, and for the page.
-    async fn answer_others(&self, caller: Caller, request: Request<Body>) -> Response<Body> {
-        let hosts = request.headers().get_all(HOST).iter().count();
-        // Probes are not answered here: some load balancers send them without a host.
-        if request.version() == Version::HTTP_11 && hosts != 1 {
-            let text = format!(
-                "HTTP/1.1 needs the header `Host` once, and this request has it {hosts} times"
-            );
-            return Refusal::new(StatusCode::BAD_REQUEST, text).into_response();
-        }
-        let path = request.uri().path();
-        let is_stream = path.starts_with(durable::PREFIX);
-        let is_s2 = s2::owns(path);
-        if !is_stream && !is_s2 && !page::API.contains(&path) {
-            return match page::file(path) {
-                Some(file) => page::answer_file(request.method(), file),
-                None => {
-                    let text = "there is nothing here: a stream is at /v1/stream/NAME, and /v1/streams lists all";
-                    Refusal::new(StatusCode::NOT_FOUND, text).into_response()
-                }
-            };
-        }
-        let allowed = self.allowed_origin(request.headers());
-        let has_producer = request.headers().contains_key("producer-id");
-        let number = request.headers().get("producer-seq").cloned();
+        let allowed_origin = cors::allowed_origin(&self.config.access, request.headers());
+        let producer = ProducerRequest::of(request.headers());
         let mut response = if request.method() == Method::OPTIONS {
-            preflight(request.headers())
+            cors::preflight(request.headers())
         } else {
-            let sent = (request.uri(), request.headers());
-            let rights = authorize(self.tokens.as_ref(), caller, sent);
-            match rights.and_then(|rights| Ok((rights, self.streams()?))) {
-                Err(refusal) if is_s2 => s2::refuse(refusal),
-                Err(refusal) => refusal.into_response(),
-                Ok((rights, streams)) if is_s2 || is_stream => {
-                    let scheme = if caller.is_encrypted { "https" } else { "http" };
-                    let rights = &rights;
-                    let bodies = &self.bodies;
-                    let answers = &self.answers;
-                    let name = String::new();
-                    let call = Call { streams, rights, bodies, answers, scheme, name };
-                    match is_s2 {
-                        true => Box::pin(s2::answer(call, request)).await,
-                        false => durable::answer(call, request).await,
-                    }
-                }
-                Ok((rights, streams)) => {
-                    Box::pin(page::answer(self, streams, &rights, request.uri())).await
-                }
-            }
+            let reply = self.call(api, caller, request).await;
+            reply.unwrap_or_else(|refusal| api.refusal_response(refusal))
         };
-        if has_producer {
-            tell_producer(&mut response, number);
+
+        if let Some(producer) = producer {
+            producer.prevent_retries(&mut response);
         }
-        add_headers(response.headers_mut(), allowed);
+        cors::add_headers(response.headers_mut(), allowed_origin);
         response
     }
 
-    /// The origin of a page that may see the answer. Without tokens, only pages of this machine
-    /// may.
-    fn allowed_origin(&self, request: &HeaderMap) -> Option<HeaderValue> {
-        match &self.tokens {
-            Some(_) => Some(HeaderValue::from_static("*")),
-            None => request.get(ORIGIN).filter(|_| is_local_origin(request)).cloned(),
+    /// Authorizes a request, and hands it to its API.
+    async fn call(&self, api: Api, caller: Caller, request: Request<Body>) -> Reply {
+        let permissions = authorize(&self.config.access, caller, request.uri(), request.headers())?;
+        let Some(streams) = self.streams.get() else {
+            return Err(Refusal::retry_later("the log is being opened: try again"));
+        };
+        let resources = &self.config.resources;
+        let context = Context { streams, resources, permissions: &permissions, caller };
+
+        // Boxing the large futures keeps that of an append to Durable Streams small.
+        match api {
+            Api::DurableStreams => durable::respond(&context, request).await,
+            Api::S2 => Box::pin(s2::respond(&context, request)).await,
+            Api::WebUi => Box::pin(page::respond(&context, &self.monitor, request.uri())).await,
         }
     }
 }
 
-/// Lets a producer see that the same request would fail again. Its client takes 403 for a newer
-/// epoch, and 409 for missing requests unless the numbers say otherwise. It repeats both without
-/// end.
-fn tell_producer(response: &mut Response<Body>, number: Option<HeaderValue>) {
-    let status = response.status();
-    let headers = response.headers_mut();
-    if status == StatusCode::CONFLICT {
-        if let Some(number) = number.filter(|_| !headers.contains_key("producer-expected-seq")) {
-            headers.insert("producer-expected-seq", number.clone());
-            headers.insert("producer-received-seq", number);
-        }
-    } else if status == StatusCode::FORBIDDEN && !headers.contains_key("producer-epoch") {
-        headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-        *response.status_mut() = StatusCode::UNAUTHORIZED;
-    }
-}
-
-/// Adds the headers that browsers need.
-fn add_headers(response: &mut HeaderMap, allowed_origin: Option<HeaderValue>) {
-    const NOSNIFF: HeaderName = HeaderName::from_static("x-content-type-options");
-    const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
-    response.insert(NOSNIFF, HeaderValue::from_static("nosniff"));
-    response.insert(RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
-    // A record that a browser shows as a page may not act for this server.
-    response.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
-    if let Some(allowed) = allowed_origin {
-        response.insert("access-control-allow-origin", allowed);
-        response.insert("access-control-expose-headers", HeaderValue::from_static(EXPOSED));
-    }
-    // Also without an origin: a cache could return this answer to a page, which then may not see
-    // it.
-    response.append(VARY, HeaderValue::from_static("origin"));
-}
-
-fn preflight(request: &HeaderMap) -> Response<Body> {
-    let mut response = common::empty(StatusCode::NO_CONTENT);
-    let headers = response.headers_mut();
-    let methods = HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS");
-    headers.insert("access-control-allow-methods", methods);
-    headers.insert("access-control-allow-headers", HeaderValue::from_static(ALLOWED));
-    // Tracing tools add headers of their own to the requests of a page.
-    if let Some(wanted) = request.get("access-control-request-headers") {
-        headers.append("access-control-allow-headers", wanted.clone());
-    }
-    headers.insert("access-control-max-age", HeaderValue::from_static("600"));
-    response
-}
-
-impl Answering for Site {
-    async fn answer(self: Arc<Self>, caller: Caller, mut request: Request<Body>) -> Response<Body> {
+impl Handler for Site {
+    async fn respond(
+        self: Arc<Self>,
+        caller: Caller,
+        mut request: Request<Body>,
+    ) -> Response<Body> {
+        // Appends are frequent and their responses are short, so they skip the router and its
+        // compression.
         if request.method() == Method::POST && request.uri().path().starts_with("/v1/") {
-            // Appends are frequent, and their answers are short.
-            return self.answer_others(caller, request).await;
+            return self.route(caller, request).await;
         }
-        request.extensions_mut().insert((Arc::clone(&self), caller));
-        Box::pin(self.router.call(request)).await.unwrap_or_else(|never| match never {})
+
+        request.extensions_mut().insert(Visit { site: Arc::clone(&self), caller });
+        let Ok(response) = Box::pin(self.router.call(request)).await;
+        response
     }
 
     fn tls(&self) -> Option<Arc<ServerConfig>> {
         self.tls.lock().clone()
+    }
+}
+
+/// Routes the probes itself, leaves everything else to [`Site::route`], and compresses responses.
+fn router() -> Router {
+    let is_compressible = SizeAbove::new(COMPRESSED_BYTES_MIN)
+        .and(NotForContentType::IMAGES)
+        .and(NotForContentType::SSE)
+        .and(NotForContentType::const_new("application/octet-stream"));
+    let compression =
+        CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(is_compressible);
+
+    Router::new()
+        .route("/livez", probe(probes::livez))
+        .route("/readyz", probe(probes::readyz))
+        .route("/status", probe(probes::status))
+        .route("/metrics", probe(probes::metrics))
+        .fallback(async |Extension(visit): Extension<Visit>, request: Request<Body>| {
+            visit.site.route(visit.caller, request).await
+        })
+        .layer(compression)
+}
+
+/// The route of a probe. Some load balancers probe with `HEAD` or `OPTIONS`, so these get the
+/// response of `GET`. axum adds `HEAD` by itself.
+fn probe(report: fn(&Observed) -> Report) -> MethodRouter {
+    let methods = MethodFilter::GET.or(MethodFilter::OPTIONS);
+    on(methods, async move |Extension(visit): Extension<Visit>, head: Parts| {
+        report(&visit.site.observe_for(visit.caller, &head))
+    })
+}
+
+/// Probes are exempt from this check: some load balancers send them without a host.
+fn check_host_header(request: &Request<Body>) -> Result<(), Refusal> {
+    let count = request.headers().get_all(HOST).iter().count();
+    if request.version() == Version::HTTP_11 && count != 1 {
+        return Err(Refusal::bad_request(format!(
+            "HTTP/1.1 needs the header `Host` once, and this request has it {count} times"
+        )));
+    }
+    Ok(())
+}
+
+fn respond_with_file(request: &Request<Body>) -> Response<Body> {
+    match page::File::at(request.uri().path()) {
+        Some(file) => file.respond(request.method()),
+        None => {
+            let message =
+                "there is nothing here: a stream is at /v1/stream/NAME, and /v1/streams lists all";
+            Refusal::new(StatusCode::NOT_FOUND, message).into_response()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpStream;
+
+    use cairnlog_replication::events::Level;
+
+    use super::*;
+    use crate::http::monitoring::leader;
+
+    #[test]
+    fn paths_answer() {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
+        let address = listener.local_addr().unwrap();
+        let access = Arc::new(AccessPolicy::local_only());
+        let config = SiteConfig { access, resources: Resources::default(), tls_dir: None };
+        let site = Site::new(|| leader().into(), Vec::new, config);
+        let (events, _) = cairnlog_replication::events::queue::queue(1, Level::Error);
+        runtime.spawn(site.serve(listener, events, Vec::new()));
+        let send = |method: &str, path: &str| {
+            let mut stream = TcpStream::connect(address).unwrap();
+            let request =
+                format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+            stream.write_all(request.as_bytes()).unwrap();
+            let mut text = String::new();
+            stream.read_to_string(&mut text).unwrap();
+            text
+        };
+        let get = |path: &str| send("GET", path);
+        assert!(get("/livez").starts_with("HTTP/1.1 200 "));
+        assert!(get("/readyz").ends_with("\r\n\r\nready\n"));
+        assert!(get("/metrics").contains("content-type: text/plain; version=0.0.4"));
+        assert!(get("/metrics").contains("\ncairnlog_end_lsn 102\n"));
+        assert!(get("/other").starts_with("HTTP/1.1 404 "));
+        assert!(get("/v1/stream/a").starts_with("HTTP/1.1 503 "), "the log is not open");
+        // A browser connects again after events only.
+        let events =
+            get("/v1/stream/a?offset=-1&live=sse HTTP/1.1\r\nAccept: text/event-stream\r\nX:");
+        assert!(
+            events.starts_with("HTTP/1.1 200 ") && events.ends_with("\r\n\r\n:\n\n"),
+            "{events}"
+        );
+        assert!(get("/").contains("content-security-policy: default-src 'none'"));
+        let status = get("/status");
+        assert!(status.contains("content-type: application/json"), "{status}");
+        let json: Value = serde_json::from_str(status.split("\r\n\r\n").nth(1).unwrap()).unwrap();
+        assert_eq!(json["role"], "leader");
+        for path in ["/livez", "/readyz", "/status", "/metrics"] {
+            let head = |method| {
+                let answer = send(method, path);
+                let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+                // The time may change between two requests.
+                let head = head.lines().filter(|line| !line.starts_with("date: "));
+                (head.map(str::to_owned).collect::<Vec<_>>(), body.to_owned())
+            };
+            assert_eq!(head("OPTIONS"), head("GET"), "{path}");
+            assert_eq!(head("HEAD"), (head("GET").0, String::new()), "{path}");
+            assert!(send("POST", path).starts_with("HTTP/1.1 405 "), "{path}");
+        }
     }
 }

@@ -43,7 +43,7 @@ fn append(node: &Node, stream: &str, bodies: &[&str]) -> (u16, Value) {
     ask(node, "POST", &format!("streams/{stream}/records"), json!({"records": records(bodies)}))
 }
 
-/// E4.
+/// S2ONCE-1.
 #[test]
 fn a_read_describes_one_state() {
     let scratch = Scratch::new();
@@ -75,7 +75,7 @@ fn a_read_of_removed_records_is_not_at_the_end() {
     assert_eq!(get(&node, "streams/ticks/records?seq_num=3").0, 416);
 }
 
-/// M2.
+/// S2API-2.
 #[test]
 fn a_creation_does_not_depend_on_what_follows() {
     let scratch = Scratch::new();

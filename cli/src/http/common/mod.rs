@@ -1,55 +1,56 @@
-//! What the two protocols for streams, `durable` and `s2`, have in common.
+//! What the protocols for streams have in common: the context of a request, its headers and body,
+//! responses and refusals.
 
-pub(super) mod answer;
 pub(super) mod body;
-pub(super) mod memory;
-pub(super) mod offset;
-pub(super) mod records;
+mod compression;
+mod refusal;
 pub(super) mod request;
-mod waiting;
+pub(super) mod response;
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
-use cairnlog_replication::{NodeStreams, StreamInfo};
+use axum::body::Body;
+use axum::http::Response;
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::frontend::{
+    Caller, ChunkReader, Encoder, NodeStreams, Permissions, Resources,
+};
 
-pub(super) use self::answer::{EVENTS, Refusal, empty, events_of, json_answer};
-pub(super) use self::body::{Gathered, MESSAGES_MAX, gather};
-pub(super) use self::memory::{Memory, SHORT_BYTES};
-pub(super) use self::offset::Offset;
-pub(super) use self::records::{Form, Limits, NUMBERED_BYTES, Piece, RecordReader, write_numbered};
-pub(super) use self::request::{decode, header, pairs};
-use super::access::Rights;
+pub(super) use self::refusal::Refusal;
 
-/// Without records, events have a comment after this time. A reader that is gone is noticed then.
-const QUIET_MAX: Duration = Duration::from_secs(15);
-
-/// A request that has stored nothing is tried this often, if others change its stream.
+/// How often a request that has stored nothing is attempted while other requests change its stream.
 pub(super) const ATTEMPTS_MAX: usize = 8;
+/// The longest time for which a waiting reader does not renew its stream.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(15);
 
-/// A request, without its body.
-pub(super) struct Call<'a> {
+/// The result of a request handler. Each protocol turns the refusal into a response in its format.
+pub(super) type Reply = Result<Response<Body>, Refusal>;
+
+/// What a handler needs besides its request.
+pub(super) struct Context<'a> {
     pub(super) streams: &'a NodeStreams,
-    pub(super) rights: &'a Rights,
-    pub(super) bodies: &'a Memory,
-    pub(super) answers: &'a Memory,
-    /// `http` or `https`.
-    pub(super) scheme: &'static str,
-    /// The stream, of a request about one.
-    pub(super) name: String,
+    pub(super) resources: &'a Resources,
+    pub(super) permissions: &'a Permissions,
+    pub(super) caller: Caller,
 }
 
-/// Marks an answer that can end after each part: the client knows how to go on.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::http) struct CanEnd;
-
-/// A reader that waits uses its stream again after this time, which keeps it from expiring.
-pub(in crate::http) fn quiet_max(info: &StreamInfo) -> Duration {
-    let idle = info.settings.expire_idle_seconds.map(|seconds| Duration::from_secs(seconds) / 2);
-    idle.map_or(QUIET_MAX, |idle| idle.min(QUIET_MAX))
+impl Context<'_> {
+    /// A reader of the stream that `info` describes, from the record with the number `from` on.
+    pub(super) fn reader<E: Encoder>(
+        &self,
+        info: &StreamInfo,
+        from: u64,
+        encoder: E,
+    ) -> ChunkReader<E> {
+        ChunkReader::new(self.streams, self.resources, info, from, encoder)
+    }
 }
 
-/// Whether a piece of an answer takes more records.
-pub(super) fn until(is_full: bool) -> ControlFlow<()> {
-    if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+/// How often a waiting reader uses its stream again, so that the stream does not expire as idle.
+/// Event streams send a sign of life at the same time, which reveals a client that has gone.
+pub(super) fn renewal_interval(info: &StreamInfo) -> Duration {
+    match info.settings.expire_idle_seconds {
+        Some(idle_seconds) => (Duration::from_secs(idle_seconds) / 2).min(RENEWAL_INTERVAL_MAX),
+        None => RENEWAL_INTERVAL_MAX,
+    }
 }

@@ -1,164 +1,223 @@
 //! POST: appends to a stream, and closes it.
+//!
+//! The offset in the response comes from the result of the append. The stream is looked up only if
+//! the result lacks it: for a retry that other appends have followed, for a closed stream, and with
+//! a leader of version 0.1.0.
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Request, Response, StatusCode};
+use axum::http::{HeaderMap, Request, StatusCode};
+use cairnlog_replication::frontend::{NodeStreams, Permission, StreamUse};
 use cairnlog_replication::{
-    AppendedToStreams, ClientError, Lsn, StreamAppend, StreamError, StreamInfo, StreamSettings,
-    StreamUse,
+    Ack, AppendedToStreams, ClientError, Lsn, StreamAppend, StreamError, StreamInfo, StreamSettings,
 };
 
-use super::answer::{self, PRODUCER_EPOCH, PRODUCER_SEQ, Refusal, value};
+use super::headers::{self, Continuation, PRODUCER_EPOCH, PRODUCER_SEQ, Producer};
 use super::offset::Offset;
-use super::{Call, body, condition, request};
-use crate::http::access::Right;
+use super::{condition, messages};
+use crate::http::common::request::header;
+use crate::http::common::response::header_value;
+use crate::http::common::{Context, Refusal, Reply, body};
 
-pub(super) async fn post(
-    call: &Call<'_>,
-    request: Request<Body>,
-) -> Result<Response<Body>, Refusal> {
-    call.rights.check(Right::Append, &call.name)?;
+/// What the headers of a POST specify.
+struct Options<'a> {
+    producer: Option<Producer<'a>>,
+    closes_stream: bool,
+    /// `Stream-Seq`, which must sort after that of every earlier append.
+    mark: Option<&'a str>,
+    ack: Ack,
+    content_type: Option<&'a str>,
+}
+
+impl Options<'_> {
+    fn parse(headers: &HeaderMap) -> Result<Options<'_>, Refusal> {
+        Ok(Options {
+            producer: headers::producer(headers)?,
+            closes_stream: headers::closes_stream(headers),
+            mark: header(headers, "stream-seq")?,
+            ack: headers::ack(headers)?,
+            content_type: header(headers, "content-type")?,
+        })
+    }
+}
+
+/// A POST whose headers and body are valid.
+struct Post<'a> {
+    name: &'a str,
+    options: Options<'a>,
+    /// Empty only if the request just closes the stream.
+    records: Vec<&'a [u8]>,
+}
+
+pub(super) async fn post(context: &Context<'_>, name: &str, request: Request<Body>) -> Reply {
+    context.permissions.check(Permission::Append, name)?;
     let (head, body) = request.into_parts();
-    let headers = &head.headers;
-    let producer = request::producer(headers)?;
-    let closes = request::closes(headers);
-    let mark = request::header(headers, "stream-seq")?;
-    let ack = request::ack(headers)?;
-    let content_type = request::header(headers, "content-type")?;
-    let body = body::gather(call.bodies, headers, body).await?;
-    let mut append = StreamAppend::to(&call.name);
-    let records;
-    if !body.bytes.is_empty() {
-        let missing = || Refusal::bad("content-type: it is missing");
-        let content_type = content_type.filter(|text| !text.is_empty()).ok_or_else(missing)?;
-        let is_json = StreamSettings::default().content_type(content_type).is_json();
-        records = body::records(is_json, &body.bytes)?;
-        if records.is_empty() {
-            return Err(Refusal::bad("the array is empty: send at least one message"));
+    let options = Options::parse(&head.headers)?;
+    let body = body::receive(context.resources.request_memory(), &head.headers, body).await?;
+    let records = records_in(body.bytes(), &options)?;
+    let post = Post { name, options, records };
+
+    let streams = context.streams;
+    let mut append = post.to_append();
+    if condition::is_conditional(&head.headers)? {
+        append = Box::pin(condition::guard(streams, name, &head.headers, append)).await?;
+    }
+    match streams.append(&[append], post.options.ack).await {
+        Ok(appended) => post.reply_to_success(streams, &appended).await,
+        Err(error) => post.reply_to_error(streams, error).await,
+    }
+}
+
+fn records_in<'a>(body: &'a [u8], options: &Options<'_>) -> Result<Vec<&'a [u8]>, Refusal> {
+    if body.is_empty() {
+        if options.closes_stream {
+            return Ok(Vec::new());
         }
-        append = append.of_type(content_type).records(&records);
-    } else if !closes {
-        return Err(Refusal::bad("the body is empty: send at least one byte, or close the stream"));
+        let message = "the body is empty: send at least one byte, or close the stream";
+        return Err(Refusal::bad_request(message));
     }
-    if let Some(mark) = mark {
-        append = append.marked(mark);
+
+    let content_type = match options.content_type {
+        None | Some("") => return Err(Refusal::bad_request("content-type: it is missing")),
+        Some(content_type) => content_type,
+    };
+    let records = messages::split(body, &StreamSettings::default().content_type(content_type))?;
+    if records.is_empty() {
+        return Err(Refusal::bad_request("the array is empty: send at least one message"));
     }
-    if let Some((id, epoch, number)) = producer {
-        append = append.by_producer(id, epoch, number);
+    Ok(records)
+}
+
+impl Post<'_> {
+    fn has_records(&self) -> bool {
+        !self.records.is_empty()
     }
-    if closes {
-        append = append.closing();
-    }
-    if condition::are_in(headers)? {
-        append = Box::pin(condition::limit(call, headers, append)).await?;
-    }
-    let has_records = !body.bytes.is_empty();
-    match call.streams.append(&[append], ack).await {
-        Ok(appended) => {
-            let is_new = has_records && !appended.lsns.is_empty();
-            let next = match has_records {
-                true => next_offset(call, &appended).await?,
-                false => closed_offset(call, &appended).await?,
-            };
-            let status = match producer {
-                Some(_) if is_new => StatusCode::OK,
-                _ => StatusCode::NO_CONTENT,
-            };
-            let mut response = answer::at(status, next, closes);
-            note_request(response.headers_mut(), producer, &appended);
-            if appended.ack != ack {
-                response.headers_mut().insert("cairnlog-ack", value(appended.ack));
-            }
-            Ok(response)
-        }
-        Err(ClientError::Stream(error @ StreamError::Closed { .. })) => {
-            let end = end_of_closed(call).await?;
-            // A producer learns that it was not the one that closed the stream.
-            if closes && !has_records && producer.is_none() {
-                return Ok(answer::at(StatusCode::NO_CONTENT, end, true));
-            }
-            Err(Refusal::from(error).with("stream-next-offset", end))
-        }
-        Err(ClientError::Stream(error @ StreamError::Number { expected: 0, .. }))
-            if producer.is_some_and(|(_, epoch, _)| epoch > 0) =>
+
+    fn to_append(&self) -> StreamAppend<'_> {
+        let mut append = StreamAppend::to(self.name);
+        if self.has_records()
+            && let Some(content_type) = self.options.content_type
         {
-            // Not a gap, but a new epoch that begins wrongly.
-            Err(Refusal::bad(error.to_string()))
+            append = append.of_type(content_type).records(&self.records);
         }
-        Err(error) => Err(error.into()),
+        if let Some(mark) = self.options.mark {
+            append = append.marked(mark);
+        }
+        if let Some(Producer { id, epoch, number }) = self.options.producer {
+            append = append.by_producer(id, epoch, number);
+        }
+        if self.options.closes_stream {
+            append = append.closing();
+        }
+        append
+    }
+
+    async fn reply_to_success(&self, streams: &NodeStreams, appended: &AppendedToStreams) -> Reply {
+        let mut offset = offset_after(streams, self.name, appended).await?;
+        // After a change of leader, version 0.1.0 does not report where a stream was closed.
+        if !self.has_records()
+            && offset.sequence() == 0
+            && let Ok(info) = look_up_target(streams, self.name, appended).await
+        {
+            offset = Offset::end_of(streams, &info);
+        }
+
+        // A producer tells new records from a duplicate by the status.
+        let has_new_records = self.has_records() && !appended.lsns.is_empty();
+        let status = if has_new_records && self.options.producer.is_some() {
+            StatusCode::OK
+        } else {
+            StatusCode::NO_CONTENT
+        };
+        let continuation = Continuation { offset, is_closed: self.options.closes_stream };
+        let mut response = continuation.into_response(status);
+
+        let headers = response.headers_mut();
+        if let Some(producer) = self.options.producer {
+            let newest_number = appended.places.first().and_then(|part| part.request);
+            headers.insert(PRODUCER_EPOCH, header_value(producer.epoch));
+            headers.insert(PRODUCER_SEQ, header_value(newest_number.unwrap_or(producer.number)));
+        }
+        if appended.ack != self.options.ack {
+            headers.insert("cairnlog-ack", header_value(appended.ack));
+        }
+        Ok(response)
+    }
+
+    async fn reply_to_error(&self, streams: &NodeStreams, error: ClientError) -> Reply {
+        let Options { producer, closes_stream, .. } = self.options;
+        match error {
+            ClientError::Stream(error @ StreamError::Closed { .. }) => {
+                let offset = end_of_closed_stream(streams, self.name).await?;
+                // Closing is idempotent, but a producer has to learn that it was not the one that
+                // closed the stream.
+                if closes_stream && !self.has_records() && producer.is_none() {
+                    let continuation = Continuation { offset, is_closed: true };
+                    return Ok(continuation.into_response(StatusCode::NO_CONTENT));
+                }
+                Err(Refusal::from(error).with_header("stream-next-offset", offset))
+            }
+            // This is not a gap in the numbers, but a new epoch that does not begin with 0.
+            ClientError::Stream(error @ StreamError::Number { expected: 0, .. })
+                if producer.is_some_and(|producer| producer.epoch > 0) =>
+            {
+                Err(Refusal::bad_request(error.to_string()))
+            }
+            error => Err(error.into()),
+        }
     }
 }
 
 /// The offset after the records of an append. Fails only if the request has stored nothing.
-pub(super) async fn next_offset(
-    call: &Call<'_>,
+pub(super) async fn offset_after(
+    streams: &NodeStreams,
+    name: &str,
     appended: &AppendedToStreams,
 ) -> Result<Offset, Refusal> {
-    let place = appended.places.first().cloned().unwrap_or_default();
-    let sequence = place.sequences.end;
-    let offset = |last_lsn| Offset::new(call.streams.lineage(appended.log), sequence, last_lsn);
-    if place.last_lsn > Lsn::NONE || sequence == 0 {
-        return Ok(offset(place.last_lsn));
+    let part = appended.places.first().cloned().unwrap_or_default();
+    let sequence = part.sequences.end;
+    if part.last_lsn > Lsn::NONE || sequence == 0 {
+        return Ok(Offset::new(streams.lineage(appended.log), sequence, part.last_lsn));
     }
-    match offset_at(call, appended, sequence).await {
-        Err(_) if !appended.lsns.is_empty() => Ok(offset(Lsn::NONE)),
-        found => found,
+
+    // For a retry that other appends have followed, the leader reports the numbers but no LSN.
+    let has_stored_something = !appended.lsns.is_empty();
+    match look_up_offset(streams, name, appended, sequence).await {
+        Err(_) if has_stored_something => Ok(Offset::first(sequence)),
+        result => result,
     }
 }
 
-/// The same for an append that has only closed its stream.
-async fn closed_offset(call: &Call<'_>, appended: &AppendedToStreams) -> Result<Offset, Refusal> {
-    let next = next_offset(call, appended).await?;
-    // After a change of leader, version 0.1.0 does not tell where the stream was closed.
-    if next.sequence == 0
-        && let Ok(closed) = stream_of(call, appended).await
-    {
-        return Ok(Offset::end_of(call.streams, &closed));
-    }
-    Ok(next)
-}
-
-/// The end of a stream that has refused an append because it is closed.
-async fn end_of_closed(call: &Call<'_>) -> Result<Offset, Refusal> {
-    let info = call.streams.look(&call.name, StreamUse::Look).await?;
-    // A closed stream never opens again, so this is another one.
-    if !info.is_closed {
-        return Err(Refusal::contended(&call.name));
-    }
-    Ok(Offset::end_of(call.streams, &info))
-}
-
-/// The offset before a record. The leader tells a producer that repeats a request only the numbers
-/// of its records if others have appended since.
-async fn offset_at(
-    call: &Call<'_>,
+/// The offset before the record `sequence` of the stream that an append went to.
+async fn look_up_offset(
+    streams: &NodeStreams,
+    name: &str,
     appended: &AppendedToStreams,
     sequence: u64,
 ) -> Result<Offset, Refusal> {
-    let info = stream_of(call, appended).await?;
-    Ok(match call.streams.lsn_before(&info, sequence).await? {
-        Some(last_lsn) => Offset::new(call.streams.lineage(info.log), sequence, last_lsn),
-        None => Offset::end_of(call.streams, &info),
-    })
+    let info = look_up_target(streams, name, appended).await?;
+    Ok(Offset::before_or_end(streams, &info, sequence).await?)
 }
 
-/// Describes the stream that an append went to, and not a later one of its name.
-async fn stream_of(call: &Call<'_>, appended: &AppendedToStreams) -> Result<StreamInfo, Refusal> {
-    let info = call.streams.look(&call.name, StreamUse::Look).await?;
+/// Describes the stream that an append went to, and not a later one with its name.
+async fn look_up_target(
+    streams: &NodeStreams,
+    name: &str,
+    appended: &AppendedToStreams,
+) -> Result<StreamInfo, Refusal> {
+    let info = streams.look(name, StreamUse::Look).await?;
+    // The id of a stream is the LSN of its creation.
     if info.log != appended.log || info.id >= appended.lsns.end {
-        return Err(Refusal::contended(&call.name));
+        return Err(Refusal::deleted_meanwhile(name));
     }
     Ok(info)
 }
 
-/// Tells a producer the newest of its requests that the stream has.
-fn note_request(
-    headers: &mut HeaderMap,
-    producer: Option<(&str, u64, u64)>,
-    appended: &AppendedToStreams,
-) {
-    if let Some((_, epoch, number)) = producer {
-        let newest = appended.places.first().and_then(|place| place.request).unwrap_or(number);
-        headers.insert(PRODUCER_EPOCH, value(epoch));
-        headers.insert(PRODUCER_SEQ, value(newest));
+/// The end of a stream that has refused an append because it is closed.
+async fn end_of_closed_stream(streams: &NodeStreams, name: &str) -> Result<Offset, Refusal> {
+    let info = streams.look(name, StreamUse::Look).await?;
+    // A closed stream never opens again, so an open one is a new stream with the same name.
+    if !info.is_closed {
+        return Err(Refusal::deleted_meanwhile(name));
     }
+    Ok(Offset::end_of(streams, &info))
 }

@@ -1,81 +1,104 @@
-//! Conditions of writes: `If-Match` and `If-None-Match` name states of a stream by ETags (RFC 9110,
-//! section 13).
+//! ETags, and the conditions `If-Match` and `If-None-Match`, which name states of a stream by them
+//! (RFC 9110, section 13).
 //!
 //! Invariants
-//!  K1. A condition is evaluated or refused, never ignored.
-//!      test `writes_have_conditions` in tests/http.rs
-//!  K2. With the ETag of a state, nothing comes between that state and the write.
-//!      `StreamAppend::expecting`
+//!  CONDITION-1. The condition of a write is evaluated or refused, never ignored.
+//!      Test: `writes_have_conditions` in tests/http.rs.
+//!  CONDITION-2. If a write names the ETag of a state, no other write comes between that state and
+//!      it. See [`guard`].
 
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH, IF_UNMODIFIED_SINCE};
 use axum::http::{HeaderMap, HeaderName};
-use cairnlog_replication::{StreamAppend, StreamInfo, StreamUse};
+use cairnlog_replication::frontend::{NodeStreams, StreamUse};
+use cairnlog_replication::{StreamAppend, StreamInfo};
 
-use super::Call;
-use super::answer::Refusal;
+use super::headers::Continuation;
 use super::offset::Offset;
+use crate::http::common::Refusal;
 
-/// The ETag of an answer that begins at `start` and ends at `next`.
-pub(super) fn tag(info: &StreamInfo, start: Offset, next: Offset, is_closed: bool) -> String {
-    let closure = if is_closed { ":c" } else { "" };
-    format!("\"{}:{start}:{next}{closure}\"", info.id)
+/// No stream ends at this number, so an append that expects it stores nothing.
+const IMPOSSIBLE_END: u64 = u64::MAX;
+
+/// The ETag of a response with the records from `start` to `end`.
+pub(super) fn etag(info: &StreamInfo, start: Offset, end: Continuation) -> String {
+    let closure = if end.is_closed { ":c" } else { "" };
+    format!("\"{}:{start}:{}{closure}\"", info.id, end.offset)
 }
 
-/// Whether a request has conditions.
-pub(super) fn are_in(headers: &HeaderMap) -> Result<bool, Refusal> {
-    let has_tags = headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH);
-    if !has_tags && headers.contains_key(IF_UNMODIFIED_SINCE) {
-        let text = "if-unmodified-since: streams have no such time, send if-match with an ETag";
-        return Err(Refusal::bad(text));
+/// Whether the client of a read has the response with this ETag already.
+pub(super) fn is_cached(headers: &HeaderMap, etag: &str) -> bool {
+    etags_in(headers, IF_NONE_MATCH).any(|cached| cached == etag || cached == "*")
+}
+
+/// Whether a write has conditions. Refuses one that this server cannot evaluate.
+pub(super) fn is_conditional(headers: &HeaderMap) -> Result<bool, Refusal> {
+    let has_etags = headers.contains_key(IF_MATCH) || headers.contains_key(IF_NONE_MATCH);
+    if !has_etags && headers.contains_key(IF_UNMODIFIED_SINCE) {
+        return Err(Refusal::bad_request(
+            "if-unmodified-since: streams have no such time, send if-match with an ETag",
+        ));
     }
-    Ok(has_tags)
+    Ok(has_etags)
 }
 
-/// Checks the conditions of a request.
-pub(super) fn check(
-    call: &Call<'_>,
-    headers: &HeaderMap,
-    info: &StreamInfo,
-) -> Result<(), Refusal> {
-    let is_wanted = !headers.contains_key(IF_MATCH) || names(call, headers, &IF_MATCH, info);
-    let holds = is_wanted && !names(call, headers, &IF_NONE_MATCH, info);
-    if holds { Ok(()) } else { Err(Refusal::unmet(&info.name)) }
+/// Whether the conditions of a write hold for the stream as `info` describes it.
+pub(super) fn holds(streams: &NodeStreams, headers: &HeaderMap, info: &StreamInfo) -> bool {
+    let end = Continuation { offset: Offset::end_of(streams, info), is_closed: info.is_closed };
+    let current = etag(info, end.offset, end);
+    let is_current = |etag: &str| etag == "*" || State::of(etag) == State::of(&current);
+
+    if headers.contains_key(IF_MATCH) && !etags_in(headers, IF_MATCH).any(is_current) {
+        return false;
+    }
+    !etags_in(headers, IF_NONE_MATCH).any(is_current)
 }
 
-/// Whether a header has an ETag of the stream as it is, wherever the answer with that ETag began.
-fn names(call: &Call<'_>, headers: &HeaderMap, name: &HeaderName, info: &StreamInfo) -> bool {
-    let end = Offset::end_of(call.streams, info);
-    let current = tag(info, end, end, info.is_closed);
-    let mut tags =
-        headers.get_all(name).iter().flat_map(|all| all.to_str().unwrap_or("?").split(','));
-    tags.any(|tag| {
-        // Proxies that compress answers mark their tags as weak. These tags name states, not bytes.
-        let tag = tag.trim().trim_start_matches("W/");
-        tag == "*" || without_start(tag).is_some_and(|state| Some(state) == without_start(&current))
-    })
-}
-
-/// The id of the stream, and its end.
-fn without_start(tag: &str) -> Option<(&str, &str)> {
-    let (id, rest) = tag.split_once(':')?;
-    Some((id, rest.split_once(':')?.1))
-}
-
-/// Lets an append find the stream as the request wants it.
-pub(super) async fn limit<'a>(
-    call: &Call<'_>,
+/// Evaluates the conditions of a write. If they name a state, returns an append that the log
+/// refuses unless the stream is still in that state.
+pub(super) async fn guard<'a>(
+    streams: &NodeStreams,
+    name: &str,
     headers: &HeaderMap,
     append: StreamAppend<'a>,
 ) -> Result<StreamAppend<'a>, Refusal> {
-    let info = call.streams.look(&call.name, StreamUse::Look).await?;
-    let has_state = headers.get(IF_MATCH).is_some_and(|tags| tags != "*");
-    match check(call, headers, &info) {
-        Ok(()) if has_state && info.is_closed => Ok(append.identified(info.id)),
-        Ok(()) if has_state => Ok(append.identified(info.id).expecting(info.sequences.end)),
-        Ok(()) => Ok(append),
-        // The stream may have changed by this very request, which is sent again. It knows that
-        // before it looks at the number.
-        Err(_) if headers.contains_key("producer-id") => Ok(append.expecting(u64::MAX)),
-        Err(refusal) => Err(refusal),
+    let info = streams.look(name, StreamUse::Look).await?;
+    if !holds(streams, headers, &info) {
+        if headers.contains_key("producer-id") {
+            // This may be a retry whose first attempt has changed the stream. The log recognizes a
+            // duplicate before it checks the expected end, and refuses anything else.
+            return Ok(append.expecting(IMPOSSIBLE_END));
+        }
+        return Err(Refusal::condition_failed(&info.name));
+    }
+
+    let names_a_state = headers.get(IF_MATCH).is_some_and(|etags| etags != "*");
+    if !names_a_state {
+        return Ok(append);
+    }
+    let append = append.identified(info.id);
+    // The end of a closed stream cannot change.
+    if info.is_closed { Ok(append) } else { Ok(append.expecting(info.sequences.end)) }
+}
+
+/// The ETags in all headers with this name.
+fn etags_in(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let lists = headers.get_all(name).into_iter().filter_map(|list| list.to_str().ok());
+    // Proxies that compress a response mark its ETag as weak. These ETags name states, not bytes.
+    lists.flat_map(|list| list.split(',')).map(|etag| etag.trim().trim_start_matches("W/"))
+}
+
+/// The parts of an ETag that identify a state of the stream, wherever its response began.
+#[derive(PartialEq, Eq)]
+struct State<'a> {
+    stream_id: &'a str,
+    /// The end offset, and whether the stream is closed there.
+    end: &'a str,
+}
+
+impl State<'_> {
+    fn of(etag: &str) -> Option<State<'_>> {
+        let (stream_id, rest) = etag.split_once(':')?;
+        let (_start, end) = rest.split_once(':')?;
+        Some(State { stream_id, end })
     }
 }

@@ -1,67 +1,101 @@
-//! The Durable Streams protocol: streams over HTTP.
+//! The Durable Streams protocol, at `/v1/stream/NAME`.
 //!
-//! `append` and `create` write, `read` answers once, and `live` waits for new records. `records`
-//! reads them for both, and `waiting` once for many readers. `request` reads headers and queries,
-//! `condition` compares ETags, `answer` writes headers and refusals.
+//! | request | module |
+//! | --- | --- |
+//! | `POST` | `append`, with `producer` |
+//! | `PUT` | `create`, with `fork` |
+//! | `GET`, `HEAD` | `read`, which hands over to `catch_up`, `long_poll` or `events` |
+//! | `DELETE` | this module |
+//!
+//! `headers`, `query` and `messages` parse the parts of a request. `offset` and `condition` have
+//! the positions and ETags that clients see, and `cursor` keeps caches from repeating live reads.
 
 mod append;
+mod catch_up;
 mod condition;
 mod create;
-mod live;
+mod cursor;
+mod events;
+mod fork;
+mod headers;
+mod long_poll;
+mod messages;
+mod offset;
+mod producer;
+mod query;
 mod read;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, Method, Request, Response, StatusCode};
-use cairnlog_replication::StreamAppend;
+use axum::http::{HeaderMap, Method, Request, StatusCode};
+use cairnlog_replication::frontend::Permission;
+use cairnlog_replication::{Ack, StreamAppend};
 
-use super::access::Right;
-use super::common::{ATTEMPTS_MAX, Call, Refusal, decode, empty, until};
-use super::common::{answer, body, memory, offset, records, request};
+pub(super) use self::producer::ProducerRequest;
+use super::common::request::percent_decode;
+use super::common::{Context, Refusal, Reply, response};
 
-/// The path of a stream is this, and its name.
-pub(super) const PREFIX: &str = "/v1/stream/";
+/// The path of a stream is this prefix, followed by its name.
+const PATH_PREFIX: &str = "/v1/stream/";
 
-/// Answers a request.
-pub(super) async fn answer(mut call: Call<'_>, request: Request<Body>) -> Response<Body> {
-    let name = request.uri().path().strip_prefix(PREFIX).and_then(decode);
-    let Some(name) = name.filter(|name| !name.is_empty()) else {
-        return Refusal::bad("the name of the stream is empty, or no UTF-8 text").into_response();
-    };
-    if name == "__ds" || name.starts_with("__ds/") {
-        let text =
-            "this server has no subscriptions: names that begin with __ds are reserved for them";
-        return Refusal::new(StatusCode::NOT_IMPLEMENTED, text).into_response();
-    }
-    call.name = name;
-    // Appends are the most frequent. The others are boxed, so that their size costs appends
-    // nothing.
-    let answered = match *request.method() {
-        Method::POST => append::post(&call, request).await,
-        Method::GET => Box::pin(read::get(&call, &request.into_parts().0)).await,
-        Method::HEAD => Box::pin(read::head(&call)).await,
-        Method::PUT => Box::pin(create::put(&call, request)).await,
-        Method::DELETE => Box::pin(delete(&call, request.headers())).await,
-        _ => {
-            Err(Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "use GET, HEAD, POST, PUT or DELETE")
-                .with("allow", "GET, HEAD, POST, PUT, DELETE, OPTIONS"))
-        }
-    };
-    answered.unwrap_or_else(|mut refusal| {
-        let is_of_s2 = call.name.ends_with("/records") || call.name.ends_with("/records/tail");
-        if refusal.status == StatusCode::NOT_FOUND && is_of_s2 {
-            refusal.text +=
-                ". Records with numbers are at /v1/streams/NAME/records, with / in the name as %2F";
-        }
-        refusal.into_response()
-    })
+/// Whether `path` belongs to this protocol.
+pub(super) fn owns(path: &str) -> bool {
+    path.starts_with(PATH_PREFIX)
 }
 
-async fn delete(call: &Call<'_>, headers: &HeaderMap) -> Result<Response<Body>, Refusal> {
-    call.rights.check(Right::Manage, &call.name)?;
-    let mut delete = StreamAppend::to(&call.name).deleting();
-    if condition::are_in(headers)? {
-        delete = condition::limit(call, headers, delete).await?;
+/// The name of the stream at `path`. `None` if the path names no stream.
+fn stream_name(path: &str) -> Option<String> {
+    let name = percent_decode(path.strip_prefix(PATH_PREFIX)?)?;
+    if name.is_empty() { None } else { Some(name) }
+}
+
+/// Carries out a request.
+pub(super) async fn respond(context: &Context<'_>, request: Request<Body>) -> Reply {
+    let Some(name) = stream_name(request.uri().path()) else {
+        let message = "the name of the stream is empty, or no UTF-8 text";
+        return Err(Refusal::bad_request(message));
+    };
+    if name == "__ds" || name.starts_with("__ds/") {
+        let message =
+            "this server has no subscriptions: names that begin with __ds are reserved for them";
+        return Err(Refusal::new(StatusCode::NOT_IMPLEMENTED, message));
     }
-    call.streams.append(&[delete], Default::default()).await?;
-    Ok(empty(StatusCode::NO_CONTENT))
+
+    // Appends are the most frequent requests. The other futures are boxed, so that their size costs
+    // appends nothing.
+    let reply = match *request.method() {
+        Method::POST => append::post(context, &name, request).await,
+        Method::GET => Box::pin(read::get(context, &name, &request.into_parts().0)).await,
+        Method::HEAD => Box::pin(read::head(context, &name)).await,
+        Method::PUT => Box::pin(create::put(context, &name, request)).await,
+        Method::DELETE => Box::pin(delete(context, &name, request.headers())).await,
+        _ => Err(method_not_allowed()),
+    };
+    reply.map_err(|refusal| with_hint_for_s2(refusal, &name))
+}
+
+async fn delete(context: &Context<'_>, name: &str, headers: &HeaderMap) -> Reply {
+    context.permissions.check(Permission::Manage, name)?;
+
+    let mut delete = StreamAppend::to(name).deleting();
+    if condition::is_conditional(headers)? {
+        delete = condition::guard(context.streams, name, headers, delete).await?;
+    }
+    context.streams.append(&[delete], Ack::default()).await?;
+    Ok(response::empty(StatusCode::NO_CONTENT))
+}
+
+fn method_not_allowed() -> Refusal {
+    Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "use GET, HEAD, POST, PUT or DELETE")
+        .with_header("allow", "GET, HEAD, POST, PUT, DELETE, OPTIONS")
+}
+
+/// Points to the S2 API if the client has probably left out the `s` of `/v1/streams/`.
+fn with_hint_for_s2(refusal: Refusal, name: &str) -> Refusal {
+    let looks_like_s2 = name.ends_with("/records") || name.ends_with("/records/tail");
+    if refusal.status() != StatusCode::NOT_FOUND || !looks_like_s2 {
+        return refusal;
+    }
+    refusal.with_hint(
+        "Records with numbers are at /v1/streams/NAME/records, with / in the name as %2F",
+    )
 }

@@ -1,92 +1,105 @@
 //! `/page/api/cluster`: the health report of all logs on all nodes, for `cluster.js`.
 //!
-//! Bounds: one request to each connected node, within [`PEERS_MAX`].
+//! Bounds: one request to each connected node, within [`PEER_TIMEOUT`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cairnlog_replication::events::now_ms;
+use cairnlog_replication::frontend::{Permission, Permissions};
 use serde_json::{Value, json};
 
 use crate::health::{ClusterHealth, replicas_of};
-use crate::http::access::{Right, Rights};
-use crate::http::router::hide_names;
-use crate::http::site::Site;
+use crate::http::monitoring::{Monitor, hide_stream_names};
 
-/// Time limit for the status of another node.
-const PEERS_MAX: Duration = Duration::from_secs(2);
+/// The time limit for the status of another node.
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The fields of a log's status that the web UI shows.
+const LOG_FIELDS: [&str; 9] = [
+    "folder",
+    "epoch",
+    "commit_lsn",
+    "log_bytes",
+    "streams",
+    "backup",
+    "at_risk_records",
+    "at_risk_bytes",
+    "at_risk_ms",
+];
 
-pub(super) async fn describe(site: &Site, rights: &Rights) -> Value {
-    let observed = site.observe();
+/// For each node that has sent no status, by its id: the reason.
+type Unreachable = BTreeMap<u64, String>;
+
+pub(super) async fn describe(monitor: &Monitor, permissions: &Permissions) -> Value {
+    let observed = monitor.observe();
     let peers = match observed.server.upgrade() {
-        Some(server) => server.peer_statuses(PEERS_MAX).await,
+        Some(server) => server.peer_statuses(PEER_TIMEOUT).await,
         None => BTreeMap::new(),
     };
-    let mut nodes = vec![observed.status];
-    let mut silent = BTreeMap::new();
+
+    // This node's status comes first.
+    let mut statuses = vec![observed.status];
+    let mut unreachable = Unreachable::new();
     for (node_id, response) in peers {
         match response {
-            Ok(status) => nodes.push(status),
-            Err(reason) => _ = silent.insert(node_id.get(), reason),
+            Ok(status) => statuses.push(status),
+            Err(reason) => {
+                unreachable.insert(node_id.get(), reason);
+            }
         }
     }
-    if !rights.may(Right::Read, "") {
-        nodes.iter_mut().for_each(hide_names);
+    if !permissions.allows(Permission::Read, "") {
+        statuses.iter_mut().for_each(hide_stream_names);
     }
-    let health = ClusterHealth::of(&nodes);
+
+    let health = ClusterHealth::of(&statuses);
+    let logs: Value = health.logs().into_iter().map(|log| describe_log(&health, log)).collect();
     json!({
         "now_ms": now_ms(),
-        "status": nodes[0],
-        "problems": problems(&health, &silent),
-        "logs": health.logs().into_iter().map(|log| describe_log(&health, log)).collect::<Value>(),
-        "replicas": replicas(&health, &silent),
-        "samples": site.history.to_json(),
-        "events": (site.events)(),
+        "status": statuses[0],
+        "problems": describe_problems(&health, &unreachable),
+        "logs": logs,
+        "replicas": describe_replicas(&health, &unreachable),
+        "samples": monitor.history_json(),
+        "events": monitor.recent_events(),
     })
 }
 
-/// Sentences for the operator. `silent` has the nodes without a status, each with the reason.
-fn problems(health: &ClusterHealth<'_>, silent: &BTreeMap<u64, String>) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (node_id, reason) in silent {
-        lines.push(format!("Node {node_id} does not answer: {reason}"));
+/// One sentence for the operator about each problem.
+fn describe_problems(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for (node_id, reason) in unreachable {
+        sentences.push(format!("Node {node_id} does not answer: {reason}"));
     }
+
     let has_one_log = health.logs().len() == 1;
     for node in health.nodes() {
         for problem in health.problems(node) {
             let log = if has_one_log { String::new() } else { format!(", log {}", problem.log) };
-            lines.push(format!("Node {}{log}: {}", node["node_id"], problem.text));
+            sentences.push(format!("Node {}{log}: {}", node["node_id"], problem.text));
         }
     }
-    lines
+    sentences
 }
 
-/// A log, as its leader knows it.
+/// A log, as its leader or else the best informed replica reports it.
 fn describe_log(health: &ClusterHealth<'_>, log: u32) -> Value {
+    let leader_id = health.leader(log).map(|leader| &leader["node_id"]);
+    let mut description = json!({"log": log, "leader": leader_id});
+
     let status = health.best(log).unwrap_or(&Value::Null);
-    let mut described =
-        json!({"log": log, "leader": health.leader(log).map(|one| &one["node_id"])});
-    for field in [
-        "folder",
-        "epoch",
-        "commit_lsn",
-        "log_bytes",
-        "streams",
-        "backup",
-        "at_risk_records",
-        "at_risk_bytes",
-        "at_risk_ms",
-    ] {
-        described[field] = status[field].clone();
+    for field in LOG_FIELDS {
+        description[field] = status[field].clone();
     }
-    described
+    description
 }
 
 /// One object for each log on each node, in the order of the nodes.
-fn replicas(health: &ClusterHealth<'_>, silent: &BTreeMap<u64, String>) -> Vec<Value> {
-    let mut node_ids: Vec<u64> = silent.keys().copied().collect();
+fn describe_replicas(health: &ClusterHealth<'_>, unreachable: &Unreachable) -> Vec<Value> {
+    let mut node_ids: Vec<u64> = unreachable.keys().copied().collect();
     node_ids.extend(health.nodes().iter().filter_map(|node| node["node_id"].as_u64()));
     node_ids.sort_unstable();
+
     let mut rows = Vec::new();
     for node_id in node_ids {
         for log in health.logs() {
@@ -100,6 +113,7 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
     let node = health.node(node_id);
     let replicas = node.map(replicas_of).unwrap_or_default();
     let replica = replicas.iter().find(|replica| replica.log == log);
+
     let is_ready = replica.is_some_and(|replica| replica.status["ready"] == true);
     let state = match replica.and_then(|replica| replica.role()) {
         Some(role) if is_ready => role.to_owned(),
@@ -107,19 +121,25 @@ fn describe_replica(health: &ClusterHealth<'_>, node_id: u64, log: u32) -> Value
         None if node.is_some() => "not open".to_owned(),
         None => "no answer".to_owned(),
     };
-    // What the leader remembers of a replica that is closed says nothing about its files.
+
+    // What the leader remembers of a closed replica says nothing about that replica's files.
     let is_closed = replica.is_some_and(|replica| !replica.is_open());
-    let progress = health.progress(node_id, log).filter(|_| !is_closed);
-    let own_lsn = replica.filter(|_| !is_closed).and_then(|one| one.status["durable_lsn"].as_u64());
-    let known = health.addresses().into_iter().find(|known| known.node_id == node_id);
+    let progress = if is_closed { None } else { health.progress(node_id, log) };
+    let durable_lsn_at_leader = progress.map(|progress| progress.durable_lsn);
+    let own_durable_lsn = match replica {
+        Some(replica) if replica.is_open() => replica.status["durable_lsn"].as_u64(),
+        _ => None,
+    };
+
+    let member = health.addresses().into_iter().find(|member| member.node_id == node_id);
     json!({
         "node_id": node_id,
         "log": log,
-        "address": known.map(|known| known.address),
+        "address": member.map(|member| member.address),
         "state": state,
         "ready": is_ready,
         "behind_bytes": progress.map(|progress| progress.behind_bytes),
         "behind_ms": progress.map(|progress| progress.behind_ms),
-        "durable_lsn": own_lsn.or(progress.map(|progress| progress.durable_lsn)),
+        "durable_lsn": own_durable_lsn.or(durable_lsn_at_leader),
     })
 }

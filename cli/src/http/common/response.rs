@@ -1,0 +1,55 @@
+//! Builds the basic kinds of responses: empty, JSON, and server-sent events.
+
+use std::convert::Infallible;
+
+use axum::body::Body;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::{HeaderValue, Response, StatusCode};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+
+/// The content type of server-sent events.
+pub(in crate::http) const EVENT_STREAM: &str = "text/event-stream";
+
+/// An extension that marks a response whose body may be ended after any of its frames, because the
+/// client knows how to resume. The server does so when it has to close the connection.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::http) struct Resumable;
+
+/// Formats a header value. Callers pass numbers or validated text; anything else becomes empty.
+pub(in crate::http) fn header_value(value: impl ToString) -> HeaderValue {
+    HeaderValue::from_str(&value.to_string()).unwrap_or(HeaderValue::from_static(""))
+}
+
+/// A response without a body.
+pub(in crate::http) fn empty(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
+}
+
+/// A response with JSON, which no cache may keep.
+pub(in crate::http) fn json(status: StatusCode, json: impl Into<Body>) -> Response<Body> {
+    let mut response = Response::new(json.into());
+    *response.status_mut() = status;
+
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
+}
+
+/// A response with server-sent events.
+pub(in crate::http) fn events(
+    events: impl Stream<Item = Bytes> + Send + 'static,
+) -> Response<Body> {
+    let events = events.map(Ok::<_, Infallible>).fuse();
+    let mut response = Response::new(Body::from_stream(events));
+
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache, no-transform"));
+    // Some proxies would buffer the events otherwise.
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}

@@ -1,0 +1,75 @@
+//! Reads and discards what a client still sends after its request has got a response. If the
+//! connection closed at once, a TCP reset could destroy that response (RFC 9112, section 9.6).
+//!
+//! Bounds: [`BYTES_MAX`] and [`TIME_MAX`] for one body.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::runtime::Handle;
+use tokio::time::timeout;
+
+const BYTES_MAX: usize = 256 << 20;
+const TIME_MAX: Duration = Duration::from_secs(30);
+/// A client that sends nothing for this time has seen the response.
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// Wraps a body, so that a task drains it if it is dropped before its end.
+pub(super) fn drain_on_drop(body: Incoming) -> axum::body::Body {
+    axum::body::Body::new(DrainOnDrop { body: Some(body) })
+}
+
+#[derive(Debug)]
+struct DrainOnDrop {
+    /// `None` once the body has ended or failed.
+    body: Option<Incoming>,
+}
+
+impl Body for DrainOnDrop {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+        let Some(body) = &mut self.body else { return Poll::Ready(None) };
+        let frame = ready!(Pin::new(body).poll_frame(context));
+        if !matches!(frame, Some(Ok(_))) {
+            self.body = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Incoming::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.as_ref().map_or_else(|| SizeHint::with_exact(0), Incoming::size_hint)
+    }
+}
+
+impl Drop for DrainOnDrop {
+    fn drop(&mut self) {
+        if let Some(body) = self.body.take()
+            && !body.is_end_stream()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(timeout(TIME_MAX, drain(body)));
+        }
+    }
+}
+
+async fn drain(mut body: Incoming) {
+    let mut bytes = 0;
+    while bytes < BYTES_MAX
+        && let Ok(Some(Ok(frame))) = timeout(PAUSE_MAX, body.frame()).await
+    {
+        bytes += frame.data_ref().map_or(0, Bytes::len);
+    }
+}

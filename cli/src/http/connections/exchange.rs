@@ -1,0 +1,120 @@
+//! Carries one request to the handler, and adapts its response to the connection and the client.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::{HeaderValue, Method, Request, Response, StatusCode};
+use bytes::Bytes;
+use cairnlog_replication::frontend::Caller;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use hyper::body::{Body as _, Incoming};
+
+use super::Handler;
+use super::activity::{Activity, InFlight};
+use super::drain::drain_on_drop;
+use crate::http::access::needs_content_length;
+use crate::http::common::response::{EVENT_STREAM, Resumable};
+use crate::http::s2;
+
+/// A longer response is handed to the connection in frames of this length.
+const FRAME_BYTES_MAX: usize = 256 << 10;
+
+pub(super) async fn exchange<H: Handler>(
+    handler: Arc<H>,
+    activity: Arc<Activity>,
+    caller: Caller,
+    mut request: Request<Incoming>,
+) -> Response<Body> {
+    let in_flight = activity.begin_request(request.method());
+    let event_source = EventSource::of(&request);
+    if needs_content_length(request.version(), request.headers()) {
+        // A compressed response would have no length.
+        request.headers_mut().remove(ACCEPT_ENCODING);
+    }
+
+    let mut response = handler.respond(caller, request.map(drain_on_drop)).await;
+
+    if matches!(response.status(), StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED) {
+        response.headers_mut().remove(CONTENT_LENGTH);
+    }
+    if let Some(event_source) = event_source
+        && response.status() == StatusCode::SERVICE_UNAVAILABLE
+    {
+        response = Box::pin(event_source.make_reconnect(response)).await;
+    }
+    if response.extensions().get::<Resumable>().is_some() {
+        let closing = Box::pin(in_flight.activity().closing());
+        response =
+            response.map(|body| Body::from_stream(body.into_data_stream().take_until(closing)));
+    }
+    count_until_sent(response, in_flight)
+}
+
+/// A client that requests nothing but server-sent events, as a browser's `EventSource` does.
+#[derive(Clone, Copy)]
+enum EventSource {
+    S2,
+    Other,
+}
+
+impl EventSource {
+    fn of(request: &Request<Incoming>) -> Option<EventSource> {
+        let accepts_only_events =
+            request.headers().get(ACCEPT).is_some_and(|accepted| accepted == EVENT_STREAM);
+        if request.method() != Method::GET || !accepts_only_events {
+            None
+        } else if s2::owns(request.uri().path()) {
+            Some(EventSource::S2)
+        } else {
+            Some(EventSource::Other)
+        }
+    }
+
+    /// Turns a 503 into a short event stream. An `EventSource` gives up after a 503, but reconnects
+    /// when an event stream ends, even an empty one (HTTPCONN-5).
+    async fn make_reconnect(self, unavailable: Response<Body>) -> Response<Body> {
+        let (mut head, body) = unavailable.into_parts();
+        head.status = StatusCode::OK;
+        head.headers.insert(CONTENT_TYPE, HeaderValue::from_static(EVENT_STREAM));
+        head.headers.remove(CONTENT_LENGTH);
+
+        let events = match self {
+            EventSource::S2 => s2::response_to_event(body).await,
+            EventSource::Other => Body::from(":\n\n"),
+        };
+        Response::from_parts(head, events)
+    }
+}
+
+/// Keeps the request of a long response in flight until the client has almost all of it.
+///
+/// The connection drops a body once it has taken the last frame, so the frames have to be short.
+/// Otherwise a connection that is still sending to a slow client would count as idle.
+fn count_until_sent(mut response: Response<Body>, in_flight: InFlight) -> Response<Body> {
+    let length = response.body().size_hint();
+    if length.upper().is_some_and(|bytes| bytes <= FRAME_BYTES_MAX as u64) {
+        return response;
+    }
+    // The new body does not know its length.
+    if let Some(bytes) = length.exact() {
+        response.headers_mut().insert(CONTENT_LENGTH, bytes.into());
+    }
+
+    response.map(|body| {
+        let frames = body.into_data_stream().map_ok(move |data| {
+            // Moves the guard into this closure, which lives as long as the body.
+            let _in_flight = &in_flight;
+            split_into_frames(data)
+        });
+        Body::from_stream(frames.try_flatten())
+    })
+}
+
+fn split_into_frames(data: Bytes) -> impl Stream<Item = Result<Bytes, axum::Error>> {
+    let starts = (0..data.len()).step_by(FRAME_BYTES_MAX);
+    stream::iter(starts).map(move |start| {
+        let end = data.len().min(start + FRAME_BYTES_MAX);
+        Ok(data.slice(start..end))
+    })
+}

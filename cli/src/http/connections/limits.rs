@@ -1,0 +1,76 @@
+//! The limits on the number and the duration of connections. They hold for all threads together.
+
+use std::time::Duration;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+const CONNECTIONS_MIN: usize = 128;
+const CONNECTIONS_MAX: usize = 16 << 10;
+/// A lower limit of open files restricts connections so much that `serve` warns.
+const OPEN_FILES_MIN: u64 = 4096;
+/// A new connection must have sent the head of a request after this many sweeps.
+pub(super) const FIRST_HEAD_SWEEPS: u32 = 5;
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::http) struct Limits {
+    /// The number of open connections above which older ones are closed.
+    pub(super) connections: usize,
+    /// The time for the first bytes of a connection, and again for the TLS handshake.
+    pub(super) handshake: Duration,
+    /// The time for the head of the first request.
+    pub(super) first_head: Duration,
+    /// After its first request, a connection is closed when this many sweeps have found it idle.
+    pub(super) idle_sweeps: u32,
+    /// The time for which a client may accept no byte of a response.
+    pub(super) stalled_write: Duration,
+}
+
+impl Limits {
+    /// The time between two sweeps for idle connections.
+    pub(super) fn sweep_interval(&self) -> Duration {
+        self.first_head / FIRST_HEAD_SWEEPS
+    }
+
+    /// The number of open connections at which older ones are aborted, instead of being closed
+    /// after their responses.
+    pub(super) fn connections_hard_max(&self) -> usize {
+        self.connections + self.connections / 8
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Limits {
+        // The other half of the open files is left to the log.
+        let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX) / 2;
+        let files = usize::try_from(files).unwrap_or(usize::MAX);
+        Limits {
+            connections: files.clamp(CONNECTIONS_MIN, CONNECTIONS_MAX),
+            handshake: Duration::from_secs(5),
+            first_head: Duration::from_secs(75),
+            // This is 630 s. Load balancers close idle connections after up to 600 s, and lose a
+            // request if the server closes first.
+            idle_sweeps: 42,
+            // A client that reads 100 kB/s may accept several MB at once, and then nothing for
+            // 50 s. `TCP_USER_TIMEOUT` would count such a client as gone.
+            stalled_write: Duration::from_secs(120),
+        }
+    }
+}
+
+/// Raises this process's limit of open files to the hard limit. Returns a warning if that is not
+/// enough for many connections.
+pub(crate) fn raise_open_files() -> Option<String> {
+    let limit = getrlimit(Resource::Nofile);
+    // Some systems refuse "unlimited". The limit then stays as it was.
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
+
+    let files = getrlimit(Resource::Nofile).current?;
+    if files >= OPEN_FILES_MIN {
+        return None;
+    }
+    Some(format!(
+        "this process may open {files} files, which limits connections over HTTP to {}: raise the \
+         hard limit of open files",
+        Limits::default().connections
+    ))
+}

@@ -1,0 +1,63 @@
+//! The headers that tell a browser which web pages may see a response, and what they may send.
+
+use axum::body::Body;
+use axum::http::header::{CONTENT_SECURITY_POLICY, ORIGIN, VARY, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use cairnlog_replication::frontend::AccessPolicy;
+
+use super::access::is_local_origin;
+use super::common::response;
+
+const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resource-policy");
+const ALLOWED_METHODS: &str = "GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS";
+/// The request headers that pages of other origins may always send.
+const ALLOWED_HEADERS: &str = "authorization, content-type, if-match, if-none-match, \
+    last-event-id, stream-seq, stream-ttl, stream-expires-at, stream-closed, stream-forked-from, \
+    stream-fork-offset, stream-fork-sub-offset, producer-id, producer-epoch, producer-seq, \
+    cairnlog-ack";
+/// The response headers that pages of other origins may see.
+const EXPOSED_HEADERS: &str = "etag, location, stream-next-offset, stream-cursor, \
+    stream-up-to-date, stream-closed, stream-ttl, stream-expires-at, stream-sse-data-encoding, \
+    producer-epoch, producer-seq, producer-expected-seq, producer-received-seq, retry-after, \
+    cairnlog-ack, s2-provision-result";
+const PREFLIGHT_CACHED_SECONDS: &str = "600";
+
+/// The origin that may see the response to a request. With tokens, every page may. Without them,
+/// only pages of this machine may.
+pub(super) fn allowed_origin(policy: &AccessPolicy, request: &HeaderMap) -> Option<HeaderValue> {
+    if policy.requires_token() {
+        return Some(HeaderValue::from_static("*"));
+    }
+    let origin = request.get(ORIGIN)?;
+    is_local_origin(request).then(|| origin.clone())
+}
+
+/// Adds the headers for browsers to a response of the API.
+pub(super) fn add_headers(response: &mut HeaderMap, allowed_origin: Option<HeaderValue>) {
+    response.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response.insert(RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
+    // A record that a browser shows as a page must not act in the name of this server.
+    response.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static("sandbox"));
+
+    if let Some(origin) = allowed_origin {
+        response.insert("access-control-allow-origin", origin);
+        response.insert("access-control-expose-headers", HeaderValue::from_static(EXPOSED_HEADERS));
+    }
+    // Needed even if the request has no origin: otherwise a cache could return this response to a
+    // page, which then may not see it.
+    response.append(VARY, HeaderValue::from_static("origin"));
+}
+
+/// The response to `OPTIONS`, with which a browser checks whether it may send a request.
+pub(super) fn preflight(request: &HeaderMap) -> Response<Body> {
+    let mut response = response::empty(StatusCode::NO_CONTENT);
+    let headers = response.headers_mut();
+    headers.insert("access-control-allow-methods", HeaderValue::from_static(ALLOWED_METHODS));
+    headers.insert("access-control-allow-headers", HeaderValue::from_static(ALLOWED_HEADERS));
+    // Tracing tools add headers of their own to the requests of a page.
+    if let Some(requested) = request.get("access-control-request-headers") {
+        headers.append("access-control-allow-headers", requested.clone());
+    }
+    headers.insert("access-control-max-age", HeaderValue::from_static(PREFLIGHT_CACHED_SECONDS));
+    response
+}

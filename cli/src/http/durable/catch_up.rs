@@ -1,0 +1,268 @@
+//! Responds with the records that a stream has now, without waiting for more.
+//!
+//! Bounds: a response has about [`RESPONSE_BYTES`] of records. It is sent in chunks of
+//! [`CHUNK_BYTES`], of which one or two are in memory.
+
+use std::io;
+use std::ops::ControlFlow;
+
+use axum::body::Body;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE, ETAG};
+use axum::http::{HeaderMap, Response, StatusCode};
+use bytes::Bytes;
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::frontend::{
+    ChunkReader, ChunkRequest, Encoder, MemoryBudget, NodeStreams, ReadCursor, RecordView,
+};
+use futures_util::{Stream, StreamExt, stream};
+
+use super::condition;
+use super::headers::{Continuation, TRUE, UP_TO_DATE, content_type_of};
+use super::offset::Offset;
+use crate::http::common::response::header_value;
+use crate::http::common::{Context, Refusal, Reply};
+
+const RESPONSE_BYTES: u64 = 64 << 20;
+const CHUNK_BYTES: usize = 256 << 10;
+/// Measuring a response reads this much at once, so that other reads get their turn in between.
+const MEASURED_BYTES: usize = 4 << 20;
+
+/// How the records of a stream are joined into a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum BodyFormat {
+    /// The records are the elements of a JSON array.
+    JsonArray,
+    /// The records follow each other without a separator.
+    Concatenated,
+}
+
+impl BodyFormat {
+    pub(super) fn of(info: &StreamInfo) -> BodyFormat {
+        if info.settings.is_json() { BodyFormat::JsonArray } else { BodyFormat::Concatenated }
+    }
+
+    /// The bytes before the first record.
+    pub(super) fn opening(self) -> &'static [u8] {
+        match self {
+            BodyFormat::JsonArray => b"[",
+            BodyFormat::Concatenated => b"",
+        }
+    }
+
+    /// The bytes between two records.
+    fn delimiter(self) -> &'static [u8] {
+        match self {
+            BodyFormat::JsonArray => b",",
+            BodyFormat::Concatenated => b"",
+        }
+    }
+
+    /// The bytes after the last record.
+    pub(super) fn closing(self) -> &'static [u8] {
+        match self {
+            BodyFormat::JsonArray => b"]",
+            BodyFormat::Concatenated => b"",
+        }
+    }
+}
+
+impl Encoder for BodyFormat {
+    fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
+        output.extend_from_slice(record.bytes);
+    }
+
+    fn separator(&self) -> &[u8] {
+        self.delimiter()
+    }
+}
+
+/// A read from `start` up to the end of the stream as `info` describes it.
+pub(super) struct CatchUp {
+    pub(super) info: StreamInfo,
+    pub(super) start: Offset,
+    /// Whether the client needs a `Content-Length` to notice a truncated response.
+    pub(super) needs_length: bool,
+}
+
+impl CatchUp {
+    /// Responds with the records, or with 304 if the `request` shows that the client has them.
+    pub(super) async fn respond(&self, context: &Context<'_>, request: &HeaderMap) -> Reply {
+        let end = self.continuation_at(self.end_of_response(context.streams).await?);
+        let etag = condition::etag(&self.info, self.start, end);
+
+        let mut response = end.into_response(StatusCode::OK);
+        if condition::is_cached(request, &etag) {
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+        } else {
+            let ResponseBody { body, length } = self.body(context, end.offset.sequence()).await?;
+            if let Some(length) = length {
+                response.headers_mut().insert(CONTENT_LENGTH, header_value(length));
+            }
+            self.set_body(&mut response, body);
+        }
+        self.add_state_headers(response.headers_mut(), etag, end);
+        Ok(response)
+    }
+
+    /// Responds with a `body` that the caller has read, and that reaches the end of the stream.
+    pub(super) fn respond_with(&self, streams: &NodeStreams, body: Bytes) -> Response<Body> {
+        let end = self.continuation_at(Offset::end_of(streams, &self.info));
+        let etag = condition::etag(&self.info, self.start, end);
+
+        let mut response = end.into_response(StatusCode::OK);
+        self.set_body(&mut response, Body::from(body));
+        self.add_state_headers(response.headers_mut(), etag, end);
+        response
+    }
+
+    fn is_end_of_stream(&self, offset: Offset) -> bool {
+        offset.sequence() == self.info.sequences.end
+    }
+
+    fn continuation_at(&self, offset: Offset) -> Continuation {
+        Continuation { offset, is_closed: self.is_end_of_stream(offset) && self.info.is_closed }
+    }
+
+    fn set_body(&self, response: &mut Response<Body>, body: Body) {
+        let content_type = content_type_of(&self.info.settings);
+        response.headers_mut().insert(CONTENT_TYPE, header_value(content_type));
+        *response.body_mut() = body;
+    }
+
+    fn add_state_headers(&self, headers: &mut HeaderMap, etag: String, end: Continuation) {
+        headers.insert(ETAG, header_value(etag));
+        if self.is_end_of_stream(end.offset) {
+            headers.insert(UP_TO_DATE, TRUE);
+        }
+    }
+
+    /// The end of the stream, or an earlier offset if records of average length would exceed
+    /// [`RESPONSE_BYTES`]. The headers report this offset, so it is fixed before any record is
+    /// read.
+    async fn end_of_response(&self, streams: &NodeStreams) -> Result<Offset, Refusal> {
+        let info = &self.info;
+        let records = info.sequences.end - info.sequences.start;
+        let average_bytes = (info.bytes / records.max(1)).max(1);
+        let records_max = (RESPONSE_BYTES / average_bytes).max(1);
+
+        let sequence = self.start.sequence().saturating_add(records_max);
+        if sequence >= info.sequences.end {
+            return Ok(Offset::end_of(streams, info));
+        }
+        Ok(Offset::before_or_end(streams, info, sequence).await?)
+    }
+
+    /// The body with the records before the number `end`.
+    async fn body(&self, context: &Context<'_>, end: u64) -> Result<ResponseBody, Refusal> {
+        let format = BodyFormat::of(&self.info);
+        let start = self.start.sequence();
+        if start >= end {
+            let body = match format {
+                BodyFormat::JsonArray => Body::from("[]"),
+                BodyFormat::Concatenated => Body::empty(),
+            };
+            return Ok(ResponseBody { body, length: None });
+        }
+
+        // The first chunk is read before the head is sent, so that an error gets its status code.
+        let records = context.reader(&self.info, start, format).splitting_long_records();
+        let mut reader = BodyReader { records, end };
+        let first_chunk = reader.read_chunk(format.opening()).await?;
+        if reader.is_finished() {
+            return Ok(ResponseBody { body: Body::from(first_chunk), length: None });
+        }
+
+        let mut length = None;
+        if self.needs_length {
+            length = Some(self.measure_body(context.streams, end).await?);
+        }
+        let chunks = stream::iter([Ok(first_chunk)]).chain(reader.into_stream());
+        // The compression layer polls a body again after its end.
+        Ok(ResponseBody { body: Body::from_stream(chunks.fuse()), length })
+    }
+
+    /// The length of the body with the records before the number `end`. This reads all of them.
+    async fn measure_body(&self, streams: &NodeStreams, end: u64) -> Result<u64, Refusal> {
+        let add_length = move |bytes: &mut usize, record: RecordView<'_>| {
+            *bytes += record.bytes.len();
+            if *bytes >= MEASURED_BYTES || record.sequence + 1 >= end {
+                return ControlFlow::Break(());
+            }
+            ControlFlow::Continue(())
+        };
+
+        let start = self.start.sequence();
+        let mut cursor = ReadCursor::at(start);
+        let mut content_bytes = 0;
+        while cursor.next_sequence() < end {
+            let from = cursor.next_sequence();
+            let (bytes, _) = streams.read_records(&self.info, &mut cursor, 0, add_length).await?;
+            if cursor.next_sequence() == from {
+                return Err(Refusal::node_lags());
+            }
+            content_bytes += bytes as u64;
+        }
+
+        let format = BodyFormat::of(&self.info);
+        let delimiter_bytes = (end - start - 1) * format.delimiter().len() as u64;
+        let frame_bytes = (format.opening().len() + format.closing().len()) as u64;
+        Ok(content_bytes + delimiter_bytes + frame_bytes)
+    }
+}
+
+struct ResponseBody {
+    body: Body,
+    /// The length of a streamed body, if the client needs it. Other bodies know their own.
+    length: Option<u64>,
+}
+
+/// Reads the chunks of one body.
+struct BodyReader {
+    records: ChunkReader<BodyFormat>,
+    /// The body ends before the record with this number.
+    end: u64,
+}
+
+impl BodyReader {
+    fn is_finished(&self) -> bool {
+        self.records.next_sequence() >= self.end
+    }
+
+    /// The next chunk, which begins with `header`.
+    async fn read_chunk(&mut self, header: &'static [u8]) -> Result<Bytes, Refusal> {
+        // A short stream needs no memory for a full chunk.
+        let stream_bytes = usize::try_from(self.records.info().bytes).unwrap_or(usize::MAX);
+        let target_bytes = stream_bytes.clamp(MemoryBudget::UNCOUNTED_BYTES_MAX, CHUNK_BYTES);
+        let request =
+            ChunkRequest::new(target_bytes).with_header(header).with_end_sequence(self.end);
+
+        let mut chunk = self.records.read(request).await?;
+        if chunk.records == 0 {
+            return Err(Refusal::node_lags());
+        }
+        if self.is_finished() {
+            chunk.bytes.extend_from_slice(self.records.encoder().closing());
+        }
+        Ok(chunk.into_bytes())
+    }
+
+    /// The chunks after the first one. Each is read while the client receives the previous one.
+    ///
+    /// An error breaks the response off. The client notices that, and retries from its last offset.
+    fn into_stream(self) -> impl Stream<Item = io::Result<Bytes>> {
+        stream::try_unfold(self, |mut reader| async move {
+            if reader.is_finished() {
+                return Ok(None);
+            }
+            let header: &[u8] = if reader.records.is_inside_record() {
+                b""
+            } else {
+                reader.records.encoder().delimiter()
+            };
+            match reader.read_chunk(header).await {
+                Ok(chunk) => Ok(Some((chunk, reader))),
+                Err(refusal) => Err(io::Error::other(refusal.message())),
+            }
+        })
+    }
+}

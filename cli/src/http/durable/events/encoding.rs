@@ -1,0 +1,139 @@
+//! Turns records into the text of a data event.
+//!
+//! Invariants
+//!  SSEDATA-1. The text of a record never ends an event. Test: `text_stays_in_its_event`.
+//!  SSEDATA-2. An event does not change the text of a record, except for the line ends in
+//!      [`Encoding::LenientText`]. Test: `events_keep_every_text` in tests/http.rs.
+
+use std::fmt::Write;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::frontend::{Chunk, Cutoff, Encoder, RecordView};
+
+use super::Subscription;
+use crate::http::durable::headers::content_type_of;
+use crate::http::durable::offset::Offset;
+
+/// How the records of a chunk become the data of an event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Encoding {
+    /// A JSON array.
+    Json,
+    /// The text itself. It must be UTF-8 without `\r`, which an event cannot carry.
+    Text,
+    /// Text in which `\r\n` is accepted too, and arrives as `\n`. The protocol's conformance suite
+    /// requires that, so it is used for reads from the beginning.
+    LenientText,
+    Base64,
+}
+
+impl Encoding {
+    /// The encoding for a stream, as long as its records allow it.
+    pub(super) fn preferred(info: &StreamInfo, subscription: &Subscription) -> Encoding {
+        let (kind, _) = content_type_of(&info.settings).split_once('/').unwrap_or_default();
+        if info.settings.is_json() {
+            Encoding::Json
+        } else if !kind.eq_ignore_ascii_case("text") {
+            Encoding::Base64
+        } else if subscription.is_from_beginning {
+            Encoding::LenientText
+        } else {
+            Encoding::Text
+        }
+    }
+
+    /// Whether an event with this encoding delivers `records` intact.
+    fn can_carry(self, records: &[u8]) -> bool {
+        let has_no_return = |text: &str| !text.contains('\r');
+        match self {
+            Encoding::Json | Encoding::Base64 => true,
+            Encoding::Text => str::from_utf8(records).is_ok_and(has_no_return),
+            Encoding::LenientText => {
+                str::from_utf8(records).is_ok_and(|text| text.split("\r\n").all(has_no_return))
+            }
+        }
+    }
+
+    /// Appends the type and the data of an event. Each line of the records gets a field of its own,
+    /// so that an empty line cannot end the event.
+    fn write_data(self, records: &[u8], event: &mut String) {
+        let data = match self {
+            Encoding::Json => format!("[{}]", String::from_utf8_lossy(records)),
+            Encoding::Text | Encoding::LenientText => String::from_utf8_lossy(records).into_owned(),
+            Encoding::Base64 => BASE64_STANDARD.encode(records),
+        };
+
+        event.push_str("event: data\n");
+        for line in data.replace("\r\n", "\n").split(['\n', '\r']) {
+            // Clients drop one space at the start of a field.
+            let padding = if line.starts_with(' ') { " " } else { "" };
+            // Writing to a string cannot fail.
+            let _ = writeln!(event, "data:{padding}{line}");
+        }
+        event.push('\n');
+    }
+}
+
+impl Encoder for Encoding {
+    fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
+        output.extend_from_slice(record.bytes);
+    }
+
+    fn separator(&self) -> &[u8] {
+        if *self == Encoding::Json { b"," } else { b"" }
+    }
+
+    /// Replaces the joined records by their event. A chunk without records stays empty.
+    fn finish(&self, chunk: &mut Chunk) {
+        let Some(offset) = Offset::after(chunk) else { return };
+        if !self.can_carry(&chunk.bytes) {
+            chunk.cutoff = Some(Cutoff::Unencodable);
+            return;
+        }
+
+        // The data event has an id too, because the connection may break before the control event.
+        let mut event = format!("id:{offset}\n");
+        self.write_data(&chunk.bytes, &mut event);
+        chunk.bytes = event.into_bytes();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// SSEDATA-1.
+    #[test]
+    fn text_stays_in_its_event() {
+        let event = |encoding: Encoding, records: &str| {
+            let mut text = String::new();
+            encoding.write_data(records.as_bytes(), &mut text);
+            text
+        };
+        assert_eq!(
+            event(Encoding::Text, "a\r\n\r\nevent: control\r b"),
+            "event: data\ndata:a\ndata:\ndata:event: control\ndata:  b\n\n"
+        );
+        assert_eq!(event(Encoding::Json, "1,\n2"), "event: data\ndata:[1,\ndata:2]\n\n");
+        assert_eq!(event(Encoding::Base64, "a"), "event: data\ndata:YQ==\n\n");
+        assert_eq!(event(Encoding::Text, ""), "event: data\ndata:\n\n");
+    }
+
+    /// SSEDATA-2.
+    #[test]
+    fn some_texts_would_change() {
+        let half_a_character = &"é".as_bytes()[..1];
+        for encoding in [Encoding::Text, Encoding::LenientText] {
+            for text in ["", "\n", "a\n\n é\u{1f600}\0"] {
+                assert!(encoding.can_carry(text.as_bytes()), "{text:?}");
+            }
+            for text in [&b"\r"[..], b"a\r\r\n", b"\n\ra", b"a\xff", half_a_character] {
+                assert!(!encoding.can_carry(text), "{text:?}");
+            }
+        }
+        assert!(!Encoding::Text.can_carry(b"a\r\nb\r\n"));
+        assert!(Encoding::LenientText.can_carry(b"a\r\nb\r\n"));
+    }
+}

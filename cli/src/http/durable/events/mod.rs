@@ -1,0 +1,180 @@
+//! `live=sse`: sends records as server-sent events, as they are committed.
+//!
+//! Each data event with records is followed by a control event with the next offset.
+//!
+//! Invariants
+//!  SSE-1. The records that close a stream reach its live readers before the end.
+//!      Test: `a_reader_gets_the_last_records` in tests/http.rs.
+//!  SSE-2. An `EventSource` that reconnects gets each record once: the id of an event is the offset
+//!      after it. Test: `an_event_source_comes_back` in tests/http.rs.
+//!
+//! Bounds: a response lasts at most [`DURATION_MAX`]. Then the client reconnects.
+
+mod encoding;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::header::CACHE_CONTROL;
+use axum::http::{HeaderValue, StatusCode};
+use bytes::Bytes;
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::frontend::{
+    Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Permission, Permissions, StreamUse,
+};
+use futures_util::stream;
+use serde_json::json;
+use tokio::time::Instant;
+
+use self::encoding::Encoding;
+use super::cursor;
+use super::headers::Continuation;
+use super::offset::Offset;
+use crate::http::common::response::{self, Resumable};
+use crate::http::common::{Context, Reply, renewal_interval};
+
+const DURATION_MAX: Duration = Duration::from_secs(60);
+/// A response ends up to this much earlier, so that not all clients reconnect at once.
+const JITTER_SECONDS: u64 = 10;
+/// The bytes of records in one data event.
+const EVENT_BYTES: usize = 64 << 10;
+/// A comment, which clients ignore. Writing it reveals a client that has gone.
+const KEEP_ALIVE: &[u8] = b":\n\n";
+
+/// What a client has requested.
+pub(super) struct Subscription {
+    pub(super) start: Offset,
+    /// The cursor in the request.
+    pub(super) cursor: Option<u64>,
+    /// Whether the URL has the offset `-1`, even if `start` is later after a reconnect.
+    pub(super) is_from_beginning: bool,
+    /// Whether the client is an `EventSource` that has received events before.
+    pub(super) is_reconnect: bool,
+}
+
+pub(super) async fn respond(
+    context: &Context<'_>,
+    info: &StreamInfo,
+    subscription: Subscription,
+) -> Reply {
+    let from = subscription.start.sequence();
+    let jitter = Duration::from_secs(cursor::random_below(JITTER_SECONDS));
+    let mut events = EventStream {
+        permissions: context.permissions.clone(),
+        reader: context.reader(info, from, Encoding::preferred(info, &subscription)),
+        first_chunk: None,
+        offset: subscription.start,
+        cursor: cursor::after(subscription.cursor),
+        deadline: Instant::now() + DURATION_MAX - jitter,
+        has_ended: false,
+    };
+
+    // The head of the response announces the encoding, so the first records decide on it.
+    let mut first_chunk = events.next_chunk().await?;
+    if first_chunk.as_deref().is_some_and(is_unencodable) {
+        events.reader = context.reader(info, from, Encoding::Base64);
+        first_chunk = events.next_chunk().await?;
+    }
+
+    let is_over = first_chunk.as_ref().is_some_and(|chunk| chunk.records == 0 && chunk.is_closed);
+    if subscription.is_reconnect && is_over {
+        // Only 204 stops an `EventSource`. It would reconnect after any other success.
+        let continuation = Continuation { offset: subscription.start, is_closed: true };
+        let mut response = continuation.into_response(StatusCode::NO_CONTENT);
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        return Ok(response);
+    }
+
+    events.first_chunk = first_chunk;
+    let encoding = *events.reader.encoder();
+    let mut response = response::events(stream::unfold(events, |mut events| async {
+        let event = events.next_event().await?;
+        Some((event, events))
+    }));
+    response.extensions_mut().insert(Resumable);
+    if encoding == Encoding::Base64 {
+        let headers = response.headers_mut();
+        headers.insert("stream-sse-data-encoding", HeaderValue::from_static("base64"));
+    }
+    Ok(response)
+}
+
+fn is_unencodable(chunk: &Chunk) -> bool {
+    chunk.cutoff == Some(Cutoff::Unencodable)
+}
+
+/// The body of one response.
+struct EventStream {
+    permissions: Permissions,
+    reader: ChunkReader<Encoding>,
+    /// The chunk that was read before the head was sent. Even without records, it gets a control
+    /// event, so that the client learns its offset.
+    first_chunk: Option<Arc<Chunk>>,
+    /// The offset after the records that were sent.
+    offset: Offset,
+    cursor: u64,
+    /// When the response ends, if no records are waiting.
+    deadline: Instant,
+    /// Whether the client has received the end of the closed stream.
+    has_ended: bool,
+}
+
+impl EventStream {
+    /// The next data event. `None` if no records have arrived in time.
+    async fn next_chunk(&mut self) -> Result<Option<Arc<Chunk>>, ChunkError> {
+        let renewal = Instant::now() + renewal_interval(self.reader.info());
+        self.reader.follow(ChunkRequest::new(EVENT_BYTES), renewal.min(self.deadline)).await
+    }
+
+    /// The next events for the client. `None` ends the response.
+    ///
+    /// Errors end it too. Unless the stream is closed, the client reconnects, and gets the reason
+    /// as the status of that request.
+    async fn next_event(&mut self) -> Option<Bytes> {
+        if self.has_ended {
+            return None;
+        }
+        let chunk = match self.first_chunk.take() {
+            Some(chunk) => Some(chunk),
+            None => self.next_chunk().await.ok()?,
+        };
+        // The client's next request begins with these records, and so gets base64.
+        if chunk.as_deref().is_some_and(is_unencodable) {
+            return None;
+        }
+        if !self.permissions.allows(Permission::Read, &self.reader.info().name) {
+            return None;
+        }
+
+        let Some(chunk) = chunk else { return self.keep_alive().await };
+        self.offset = Offset::after(&chunk).unwrap_or(self.offset);
+        self.has_ended = chunk.is_closed;
+        let control = self.control_event(&chunk);
+        self.reader.with_trailer(chunk, control.as_bytes()).await.ok()
+    }
+
+    /// Renews the stream while no records arrive. `None` ends the response.
+    async fn keep_alive(&self) -> Option<Bytes> {
+        if Instant::now() >= self.deadline {
+            return None;
+        }
+        self.reader.streams().look_again(self.reader.info(), StreamUse::Read).await.ok()?;
+        Some(Bytes::from_static(KEEP_ALIVE))
+    }
+
+    /// The event that reports the state of the stream after `chunk`.
+    fn control_event(&mut self, chunk: &Chunk) -> String {
+        let offset = self.offset.to_string();
+        let mut control = json!({"streamNextOffset": offset});
+        if chunk.is_closed {
+            control["streamClosed"] = true.into();
+        } else {
+            self.cursor = self.cursor.max(cursor::current());
+            control["streamCursor"] = self.cursor.to_string().into();
+        }
+        if chunk.is_at_end {
+            control["upToDate"] = true.into();
+        }
+        format!("id:{offset}\nevent: control\ndata:{control}\n\n")
+    }
+}

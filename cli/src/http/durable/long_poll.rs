@@ -1,0 +1,122 @@
+//! `live=long-poll`: a read that waits until the stream has records after its offset.
+//!
+//! Bounds: a poll waits for at most [`WAIT_MAX`]. Then the client polls again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header::CACHE_CONTROL;
+use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
+use cairnlog_replication::frontend::{
+    Chunk, ChunkReader, ChunkRequest, MemoryBudget, Permission, StreamUse,
+};
+use tokio::time::Instant;
+
+use super::catch_up::{BodyFormat, CatchUp};
+use super::cursor;
+use super::headers::{CURSOR, Continuation, TRUE, UP_TO_DATE};
+use crate::http::common::response::header_value;
+use crate::http::common::{Context, Refusal, Reply, renewal_interval};
+
+const WAIT_MAX: Duration = Duration::from_secs(20);
+/// The first poll of a client ends sooner. It gives the client a cursor, by which caches tell the
+/// next polls apart, and some clients wait only 1 s for it.
+const FIRST_WAIT_MAX: Duration = Duration::from_millis(800);
+/// The longest record that the waiting read returns. A longer one is read again, in chunks.
+const RECORD_BYTES_MAX: usize = 64 << 10;
+
+/// How the wait of a poll has ended.
+enum Wakeup {
+    /// The stream has new records. Unless the chunk is at the end, it has only some, or none.
+    Records(Arc<Chunk>),
+    /// The time is over, or the stream was closed.
+    NoRecords { is_closed: bool },
+}
+
+/// Waits for records, and responds with them. `client_cursor` is the cursor in the request.
+pub(super) async fn respond(
+    context: &Context<'_>,
+    read: CatchUp,
+    client_cursor: Option<u64>,
+) -> Reply {
+    let wait = if client_cursor.is_some() { WAIT_MAX } else { FIRST_WAIT_MAX };
+    let deadline = Instant::now() + wait;
+    let from = read.start.sequence();
+    let mut reader = context.reader(&read.info, from, BodyFormat::of(&read.info));
+    reader.set_caught_up(from >= read.info.sequences.end);
+    reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
+
+    match wait_for_records(context, &mut reader, deadline).await? {
+        Wakeup::Records(chunk) => {
+            let response = respond_with_records(context, read, &reader, chunk).await?;
+            Ok(with_poll_headers(response, client_cursor, "private, no-cache"))
+        }
+        Wakeup::NoRecords { is_closed } => {
+            let continuation = Continuation { offset: read.start, is_closed };
+            let mut response = continuation.into_response(StatusCode::NO_CONTENT);
+            response.headers_mut().insert(UP_TO_DATE, TRUE);
+            Ok(with_poll_headers(response, client_cursor, "no-store"))
+        }
+    }
+}
+
+async fn wait_for_records(
+    context: &Context<'_>,
+    reader: &mut ChunkReader<BodyFormat>,
+    deadline: Instant,
+) -> Result<Wakeup, Refusal> {
+    let request = ChunkRequest::new(MemoryBudget::UNCOUNTED_BYTES_MAX)
+        .with_header(reader.encoder().opening());
+    loop {
+        let renewal = Instant::now() + renewal_interval(reader.info());
+        let chunk = reader.follow(request, deadline.min(renewal)).await?;
+        context.permissions.check(Permission::Read, &reader.info().name)?;
+
+        if let Some(chunk) = chunk {
+            if chunk.records > 0 || !chunk.is_at_end {
+                return Ok(Wakeup::Records(chunk));
+            }
+            if chunk.is_closed {
+                return Ok(Wakeup::NoRecords { is_closed: true });
+            }
+        }
+        if Instant::now() >= deadline {
+            return Ok(Wakeup::NoRecords { is_closed: false });
+        }
+        context.streams.look_again(reader.info(), StreamUse::Read).await?;
+    }
+}
+
+/// Sends the chunk if it has all new records. Otherwise responds like a read that has not waited.
+async fn respond_with_records(
+    context: &Context<'_>,
+    mut read: CatchUp,
+    reader: &ChunkReader<BodyFormat>,
+    chunk: Arc<Chunk>,
+) -> Reply {
+    if !chunk.is_at_end {
+        read.info = context.streams.look_again(&read.info, StreamUse::Look).await?;
+        return read.respond(context, &HeaderMap::new()).await;
+    }
+
+    // The chunk shows the new end of the stream, which saves a lookup.
+    read.info.sequences.end = chunk.next_sequence;
+    read.info.is_closed = chunk.is_closed;
+    if let Some(last) = chunk.last_record {
+        read.info.last_lsn = last.lsn;
+    }
+    let body = reader.with_trailer(chunk, reader.encoder().closing()).await?;
+    Ok(read.respond_with(context.streams, body))
+}
+
+fn with_poll_headers(
+    mut response: Response<Body>,
+    client_cursor: Option<u64>,
+    cache_control: &'static str,
+) -> Response<Body> {
+    let headers = response.headers_mut();
+    headers.insert(CURSOR, header_value(cursor::after(client_cursor)));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static(cache_control));
+    response
+}

@@ -1,0 +1,46 @@
+//! Keeps the clients of idempotent producers from retrying a refusal that no retry cures.
+//!
+//! These clients take 403 for a newer epoch, and 409 for a gap in their requests unless the
+//! response says otherwise. They retry both without end. So such refusals are adjusted, wherever in
+//! the server they arise.
+
+use axum::body::Body;
+use axum::http::{HeaderMap, HeaderValue, Response, StatusCode};
+
+use super::headers::{PRODUCER_EPOCH, PRODUCER_EXPECTED_SEQ, PRODUCER_RECEIVED_SEQ, PRODUCER_SEQ};
+
+/// What is kept of a producer's request until its response is ready.
+pub(in crate::http) struct ProducerRequest {
+    /// The value of `Producer-Seq`.
+    number: Option<HeaderValue>,
+}
+
+impl ProducerRequest {
+    /// `None` if the request is not from an idempotent producer.
+    pub(in crate::http) fn of(request: &HeaderMap) -> Option<ProducerRequest> {
+        if !request.contains_key("producer-id") {
+            return None;
+        }
+        Some(ProducerRequest { number: request.get(PRODUCER_SEQ).cloned() })
+    }
+
+    /// Changes a refusal that has nothing to do with the producer's epoch or numbers, so that the
+    /// client does not retry it.
+    pub(in crate::http) fn prevent_retries(self, response: &mut Response<Body>) {
+        let status = response.status();
+        let headers = response.headers_mut();
+        match status {
+            StatusCode::CONFLICT if !headers.contains_key(PRODUCER_EXPECTED_SEQ) => {
+                if let Some(number) = self.number {
+                    headers.insert(PRODUCER_EXPECTED_SEQ, number.clone());
+                    headers.insert(PRODUCER_RECEIVED_SEQ, number);
+                }
+            }
+            StatusCode::FORBIDDEN if !headers.contains_key(PRODUCER_EPOCH) => {
+                headers.insert("www-authenticate", HeaderValue::from_static("Bearer"));
+                *response.status_mut() = StatusCode::UNAUTHORIZED;
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Parses the query of a read.
+
+use axum::http::Uri;
+
+use super::offset::Start;
+use crate::http::common::Refusal;
+use crate::http::common::request::query_pairs;
+
+/// How a read waits for new records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LiveMode {
+    LongPoll,
+    Events,
+}
+
+/// The query of a read. Unknown fields are ignored.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Query {
+    pub(super) start: Option<Start>,
+    /// `None` for a read that does not wait.
+    pub(super) live: Option<LiveMode>,
+    /// The cursor of the client's previous response.
+    pub(super) cursor: Option<u64>,
+}
+
+impl Query {
+    pub(super) fn parse(uri: &Uri) -> Result<Query, Refusal> {
+        let mut query = Query::default();
+        for (name, text) in query_pairs(uri) {
+            match name.as_str() {
+                "offset" => match Start::parse(&text) {
+                    Some(start) if query.start.is_none() => query.start = Some(start),
+                    _ => {
+                        return Err(Refusal::bad_request(format!(
+                            "offset: {text:?} is none that this server gave, nor -1 or now"
+                        )));
+                    }
+                },
+                "live" => match text.as_str() {
+                    "long-poll" => query.live = Some(LiveMode::LongPoll),
+                    "sse" => query.live = Some(LiveMode::Events),
+                    _ => return Err(Refusal::bad_request("live: use long-poll or sse")),
+                },
+                // A cursor that is not a number comes from another server, and is ignored.
+                "cursor" => query.cursor = text.parse().ok(),
+                _ => {}
+            }
+        }
+
+        if query.live.is_some() && query.start.is_none() {
+            return Err(Refusal::bad_request("live: it needs an offset"));
+        }
+        Ok(query)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queries_are_checked() {
+        let parse = |query: &str| Query::parse(&format!("/v1/stream/a?{query}").parse().unwrap());
+        assert_eq!(parse("offset=-1&foo=bar").unwrap().start, Some(Start::Beginning));
+        assert_eq!(parse("offset=%2D1&live=sse&cursor=7").unwrap().cursor, Some(7));
+        for wrong in [
+            "offset=",
+            "offset=a&offset=b",
+            "offset=-1&offset=-1",
+            "live=sse",
+            "offset=now&live=yes",
+        ] {
+            parse(wrong).expect_err(wrong);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! Writes the text format of Prometheus, version 0.0.4.
+//!
+//! Invariants
+//!  EXPOSITION-1. The samples of a metric are together, after one HELP and one TYPE line. A scraper
+//!      would refuse anything else. Test: `samples_are_together`.
+//!  EXPOSITION-2. No label value or help text can end its line, or its label.
+//!      Test: `texts_are_escaped`.
+
+use std::fmt::{Display, Write};
+
+/// The prefix of every metric's name.
+const PREFIX: &str = "cairnlog_";
+
+/// A label of a sample.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Label<'a> {
+    name: &'static str,
+    value: &'a str,
+}
+
+impl<'a> Label<'a> {
+    pub(super) fn new(name: &'static str, value: &'a str) -> Label<'a> {
+        Label { name, value }
+    }
+}
+
+/// Collects samples in any order, and groups them by metric.
+#[derive(Debug, Default)]
+pub(super) struct Exposition {
+    /// In the order of their first samples.
+    families: Vec<Family>,
+}
+
+/// The lines of one metric.
+#[derive(Debug)]
+struct Family {
+    name: String,
+    text: String,
+}
+
+impl Exposition {
+    /// Adds a sample. A metric whose name ends in `_total` is a counter, and any other a gauge.
+    pub(super) fn add(
+        &mut self,
+        name: &str,
+        help: &str,
+        labels: &[Label<'_>],
+        value: impl Display,
+    ) {
+        let labels = format_labels(labels);
+        let family = self.family(name, help);
+        // Writing to a string cannot fail.
+        let _ = writeln!(family.text, "{PREFIX}{name}{labels} {value}");
+    }
+
+    pub(super) fn into_text(self) -> String {
+        self.families.into_iter().map(|family| family.text).collect()
+    }
+
+    /// The family with this name, which is added if it is new.
+    fn family(&mut self, name: &str, help: &str) -> &mut Family {
+        if let Some(index) = self.families.iter().position(|family| family.name == name) {
+            return &mut self.families[index];
+        }
+
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        let help = escape(help);
+        let text = format!("# HELP {PREFIX}{name} {help}\n# TYPE {PREFIX}{name} {kind}\n");
+        self.families.push(Family { name: name.to_owned(), text });
+        self.families.last_mut().expect("a family was just added")
+    }
+}
+
+fn format_labels(labels: &[Label<'_>]) -> String {
+    if labels.is_empty() {
+        return String::new();
+    }
+    let pairs: Vec<String> = labels
+        .iter()
+        .map(|label| format!("{}=\"{}\"", label.name, escape(label.value).replace('"', "\\\"")))
+        .collect();
+    format!("{{{}}}", pairs.join(","))
+}
+
+fn escape(text: &str) -> String {
+    text.replace('\\', "\\\\").replace('\n', "\\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_are_together() {
+        let mut exposition = Exposition::default();
+        exposition.add("x_total", "How often.", &[Label::new("node", "1")], u64::MAX);
+        exposition.add("y_seconds", "How long.", &[], 0.25);
+        exposition.add(
+            "x_total",
+            "How often.",
+            &[Label::new("node", "2"), Label::new("log", "3")],
+            1,
+        );
+        let expected = "# HELP cairnlog_x_total How often.\n\
+                        # TYPE cairnlog_x_total counter\n\
+                        cairnlog_x_total{node=\"1\"} 18446744073709551615\n\
+                        cairnlog_x_total{node=\"2\",log=\"3\"} 1\n\
+                        # HELP cairnlog_y_seconds How long.\n\
+                        # TYPE cairnlog_y_seconds gauge\n\
+                        cairnlog_y_seconds 0.25\n";
+        assert_eq!(exposition.into_text(), expected);
+    }
+
+    #[test]
+    fn texts_are_escaped() {
+        let mut exposition = Exposition::default();
+        exposition.add("x", "A \"b\"\\\n.", &[Label::new("name", "a\"b\\c\nd")], 1);
+        let expected = "# HELP cairnlog_x A \"b\"\\\\\\n.\n\
+                        # TYPE cairnlog_x gauge\n\
+                        cairnlog_x{name=\"a\\\"b\\\\c\\nd\"} 1\n";
+        assert_eq!(exposition.into_text(), expected);
+    }
+}

@@ -1,0 +1,117 @@
+//! The last minutes of a node: its throughput, and the latency of the appends that it has made as
+//! the leader.
+//!
+//! Bounds: [`SAMPLES_MAX`] samples.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use cairnlog_replication::events::now_ms;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::Observed;
+use crate::health::{Growth, highest, replicas_of};
+
+/// The time between two samples.
+pub(super) const INTERVAL: Duration = Duration::from_secs(1);
+const SAMPLES_MAX: usize = 300;
+
+/// The newest samples of a node.
+#[derive(Debug, Default)]
+pub(super) struct History(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Oldest first.
+    samples: VecDeque<Sample>,
+    record_growth: Growth,
+    byte_growth: Growth,
+}
+
+/// One interval. Throughput is the sum over all logs, and latency is that of the slowest log.
+#[derive(Debug)]
+struct Sample {
+    records: u64,
+    bytes: u64,
+    append_p50_ms: Option<f64>,
+    append_p99_ms: Option<f64>,
+}
+
+impl History {
+    /// Adds a sample for the time since the previous call.
+    pub(super) fn sample(&self, observed: &Observed) {
+        let replicas = replicas_of(&observed.status);
+        let mut commit_lsns = BTreeMap::new();
+        for replica in replicas.iter().filter(|replica| replica.is_open()) {
+            if let Some(lsn) = replica.status["commit_lsn"].as_u64() {
+                commit_lsns.insert(replica.log, lsn);
+            }
+        }
+        let written_bytes = written_bytes(observed);
+        let statuses: Vec<&Value> = replicas.iter().map(|replica| replica.status).collect();
+
+        let mut state = self.0.lock();
+        let sample = Sample {
+            records: state.record_growth.advance(commit_lsns),
+            bytes: state.byte_growth.advance(written_bytes),
+            append_p50_ms: highest(&statuses, "append_p50_ms"),
+            append_p99_ms: highest(&statuses, "append_p99_ms"),
+        };
+        if state.samples.len() == SAMPLES_MAX {
+            state.samples.pop_front();
+        }
+        state.samples.push_back(sample);
+    }
+
+    /// One list for each field of the samples, oldest first.
+    pub(super) fn to_json(&self) -> Value {
+        let state = self.0.lock();
+        let series =
+            |field: fn(&Sample) -> Value| state.samples.iter().map(field).collect::<Value>();
+        json!({
+            "end_ms": now_ms(),
+            "interval_ms": u64::try_from(INTERVAL.as_millis()).unwrap_or(u64::MAX),
+            "records": series(|sample| sample.records.into()),
+            "bytes": series(|sample| sample.bytes.into()),
+            "append_p50_ms": series(|sample| sample.append_p50_ms.into()),
+            "append_p99_ms": series(|sample| sample.append_p99_ms.into()),
+        })
+    }
+}
+
+/// The bytes that each log has written so far.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a count")]
+fn written_bytes(observed: &Observed) -> BTreeMap<u32, u64> {
+    let mut bytes_by_log = BTreeMap::new();
+    for counts in &observed.counts {
+        let counter = counts.counters.iter().find(|counter| counter.name == "batch_bytes_total");
+        if let Some(counter) = counter {
+            bytes_by_log.insert(counts.log, counter.value as u64);
+        }
+    }
+    bytes_by_log
+}
+
+#[cfg(test)]
+mod tests {
+    use cairnlog_replication::Status;
+
+    use super::*;
+
+    #[test]
+    fn samples_have_rates_and_latencies() {
+        let history = History::default();
+        let mut status = Status::default();
+        status.log_id = Some(1);
+        status.counters = vec![("batch_bytes_total", "", 0.0)];
+        history.sample(&status.clone().into());
+        status.commit_lsn = 500;
+        status.append_p99_ms = Some(1.5);
+        status.counters = vec![("batch_bytes_total", "", 4096.0)];
+        history.sample(&status.into());
+        let json = history.to_json();
+        assert_eq!((&json["records"], &json["bytes"][1]), (&json!([0, 500]), &json!(4096)));
+        assert_eq!(json["append_p99_ms"], json!([null, 1.5]));
+    }
+}

@@ -1,0 +1,247 @@
+//! The metrics that are fields of the status. Their names are an interface for dashboards and
+//! alerts.
+//!
+//! Units: seconds, bytes and LSNs. True and false are 1 and 0.
+
+use serde_json::Value;
+
+use self::Source::{Field, IsSet, Millis};
+
+/// A metric, and where its value is in an object of the status.
+pub(super) struct Metric {
+    pub(super) name: &'static str,
+    pub(super) help: &'static str,
+    source: Source,
+}
+
+/// A JSON pointer to a field, and how the field becomes the value of a metric.
+enum Source {
+    /// A number or a boolean, as it is.
+    Field(&'static str),
+    /// Milliseconds, which become seconds.
+    Millis(&'static str),
+    /// Whether the field is not `null`.
+    IsSet(&'static str),
+}
+
+impl Metric {
+    /// The value of the metric for `object`. `None` if the metric is left out, because its field is
+    /// missing or has no value.
+    pub(super) fn value_in(&self, object: &Value) -> Option<String> {
+        match self.source {
+            Field(pointer) => match object.pointer(pointer)? {
+                Value::Null => None,
+                Value::Bool(flag) => Some(u8::from(*flag).to_string()),
+                number => Some(number.to_string()),
+            },
+            Millis(pointer) => {
+                // Exact up to 2^53 milliseconds.
+                let milliseconds = object.pointer(pointer)?.as_f64()?;
+                Some((milliseconds / 1000.0).to_string())
+            }
+            IsSet(pointer) => {
+                let is_set = !object.pointer(pointer)?.is_null();
+                Some(u8::from(is_set).to_string())
+            }
+        }
+    }
+}
+
+/// For the status of each log.
+pub(super) const LOG_METRICS: &[Metric] = &[
+    Metric { name: "node_id", source: Field("/node_id"), help: "Number of this node." },
+    Metric {
+        name: "live",
+        source: Field("/live"),
+        help: "Whether the storage and the threads of this node work.",
+    },
+    Metric { name: "ready", source: Field("/ready"), help: "Whether this node can serve clients." },
+    Metric {
+        name: "forming",
+        source: Field("/forming"),
+        help: "Whether the cluster is still being created.",
+    },
+    Metric {
+        name: "degraded",
+        source: Field("/degraded"),
+        help: "Whether records are stored on fewer nodes than usual.",
+    },
+    Metric {
+        name: "refuses",
+        source: IsSet("/refuses_because"),
+        help: "Whether the log refuses records, for example on a full disk.",
+    },
+    Metric {
+        name: "lacks_records",
+        source: IsSet("/missing_lsn"),
+        help: "Whether records that were durable on this node are damaged or lost.",
+    },
+    Metric {
+        name: "epoch",
+        source: Field("/epoch"),
+        help: "Highest epoch that this node has promised.",
+    },
+    Metric { name: "first_lsn", source: Field("/first_lsn"), help: "Oldest record kept." },
+    Metric {
+        name: "commit_lsn",
+        source: Field("/commit_lsn"),
+        help: "Records below this LSN are durable on a majority.",
+    },
+    Metric {
+        name: "durable_lsn",
+        source: Field("/durable_lsn"),
+        help: "Records below this LSN are durable on this node.",
+    },
+    Metric { name: "end_lsn", source: Field("/end_lsn"), help: "LSN of the next record." },
+    Metric {
+        name: "log_bytes",
+        source: Field("/log_bytes"),
+        help: "Size of the log on the disk of this node.",
+    },
+    Metric {
+        name: "archive_packed_segments",
+        source: Field("/archive/packed"),
+        help: "Packed segments.",
+    },
+    Metric {
+        name: "archive_waiting_segments",
+        source: Field("/archive/waiting"),
+        help: "Old segments that are not packed.",
+    },
+    Metric {
+        name: "archive_bytes",
+        source: Field("/archive/bytes"),
+        help: "Length of the files of packed segments.",
+    },
+    Metric {
+        name: "archive_plain_bytes",
+        source: Field("/archive/plain_bytes"),
+        help: "Length of the plain files that they replace.",
+    },
+    Metric {
+        name: "archive_could_save_bytes",
+        source: Field("/archive/could_save_bytes"),
+        help: "About how much disk space packing all old segments would free.",
+    },
+    Metric {
+        name: "archive_fails",
+        source: IsSet("/archive/error"),
+        help: "Whether a segment cannot be packed.",
+    },
+    Metric {
+        name: "clock_ahead_seconds",
+        source: Millis("/clock_ahead_ms"),
+        help: "How far the clock of this node is ahead of that of most nodes.",
+    },
+    Metric {
+        name: "dates_ahead_seconds",
+        source: Millis("/dates_ahead_ms"),
+        help: "How far the newest record is dated ahead of now.",
+    },
+    Metric {
+        name: "at_risk_records",
+        source: Field("/at_risk_records"),
+        help: "Records that no majority has.",
+    },
+    Metric {
+        name: "at_risk_bytes",
+        source: Field("/at_risk_bytes"),
+        help: "Bytes of the log that no majority has.",
+    },
+    Metric {
+        name: "at_risk_seconds",
+        source: Millis("/at_risk_ms"),
+        help: "Time since a majority last had all records.",
+    },
+    Metric {
+        name: "failover_seconds",
+        source: Millis("/failover_ms"),
+        help: "Estimated time without appends if this node failed now.",
+    },
+    Metric {
+        name: "backup_age_seconds",
+        source: Millis("/backup/age_ms"),
+        help: "Time since the backup had every committed record.",
+    },
+    Metric {
+        name: "backup_end_lsn",
+        source: Field("/backup/end_lsn"),
+        help: "Records below this LSN are in the backup.",
+    },
+    Metric {
+        name: "backup_fails",
+        source: IsSet("/backup/error"),
+        help: "Whether the backup cannot be written or read.",
+    },
+    Metric { name: "streams", source: Field("/streams/streams"), help: "Number of streams." },
+    Metric {
+        name: "stream_bytes",
+        source: Field("/streams/bytes"),
+        help: "Length of the records of all streams.",
+    },
+    Metric {
+        name: "stream_dead_bytes",
+        source: Field("/streams/dead_bytes"),
+        help: "Length of removed records in segments that other records need.",
+    },
+    Metric {
+        name: "stream_expiry_paused",
+        source: IsSet("/streams/expiry_paused_because"),
+        help: "Whether streams do not expire before `cairnlog stream resume-expiry`, as \
+            after a restore.",
+    },
+    Metric { name: "consumers", source: Field("/streams/consumers"), help: "Number of consumers." },
+    Metric {
+        name: "consumers_lag_records",
+        source: Field("/streams/lag"),
+        help: "Records that consumers have not processed.",
+    },
+];
+
+/// For each entry of `followers`.
+pub(super) const FOLLOWER_METRICS: &[Metric] = &[
+    Metric {
+        name: "follower_durable_lsn",
+        source: Field("/durable_lsn"),
+        help: "Records below this LSN are durable on the follower.",
+    },
+    Metric {
+        name: "follower_behind_bytes",
+        source: Field("/behind_bytes"),
+        help: "Bytes of the log that the follower does not have yet.",
+    },
+    Metric {
+        name: "follower_behind_seconds",
+        source: Millis("/behind_ms"),
+        help: "Time since the follower had the whole log.",
+    },
+    Metric {
+        name: "follower_in_service",
+        source: Field("/in_service"),
+        help: "Whether the ack level `all` waits for the follower.",
+    },
+    Metric {
+        name: "follower_connected",
+        source: Field("/connected"),
+        help: "Whether the follower is connected.",
+    },
+    Metric {
+        name: "follower_retained",
+        source: Field("/retained"),
+        help: "Whether this node still has the records that the follower needs next.",
+    },
+];
+
+/// For each entry of `streams.slowest_consumers`.
+pub(super) const CONSUMER_METRICS: &[Metric] = &[Metric {
+    name: "slow_consumer_lag_records",
+    source: Field("/lag"),
+    help: "Records that one of the ten slowest consumers has not processed.",
+}];
+
+/// For each entry of `certificates`.
+pub(super) const CERTIFICATE_METRICS: &[Metric] = &[Metric {
+    name: "certificate_end_seconds",
+    source: Millis("/ends_ms"),
+    help: "When the certificate ends, in seconds since 1970.",
+}];

@@ -1,0 +1,107 @@
+//! Tests of the metrics, and a status for the other tests of monitoring.
+
+use std::collections::BTreeSet;
+
+use cairnlog_replication::{FollowerStatus, Role, Status};
+
+use super::to_text;
+
+pub(in crate::http) fn leader() -> Status {
+    let follower = |node_id, connected| {
+        let mut follower = FollowerStatus::default();
+        follower.node_id = node_id;
+        follower.durable_lsn = 90;
+        follower.behind_bytes = 4096;
+        follower.behind_ms = 1500;
+        follower.in_service = true;
+        follower.connected = connected;
+        follower.retained = connected;
+        follower
+    };
+    let mut status = Status::default();
+    status.node_id = 1;
+    status.role = Role::Leader;
+    status.leader = Some(1);
+    status.epoch = 7;
+    status.members = vec![1, 2, 3];
+    status.failover_ms = Some(250);
+    status.first_lsn = 1;
+    status.commit_lsn = 91;
+    status.durable_lsn = 101;
+    status.end_lsn = 102;
+    status.is_live = true;
+    status.is_ready = true;
+    status.log_bytes = 1 << 20;
+    status.followers = vec![follower(2, true), follower(3, false)];
+    status.counters = vec![("appends_total", "Appends that were acknowledged.", 12.0)];
+    status.events = vec![("leads", 3), ("leader_lost", 0)];
+    status
+}
+
+#[test]
+fn a_leader_has_numbers() {
+    let text = to_text(&leader().into());
+    for line in [
+        "cairnlog_node_id 1",
+        "cairnlog_role{role=\"leader\"} 1",
+        "cairnlog_role{role=\"follower\"} 0",
+        "cairnlog_ready 1",
+        "cairnlog_degraded 0",
+        "cairnlog_refuses 0",
+        "cairnlog_commit_lsn 91",
+        "cairnlog_log_bytes 1048576",
+        "cairnlog_at_risk_records 11",
+        "cairnlog_at_risk_bytes 4096",
+        "cairnlog_at_risk_seconds 1.5",
+        "cairnlog_failover_seconds 0.25",
+        "cairnlog_follower_behind_seconds{node=\"2\"} 1.5",
+        "cairnlog_follower_connected{node=\"3\"} 0",
+        "# TYPE cairnlog_appends_total counter",
+        "cairnlog_appends_total 12",
+        "# TYPE cairnlog_events_total counter",
+        "cairnlog_events_total{event=\"leads\"} 3",
+        "cairnlog_events_total{event=\"leader_lost\"} 0",
+    ] {
+        assert!(text.lines().any(|found| found == line), "{line} in\n{text}");
+    }
+}
+
+#[test]
+fn consumers_with_colons_have_series_of_their_own() {
+    let slow = |stream: &str, consumer: &str| (Some(stream.to_owned()), consumer.to_owned(), 5);
+    let mut streams = cairnlog_replication::StreamsSummary::default();
+    streams.slowest = vec![slow("urn:x", "mail"), slow("urn", "x:mail")];
+    let mut status = leader();
+    status.streams = Some(streams);
+    let text = to_text(&status.into());
+    for labels in [r#"stream="urn:x",name="mail""#, r#"stream="urn",name="x:mail""#] {
+        let line = format!("slow_consumer_lag_records{{consumer=\"urn:x:mail\",{labels}}} 5\n");
+        assert!(text.contains(&line), "{line} in\n{text}");
+    }
+}
+
+/// Each line is a comment, or a sample of the family in the comments before it.
+#[test]
+fn the_page_has_the_form() {
+    let text = to_text(&leader().into());
+    let samples: Vec<_> = text.lines().filter_map(|line| line.rsplit_once(' ')).collect();
+    let names: BTreeSet<_> = samples.iter().map(|(name, _)| name).collect();
+    assert_eq!(names.len(), samples.len(), "a sample is there twice: {text}");
+    let mut family = String::new();
+    for line in text.lines() {
+        if let Some(rest) = line.strip_prefix("# ") {
+            let mut words = rest.splitn(3, ' ');
+            let word = words.next().unwrap();
+            let name = words.next().unwrap();
+            assert!(word == "HELP" || (word == "TYPE" && name == family), "{line}");
+            name.clone_into(&mut family);
+            continue;
+        }
+        let (name, value) = line.rsplit_once(' ').unwrap();
+        assert_eq!(name.split('{').next(), Some(&family[..]), "{line}");
+        assert!(value.parse::<f64>().is_ok(), "{line}");
+    }
+    let mut alone = leader();
+    alone.followers.clear();
+    assert!(!to_text(&alone.into()).contains("follower_"));
+}

@@ -1,0 +1,61 @@
+//! What a node reports about itself: probes, status, metrics, and its last minutes for the web UI.
+
+mod exposition;
+mod history;
+mod metrics;
+mod observed;
+pub(super) mod probes;
+
+use serde_json::Value;
+use tokio::time::sleep;
+
+use self::history::History;
+#[cfg(test)]
+pub(super) use self::metrics::tests::leader;
+pub(crate) use self::observed::Observed;
+pub(super) use self::observed::hide_stream_names;
+
+/// Gives access to the state of the node, whether its log is open or not.
+pub(super) struct Monitor {
+    observe: Box<dyn Fn() -> Observed + Send + Sync>,
+    recent_events: Box<dyn Fn() -> Vec<Value> + Send + Sync>,
+    history: History,
+}
+
+impl Monitor {
+    pub(super) fn new(
+        observe: impl Fn() -> Observed + Send + Sync + 'static,
+        recent_events: impl Fn() -> Vec<Value> + Send + Sync + 'static,
+    ) -> Monitor {
+        Monitor {
+            observe: Box::new(observe),
+            recent_events: Box::new(recent_events),
+            history: History::default(),
+        }
+    }
+
+    /// The node as it is now, including the names of streams.
+    pub(super) fn observe(&self) -> Observed {
+        (self.observe)()
+    }
+
+    pub(super) fn recent_events(&self) -> Vec<Value> {
+        (self.recent_events)()
+    }
+
+    /// Throughput and latency in the last minutes.
+    pub(super) fn history_json(&self) -> Value {
+        self.history.to_json()
+    }
+
+    /// Samples the node for its history, until the process ends.
+    pub(super) async fn record_history(&self) {
+        loop {
+            sleep(history::INTERVAL).await;
+            let observed = self.observe();
+            if observed.is_open {
+                self.history.sample(&observed);
+            }
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! A snapshot of a node, from which probes, status and metrics are made.
+
+use std::sync::{Arc, Weak};
+
+use cairnlog_replication::{LogStatus, Server, Status};
+use serde_json::{Value, json};
+
+/// Replaces each entry of `streams.overruled`, which names a stream.
+const OVERRULED: &str = "a limit of the log removes records that a stream would keep";
+/// Replaces `streams.held_back_because`, which names a stream.
+const HELD_BACK: &str = "an old record keeps removed records on the disk";
+
+/// A node at one moment.
+pub(crate) struct Observed {
+    /// While the log is being opened or closed, most fields are missing.
+    pub(in crate::http) status: Value,
+    pub(super) is_open: bool,
+    /// For each log, the metrics that are not fields of the status.
+    pub(super) counts: Vec<LogCounts>,
+    /// For the web UI, which requests the status of the other nodes through it.
+    pub(in crate::http) server: Weak<Server>,
+}
+
+/// The counters of one log.
+pub(super) struct LogCounts {
+    pub(super) log: u32,
+    pub(super) counters: Vec<Counter>,
+    pub(super) events: Vec<EventCount>,
+}
+
+pub(super) struct Counter {
+    pub(super) name: &'static str,
+    pub(super) help: &'static str,
+    pub(super) value: f64,
+}
+
+/// How often one kind of event has happened.
+pub(super) struct EventCount {
+    pub(super) kind: &'static str,
+    pub(super) count: u64,
+}
+
+impl LogCounts {
+    fn of(log: u32, status: &Status) -> LogCounts {
+        let counters = status.counters.iter().copied();
+        let events = status.events.iter().copied();
+        LogCounts {
+            log,
+            counters: counters.map(|(name, help, value)| Counter { name, help, value }).collect(),
+            events: events.map(|(kind, count)| EventCount { kind, count }).collect(),
+        }
+    }
+}
+
+impl From<Status> for Observed {
+    fn from(status: Status) -> Observed {
+        // The status of a node is that of log 1, and contains those of the further logs.
+        let mut counts = vec![LogCounts::of(1, &status)];
+        for LogStatus { entry, status, .. } in &status.logs {
+            counts.push(LogCounts::of(entry.number, status));
+        }
+        Observed { status: status.to_json(), is_open: true, counts, server: Weak::new() }
+    }
+}
+
+impl Observed {
+    /// A running server, as it is now.
+    pub(crate) fn of(server: &Arc<Server>) -> Observed {
+        Observed { server: Arc::downgrade(server), ..server.status().into() }
+    }
+
+    /// A node whose log is being opened or closed.
+    pub(crate) fn without_log(node_id: u64, reason: &str) -> Observed {
+        let status =
+            json!({"node_id": node_id, "live": true, "ready": false, "not_ready_because": reason});
+        Observed { status, is_open: false, counts: Vec::new(), server: Weak::new() }
+    }
+}
+
+/// Removes the names of streams from the status of a node, for a client that may not read them all.
+pub(in crate::http) fn hide_stream_names(status: &mut Value) {
+    if let Some(Value::Array(logs)) = status.get_mut("logs") {
+        for log in logs {
+            hide_stream_names(log);
+        }
+    }
+
+    let Some(Value::Object(streams)) = status.get_mut("streams") else { return };
+    streams.insert("oldest".to_owned(), Value::Null);
+    streams.insert("slowest_consumers".to_owned(), Value::Array(Vec::new()));
+    if let Some(Value::Array(overruled)) = streams.get_mut("overruled") {
+        overruled.fill(OVERRULED.into());
+    }
+    if let Some(Value::String(reason)) = streams.get_mut("held_back_because") {
+        HELD_BACK.clone_into(reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::health::NodeHealth;
+
+    #[test]
+    fn hidden_names_are_not_in_the_problems() {
+        let streams = json!({"overruled": ["retain_bytes removes records of salaries"],
+            "held_back_because": "stream salaries keeps the oldest segment"});
+        let mut node =
+            json!({"ready": true, "logs": [{"log": 2, "ready": true, "streams": streams}]});
+        hide_stream_names(&mut node);
+        let reported = NodeHealth::added_to(&node);
+        assert_eq!(reported["problems"][0]["kind"], "retention_overrules");
+        assert!(!reported.to_string().contains("salaries"), "{reported}");
+    }
+}

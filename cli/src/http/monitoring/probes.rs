@@ -1,0 +1,111 @@
+//! The responses of `/livez`, `/readyz`, `/status` and `/metrics`.
+//!
+//! Orchestrators act on the status codes. `/livez` fails if this process should be restarted,
+//! whatever the state of the other nodes. `/readyz` fails if this node should not receive clients.
+//!
+//! Invariants
+//!  PROBES-1. While the log is being opened or closed, `/livez` succeeds: a restart would only
+//!      begin that again. Test: `an_opening_log_is_live_and_not_ready`.
+
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+
+use super::{Observed, metrics};
+use crate::health::NodeHealth;
+
+const TEXT: &str = "text/plain; charset=utf-8";
+const EXPOSITION: &str = "text/plain; version=0.0.4; charset=utf-8";
+const JSON: &str = "application/json";
+
+/// The response to a probe.
+pub(in crate::http) struct Report {
+    code: StatusCode,
+    content_type: &'static str,
+    body: String,
+}
+
+impl Report {
+    fn line(code: StatusCode, text: &str) -> Report {
+        Report { code, content_type: TEXT, body: format!("{text}\n") }
+    }
+}
+
+impl IntoResponse for Report {
+    fn into_response(self) -> Response {
+        (self.code, [(CONTENT_TYPE, self.content_type)], self.body).into_response()
+    }
+}
+
+pub(in crate::http) fn livez(node: &Observed) -> Report {
+    if node.status["live"] == false {
+        let reason = "the storage or a thread of this node failed";
+        return Report::line(StatusCode::SERVICE_UNAVAILABLE, reason);
+    }
+    Report::line(StatusCode::OK, "live")
+}
+
+pub(in crate::http) fn readyz(node: &Observed) -> Report {
+    if node.status["ready"] == true {
+        return Report::line(StatusCode::OK, "ready");
+    }
+    let reason = node.status["not_ready_because"].as_str().unwrap_or("not ready");
+    Report::line(StatusCode::SERVICE_UNAVAILABLE, reason)
+}
+
+/// While the log is not open, the code 503 warns that most fields are missing.
+pub(in crate::http) fn status(node: &Observed) -> Report {
+    let code = if node.is_open { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    Report { code, content_type: JSON, body: format!("{}\n", NodeHealth::added_to(&node.status)) }
+}
+
+/// Never fails, because a scraper takes a node without metrics for dead.
+pub(in crate::http) fn metrics(node: &Observed) -> Report {
+    Report { code: StatusCode::OK, content_type: EXPOSITION, body: metrics::to_text(node) }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::http::monitoring::leader;
+
+    #[test]
+    fn probes_have_codes() {
+        let mut node = leader();
+        assert_eq!(livez(&node.clone().into()).code, 200);
+        assert_eq!(readyz(&node.clone().into()).code, 200);
+
+        node.is_ready = false;
+        node.not_ready_because = Some("no leader is heard".to_owned());
+        assert_eq!(livez(&node.clone().into()).code, 200);
+        let report = readyz(&node.clone().into());
+        assert_eq!(report.code, 503);
+        assert_eq!(report.body, "no leader is heard\n");
+
+        node.is_live = false;
+        assert_eq!(livez(&node.into()).code, 503);
+    }
+
+    /// PROBES-1.
+    #[test]
+    fn an_opening_log_is_live_and_not_ready() {
+        let node = Observed::without_log(3, "it opens");
+        assert_eq!(livez(&node).code, 200);
+        let report = readyz(&node);
+        assert_eq!(report.code, 503);
+        assert_eq!(report.body, "it opens\n");
+
+        let report = status(&node);
+        let status: Value = serde_json::from_str(&report.body).unwrap();
+        assert_eq!(report.code, 503);
+        assert_eq!(status["ready"], false);
+        assert_eq!(status["node_id"], 3);
+        assert_eq!(status["end_lsn"], json!(null));
+
+        let Report { code, body, .. } = metrics(&node);
+        assert!(code == 200 && body.contains("\ncairnlog_ready 0\n"), "{body}");
+        assert!(!body.contains("_lsn"), "an LSN of 0 would look like a lost log: {body}");
+    }
+}

@@ -1,0 +1,94 @@
+//! The static files of the web UI, which are compiled into the program.
+
+use axum::body::Body;
+use axum::http::{HeaderValue, Method, Response, StatusCode};
+
+use crate::http::common::Refusal;
+
+/// The web UI sends requests only to this server, and runs only its own files.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'";
+
+/// A file of this folder.
+pub(in crate::http) struct File {
+    name: &'static str,
+    content: &'static str,
+}
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => {
+        &[$(File { name: $name, content: include_str!($name) }),*]
+    };
+}
+
+const FILES: &[File] = files![
+    "api.js",
+    "append.js",
+    "chart.js",
+    "cluster.js",
+    "dom.js",
+    "format.js",
+    "icon.svg",
+    "index.html",
+    "page.css",
+    "page.js",
+    "record.js",
+    "records.js",
+    "stream.js",
+    "streams.js",
+    "text.js",
+    "token.js",
+];
+
+impl File {
+    /// The file at the path of a URL.
+    pub(in crate::http) fn at(path: &str) -> Option<&'static File> {
+        let name = if path == "/" { "index.html" } else { path.strip_prefix("/page/")? };
+        FILES.iter().find(|file| file.name == name)
+    }
+
+    pub(in crate::http) fn respond(&self, method: &Method) -> Response<Body> {
+        if method != Method::GET && method != Method::HEAD {
+            return Refusal::new(StatusCode::METHOD_NOT_ALLOWED, "use GET")
+                .with_header("allow", "GET, HEAD")
+                .into_response();
+        }
+
+        let mut response = Response::new(Body::from(self.content));
+        for (name, value) in [
+            ("content-type", self.content_type()),
+            ("content-security-policy", CONTENT_SECURITY_POLICY),
+            ("x-content-type-options", "nosniff"),
+            ("referrer-policy", "no-referrer"),
+            ("cross-origin-resource-policy", "same-origin"),
+            // The next request may reach another version of the server.
+            ("cache-control", "no-cache"),
+        ] {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        response
+    }
+
+    fn content_type(&self) -> &'static str {
+        match self.name.rsplit('.').next() {
+            Some("html") => "text/html; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "text/javascript; charset=utf-8",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_have_types() {
+        assert!(File::at("/").unwrap().content_type().starts_with("text/html"));
+        assert!(File::at("/page/page.js").unwrap().content_type().starts_with("text/javascript"));
+        assert!(File::at("/page/index.htm").is_none());
+        assert!(File::at("/page/../site.rs").is_none());
+    }
+}

@@ -1,0 +1,164 @@
+//! Appends records to one stream, or atomically to several.
+//!
+//! Bounds: an append to one stream is one batch, as in S2. An append to several has the limits of
+//! every request, and as many parts as it may have records.
+
+mod input;
+
+use std::mem;
+
+use axum::body::Body;
+use axum::http::{Request, StatusCode};
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::frontend::{Permission, Permissions, Receipt};
+use cairnlog_replication::{Ack, ClientError, StreamAppend, StreamError, StreamSettings};
+use serde_json::{Value, json};
+
+use self::input::{Input, Part, Parts};
+use super::errors::refusal_json;
+use super::records::{Format, RECORD_OVERHEAD_BYTES, position};
+use super::request::{JsonBody, check_log_route, json_body};
+use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX};
+use crate::http::common::{Context, Refusal, Reply, response};
+
+pub(super) async fn to_one_stream(
+    context: &Context<'_>,
+    name: &str,
+    request: Request<Body>,
+) -> Reply {
+    context.permissions.check(Permission::Append, name)?;
+    let format = Format::of(request.headers())?;
+    let JsonBody { value, received: _received } = json_body(context, request).await?;
+    let Some(Input { records, match_seq_num, fencing_token }) = value else {
+        return Err(Refusal::invalid("the body is empty: send {\"records\": [{\"body\": TEXT}]}"));
+    };
+    if fencing_token.is_some() {
+        return Err(Refusal::invalid("fencing_token: it is not supported: use match_seq_num"));
+    }
+    let records = input::decode(records, format)?;
+    check_batch(&records)?;
+
+    let mut append = StreamAppend::to(name).records(&records);
+    if let Some(expected) = match_seq_num {
+        append = append.expecting(expected);
+    }
+    let receipt = context.streams.append_with_receipt(&[append], Ack::default()).await?;
+
+    let acknowledgement = acknowledgements(&receipt).pop().unwrap_or_default();
+    Ok(response::json(StatusCode::OK, acknowledgement.to_string()))
+}
+
+/// Refuses a batch that is empty or too long. The parser has limited the number of records.
+fn check_batch(records: &[Vec<u8>]) -> Result<(), Refusal> {
+    let count = records.len();
+    let bytes: usize = records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum();
+    if count > 0 && bytes <= BATCH_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Refusal::invalid(format!(
+        "an append has 1 to {BATCH_RECORDS_MAX} records and at most {BATCH_BYTES_MAX} bytes, with \
+         {RECORD_OVERHEAD_BYTES} for each record: this one has {count} and {bytes}"
+    )))
+}
+
+pub(super) async fn to_several_streams(context: &Context<'_>, request: Request<Body>) -> Reply {
+    check_log_route(&request, "POST")?;
+    let format = Format::of(request.headers())?;
+    let JsonBody { value, received: _received } = json_body(context, request).await?;
+    let mut parts = match value {
+        Some(Parts(parts)) if !parts.is_empty() => parts,
+        _ => {
+            let message = "the body is empty: send a list of parts, one for each stream";
+            return Err(Refusal::invalid(message));
+        }
+    };
+
+    let mut records_of_parts = Vec::with_capacity(parts.len());
+    for part in &mut parts {
+        records_of_parts.push(input::decode(mem::take(&mut part.records), format)?);
+    }
+    let mut appends = Vec::with_capacity(parts.len());
+    for (part, records) in parts.iter().zip(&records_of_parts) {
+        appends.push(append_for(context.permissions, part, records)?);
+    }
+
+    let appended = context.streams.append_with_receipt(&appends, Ack::default()).await;
+    let receipt = appended.map_err(refusal_with_stream)?;
+    Ok(response::json(StatusCode::OK, Value::from(acknowledgements(&receipt)).to_string()))
+}
+
+/// The append for one part, with its decoded `records`, if the client has the permissions for it.
+fn append_for<'a>(
+    permissions: &Permissions,
+    part: &'a Part,
+    records: &'a [Vec<u8>],
+) -> Result<StreamAppend<'a>, Refusal> {
+    let stream = &part.stream;
+    let needs_append_permission =
+        !records.is_empty() || part.consumer.is_some() || part.match_seq_num.is_some();
+    if needs_append_permission {
+        permissions.check(Permission::Append, stream)?;
+    }
+
+    let mut append = StreamAppend::to(stream).records(records);
+    if let Some(expected) = part.match_seq_num {
+        append = append.expecting(expected);
+    }
+    if let Some(id) = &part.id {
+        append = append.claimed(id);
+    }
+    if part.create {
+        permissions.check(Permission::Manage, stream)?;
+        append = append.creating(StreamSettings::default());
+    }
+    match (&part.consumer, part.from, part.to) {
+        (None, None, None) => {}
+        (Some(consumer), Some(from), Some(to)) => {
+            permissions.check(Permission::Read, stream)?;
+            append = append.committing_from(consumer, from..to);
+        }
+        _ => return Err(Refusal::invalid("consumer, from and to belong together")),
+    }
+
+    if !needs_append_permission && !part.create {
+        return Err(Refusal::invalid(format!("the part for the stream {stream:?} does nothing")));
+    }
+    Ok(append)
+}
+
+/// The refusal for an error. If a condition has failed, its JSON also names the stream.
+fn refusal_with_stream(error: ClientError) -> Refusal {
+    let stream = match &error {
+        ClientError::Stream(
+            StreamError::Unexpected { name, .. }
+            | StreamError::Position { name, .. }
+            | StreamError::Claim { name, .. },
+        ) => name.clone(),
+        _ => return error.into(),
+    };
+
+    let refusal = Refusal::from(error);
+    let mut json = refusal_json(&refusal);
+    json["stream"] = stream.into();
+    refusal.with_json(json)
+}
+
+/// For each part of an append: where its records are, and the tail of its stream at the commit.
+///
+/// The append is stored, and an error would make the client send it again. So where the receipt
+/// lacks a time, new records get that of this node's clock, and an older tail gets 0.
+fn acknowledgements(receipt: &Receipt) -> Vec<Value> {
+    let time_ms = receipt.time_ms.unwrap_or_else(now_ms);
+    let mut acknowledgements = Vec::with_capacity(receipt.parts.len());
+    for part in &receipt.parts {
+        if part.sequences.is_empty() {
+            let tail = position(part.tail.next_sequence, part.tail.time_ms.unwrap_or(0));
+            acknowledgements.push(json!({"tail": tail}));
+        } else {
+            let start = position(part.sequences.start, time_ms);
+            let end = position(part.sequences.end, time_ms);
+            acknowledgements.push(json!({"start": start, "end": end, "tail": end}));
+        }
+    }
+    acknowledgements
+}

@@ -1,0 +1,150 @@
+//! `/v1/log/records`: reads the records of all streams with a prefix, in the order of the log, once
+//! or as events.
+//!
+//! Invariants
+//!  S2PREFIX-1. Every response and event reports the position after it, even if it has no records.
+//!      Otherwise the reader of a quiet prefix would scan the same part of the log again.
+//!      Test: `a_folder_is_followed` in tests/work.rs.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{Request, Response, StatusCode};
+use base64::Engine;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use bytes::Bytes;
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::frontend::{
+    MemoryBudget, Permission, Permissions, PrefixBatch, PrefixPosition, PrefixReader, PrefixRecord,
+};
+use futures_util::stream;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::errors::{error_event, refusal_json};
+use super::records::{Format, JsonRecord};
+use super::request::{QueryFields, check_log_route, wants_events};
+use super::{BATCH_BYTES_MAX, BATCH_RECORDS_MAX, PING_INTERVAL, WAIT_SECONDS_MAX};
+use crate::http::common::request::header;
+use crate::http::common::{Context, Refusal, Reply, response};
+
+pub(super) async fn get(context: &Context<'_>, request: Request<Body>) -> Reply {
+    check_log_route(&request, "GET")?;
+    let mut fields = QueryFields::of(request.uri());
+    let prefix = fields.take_text("prefix");
+    let after = fields.take_text("after").unwrap_or_default();
+    let wait_seconds = fields.take_number("wait")?.unwrap_or(0);
+    fields.finish()?;
+    let Some(prefix) = prefix else {
+        return Err(Refusal::invalid("prefix: it is missing. An empty one stands for all streams"));
+    };
+    context.permissions.check(Permission::Read, &prefix)?;
+
+    let headers = request.headers();
+    let wants_events = wants_events(headers)?;
+    let position = match header(headers, "last-event-id")? {
+        Some(id) if wants_events => decode_position(id)?,
+        _ => decode_position(&after)?,
+    };
+    let format = Format::of(headers)?;
+
+    let Some(reader) = context.streams.open_prefix(&prefix, position).await? else {
+        let message = "records behind this place were removed, by retention, rollback or restore: \
+            read without `after`";
+        return Err(Refusal::new(StatusCode::GONE, message));
+    };
+    let read = PrefixRead {
+        reader,
+        permissions: context.permissions.clone(),
+        memory: context.resources.response_memory().clone(),
+        prefix,
+        format,
+    };
+    if wants_events {
+        return Ok(read.respond_with_events());
+    }
+    read.respond_once(Duration::from_secs(wait_seconds.min(WAIT_SECONDS_MAX))).await
+}
+
+/// The read of one client.
+struct PrefixRead {
+    reader: PrefixReader,
+    permissions: Permissions,
+    memory: MemoryBudget,
+    prefix: String,
+    format: Format,
+}
+
+impl PrefixRead {
+    async fn respond_once(mut self, wait: Duration) -> Reply {
+        let batch = self.next_batch(wait).await?;
+        let after = encode_position(self.reader.position());
+        let closing = format!("],\"after\":\"{after}\",\"has_more\":{}}}", batch.may_have_more);
+
+        let mut json = self.format.begin_response(batch.records.iter().map(to_json_record));
+        json.extend_from_slice(closing.as_bytes());
+        Ok(response::json(StatusCode::OK, self.memory.charge(json).await?))
+    }
+
+    /// Sends events until the client leaves, or until an error, which is the last event.
+    fn respond_with_events(self) -> Response<Body> {
+        response::events(stream::unfold(Some(self), |read| async move {
+            let mut read = read?;
+            match read.next_events().await {
+                Ok(events) => Some((events, Some(read))),
+                Err(refusal) => Some((error_event(refusal_json(&refusal), "").into(), None)),
+            }
+        }))
+    }
+
+    /// One event for each of the next records, or a ping if none arrive in time.
+    async fn next_events(&mut self) -> Result<Bytes, Refusal> {
+        let records = self.next_batch(PING_INTERVAL).await?.records;
+        if records.is_empty() {
+            let id = encode_position(self.reader.position());
+            let ping = format!("id: {id}\nevent: ping\ndata: {{\"timestamp\":{}}}\n\n", now_ms());
+            return Ok(ping.into());
+        }
+
+        let mut events = Vec::new();
+        for record in records {
+            let id = encode_position(&record.position);
+            events.extend_from_slice(format!("id: {id}\ndata: ").as_bytes());
+            self.format.write(&to_json_record(&record), &mut events);
+            events.extend_from_slice(b"\n\n");
+        }
+        Ok(self.memory.charge(events).await?)
+    }
+
+    /// The next records. If there are none, waits up to `wait` for some.
+    async fn next_batch(&mut self, wait: Duration) -> Result<PrefixBatch, Refusal> {
+        let deadline = Instant::now() + wait;
+        let batch = self.reader.next_batch(BATCH_RECORDS_MAX, BATCH_BYTES_MAX, deadline).await?;
+        self.permissions.check(Permission::Read, &self.prefix)?;
+        Ok(batch)
+    }
+}
+
+fn to_json_record(PrefixRecord { stream, record, .. }: &PrefixRecord) -> JsonRecord<'_> {
+    JsonRecord {
+        stream: Some(stream),
+        sequence: record.sequence,
+        time_ms: record.record.time_ms,
+        body: record,
+    }
+}
+
+/// A position as clients see it. They treat it as opaque.
+fn encode_position(position: &PrefixPosition) -> String {
+    BASE64_URL_SAFE_NO_PAD.encode(json!(position).to_string())
+}
+
+/// The empty text stands for the beginning.
+fn decode_position(text: &str) -> Result<PrefixPosition, Refusal> {
+    if text.is_empty() {
+        return Ok(PrefixPosition::default());
+    }
+    let invalid = || Refusal::invalid(format!("after: {text:?} is none that this server gave"));
+    let json = BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|_| invalid())?;
+    serde_json::from_slice(&json).map_err(|_| invalid())
+}

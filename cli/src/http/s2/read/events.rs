@@ -1,0 +1,313 @@
+//! Sends the records of a stream as server-sent events, one batch in each, as they are committed.
+//!
+//! Invariants
+//!  S2EVENTS-1. The events end with `[DONE]` only if no record can follow. A client would take that
+//!      for the end of the stream. Test: `a_stopping_node_says_so` in tests/s2.rs.
+//!  S2EVENTS-2. An `EventSource` that reconnects continues after a record that is too long, and
+//!      never in another stream of the same name. Tests: `events_continue_behind_a_long_record`
+//!      and `events_belong_to_one_stream` in tests/s2.rs.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, StatusCode};
+use bytes::Bytes;
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::frontend::{
+    Chunk, ChunkReader, ChunkRequest, Cutoff, Encoder, Permission, Permissions, RecordView,
+    StreamUse,
+};
+use futures_util::stream;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::query::{Query, Start};
+use super::{FULL_BATCH_BYTES, RECORD_BYTES_MAX, SMALL_BATCH_BYTES, check_record_fits, tail};
+use crate::http::common::request::header;
+use crate::http::common::{Context, Refusal, Reply, renewal_interval, response};
+use crate::http::s2::errors::{error_event, refusal_json};
+use crate::http::s2::records::{Format, position};
+use crate::http::s2::{BATCH_RECORDS_MAX, PING_INTERVAL};
+
+/// The highest `wait` that has an effect. Without `wait`, unbounded events do not end.
+const IDLE_SECONDS_MAX: u64 = 24 * 3600;
+const BATCH_OPENING: &[u8] = b"event: batch\ndata: {\"records\":[";
+const DONE: &[u8] = b"data: [DONE]\n\n";
+
+pub(super) async fn respond(
+    context: &Context<'_>,
+    info: &StreamInfo,
+    mut query: Query,
+    format: Format,
+    headers: &HeaderMap,
+) -> Reply {
+    let last_event = EventId::from_request(headers, info)?;
+    if let Some(last_event) = last_event {
+        query.start = Start::Sequence(last_event.last_sequence.saturating_add(1));
+    }
+    let from = query.first_sequence(context.streams, info).await?;
+
+    let mut reader = context.reader(info, from, BatchEvent(format));
+    reader.limits_mut().until_ms = query.until_ms;
+    reader.limits_mut().record_bytes = Some(RECORD_BYTES_MAX);
+    let events = EventStream {
+        permissions: context.permissions.clone(),
+        reader,
+        idle_max: idle_max(&query),
+        query,
+        delivered: last_event.map(|id| id.delivered).unwrap_or_default(),
+        idle_since: Instant::now(),
+        last_time_ms: None,
+        has_ended: false,
+    };
+
+    let is_at_final_end = info.is_closed && from == info.sequences.end;
+    if last_event.is_some() && (events.has_reached_limits() || is_at_final_end) {
+        // After a 200, a browser would reconnect forever.
+        return Ok(response::empty(StatusCode::NO_CONTENT));
+    }
+    Ok(response::events(stream::unfold(events, |mut events| async {
+        let event = events.next_event().await?;
+        Some((event, events))
+    })))
+}
+
+/// How long the events continue without a record. `None` if they continue forever.
+fn idle_max(query: &Query) -> Option<Duration> {
+    match query.wait_seconds {
+        Some(seconds) => Some(Duration::from_secs(seconds.min(IDLE_SECONDS_MAX))),
+        // As in S2, a read with a limit also ends at the tail.
+        None if query.is_bounded() => Some(Duration::ZERO),
+        None => None,
+    }
+}
+
+/// What a client has received, also on earlier connections. It counts against the query's limits.
+#[derive(Clone, Copy, Debug, Default)]
+struct Delivered {
+    records: u64,
+    metered_bytes: u64,
+}
+
+/// The id of an event: all that the server needs to continue after it.
+#[derive(Clone, Copy, Debug)]
+struct EventId {
+    last_sequence: u64,
+    delivered: Delivered,
+    stream_id: u64,
+}
+
+impl EventId {
+    /// The id with which a client reconnects to the stream that `info` describes, if it does.
+    fn from_request(headers: &HeaderMap, info: &StreamInfo) -> Result<Option<EventId>, Refusal> {
+        let text = match header(headers, "last-event-id")? {
+            None | Some("") => return Ok(None),
+            Some(text) => text,
+        };
+        let Some(id) = EventId::parse(text) else {
+            let message = format!("last-event-id: {text:?} is none that this server gave");
+            return Err(Refusal::invalid(message));
+        };
+        if id.stream_id != info.id.get() {
+            let message = format!(
+                "the stream of the event {text} was deleted, and {:?} is a new one: read from \
+                 seq_num=0",
+                info.name
+            );
+            return Err(Refusal::new(StatusCode::GONE, message).with_code("stream_not_found"));
+        }
+        Ok(Some(id))
+    }
+
+    fn parse(text: &str) -> Option<EventId> {
+        let numbers: Vec<u64> =
+            text.split(',').map(|number| number.parse().ok()).collect::<Option<_>>()?;
+        let [last_sequence, records, metered_bytes, stream_id] = numbers[..] else { return None };
+        Some(EventId { last_sequence, delivered: Delivered { records, metered_bytes }, stream_id })
+    }
+}
+
+impl fmt::Display for EventId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Delivered { records, metered_bytes } = self.delivered;
+        write!(f, "{},{records},{metered_bytes},{}", self.last_sequence, self.stream_id)
+    }
+}
+
+/// Encodes the data of a batch event. The id differs between clients, and is added afterwards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+struct BatchEvent(Format);
+
+impl Encoder for BatchEvent {
+    fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
+        self.0.encode(record, output);
+    }
+
+    fn separator(&self) -> &[u8] {
+        self.0.separator()
+    }
+
+    fn metered_bytes(&self, record: RecordView<'_>) -> u64 {
+        self.0.metered_bytes(record)
+    }
+
+    /// Closes the list of records, and adds the tail if the batch has reached it.
+    fn finish(&self, chunk: &mut Chunk) {
+        chunk.bytes.push(b']');
+        if chunk.is_at_end
+            && let Some(last) = chunk.last_record
+        {
+            let tail = position(chunk.next_sequence, last.time_ms);
+            chunk.bytes.extend_from_slice(format!(",\"tail\":{tail}").as_bytes());
+        }
+        chunk.bytes.extend_from_slice(b"}\n");
+    }
+}
+
+/// The body of one response.
+struct EventStream {
+    permissions: Permissions,
+    reader: ChunkReader<BatchEvent>,
+    query: Query,
+    delivered: Delivered,
+    /// The events end if no record arrives for this time.
+    idle_max: Option<Duration>,
+    /// When the last batch was read, or the response began.
+    idle_since: Instant,
+    /// The time of the record before the reader's position, if it is known.
+    last_time_ms: Option<u64>,
+    has_ended: bool,
+}
+
+impl EventStream {
+    /// The next event. `None` after `[DONE]` or an error.
+    async fn next_event(&mut self) -> Option<Bytes> {
+        if self.has_ended {
+            return None;
+        }
+        match self.try_next_event().await {
+            Ok(event) => Some(event),
+            Err(refusal) => Some(self.end_with_error(&refusal)),
+        }
+    }
+
+    async fn try_next_event(&mut self) -> Result<Bytes, Refusal> {
+        if self.has_reached_limits() {
+            return Ok(self.end());
+        }
+        let chunk = self.next_chunk().await?;
+        self.permissions.check(Permission::Read, &self.reader.info().name)?;
+
+        if let Some(chunk) = chunk {
+            if chunk.records > 0 {
+                return self.deliver(chunk).await;
+            }
+            check_record_fits(&chunk, &self.reader.info().name)?;
+            if chunk.cutoff == Some(Cutoff::Limit) || chunk.is_closed {
+                return Ok(self.end());
+            }
+        }
+        if self.is_idle_too_long() {
+            return Ok(self.end());
+        }
+        self.ping().await
+    }
+
+    /// The next batch. `None` if no record has arrived until a ping is due.
+    async fn next_chunk(&mut self) -> Result<Option<Arc<Chunk>>, Refusal> {
+        self.reader.limits_mut().metered_bytes = self.remaining_bytes();
+        let count = self.remaining_records().min(BATCH_RECORDS_MAX as u64);
+        let prefers_small = self.reader.is_caught_up() || self.reader.memory().is_scarce();
+        let bytes = if prefers_small { SMALL_BATCH_BYTES } else { FULL_BATCH_BYTES };
+        let request = ChunkRequest::new(bytes)
+            .with_header(BATCH_OPENING)
+            .with_end_sequence(self.reader.next_sequence().saturating_add(count));
+
+        let mut deadline = Instant::now() + PING_INTERVAL.min(renewal_interval(self.reader.info()));
+        if let Some(idle_max) = self.idle_max {
+            deadline = deadline.min(self.idle_since + idle_max);
+        }
+
+        let chunk = self.reader.follow(request, deadline).await?;
+        if chunk.is_some() || !self.is_idle_too_long() {
+            return Ok(chunk);
+        }
+        // The deadline may have passed while the client received the last event. Read once more
+        // without waiting, so that the events do not end before records that arrived meanwhile.
+        self.reader.set_caught_up(false);
+        Ok(self.reader.follow(request, deadline).await?)
+    }
+
+    /// The event for a chunk that has records.
+    async fn deliver(&mut self, chunk: Arc<Chunk>) -> Result<Bytes, Refusal> {
+        self.idle_since = Instant::now();
+        self.last_time_ms = chunk.last_record.map(|last| last.time_ms);
+        self.delivered.records += chunk.records as u64;
+        self.delivered.metered_bytes += chunk.metered_bytes;
+
+        let trailer = format!("id: {}\n\n", self.id_before(chunk.next_sequence));
+        Ok(self.reader.with_trailer(chunk, trailer.as_bytes()).await?)
+    }
+
+    /// A ping event. Its lookup also keeps the stream from expiring.
+    async fn ping(&mut self) -> Result<Bytes, Refusal> {
+        let streams = self.reader.streams();
+        let info = streams.look_again(self.reader.info(), StreamUse::Read).await?;
+
+        // A client may continue from the tail in a ping, so it is the reader's position, even if
+        // the stream has grown since the last read.
+        let next_sequence = self.reader.next_sequence();
+        if self.last_time_ms.is_none() && info.sequences.end == next_sequence {
+            self.last_time_ms = tail::last_time_ms(streams, &info).await?;
+        }
+        let tail = position(next_sequence, self.last_time_ms.unwrap_or(0));
+        let ping = json!({"timestamp": now_ms(), "tail": tail});
+        Ok(format!("event: ping\ndata: {ping}\n\n").into())
+    }
+
+    fn end(&mut self) -> Bytes {
+        self.has_ended = true;
+        Bytes::from_static(DONE)
+    }
+
+    fn end_with_error(&mut self, refusal: &Refusal) -> Bytes {
+        self.has_ended = true;
+        let error = refusal_json(refusal);
+        // After a record that is too long, the id lets the client skip it (S2EVENTS-2).
+        let id_line = match error["next_seq_num"].as_u64() {
+            Some(next_sequence) => format!("id: {}\n", self.id_before(next_sequence)),
+            None => String::new(),
+        };
+        error_event(error, &id_line).into()
+    }
+
+    /// The id with which a client continues at the record `next_sequence`.
+    fn id_before(&self, next_sequence: u64) -> EventId {
+        EventId {
+            last_sequence: next_sequence.saturating_sub(1),
+            delivered: self.delivered,
+            stream_id: self.reader.info().id.get(),
+        }
+    }
+
+    fn remaining_records(&self) -> u64 {
+        let Some(limit) = self.query.records_max else { return u64::MAX };
+        limit.saturating_sub(self.delivered.records)
+    }
+
+    /// `None` if the client has set no limit.
+    fn remaining_bytes(&self) -> Option<u64> {
+        let limit = self.query.metered_bytes_max?;
+        Some(limit.saturating_sub(self.delivered.metered_bytes))
+    }
+
+    fn has_reached_limits(&self) -> bool {
+        self.remaining_records() == 0 || self.remaining_bytes() == Some(0)
+    }
+
+    fn is_idle_too_long(&self) -> bool {
+        self.idle_max.is_some_and(|idle_max| self.idle_since.elapsed() >= idle_max)
+    }
+}

@@ -1,0 +1,68 @@
+//! Reads the records of one stream with their numbers and times: as one response (`once`), or as
+//! server-sent events (`events`).
+//!
+//! Invariants
+//!  S2READ-1. A read that finds records returns at least one, or is refused.
+//!      Test: `a_long_record_names_the_other_door` in tests/s2.rs.
+//!
+//! Bounds: a response or an event is one batch. While memory is scarce, it has
+//! [`SMALL_BATCH_BYTES`] or one longer record.
+
+mod events;
+mod once;
+mod query;
+mod tail;
+
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use cairnlog_replication::frontend::{Chunk, Cutoff, MemoryBudget, Permission, StreamUse};
+use serde_json::json;
+
+use self::query::Query;
+use super::BATCH_BYTES_MAX;
+use super::records::{Format, RECORD_OVERHEAD_BYTES};
+use super::request::wants_events;
+use crate::http::common::{Context, Refusal, Reply, response};
+
+/// The longest record that fits into a batch.
+const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - RECORD_OVERHEAD_BYTES;
+/// The bytes of JSON at which a batch is full. The margin is for a last record that is too small
+/// for the budget to count, which is always added.
+const FULL_BATCH_BYTES: usize = BATCH_BYTES_MAX - 2 * MemoryBudget::UNCOUNTED_BYTES_MAX;
+/// The bytes of JSON in a batch while memory is scarce. The kernel buffers this much even for a
+/// client that reads nothing.
+const SMALL_BATCH_BYTES: usize = 64 << 10;
+
+pub(super) async fn get(context: &Context<'_>, name: &str, head: &Parts) -> Reply {
+    let query = Query::parse(&head.uri)?;
+    let format = Format::of(&head.headers)?;
+    let wants_events = wants_events(&head.headers)?;
+    context.permissions.check(Permission::Read, name)?;
+
+    let info = context.streams.look(name, StreamUse::Read).await?;
+    if wants_events {
+        events::respond(context, &info, query, format, &head.headers).await
+    } else {
+        once::respond(context, info, &query, format).await
+    }
+}
+
+pub(super) async fn get_tail(context: &Context<'_>, name: &str) -> Reply {
+    context.permissions.check(Permission::Read, name)?;
+    let info = context.streams.look(name, StreamUse::Look).await?;
+    let json = json!({"tail": tail::to_json(context.streams, &info).await?});
+    Ok(response::json(StatusCode::OK, json.to_string()))
+}
+
+/// Refuses a read of `stream` whose next record does not fit into a batch (S2READ-1).
+fn check_record_fits(chunk: &Chunk, stream: &str) -> Result<(), Refusal> {
+    let Some(Cutoff::RecordTooLong { bytes }) = chunk.cutoff else { return Ok(()) };
+    let sequence = chunk.next_sequence;
+    let next_sequence = sequence + 1;
+    let message = format!(
+        "record {sequence} has {bytes} bytes, and this route returns at most {RECORD_BYTES_MAX}: \
+         read it at /v1/stream/{stream}, and go on here with seq_num={next_sequence}"
+    );
+    let json = json!({"code": "invalid", "message": message, "next_seq_num": next_sequence});
+    Err(Refusal::invalid(message).with_json(json))
+}

@@ -1,0 +1,100 @@
+//! The query of a read, and the record at which the read begins.
+
+use axum::http::Uri;
+use cairnlog_replication::StreamInfo;
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::frontend::NodeStreams;
+
+use super::tail;
+use crate::http::common::Refusal;
+use crate::http::s2::request::QueryFields;
+
+/// Where a client wants a read to begin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Start {
+    Sequence(u64),
+    /// At the first record from this time or later, in milliseconds since 1970.
+    Time(u64),
+    /// This many records before the tail.
+    TailOffset(u64),
+}
+
+/// The query of a read.
+#[derive(Debug)]
+pub(super) struct Query {
+    pub(super) start: Start,
+    /// Whether a start beyond the tail means the tail, instead of being refused.
+    clamps: bool,
+    pub(super) records_max: Option<u64>,
+    pub(super) metered_bytes_max: Option<u64>,
+    /// Only records before this time are read.
+    pub(super) until_ms: Option<u64>,
+    /// How long to wait for records.
+    pub(super) wait_seconds: Option<u64>,
+}
+
+impl Query {
+    pub(super) fn parse(uri: &Uri) -> Result<Query, Refusal> {
+        let mut fields = QueryFields::of(uri);
+        let seq_num = fields.take_number("seq_num")?;
+        let timestamp = fields.take_number("timestamp")?;
+        let tail_offset = fields.take_number("tail_offset")?;
+        let until_ms = fields.take_number("until")?;
+
+        let start = match (seq_num, timestamp, tail_offset) {
+            (Some(sequence), None, None) => Start::Sequence(sequence),
+            (None, Some(time_ms), None) => Start::Time(time_ms),
+            (None, None, offset) => Start::TailOffset(offset.unwrap_or(0)),
+            _ => return Err(Refusal::invalid("use one of seq_num, timestamp and tail_offset")),
+        };
+        if let Some(time_ms) = timestamp
+            && let Some(until_ms) = until_ms
+            && time_ms >= until_ms
+        {
+            return Err(Refusal::invalid(format!(
+                "timestamp: {time_ms} is not before until, {until_ms}"
+            )));
+        }
+
+        let query = Query {
+            start,
+            clamps: fields.take_text("clamp").is_some_and(|value| value == "true"),
+            records_max: fields.take_number("count")?,
+            metered_bytes_max: fields.take_number("bytes")?,
+            until_ms,
+            wait_seconds: fields.take_number("wait")?,
+        };
+        fields.finish()?;
+        Ok(query)
+    }
+
+    /// Whether the client has limited the records that it wants.
+    pub(super) fn is_bounded(&self) -> bool {
+        self.records_max.is_some() || self.metered_bytes_max.is_some() || self.until_ms.is_some()
+    }
+
+    /// The number of the first record to read.
+    pub(super) async fn first_sequence(
+        &self,
+        streams: &NodeStreams,
+        info: &StreamInfo,
+    ) -> Result<u64, Refusal> {
+        let stored = &info.sequences;
+        match self.start {
+            Start::Sequence(sequence) if sequence > stored.end && !self.clamps => {
+                Err(tail::no_record_yet(streams, info).await)
+            }
+            // If the first records were removed, the client sees that from the others' numbers.
+            Start::Sequence(sequence) => Ok(sequence.clamp(stored.start, stored.end)),
+            Start::Time(time_ms) => {
+                let sequence = streams.sequence_at_time(info, time_ms).await?;
+                // A client that waits at the tail would get records from before its time.
+                if sequence == stored.end && time_ms > now_ms() && !self.clamps {
+                    return Err(tail::no_record_yet(streams, info).await);
+                }
+                Ok(sequence)
+            }
+            Start::TailOffset(records) => Ok(stored.end.saturating_sub(records).max(stored.start)),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Records and positions in the JSON of S2.
+
+use std::borrow::Cow;
+use std::io::Write;
+
+use axum::http::HeaderMap;
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use cairnlog_replication::frontend::{Encoder, RecordView};
+use serde_json::{Value, json};
+
+use crate::http::common::Refusal;
+use crate::http::common::request::header;
+
+/// What S2 adds to the length of each record for its limits. The sum is the *metered* size.
+pub(super) const RECORD_OVERHEAD_BYTES: usize = 8;
+/// Every response with records begins so. The records follow, separated by commas.
+pub(super) const RECORDS_OPENING: &[u8] = b"{\"records\":[";
+
+/// A position in a stream. In a tail, `seq_num` is the number of the next record, and `timestamp`
+/// the time of the last one.
+pub(super) fn position(seq_num: u64, timestamp: u64) -> Value {
+    json!({"seq_num": seq_num, "timestamp": timestamp})
+}
+
+/// A record in a response.
+pub(super) struct JsonRecord<'a> {
+    /// The name of the stream, in a response that covers several.
+    pub(super) stream: Option<&'a str>,
+    pub(super) sequence: u64,
+    pub(super) time_ms: u64,
+    pub(super) body: &'a [u8],
+}
+
+/// How the body of a record is represented as a JSON string.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Format {
+    /// As text. Bytes that are not UTF-8 become U+FFFD.
+    Text,
+    Base64,
+}
+
+impl Format {
+    /// The format that a request specifies in `S2-Format`.
+    pub(super) fn of(headers: &HeaderMap) -> Result<Format, Refusal> {
+        match header(headers, "s2-format")? {
+            None | Some("raw") => Ok(Format::Text),
+            Some("base64") => Ok(Format::Base64),
+            Some(other) => {
+                Err(Refusal::invalid(format!("s2-format: {other:?} is neither raw nor base64")))
+            }
+        }
+    }
+
+    /// The bytes of a body in a request.
+    pub(super) fn decode(self, body: String) -> Result<Vec<u8>, Refusal> {
+        match self {
+            Format::Text => Ok(body.into_bytes()),
+            Format::Base64 => BASE64_STANDARD
+                .decode(body)
+                .map_err(|error| Refusal::invalid(format!("body: it is no base64: {error}"))),
+        }
+    }
+
+    /// Appends a record to `json`, as an object.
+    pub(super) fn write(self, record: &JsonRecord<'_>, json: &mut Vec<u8>) {
+        let JsonRecord { stream, sequence, time_ms, body } = *record;
+        let body = match self {
+            Format::Text => String::from_utf8_lossy(body),
+            Format::Base64 => Cow::Owned(BASE64_STANDARD.encode(body)),
+        };
+
+        // Writing to a vector cannot fail.
+        json.push(b'{');
+        if let Some(stream) = stream {
+            let _ = write!(json, "\"stream\":{},", Value::from(stream));
+        }
+        let _ = write!(json, "\"seq_num\":{sequence},\"timestamp\":{time_ms},\"body\":");
+        let _ = serde_json::to_writer(&mut *json, &body);
+        json.push(b'}');
+    }
+
+    /// The beginning of a response: [`RECORDS_OPENING`] and the records. The caller closes the
+    /// list.
+    pub(super) fn begin_response<'a>(
+        self,
+        records: impl Iterator<Item = JsonRecord<'a>>,
+    ) -> Vec<u8> {
+        let mut json = RECORDS_OPENING.to_vec();
+        for (index, record) in records.enumerate() {
+            if index > 0 {
+                json.push(b',');
+            }
+            self.write(&record, &mut json);
+        }
+        json
+    }
+}
+
+impl Encoder for Format {
+    fn encode(&self, record: RecordView<'_>, output: &mut Vec<u8>) {
+        let RecordView { sequence, time_ms, bytes, .. } = record;
+        self.write(&JsonRecord { stream: None, sequence, time_ms, body: bytes }, output);
+    }
+
+    fn separator(&self) -> &[u8] {
+        b","
+    }
+
+    fn metered_bytes(&self, record: RecordView<'_>) -> u64 {
+        (record.bytes.len() + RECORD_OVERHEAD_BYTES) as u64
+    }
+}

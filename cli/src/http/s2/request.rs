@@ -1,0 +1,188 @@
+//! Checks and parses what the routes of S2 have in common: headers, the query, and a JSON body.
+
+use std::collections::BTreeMap;
+
+use axum::body::Body;
+use axum::http::header::{ACCEPT, CONTENT_TYPE};
+use axum::http::{HeaderMap, HeaderName, Request, StatusCode, Uri};
+use serde::de::DeserializeOwned;
+
+use super::errors::method_not_allowed;
+use super::text_lengths;
+use crate::http::common::body::{self, ReceivedBody};
+use crate::http::common::request::{header, query_pairs};
+use crate::http::common::response::EVENT_STREAM;
+use crate::http::common::{Context, Refusal};
+
+/// The name of the basin that contains all streams.
+const ROOT_BASIN: &str = "cairnlog";
+
+/// The prefixes of the headers that would give a change another meaning. Only `/v1/stream/NAME`
+/// obeys them, or no route at all.
+const FOREIGN_HEADERS: [&str; 8] = [
+    "cairnlog-ack",
+    "idempotency-key",
+    "if-match",
+    "if-none-match",
+    "if-unmodified-since",
+    "producer-",
+    "s2-encryption-key",
+    "stream-",
+];
+
+/// Refuses a change with a header or a query that it would not obey (S2API-1).
+pub(super) fn check_no_foreign_options(request: &Request<Body>) -> Result<(), Refusal> {
+    for name in request.headers().keys().map(HeaderName::as_str) {
+        if FOREIGN_HEADERS.iter().any(|prefix| name.starts_with(prefix)) {
+            return Err(unsupported_option(name));
+        }
+    }
+    match query_pairs(request.uri()).next() {
+        Some((name, _)) => Err(unsupported_option(&name)),
+        None => Ok(()),
+    }
+}
+
+fn unsupported_option(name: &str) -> Refusal {
+    Refusal::invalid(format!(
+        "{name}: this route supports no such header or query: use match_seq_num in the body of an \
+         append, or /v1/stream/NAME"
+    ))
+}
+
+/// Refuses a client that wants protobuf, or a session in frames. Such a client would take JSON for
+/// the end of the stream.
+pub(super) fn check_media_types(headers: &HeaderMap) -> Result<(), Refusal> {
+    if let Some(session) = media_types(headers, CONTENT_TYPE).find(|kind| kind.starts_with("s2s/"))
+    {
+        let message =
+            format!("content-type: sessions in frames ({session}) are not supported: use JSON");
+        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+    }
+
+    let mut accepted = media_types(headers, ACCEPT).peekable();
+    if accepted.peek().is_some() && accepted.all(|kind| kind.contains("proto")) {
+        let message =
+            "accept: protobuf is not supported: accept application/json or text/event-stream";
+        return Err(Refusal::new(StatusCode::NOT_ACCEPTABLE, message));
+    }
+    Ok(())
+}
+
+/// The media types in all headers with this name, in lowercase.
+fn media_types(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = String> {
+    let lists = headers.get_all(name).into_iter().filter_map(|list| list.to_str().ok());
+    lists.flat_map(|list| list.split(',')).map(|kind| kind.trim().to_ascii_lowercase())
+}
+
+/// Whether the client accepts server-sent events.
+pub(super) fn wants_events(headers: &HeaderMap) -> Result<bool, Refusal> {
+    let accepted = header(headers, "accept")?.unwrap_or_default();
+    Ok(accepted.to_ascii_lowercase().contains(EVENT_STREAM))
+}
+
+/// Checks a request below `/v1/log`. These routes have one method each, and use no basin.
+pub(super) fn check_log_route(
+    request: &Request<Body>,
+    method: &'static str,
+) -> Result<(), Refusal> {
+    if !Basin::of(request.headers())?.prefix.is_empty() {
+        return Err(Refusal::invalid("s2-basin: this route takes full names of streams"));
+    }
+    if request.method() != method {
+        return Err(method_not_allowed(method));
+    }
+    Ok(())
+}
+
+/// The basin of a request, to which its stream names are relative.
+pub(super) struct Basin {
+    /// Ends with `/`, or is empty for all streams.
+    prefix: String,
+}
+
+impl Basin {
+    pub(super) fn of(headers: &HeaderMap) -> Result<Basin, Refusal> {
+        let prefix = match header(headers, "s2-basin")? {
+            None | Some(ROOT_BASIN) => String::new(),
+            Some("") => return Err(Refusal::invalid("s2-basin: it is empty")),
+            Some(name) => format!("{}/", name.trim_end_matches('/')),
+        };
+        Ok(Basin { prefix })
+    }
+
+    /// The name in the log of a stream of this basin.
+    pub(super) fn full_name(&self, relative_name: &str) -> String {
+        format!("{}{relative_name}", self.prefix)
+    }
+
+    /// The name that clients of this basin see for a stream.
+    pub(super) fn relative_name<'a>(&self, full_name: &'a str) -> &'a str {
+        full_name.strip_prefix(&self.prefix).unwrap_or(full_name)
+    }
+}
+
+/// A parsed body.
+pub(super) struct JsonBody<T> {
+    /// `None` if the body is empty.
+    pub(super) value: Option<T>,
+    /// Holds the part of the request budget that also accounts for `value`. A handler whose value
+    /// can be long keeps this as long as the value.
+    pub(super) received: ReceivedBody,
+}
+
+/// Receives the body and parses it as JSON, whatever its content type says.
+pub(super) async fn json_body<T: DeserializeOwned>(
+    context: &Context<'_>,
+    request: Request<Body>,
+) -> Result<JsonBody<T>, Refusal> {
+    let (head, body) = request.into_parts();
+    let content_type = header(&head.headers, "content-type")?.unwrap_or_default();
+    if content_type.contains("proto") {
+        let message = format!("{content_type} is not supported: send JSON");
+        return Err(Refusal::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, message));
+    }
+
+    let received = body::receive(context.resources.request_memory(), &head.headers, body).await?;
+    if received.bytes().trim_ascii().is_empty() {
+        return Ok(JsonBody { value: None, received });
+    }
+
+    text_lengths::check(received.bytes())?;
+    match serde_json::from_slice(received.bytes()) {
+        Ok(value) => Ok(JsonBody { value: Some(value), received }),
+        Err(error) if error.is_data() => Err(Refusal::invalid(error.to_string())),
+        Err(error) => {
+            Err(Refusal::bad_request(format!("the body is no JSON: {error}")).with_code("bad_json"))
+        }
+    }
+}
+
+/// The fields of a query that its handler has not taken yet.
+pub(super) struct QueryFields(BTreeMap<String, String>);
+
+impl QueryFields {
+    pub(super) fn of(uri: &Uri) -> QueryFields {
+        QueryFields(query_pairs(uri).collect())
+    }
+
+    pub(super) fn take_text(&mut self, name: &str) -> Option<String> {
+        self.0.remove(name)
+    }
+
+    pub(super) fn take_number(&mut self, name: &str) -> Result<Option<u64>, Refusal> {
+        let Some(text) = self.take_text(name) else { return Ok(None) };
+        match text.parse() {
+            Ok(number) => Ok(Some(number)),
+            Err(_) => Err(Refusal::bad_request(format!("{name}: {text:?} is no whole number"))),
+        }
+    }
+
+    /// Refuses any remaining field, so that a misspelt condition is not ignored.
+    pub(super) fn finish(self) -> Result<(), Refusal> {
+        match self.0.keys().next() {
+            Some(name) => Err(Refusal::invalid(format!("{name:?} is unknown here"))),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The configuration of a stream in the JSON of S2, and the settings of the log that it stands for.
+//! Clients see the names of these types in errors of the parser.
+
+use cairnlog_replication::StreamSettings;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
+use serde_json::{Value, json};
+
+use crate::http::common::Refusal;
+
+/// The configuration in a request. A field that is `None` is not mentioned, and stays as it is.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Config {
+    #[serde(deserialize_with = "null_as_infinite")]
+    retention_policy: Option<Retention>,
+    timestamping: Option<Timestamping>,
+    delete_on_empty: Option<DeleteOnEmpty>,
+    /// Accepted, but without effect.
+    storage_class: Option<StorageClass>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Retention {
+    /// In seconds.
+    Age(u64),
+    Infinite(IgnoredAny),
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Timestamping {
+    mode: Option<String>,
+    uncapped: Option<bool>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct DeleteOnEmpty {
+    min_age_secs: Option<u64>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum StorageClass {
+    Standard,
+    Express,
+}
+
+/// Unlike a missing field, `null` resets the retention to its default.
+fn null_as_infinite<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<Retention>, D::Error> {
+    let retention = Option::<Retention>::deserialize(deserializer)?;
+    Ok(Some(retention.unwrap_or(Retention::Infinite(IgnoredAny))))
+}
+
+impl Config {
+    /// Changes the settings that the request mentions. Those that S2 does not have stay as they
+    /// are.
+    pub(super) fn apply(&self, settings: StreamSettings) -> Result<StreamSettings, Refusal> {
+        self.check_supported()?;
+        match self.retention_policy {
+            None => Ok(settings),
+            Some(Retention::Age(0)) => {
+                Err(Refusal::invalid("retention_policy: age: it is at least 1 s"))
+            }
+            Some(Retention::Age(seconds)) => Ok(settings.retain_seconds(seconds)),
+            Some(Retention::Infinite(_)) => Ok(settings.retain_seconds(None)),
+        }
+    }
+
+    fn check_supported(&self) -> Result<(), Refusal> {
+        if let Some(Timestamping { mode, uncapped }) = &self.timestamping
+            && (mode.as_ref().is_some_and(|mode| mode != "arrival") || *uncapped == Some(true))
+        {
+            return Err(Refusal::invalid(
+                "timestamping: this server stores the time of arrival: use the mode arrival",
+            ));
+        }
+        if let Some(DeleteOnEmpty { min_age_secs: Some(1..) }) = self.delete_on_empty {
+            return Err(Refusal::invalid(
+                "delete_on_empty: this server does not delete empty streams",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The configuration in a response.
+pub(super) fn to_json(settings: &StreamSettings) -> Value {
+    let retention = match settings.retain_seconds {
+        Some(age) => json!({"age": age}),
+        None => json!({"infinite": {}}),
+    };
+    json!({
+        "storage_class": "standard",
+        "retention_policy": retention,
+        "timestamping": {"mode": "arrival", "uncapped": false},
+    })
+}

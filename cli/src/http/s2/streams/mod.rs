@@ -1,0 +1,263 @@
+//! Lists, creates and deletes streams, and shows and changes their configuration.
+//!
+//! Bounds: a list has at most [`LIST_MAX`] streams.
+
+mod config;
+
+use std::ops::Range;
+
+use axum::body::Body;
+use axum::http::header::CONTENT_LENGTH;
+use axum::http::{HeaderValue, Request, Response, StatusCode, Uri};
+use cairnlog_replication::events::now_ms;
+use cairnlog_replication::frontend::{NodeStreams, Permission, StreamUse};
+use cairnlog_replication::{
+    Ack, ClientError, StreamAppend, StreamError, StreamInfo, StreamSettings,
+};
+use chrono::{DateTime, SecondsFormat};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use self::config::Config;
+use super::request::{Basin, QueryFields, json_body};
+use crate::http::common::{ATTEMPTS_MAX, Context, Refusal, Reply, response};
+
+const LIST_MAX: usize = 1000;
+/// The longest name of a new stream, without its basin.
+const NAME_BYTES_MAX: usize = 512;
+
+/// The body of a request that creates a stream.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Create {
+    stream: String,
+    config: Option<Config>,
+}
+
+/// A stream, as lists and the response to its creation show it.
+#[derive(Debug, Default)]
+struct Description {
+    name: String,
+    created_ms: u64,
+    sequences: Range<u64>,
+    bytes: u64,
+    is_closed: bool,
+    content_type: Option<String>,
+}
+
+impl Description {
+    fn of(info: StreamInfo) -> Description {
+        let StreamInfo { name, created_ms, sequences, bytes, is_closed, settings, .. } = info;
+        let content_type = settings.content_type;
+        Description { name, created_ms, sequences, bytes, is_closed, content_type }
+    }
+
+    fn to_json(&self, basin: &Basin) -> Value {
+        let created = i64::try_from(self.created_ms).ok().and_then(DateTime::from_timestamp_millis);
+        json!({
+            "name": basin.relative_name(&self.name),
+            "created_at": created.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true),
+            // S2 lists a stream until its deletion is complete. Here a deletion takes no time.
+            "deleted_at": null,
+            // S2 reports the following fields elsewhere, or not at all.
+            "first_seq_num": self.sequences.start,
+            "next_seq_num": self.sequences.end,
+            "bytes": self.bytes,
+            "closed": self.is_closed,
+            "content_type": self.content_type,
+        })
+    }
+}
+
+/// What a request that creates or configures a stream has done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Provision {
+    Created,
+    Updated,
+    Unchanged,
+}
+
+impl Provision {
+    fn to_response(self, stream: &Description, basin: &Basin) -> Response<Body> {
+        let (status, result) = match self {
+            Provision::Created => (StatusCode::CREATED, "created"),
+            Provision::Updated => (StatusCode::OK, "updated"),
+            Provision::Unchanged => (StatusCode::OK, "noop"),
+        };
+        let mut response = response::json(status, stream.to_json(basin).to_string());
+        response.headers_mut().insert("s2-provision-result", HeaderValue::from_static(result));
+        response
+    }
+}
+
+/// Lists the streams with a prefix that the client may read, in the order of their names.
+pub(super) async fn list(context: &Context<'_>, basin: &Basin, uri: &Uri) -> Reply {
+    let mut fields = QueryFields::of(uri);
+    let prefix = basin.full_name(&fields.take_text("prefix").unwrap_or_default());
+    let start_after = match fields.take_text("start_after") {
+        Some(name) if !name.is_empty() => Some(basin.full_name(&name)),
+        _ => None,
+    };
+    let limit = match fields.take_number("limit")? {
+        None | Some(0) => LIST_MAX,
+        Some(limit) => usize::try_from(limit).unwrap_or(LIST_MAX).min(LIST_MAX),
+    };
+    fields.finish()?;
+
+    // One stream beyond the limit shows whether there are more.
+    let mut streams = Vec::new();
+    for readable in context.permissions.readable_prefixes() {
+        let Some(prefix) = intersection(&prefix, &readable) else { continue };
+        let missing = limit + 1 - streams.len();
+        streams.extend(context.streams.list(prefix, start_after.as_deref(), missing).await?);
+        if streams.len() > limit {
+            break;
+        }
+    }
+    let has_more = streams.len() > limit;
+    streams.truncate(limit);
+
+    let listed: Value =
+        streams.into_iter().map(|info| Description::of(info).to_json(basin)).collect();
+    let json = json!({"streams": listed, "has_more": has_more});
+    Ok(response::json(StatusCode::OK, json.to_string()))
+}
+
+/// The prefix of the names that begin with both `first` and `second`, if there are such names.
+fn intersection<'a>(first: &'a str, second: &'a str) -> Option<&'a str> {
+    if first.starts_with(second) {
+        Some(first)
+    } else if second.starts_with(first) {
+        Some(second)
+    } else {
+        None
+    }
+}
+
+/// Creates a stream that must not exist yet.
+pub(super) async fn create(context: &Context<'_>, basin: &Basin, request: Request<Body>) -> Reply {
+    let Some(Create { stream, config }) = json_body(context, request).await?.value else {
+        return Err(Refusal::invalid("the body is empty: send {\"stream\": NAME}"));
+    };
+    let name = basin.full_name(&stream);
+    check_may_create(context, basin, &name)?;
+    let settings = config.unwrap_or_default().apply(StreamSettings::default())?;
+
+    let created = create_new(context.streams, &name, settings).await?;
+    Ok(Provision::Created.to_response(&created, basin))
+}
+
+/// Creates a stream, or gives an existing one the configuration in the body. Without a body, an
+/// existing stream stays as it is.
+pub(super) async fn ensure(
+    context: &Context<'_>,
+    basin: &Basin,
+    name: &str,
+    request: Request<Body>,
+) -> Reply {
+    use StreamError::{Deleted, Exists, Expired, Unknown};
+
+    let config: Option<Config> = json_body(context, request).await?.value;
+    check_may_create(context, basin, name)?;
+    let requested = config.map(|config| config.apply(StreamSettings::default())).transpose()?;
+
+    for _ in 0..ATTEMPTS_MAX {
+        match create_new(context.streams, name, requested.clone().unwrap_or_default()).await {
+            Ok(created) => return Ok(Provision::Created.to_response(&created, basin)),
+            Err(ClientError::Stream(Exists(_))) => {}
+            Err(error) => return Err(error.into()),
+        }
+        match update_existing(context.streams, name, requested.as_ref()).await {
+            Ok((provision, stream)) => return Ok(provision.to_response(&stream, basin)),
+            // The stream has gone since the creation was refused.
+            Err(ClientError::Stream(Unknown(_) | Deleted(_) | Expired(_))) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Refusal::deleted_meanwhile(name))
+}
+
+pub(super) async fn get_config(context: &Context<'_>, name: &str) -> Reply {
+    context.permissions.check(Permission::Read, name)?;
+    let info = context.streams.look(name, StreamUse::Look).await?;
+    Ok(response::json(StatusCode::OK, config::to_json(&info.settings).to_string()))
+}
+
+/// Changes the parts of the configuration that the body mentions.
+pub(super) async fn reconfigure(
+    context: &Context<'_>,
+    name: &str,
+    request: Request<Body>,
+) -> Reply {
+    let config: Config = json_body(context, request).await?.value.unwrap_or_default();
+    context.permissions.check(Permission::Manage, name)?;
+
+    let info = context.streams.look(name, StreamUse::Look).await?;
+    let settings = config.apply(info.settings.clone())?;
+    replace_settings(context.streams, &info, &settings).await?;
+    Ok(response::json(StatusCode::OK, config::to_json(&settings).to_string()))
+}
+
+pub(super) async fn delete(context: &Context<'_>, name: &str) -> Reply {
+    context.permissions.check(Permission::Manage, name)?;
+    context.streams.append(&[StreamAppend::to(name).deleting()], Ack::default()).await?;
+
+    let mut response = response::empty(StatusCode::ACCEPTED);
+    // Without this header, some clients expect JSON.
+    response.headers_mut().insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
+    Ok(response)
+}
+
+/// Checks the client's permission, and the length of the name.
+fn check_may_create(context: &Context<'_>, basin: &Basin, name: &str) -> Result<(), Refusal> {
+    context.permissions.check(Permission::Manage, name)?;
+    let bytes = basin.relative_name(name).len();
+    if !(1..=NAME_BYTES_MAX).contains(&bytes) {
+        return Err(Refusal::invalid(format!(
+            "stream: the name has {bytes} bytes, and takes 1 to {NAME_BYTES_MAX}"
+        )));
+    }
+    Ok(())
+}
+
+/// Creates a stream, and describes it as it is at that commit.
+async fn create_new(
+    streams: &NodeStreams,
+    name: &str,
+    settings: StreamSettings,
+) -> Result<Description, ClientError> {
+    let create = StreamAppend::to(name).creating_new(settings);
+    let receipt = streams.append_with_receipt(&[create], Ack::default()).await?;
+    let created_ms = receipt.created_ms.unwrap_or_else(now_ms);
+    Ok(Description { name: name.to_owned(), created_ms, ..Description::default() })
+}
+
+/// Gives an existing stream the `requested` settings, if any, and describes it.
+async fn update_existing(
+    streams: &NodeStreams,
+    name: &str,
+    requested: Option<&StreamSettings>,
+) -> Result<(Provision, Description), ClientError> {
+    let info = streams.look(name, StreamUse::Look).await?;
+    let mut settings = info.settings.clone();
+    if let Some(requested) = requested {
+        // Retention is the only setting that both S2 and the log have.
+        settings.retain_seconds = requested.retain_seconds;
+    }
+    let provision = replace_settings(streams, &info, &settings).await?;
+    Ok((provision, Description::of(info)))
+}
+
+/// Replaces the settings of the described stream, and not those of a later one with its name.
+async fn replace_settings(
+    streams: &NodeStreams,
+    info: &StreamInfo,
+    settings: &StreamSettings,
+) -> Result<Provision, ClientError> {
+    if *settings == info.settings {
+        return Ok(Provision::Unchanged);
+    }
+    let change = StreamAppend::to(&info.name).identified(info.id).setting(settings.clone());
+    streams.append(&[change], Ack::default()).await?;
+    Ok(Provision::Updated)
+}
