@@ -17,7 +17,19 @@ const ENGINE: &str = "setters sync lsn epoch stats disk format config error dire
     offline raft_log sim";
 const REPLICATION: &str =
     "setters layout protocol wire transport coordination events driver producers admission status
-    lineage backup node client server frontend sim";
+    lineage backup node client server frontend internals sim";
+
+/// Layers of `cli/src/http`, lowest first. Modules of one layer do not import from each other.
+const HTTP: &[&[&str]] = &[
+    &["common"],
+    &["access"],
+    &["cors"],
+    &["durable", "s2"],
+    &["monitoring"],
+    &["page"],
+    &["connections"],
+    &["site"],
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -120,7 +132,7 @@ fn imports_point_downward() {
             let rank = |module: &str| order.split_whitespace().position(|known| known == module);
             let own = rank(module)
                 .unwrap_or_else(|| panic!("{name}: give {module} its place in the order"));
-            for import in imports(&text) {
+            for import in names_after(&text, "crate::") {
                 let from = exports.get(&import).unwrap_or(&import);
                 let Some(other) = rank(from) else { continue };
                 edges += 1;
@@ -131,6 +143,79 @@ fn imports_point_downward() {
             }
         }
         assert!(edges > 100, "the imports of {package} were found");
+    }
+}
+
+/// The first name behind each `prefix` in the files of `cli/src/http`, by the file's path there.
+fn names_in_http(prefix: impl Fn(&str) -> String) -> BTreeMap<String, Vec<String>> {
+    let mut names_by_path = BTreeMap::new();
+    for (name, text) in all() {
+        if let Some(path) = name.strip_prefix("cli/src/http/")
+            && path != "mod.rs"
+            && !is_test(&name)
+        {
+            names_by_path.insert(path.to_owned(), names_after(&text, &prefix(path)));
+        }
+    }
+    names_by_path
+}
+
+#[test]
+fn http_imports_point_downward() {
+    let layer_of = |module: &str| {
+        let layer = HTTP.iter().position(|modules| modules.contains(&module));
+        layer.unwrap_or_else(|| panic!("give http::{module} its layer, or import from a module"))
+    };
+    // The chain of `super::` that leads from a file to `http`.
+    let up_to_http =
+        |path: &str| "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
+
+    let absolute = names_in_http(|_| "crate::http::".to_owned());
+    let relative = names_in_http(up_to_http);
+    let mut edges = 0;
+    for (path, imports) in absolute.iter().chain(&relative) {
+        let module = path.split(['/', '.']).next().unwrap_or_default();
+        for import in imports.iter().filter(|import| *import != module) {
+            edges += 1;
+            let is_below = layer_of(import) < layer_of(module);
+            assert!(is_below, "http/{path} imports `{import}`, which is not below `{module}`");
+        }
+    }
+    assert!(edges > 40, "the imports of http were found");
+}
+
+/// What HTTP does with streams, any other front end can do with the documented API.
+#[test]
+fn http_uses_only_the_api_for_front_ends() {
+    let read = |path: &str| fs::read_to_string(root().join(path)).expect(path);
+    let library = read("replication/src/lib.rs");
+    let visible_items =
+        library.split_inclusive(';').filter(|item| !item.contains("#[doc(hidden)]"));
+    let documented = exports(&visible_items.collect::<String>());
+
+    for (path, names) in names_in_http(|_| "cairnlog_replication::".to_owned()) {
+        for name in names {
+            let is_allowed = match name.as_str() {
+                "frontend" | "events" => true,
+                // These reach streams around the API. The status of the cluster needs the server.
+                "Client" => false,
+                "Server" => path.starts_with("monitoring/"),
+                // HTTPS uses the certificate of the node.
+                "https_settings" => path == "site.rs",
+                _ => documented.contains_key(&name),
+            };
+            assert!(is_allowed, "http/{path} uses cairnlog_replication::{name}");
+        }
+    }
+    for (path, names) in names_in_http(|_| "cairnlog_engine::".to_owned()) {
+        assert!(names.is_empty(), "http/{path} uses {names:?} of the engine");
+    }
+
+    let hidden_methods = names_after(&read("replication/src/frontend/released.rs"), "async fn ");
+    assert!(!hidden_methods.is_empty(), "the hidden methods of `NodeStreams` were found");
+    for (path, methods) in names_in_http(|_| "streams.".to_owned()) {
+        let hidden = methods.iter().find(|method| hidden_methods.contains(method));
+        assert!(hidden.is_none(), "http/{path} calls the hidden method {hidden:?}");
     }
 }
 
@@ -150,15 +235,15 @@ fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_alphanumeric() && c != '_').filter(|word| !word.is_empty())
 }
 
-/// The first name behind each `crate::`, in code and outside of inline tests: of a group, the first
+/// The first name behind each `prefix`, in code and outside of inline tests: of a group, the first
 /// name of each member.
-fn imports(text: &str) -> Vec<String> {
+fn names_after(text: &str, prefix: &str) -> Vec<String> {
     let end = text.find("\n#[cfg(test)]\nmod tests {").unwrap_or(text.len());
     let code = text[..end].lines().map(|line| line.split("//").next().unwrap_or_default());
     let code: String = code.collect::<Vec<_>>().join(" ");
     let mut found = Vec::new();
-    for (at, _) in code.match_indices("crate::") {
-        let rest = &code[at + "crate::".len()..];
+    for (at, _) in code.match_indices(prefix) {
+        let rest = &code[at + prefix.len()..];
         let Some(group) = rest.strip_prefix('{') else {
             found.extend(words(rest).next().map(str::to_owned));
             continue;
