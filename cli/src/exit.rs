@@ -73,7 +73,7 @@ impl Failure {
             }
             OpenError::Damaged { report, .. } if may_be_copy(&report.verdict) => failure
                 .with_repair_hint(directory)
-                .and("if this is a copy, made while its log was written, add --copy"),
+                .with_note("if this is a copy, made while its log was written, add --copy"),
             OpenError::Damaged { .. } | OpenError::Superblock { .. } => {
                 failure.with_repair_hint(directory)
             }
@@ -84,11 +84,11 @@ impl Failure {
     /// Adds the command that repairs the log in `directory` to the message.
     pub(crate) fn with_repair_hint(self, directory: &Path) -> Failure {
         let repair = format!("cairnlog repair --dir {}", directory.display());
-        self.and(&format!("`{repair}` shows what can be repaired"))
+        self.with_note(&format!("`{repair}` shows what can be repaired"))
     }
 
     /// Adds a sentence to the message.
-    pub(crate) fn and(mut self, note: &str) -> Failure {
+    pub(crate) fn with_note(mut self, note: &str) -> Failure {
         self.message = self.message.map(|message| format!("{message}; {note}"));
         self
     }
@@ -191,7 +191,7 @@ impl From<AppendError> for Failure {
         let advice = "free some disk space, or use smaller segments (--segment-bytes)";
         match error {
             AppendError::Poisoned(_) => Failure::new(Exit::Poisoned, error.to_string()),
-            AppendError::Full(_) => Failure::from(error.to_string()).and(advice),
+            AppendError::Full(_) => Failure::from(error.to_string()).with_note(advice),
             _ => error.to_string().into(),
         }
     }

@@ -50,8 +50,8 @@ pub(crate) struct Setting {
     pub(crate) values: Vec<String>,
     /// Whether the setting accepts several values.
     pub(crate) is_list: bool,
-    /// The description of the [`Source`]. Empty for a default.
-    pub(crate) source: &'static str,
+    /// `None` for a default.
+    pub(crate) source: Option<Source>,
 }
 
 /// All settings of this process: from its arguments, its environment and its configuration file.
@@ -92,7 +92,7 @@ fn setting_of(arg: &Arg, matches: &ArgMatches, file: &Table) -> Option<Setting> 
     };
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     let is_list = matches!(arg.get_action(), ArgAction::Append);
-    Some(Setting { key, help, values, is_list, source: source.map_or("", Source::description) })
+    Some(Setting { key, help, values, is_list, source })
 }
 
 /// Flags that a file cannot set.

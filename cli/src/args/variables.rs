@@ -96,14 +96,14 @@ pub(crate) fn name_variables(failure: Failure, args: &ServeArgs) -> Failure {
     let names: Vec<String> = settings(args)
         .unwrap_or_default()
         .iter()
-        .filter(|setting| setting.source == Source::Environment.description())
+        .filter(|setting| setting.source == Some(Source::Environment))
         .map(|setting| variable_for(&setting.key))
         .collect();
     if names.is_empty() {
         return failure;
     }
     let names = names.join(", ");
-    failure.and(&format!("these variables override the file and the defaults: {names}"))
+    failure.with_note(&format!("these variables override the file and the defaults: {names}"))
 }
 
 #[cfg(test)]

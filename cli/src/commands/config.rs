@@ -60,8 +60,8 @@ fn toml_line(setting: &Setting) -> String {
         toml_value(last)
     };
     match setting.source {
-        "" => format!("{key} = {value}"),
-        source => format!("{key} = {value}  # from {source}"),
+        None => format!("{key} = {value}"),
+        Some(source) => format!("{key} = {value}  # from {}", source.description()),
     }
 }
 

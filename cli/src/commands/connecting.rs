@@ -103,10 +103,10 @@ pub(super) async fn connect_with(config: ClientConfig) -> Result<Client, Failure
             error => Failure::from(error),
         };
         if let Some(folder) = &client_folder {
-            return failure.and(&format!("use --tls-dir {}", folder.display()));
+            return failure.with_note(&format!("use --tls-dir {}", folder.display()));
         }
         if is_refused && !has_certificates {
-            return failure.and(
+            return failure.with_note(
                 "if the server uses certificates, give --tls-dir DIR (the directory `client`)",
             );
         }

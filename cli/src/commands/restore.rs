@@ -231,11 +231,11 @@ fn failure_of(url: &BackupUrl, error: RestoreError) -> Failure {
     match error {
         RestoreError::Backup(error) => backup_failure(url, &error),
         RestoreError::Damaged { .. } => {
-            Failure::no(error.to_string()).and("--salvage restores everything else")
+            Failure::no(error.to_string()).with_note("--salvage restores everything else")
         }
         RestoreError::Unavailable(_) => {
             let advice = format!("see `cairnlog backup list --from {url}`");
-            Failure::no(error.to_string()).and(&advice)
+            Failure::no(error.to_string()).with_note(&advice)
         }
         RestoreError::TooEarly { complete_ms } => Failure::no(match local_time(complete_ms) {
             Some(time) => format!(

@@ -172,14 +172,14 @@ fn failure_of(directory: &Path, error: LineageError, fork_bytes: u64) -> Failure
             beyond_end(lsn, durable_lsn)
         }
         LineageError::Change(error @ ChangeError::BeforeCheckpoints { oldest_lsn, .. }) => {
-            in_directory(error.to_string()).and(&format!(
+            in_directory(error.to_string()).with_note(&format!(
                 "the program that owns the log could not restore its state: go back to LSN \
                  {oldest_lsn} or later"
             ))
         }
         LineageError::Change(error) => Failure::from(error),
         error @ LineageError::Nameless => {
-            in_directory(error.to_string()).and("roll back the directory of a member")
+            in_directory(error.to_string()).with_note("roll back the directory of a member")
         }
         error => in_directory(error.to_string()),
     }

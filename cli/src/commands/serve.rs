@@ -172,7 +172,7 @@ async fn bind_http(address: &str) -> Result<TcpListener, Failure> {
     TcpListener::bind(address).await.map_err(|error| {
         let failure = Failure::from(format!("--http {address}: {error}"));
         if error.kind() == io::ErrorKind::AddrInUse {
-            failure.and("if another server runs here, `cairnlog status` shows it")
+            failure.with_note("if another server runs here, `cairnlog status` shows it")
         } else {
             failure
         }

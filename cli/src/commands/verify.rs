@@ -50,7 +50,7 @@ pub(crate) fn run(args: &VerifyArgs) -> Result<(), Failure> {
         if args.format == Format::Json {
             output::print_json(&only.as_json())?;
         }
-        return Err(Failure::no(reason).and("`cairnlog repair` shows what can be repaired"));
+        return Err(Failure::no(reason).with_note("`cairnlog repair` shows what can be repaired"));
     }
 
     let is_intact = checked.iter().all(Checked::is_intact);

@@ -188,12 +188,12 @@ impl Buffer {
             let text = format!("{} lines were lost by damage to the buffer", sending.lost_lines);
             result = match result {
                 Ok(()) => Err(Failure::no(text)),
-                Err(failure) => Err(failure.and(&text)),
+                Err(failure) => Err(failure.with_note(&text)),
             };
         }
         match result {
             Err(failure) if unsent > 0 => {
-                Err(failure.and(&format!("{unsent} lines are kept for the next start")))
+                Err(failure.with_note(&format!("{unsent} lines are kept for the next start")))
             }
             result => result,
         }
@@ -392,7 +392,7 @@ mod tests {
         let buffer = Buffer::open(scratch.path(), &Config::default(), Weak::new(), None).unwrap();
         let refusal = |bytes_max| {
             let error = AppendError::RecordTooLarge { bytes: 1 << 20, bytes_max };
-            Failure::from(error).and("lines stored: 7")
+            Failure::from(error).with_note("lines stored: 7")
         };
         assert!(buffer.learn_limit(&refusal(9000)) && !buffer.learn_limit(&refusal(9000)));
         assert!(!buffer.learn_limit(&"the disk is full".into()));

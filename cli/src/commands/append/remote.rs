@@ -158,7 +158,7 @@ fn failed(error: ClientError, policy: StoredLines) -> Failed {
         policy == StoredLines::Resubmit && error.kind() == ErrorKind::UnknownProducer;
     let mut failure = Failure::from(error);
     if is_forgotten {
-        failure = failure.and(
+        failure = failure.with_note(
             "the servers have forgotten the LSNs of some lines: try again without --print-lsn",
         );
     }

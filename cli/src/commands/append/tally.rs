@@ -96,15 +96,15 @@ impl Tally {
             )));
         };
 
-        failure = failure.and(&format!("lines stored: {acknowledged}"));
+        failure = failure.with_note(&format!("lines stored: {acknowledged}"));
         if degraded > 0 {
-            failure = failure.and(&format!("lines stored at a lower level: {degraded}"));
+            failure = failure.with_note(&format!("lines stored at a lower level: {degraded}"));
         }
         if after_failure > 0 {
-            failure = failure.and(&format!("lines stored after the error: {after_failure}"));
+            failure = failure.with_note(&format!("lines stored after the error: {after_failure}"));
         }
         if self.has_unknown_outcome {
-            failure = failure.and("it is unknown whether more lines were stored");
+            failure = failure.with_note("it is unknown whether more lines were stored");
         }
         Err(failure)
     }

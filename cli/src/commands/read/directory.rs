@@ -207,7 +207,7 @@ impl DirectoryRead<'_> {
             }
         }
         let failure = Failure::from(error);
-        Err(if failure.exit == Exit::No { failure.and(SALVAGE_HINT) } else { failure })
+        Err(if failure.exit == Exit::No { failure.with_note(SALVAGE_HINT) } else { failure })
     }
 
     /// Reports the damage at which recovery would end the log. With `--salvage`, prints the intact
@@ -215,7 +215,7 @@ impl DirectoryRead<'_> {
     fn end_at_damage(&mut self) -> Result<(), Failure> {
         let verdict = self.reader.verdict().to_string();
         if !self.args.salvage || self.reader.writer_lives() {
-            return Err(Failure::no(verdict).and(SALVAGE_HINT));
+            return Err(Failure::no(verdict).with_note(SALVAGE_HINT));
         }
         let next = self.records.next_lsn().max(self.from);
         let salvage = Salvage::open(self.directory, next);

@@ -107,7 +107,7 @@ impl StreamCopier<'_> {
             Err(failure) if self.counts.streams == 0 => Err(failure),
             Err(failure) => {
                 let streams = self.counts.streams;
-                Err(failure.and(&format!("{streams} streams before it were copied")))
+                Err(failure.with_note(&format!("{streams} streams before it were copied")))
             }
         }
     }
@@ -170,7 +170,7 @@ async fn copy_one(
         Ok(_) => format!("{:?} was not copied", info.name),
         Err(_) => format!("{name:?} is incomplete: delete it before you run the command again"),
     };
-    Err(failure.and(&state))
+    Err(failure.with_note(&state))
 }
 
 /// A stream that gets the records of a restored one.

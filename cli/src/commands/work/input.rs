@@ -44,7 +44,7 @@ impl Input {
         for record in records {
             starts.push(file.stream_position().context(CONTEXT)?);
             let written = writer.write(&OutputRecord::from(record)).and_then(|()| writer.flush());
-            written.map_err(|failure| failure.and(&format!("this is {CONTEXT}")))?;
+            written.map_err(|failure| failure.with_note(&format!("this is {CONTEXT}")))?;
         }
         let bytes = file.stream_position().context(CONTEXT)?;
         if let Ok(reader) = filled_pipe(&file, bytes) {

@@ -229,7 +229,7 @@ fn refused_result(error: ClientError) -> Halt {
 fn in_another_log(flag: &str, error: &ClientError) -> Halt {
     let failure = Failure::from(format!("the worker stops, because {flag} cannot store: {error}"));
     let advice = format!("choose {flag} in the log of the claimed streams (`cairnlog log list`)");
-    Halt::Fatal(failure.and(&advice))
+    Halt::Fatal(failure.with_note(&advice))
 }
 
 /// A task that renews a claim. Dropping the `Renewal` aborts the task.
