@@ -36,7 +36,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(work)
 }
 
-/// A1. More records than segments and memory have room for, from one thread.
+/// WAITING-1. More records than segments and memory have room for, from one thread.
 #[test]
 fn many_tasks_share_a_thread() {
     let disk = SimDisk::new(1);
@@ -66,7 +66,7 @@ fn many_tasks_share_a_thread() {
     assert_eq!(log.durable_lsn(), Lsn::new(501));
 }
 
-/// A1. Without room, a poll returns although the disk never answers.
+/// WAITING-1. Without room, a poll returns although the disk never answers.
 #[test]
 fn tasks_wait_for_room_without_blocking() {
     for kind in [OperationKind::Write, OperationKind::Create] {

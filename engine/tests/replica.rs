@@ -65,7 +65,7 @@ fn replicas_are_identical() {
     }
 }
 
-/// R2: a follower uses the leader's segment lengths, not its own `segment_bytes`.
+/// REPLICATED-2: a follower uses the leader's segment lengths, not its own `segment_bytes`.
 #[test]
 fn followers_use_the_segment_lengths_of_the_leader() {
     let mut random = Random(8);
@@ -148,7 +148,7 @@ fn batches_are_replicated_before_they_are_durable() {
     );
 }
 
-/// Readers of the replication buffer are notified of new batches. F2 of `wal::replication_buffer`.
+/// Readers of the replication buffer are notified of new batches. OUTBOUND-2.
 #[test]
 fn readers_of_the_buffer_are_notified() {
     crate::common::within(60, check_notifications);
@@ -279,7 +279,7 @@ fn a_follower_accepts_only_the_promised_epoch() {
     assert!(matches!(opened, Err(OpenError::Replica(_))));
 }
 
-/// R1: a follower validates every byte, and that the batches continue its log.
+/// REPLICATED-1: a follower validates every byte, and that the batches continue its log.
 #[test]
 fn batches_that_do_not_continue_the_log_are_refused() {
     let leader = Node::new(1, LOG);

@@ -162,7 +162,7 @@ impl LogShared {
     }
 
     /// Releases the lock, and only then notifies the readers of the replication buffer of new
-    /// pieces (PIECES-2).
+    /// pieces (OUTBOUND-2).
     #[inline]
     pub(super) fn unlock_and_announce(&self, state: StateGuard<'_>) {
         drop(state);

@@ -25,7 +25,7 @@ use super::scrub_state::Scrub;
 pub(crate) use super::signals::Signal;
 use super::signals::ThreadSignals;
 use super::state::State;
-pub(crate) use super::state::{StateGuard, WritingThread};
+pub(crate) use super::state::StateGuard;
 use super::tasks::Tasks;
 use super::watch::DiskWatch;
 use crate::disk::{Disk, Process, WriteQueue};

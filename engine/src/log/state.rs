@@ -13,7 +13,7 @@ use crate::{AppendError, Lsn};
 
 /// The thread that hands writes to the disk, which is called the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WritingThread {
+pub(super) enum WritingThread {
     None,
     /// A thread that appends and waits.
     Appender,
@@ -24,16 +24,16 @@ pub(crate) enum WritingThread {
 /// The writer, and which thread drives it.
 pub(crate) struct State {
     pub(crate) writer: Writer,
-    pub(crate) driver: WritingThread,
+    pub(super) driver: WritingThread,
     pub(crate) closed: bool,
     /// The thread that truncates the log. Other threads that append wait for `LogShared::resumed`.
-    pub(crate) paused_by: Option<ThreadId>,
+    pub(super) paused_by: Option<ThreadId>,
     /// How often the log has refused records that it had accepted before.
-    pub(crate) refusals: u64,
+    refusals: u64,
     /// The reason of the last refusal.
     last_refusal: Option<AppendError>,
     /// The lowest LSN that was refused since the last call of `take_lowest_refused_lsn`.
-    pub(crate) refused_lsn: Lsn,
+    refused_lsn: Lsn,
     /// Why buffered records were refused. The next sync returns this error, once.
     buffered_refusal: Option<AppendError>,
     /// Number of threads that waited for the last batch or the open one when the last write ended.

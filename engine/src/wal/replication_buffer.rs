@@ -4,8 +4,8 @@
 //! reads the segments instead.
 //!
 //! Invariants
-//!  PIECES-1. Pieces follow each other without a gap. Asserted in `push`.
-//!  PIECES-2. No event is sent under the lock `LogShared::state`, because the woken thread takes
+//!  OUTBOUND-1. Pieces follow each other without a gap. Asserted in `push`.
+//!  OUTBOUND-2. No event is sent under the lock `LogShared::state`, because the woken thread takes
 //!      that lock first. Test: `readers_of_the_buffer_are_notified`.
 //!
 //! Bounds: `bytes_max` bytes of pieces, besides dropped pieces that readers still hold.
@@ -112,7 +112,7 @@ impl ReplicationBuffer {
 
         let mut state = self.state.lock();
         let after = std::mem::replace(&mut state.end, end);
-        assert!(Address::of(end) > Address::of(after), "PIECES-1: {end:?} must follow {after:?}");
+        assert!(Address::of(end) > Address::of(after), "OUTBOUND-1: {end:?} must follow {after:?}");
         state.bytes += bytes.len();
         state.pieces.push_back(BufferedPiece { after, end, bytes: bytes.clone() });
 

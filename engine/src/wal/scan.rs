@@ -136,10 +136,6 @@ impl Chain {
         }
     }
 
-    pub(crate) fn behind(end: LogPosition, time_ms: u64, log_id: u128, block_bytes: u32) -> Chain {
-        Chain::after(end, time_ms, log_id, block_bytes)
-    }
-
     pub(crate) fn place(&self) -> LogPosition {
         self.position()
     }

@@ -111,17 +111,17 @@ pub(crate) struct Writer {
     segment: Option<ActiveSegment>,
     next_segment: Option<PreparedSegment>,
     /// The end of the last batch that has a position. The open batch begins there.
-    pub(crate) end: LogPosition,
+    end: LogPosition,
     /// The end of the last durable batch (WRITER-2).
-    pub(crate) durable: LogPosition,
+    durable: LogPosition,
     /// The commit LSN that the next batches carry. `None` without replication: they then carry the
     /// durable LSN.
-    pub(crate) commit_lsn: Option<Lsn>,
+    commit_lsn: Option<Lsn>,
     /// The writer's clock: the time of the newest batch. No later batch gets an earlier time.
     time_ms: u64,
     next_write_id: u64,
     /// The failure that has stopped the log. It is never cleared (WRITER-3).
-    pub(crate) poison: Option<AppendError>,
+    poison: Option<AppendError>,
     disk_full: DiskFullState,
 }
 

@@ -49,7 +49,7 @@ fn buffered_records_of_a_task_become_durable() {
     assert_eq!(log.durable_lsn(), Lsn::new(401));
 }
 
-/// A2. In a log without threads, no call ever has to wait.
+/// ASYNC-1. In a log without threads, no call ever has to wait.
 #[test]
 fn loops_of_calls_yield() {
     async fn check(what: &str, call: impl AsyncFn() -> bool) {

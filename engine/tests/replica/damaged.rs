@@ -273,7 +273,7 @@ fn a_repair_accepts_the_loss() {
     assert_eq!(repair_on(&disk, false).expect("a repair is possible").steps, []);
 }
 
-/// G1 of `log::damage`: damage is discarded only in a replicated log, and only if the configuration
+/// DAMAGE-1: damage is discarded only in a replicated log, and only if the configuration
 /// allows it.
 #[test]
 fn damage_is_not_discarded_without_permission() {
@@ -344,7 +344,7 @@ fn a_trimmed_log_needs_a_checkpoint_before_the_damage() {
     }
 }
 
-/// J4 of `checkpoint::take`. Later checkpoints do not remove the one that this needs.
+/// CHECKPOINTS-4. Later checkpoints do not remove the one that this needs.
 #[test]
 fn a_checkpoint_before_the_last_segment_is_kept() {
     let node = Node::open_with(1, SimDisk::new(3), discarding_damage(replica_config()));
@@ -371,7 +371,7 @@ fn a_checkpoint_before_the_last_segment_is_kept() {
     assert!(replica.log().newest_checkpoint().expect("readable").is_some());
 }
 
-/// G2 of `log::damage`. C9. After the power cut the log is damaged as before, or reports the loss.
+/// DAMAGE-2. C9. After the power cut the log is damaged as before, or reports the loss.
 /// All damaged bytes are kept.
 #[test]
 fn a_power_cut_at_every_operation_of_discarding_damage() {
@@ -415,7 +415,7 @@ fn a_power_cut_at_every_operation_of_discarding_damage() {
     assert!(unchanged > 4 && discarded > 4, "{unchanged} and {discarded}");
 }
 
-/// D4. G3 of `log::damage`, and UNREADABLE-1. The block becomes readable
+/// D4. DAMAGE-3, and UNREADABLE-1. The block becomes readable
 ///     at any moment of the open.
 #[test]
 fn a_short_read_failure_loses_nothing() {
@@ -497,7 +497,7 @@ fn other_errors_discard_nothing() {
     assert!(refused > 0);
 }
 
-/// G2, on a disk that loses more batches while damage is being discarded.
+/// DAMAGE-2, on a disk that loses more batches while damage is being discarded.
 #[test]
 fn further_damage_while_damage_is_discarded() {
     let mut lost = 0;

@@ -166,7 +166,7 @@ fn logs_diverge_between_two_segments() {
     assert_eq!(old.replica.epochs(9), new.replica.epochs(9));
 }
 
-/// U4 of `log::truncate`. The old leader sealed a segment, and lost the header of the next one in a
+/// TRUNCATE-4. The old leader sealed a segment, and lost the header of the next one in a
 /// power cut. The new leader never had that header, and appends to the segment that is sealed on
 /// the old one.
 #[test]

@@ -144,7 +144,7 @@ fn retention_does_not_wait_for_a_rollback() {
     assert!(log.log().stats().segments <= 2, "{:?}", log.log().stats());
 }
 
-/// N3 of `room`. What was deleted goes at once, so that there is room again.
+/// FULL-3. What was deleted goes at once, so that there is room again.
 #[test]
 fn a_full_disk_takes_deletions() {
     // Too little for a segment. Checkpoints find the room of the reserve.
@@ -172,7 +172,7 @@ fn delete_on_a_full_disk(free_bytes: u64) {
     log.append("other", &["x".repeat(9000)]).expect("there is room again");
 }
 
-/// N3 of `room`. No segment goes before a consumer has stored many positions.
+/// FULL-3. No segment goes before a consumer has stored many positions.
 #[test]
 fn a_backlog_is_worked_off_on_a_full_disk() {
     let disk = SimDisk::new(1);

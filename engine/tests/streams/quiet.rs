@@ -151,7 +151,7 @@ fn a_deleted_name_goes_with_its_segment() {
     assert_eq!(reader.info("visits"), Err(StreamError::Deleted("visits".to_owned())));
 }
 
-/// J6 of `log::retention::needed_checkpoints`.
+/// NEEDED-1.
 #[test]
 fn a_log_that_drops_nothing_takes_no_extra_checkpoints() {
     let disk = SimDisk::new(1);

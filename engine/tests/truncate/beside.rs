@@ -114,8 +114,8 @@ fn appenders_wait_while_the_log_is_truncated() {
     std::fs::remove_dir_all(&directory).expect("the test created it");
 }
 
-/// U5. If the cut is in the middle of a batch, its kept records are appended again. They stay
-///     readable meanwhile.
+/// TRUNCATE-5. If the cut is in the middle of a batch, its kept records are appended again. They
+/// stay readable meanwhile.
 #[test]
 fn kept_records_stay_readable_during_a_truncation() {
     let name = format!("cairnlog-kept-{}", std::process::id());
