@@ -31,7 +31,7 @@ pub(crate) use observe::{
     ATTEMPTS_MAX, DirectoryState, REFRESH_INTERVAL, observe, observe_idle, open_existing,
     superblock_of,
 };
-pub(crate) use renew::{renew, renew_tail};
+pub(crate) use renew::{OldFile, renew, renew_tail};
 
 use crate::epoch_history::EpochHistory;
 use crate::format::Superblock;

@@ -73,11 +73,6 @@ impl WatermarkStore {
         }
     }
 
-    /// Writes the next block, durably if `durable` is set.
-    pub(crate) fn write(&mut self, watermark: Watermark, durable: bool) -> io::Result<()> {
-        if durable { self.write_durably(watermark) } else { self.write_lazily(watermark) }
-    }
-
     /// Writes the next block. It is durable when this returns.
     pub(crate) fn write_durably(&mut self, watermark: Watermark) -> io::Result<()> {
         let (block, offset) = self.next_block(watermark);

@@ -68,7 +68,7 @@ fn renew_selected(
             continue;
         };
         let name = file_name(segment.number());
-        let fresh = renew_file(disk, &segment, file, &name, old_file, &|| ())
+        let fresh = renew(disk, &segment, file, &name, old_file, &|| ())
             .map_err(|error| IoFailure::new("renew", &name, error))?;
         found.segments.push(segment.on_file(fresh));
         has_renamed = true;
@@ -81,7 +81,7 @@ fn renew_selected(
 
 /// Replaces an unsealed segment by a fresh file with the same batches, followed by zeros. Calls
 /// `progress` after each piece. The caller syncs the directory.
-pub(crate) fn renew_file(
+pub(crate) fn renew(
     disk: &dyn Disk,
     segment: &Segment,
     file: Arc<dyn DiskFile>,
@@ -106,17 +106,4 @@ pub(crate) fn renew_file(
         keep_original(disk, name)?;
     }
     fresh.rename()
-}
-
-/// Replaces an unsealed segment by a fresh file; see [`renew_file`].
-pub(crate) fn renew(
-    disk: &dyn Disk,
-    segment: &Segment,
-    file: Arc<dyn DiskFile>,
-    name: &str,
-    is_kept: bool,
-    progress: &dyn Fn(),
-) -> io::Result<Arc<dyn DiskFile>> {
-    let old_file = if is_kept { OldFile::Keep } else { OldFile::Discard };
-    renew_file(disk, segment, file, name, old_file, progress)
 }

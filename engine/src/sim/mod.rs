@@ -65,6 +65,6 @@ pub use crate::disk::sim::{OperationKind, POWER_CUT, PowerCut, SECTOR_BYTES, Sim
 #[doc(hidden)]
 #[must_use]
 pub fn read_segment(disk: &SimDisk, segment: u64) -> Vec<u8> {
-    let file = crate::segment::parity::open_segment(disk, segment, crate::disk::Access::Read);
+    let file = crate::segment::open_segment(disk, segment, crate::disk::Access::Read);
     file.and_then(|file| file.map()).map(|bytes| bytes.to_vec()).unwrap_or_default()
 }

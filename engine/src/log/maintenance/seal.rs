@@ -12,7 +12,7 @@ use super::{Maintenance, ZERO_PIECE_BYTES};
 use crate::disk::{Aligned, DiskFile};
 use crate::format::{SegmentHeader, file_name, pieces, to_u64, to_usize};
 use crate::log::shared::LogShared;
-use crate::recovery::renew;
+use crate::recovery::{OldFile, renew};
 use crate::segment::{Extent, Segment, footer};
 use crate::{IoFailure, is_of_the_medium};
 
@@ -50,7 +50,7 @@ impl LogShared {
             Err(error) if is_of_the_medium(&error) => {
                 let name = file_name(segment.number());
                 let progress = || self.note_maintained();
-                let copy = renew(&*self.disk, segment, file, &name, false, &progress)?;
+                let copy = renew(&*self.disk, segment, file, &name, OldFile::Discard, &progress)?;
                 write_footer(&*copy, header, &extent, &footer_bytes)?;
                 drop(copy);
                 self.sync_directory()?;
