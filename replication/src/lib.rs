@@ -195,7 +195,7 @@ pub use driver::storage::StorageError;
 #[doc(hidden)]
 pub use frontend::{
     NodeStreams, PrefixPosition as FolderPlace, ReadProgress as StreamPart, StreamUse, StreamWatch,
-    released::FolderRecord, superseded::FolderReader,
+    released::FolderRecord,
 };
 #[cfg(feature = "server")]
 #[doc(hidden)]

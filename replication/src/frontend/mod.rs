@@ -105,7 +105,6 @@ mod receipt;
 pub(crate) mod released;
 mod resources;
 mod route;
-pub(crate) mod superseded;
 mod tokens;
 
 pub use cairnlog_engine::streams::StreamUse;

@@ -257,12 +257,3 @@ impl LogHandle {
         }
     }
 }
-
-pub(super) async fn superseded_time(
-    streams: &NodeStreams,
-    appended: &AppendedToStreams,
-    of_creation: bool,
-) -> Option<u64> {
-    let lookup = TimeLookup { streams, appended, deadline: Instant::now() + LOOKUPS_MAX };
-    lookup.in_first_record(if of_creation { TimeOf::Creation } else { TimeOf::Append }).await
-}
