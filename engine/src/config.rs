@@ -68,7 +68,7 @@ pub struct Config {
     /// the only checkpoint is damaged. A [`StateLog`](crate::StateLog) sets this. Default: false.
     pub trim_needs_checkpoint: bool,
     /// Retention drops nothing before the first
-    /// [`Replica::retain_from`](crate::Replica::retain_from). Default: false.
+    /// [`Replica::retain_from`](crate::replica::Replica::retain_from). Default: false.
     pub awaits_retain_from: bool,
     /// Drop the oldest segments while the log is larger than this, at least 1. Those that the
     /// oldest checkpoint kept needs stay, and so does the newest segment. Default: `None`, keep
@@ -102,13 +102,13 @@ pub struct Config {
     pub lineage_id: Option<u128>,
     /// Memory for batches that are being written, for sending them to other replicas. Default: 0.
     pub feed_bytes_max: usize,
-    /// Whether the log is one of several replicas. [`Replica`](crate::Replica) sets this. The open
+    /// Whether the log is one of several replicas. [`Replica`](crate::replica::Replica) sets this. The open
     /// then starts no epoch, and the log accepts records only after one was started. Default:
     /// false.
     pub is_replica: bool,
     /// Open a replica although durable records are damaged or missing, without them and everything
     /// after them. They stay in the directory under another name, and
-    /// [`Replica::missing`](crate::Replica::missing) reports the loss. Blocks at the end of the log
+    /// [`Replica::missing`](crate::replica::Replica::missing) reports the loss. Blocks at the end of the log
     /// that cannot be read for 10 seconds count as damaged. Only for embedders that fetch the
     /// records from another replica, and do not count this replica until then. Default: false.
     pub gives_up_damage: bool,

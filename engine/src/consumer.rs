@@ -24,11 +24,13 @@ use crate::directory::consumer_files;
 use crate::directory::consumer_files::{Opened, PositionFile};
 use crate::directory::files::DirectoryInDoubt;
 use crate::disk::Disk;
-use crate::format::consumer::{NAME_BYTES_MAX, is_name};
+use crate::error::IoFailure;
+use crate::format::consumer::{ConsumerPosition, NAME_BYTES_MAX, is_name};
+use crate::format::version::Fault;
 use crate::read::View;
 use crate::recovery::superblock_of;
 use crate::sync::plain::Mutex;
-use crate::{ConsumerPosition, Fault, IoFailure, Log, LogReader, Lsn, LsnRange};
+use crate::{Log, LogReader, Lsn, LsnRange};
 
 /// Why a consumer was not opened, or its position not stored.
 #[derive(Clone, Debug, thiserror::Error)]

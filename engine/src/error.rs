@@ -7,7 +7,10 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::{ConfigError, Epoch, Fault, Lsn, LsnRange};
+use crate::config::ConfigError;
+use crate::epoch::Epoch;
+use crate::format::version::Fault;
+use crate::{Lsn, LsnRange};
 
 /// An operation on a file or directory failed.
 ///

@@ -5,19 +5,19 @@
 //! - A record survives a power cut at any instruction once its append has returned.
 //! - Opening a log yields exactly a prefix of what was appended: every acknowledged record,
 //!   possibly some others, never a gap, a reordering or a duplicate.
-//! - A torn write is told apart from damage by evidence. An unacknowledged torn tail is cut off.
+//! - A torn write is distinguished from damage by evidence. An unacknowledged torn tail is cut off.
 //!   Damage to durable records is reported, never cut away.
 //! - Sealed segments have parity: damaged blocks are rebuilt while they are read, and repaired in
-//!   the background. Reading records that cannot be rebuilt is an error, until you [`repair`] the
-//!   log.
+//!   the background. Reading records that cannot be rebuilt is an error, until you
+//!   [`repair`](offline::repair) the log.
 //! - After a failed write or sync nothing more is acknowledged. Reads continue.
 //! - Memory is bounded by [`Config`], at most 64 MiB by default.
 //! - No content of the disk causes a panic.
 //!
 //! # Main types
 //!
-//! - [`Log`] writes to a directory, from any number of threads and tasks. [`Log::append`] returns
-//!   when the record is durable, [`Log::append_async`] does the same in async code.
+//! - [`Log`] writes to a directory, from any number of threads and tasks. [`Log::append_record`]
+//!   returns when the record is durable, and [`Log::append_async`] does the same in async code.
 //! - [`Records`] iterates over records, and [`Tail`] waits for new ones. [`LogReader`] reads a log
 //!   that another process writes, and a [`Consumer`] remembers how far it has read.
 //! - [`StreamLog`] keeps any number of named streams of records in one log.
@@ -25,7 +25,8 @@
 //!   checkpoints.
 //!
 //! Errors are in [`errors`], tools for logs that are not open in [`offline`], and the types that
-//! only a log with several replicas needs in [`replica`].
+//! only a log with several replicas needs in [`replica`]. The other crates of Cairnlog also use
+//! [`internals`], which is not meant for new programs.
 //!
 //! # Example
 //!
@@ -36,7 +37,7 @@
 //!     let directory = std::env::temp_dir().join(format!("cairnlog-doc-{}", std::process::id()));
 //!     let (log, _report) = Log::open(&directory, Config::default())?;
 //!
-//!     let first = log.append(b"one")?; // durable when this returns
+//!     let first = log.append_record("one")?; // durable when this returns
 //!
 //!     // Several records in flight from one thread.
 //!     let tickets = [log.submit(b"two")?, log.submit(b"three")?];
@@ -57,11 +58,25 @@
 //! # Features
 //!
 //! - `uring` (default): writes for tickets through io_uring if the kernel allows it. Otherwise the
-//!   blocking driver keeps the same guarantees. [`Stats::backend`] names the driver in use.
+//!   blocking driver keeps the same guarantees. [`Stats::backend`](answers::Stats::backend) names
+//!   the driver in use.
 //! - `openraft-0-10`, `openraft`: module `raft_log`, the log storage of a Raft node built on
 //!   openraft 0.10 or 0.9.
 //! - `sim`: module `sim`, a simulated disk whose power can be cut at any operation, for testing
 //!   your own state machine.
+//! # Frozen parts
+//!
+//! These parts keep working and get bug fixes, but no new features. Prefer the alternative in new
+//! programs.
+//!
+//! | frozen | alternative |
+//! | --- | --- |
+//! | [`Consumer`], whose position is a file | [`StreamLog::commit`] or [`StreamLog::commit_log`] |
+//! | [`StateLog`] | your own state on a [`Log`], saved with [`Log::checkpoint`] |
+//! | `raft_log` for the pre-release of openraft 0.10 | `raft_log` for openraft 0.9 |
+//! | [`disk::Mapping`], which copies and no longer maps | [`disk::DiskFile::read_at`] |
+//! | [`Log::append`] | [`Log::append_record`], which accepts any bytes |
+//! | hidden and deprecated names | the names on these pages |
 //!
 //! # Format
 //!
@@ -108,7 +123,7 @@ pub use state_log::{CheckpointPolicy, StateLog, StateLogOptions, StateMachine};
 #[doc(inline)]
 pub use streams::StreamLog;
 
-/// What can go wrong. Each variant says what to do.
+/// The errors of the engine. The documentation of each variant has the next step.
 pub mod errors {
     pub use crate::config::ConfigError;
     pub use crate::consumer::ConsumerError;
@@ -130,28 +145,68 @@ pub mod answers {
     pub use crate::stats::{Archive, Stats};
 }
 
-// These are documented in the modules above, and can be used from here too.
-#[doc(hidden)]
-pub use checkpoint::CheckpointSchedule;
-#[doc(hidden)]
-pub use directory::file_names::leaves_directory_empty;
-#[doc(hidden)]
-pub use wal::scan::LogPosition;
-#[doc(hidden)]
-pub use {answers::*, errors::*, offline::*, replica::*};
-
-/// Names of version 0.1.0. They keep working.
-mod released {
-    #[doc(hidden)]
-    pub use crate::{
-        BufferRead as Fed, BufferedPiece as FedPiece, EpochBoundary as BegunEpoch,
-        EpochEntry as StartedEpoch, LogEvent as News, LogPosition as Place, LogStart as Beginning,
-        OrderedAppender as InOrder, RepairedSegment as Spliced, SegmentRepair as Splice,
-        SegmentRepairError as SpliceError,
+/// What the crates of Cairnlog share with each other.
+///
+/// **This module carries no promise for new programs.** It is public because the replication crate
+/// and the `cairnlog` command are built on it. What was released keeps working, but anything that
+/// is added here may change in any version. To embed streams, use [`StreamLog`].
+///
+/// | item | used for |
+/// | --- | --- |
+/// | [`ReplicaStreams`](internals::ReplicaStreams) and its types | the streams of a replica |
+/// | [`CheckpointSchedule`](internals::CheckpointSchedule) | when a checkpoint is due |
+/// | [`has_deletion`](internals::has_deletion) | finding a deleted stream in a log |
+/// | [`leaves_directory_empty`](internals::leaves_directory_empty) | files that a log ignores |
+///
+/// The same holds for what this documentation hides: some methods of public types, the macros
+/// `layout!` and `setters!`, and the submodules of [`mod@format`].
+pub mod internals {
+    pub use crate::checkpoint::CheckpointSchedule;
+    pub use crate::directory::file_names::leaves_directory_empty;
+    pub use crate::streams::server::{
+        DueOperation, FolderRecord, ReplicaStreams, SavedStreams, StreamChange, StreamSubmission,
+        StreamUse, has_deletion, skip_streams,
     };
 }
+
+// These paths at the root are released, and keep working. The modules above document the items.
 #[doc(hidden)]
-pub use released::*;
+pub use answers::{
+    Archive, Buffered, CheckpointReader, ConsumerPosition, DropReason, Dropped, Epoch, EpochEntry,
+    StateReport, StateTicket, Stats, Truncated,
+};
+#[doc(hidden)]
+pub use errors::{
+    AppendError, ChangeError, ConfigError, ConsumerError, Corruption, Fault, IoFailure, OpenError,
+    ReadError, StateError, is_of_the_medium,
+};
+#[doc(hidden)]
+pub use internals::{CheckpointSchedule, leaves_directory_empty};
+#[doc(hidden)]
+pub use offline::{
+    DamagedFile, ForkError, ForkReader, Inspected, RepairError, RepairReport, RepairStep, Salvage,
+    Salvaged, VerifyReport, inspect, inspect_on, repair, repair_copy, repair_copy_on, repair_on,
+    verify, verify_on,
+};
+#[doc(hidden)]
+pub use replica::{
+    BufferRead, BufferedPiece, DirectoryReader, EpochBoundary, Identity, LeaderId, LogEvent,
+    LogStart, Missing, NewLineage, Promise, PromiseError, Raw, RawError, RawReader,
+    RepairedSegment, Replica, SealedDigest, SegmentRepair, SegmentRepairError, TransferWriter,
+    Wanted,
+};
+#[doc(hidden)]
+pub use wal::scan::LogPosition;
+
+// Names of version 0.1.0. They keep working.
+#[doc(hidden)]
+pub use crate::{
+    answers::EpochEntry as StartedEpoch, log::OrderedAppender as InOrder,
+    replica::BufferRead as Fed, replica::BufferedPiece as FedPiece,
+    replica::EpochBoundary as BegunEpoch, replica::LogEvent as News, replica::LogPosition as Place,
+    replica::LogStart as Beginning, replica::RepairedSegment as Spliced,
+    replica::SegmentRepair as Splice, replica::SegmentRepairError as SpliceError,
+};
 
 // Compiles the examples of README.md.
 #[cfg(doctest)]

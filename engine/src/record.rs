@@ -8,10 +8,12 @@ use std::fmt;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
+use crate::Lsn;
 use crate::disk::{Aligned, Shared};
+use crate::epoch::Epoch;
+use crate::error::Corruption;
 use crate::format::BatchHeader;
 use crate::format::batch::Records as RecordRanges;
-use crate::{Corruption, Epoch, Lsn};
 
 /// Small records are copied out of a write buffer together, this many bytes at a time.
 const COPY_BYTES: usize = 32 << 10;

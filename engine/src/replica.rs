@@ -22,14 +22,15 @@ mod snapshot;
 use std::path::Path;
 
 use crate::disk::Disk;
+use crate::epoch::Epoch;
+use crate::error::{AppendError, ChangeError, OpenError, ReadError};
+use crate::format::epoch::EpochEntry;
 use crate::format::{EpochStart, Superblock};
+use crate::log::Truncated;
 use crate::log::shared::{LogShared, Maintenance};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
-use crate::{
-    AppendError, ChangeError, Config, Epoch, EpochEntry, Log, Lsn, OpenError, ReadError,
-    RecoveryReport, Truncated, layout,
-};
+use crate::{Config, Log, Lsn, RecoveryReport, layout};
 
 pub use appending::RawError;
 pub use directory_reader::DirectoryReader;

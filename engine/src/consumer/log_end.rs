@@ -5,11 +5,13 @@
 
 use std::sync::{Arc, Weak};
 
+use crate::Lsn;
 use crate::disk::Disk;
+use crate::error::IoFailure;
 use crate::log::shared::LogShared;
 use crate::read::KnownEnd;
 use crate::recovery::superblock_of;
-use crate::{ForkReader, IoFailure, Lsn};
+use crate::segment::fork::ForkReader;
 
 /// Finds the end of a consumer's log.
 #[derive(Debug)]

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use crate::{AppendError, ChangeError, Lsn, OpenError, ReadError};
+use crate::Lsn;
+use crate::error::{AppendError, ChangeError, OpenError, ReadError};
 
 /// An error of a Raft log.
 #[derive(Debug, thiserror::Error)]

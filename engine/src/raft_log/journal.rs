@@ -28,13 +28,13 @@ use std::sync::Arc;
 use super::error::RaftLogError;
 use super::memory::{Lookup, Memory, READ_BYTES_MAX};
 use super::record::{HEAD_BYTES, Kind, encode_record};
+use crate::error::{AppendError, ReadError};
 use crate::format::batch::RECORD_PREFIX_BYTES;
+use crate::log::DropReason;
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::sync::plain::Mutex;
-use crate::{
-    AppendError, Config, DropReason, Log, Lsn, OrderedAppender, ReadError, Records, Ticket,
-};
+use crate::{Config, Log, Lsn, OrderedAppender, Records, Ticket};
 
 /// Marks a log as a Raft log, in its durable cell.
 const MARK: &[u8] = b"cairnlog raft log 1";

@@ -1,7 +1,9 @@
 //! Undoes a truncation: appends the records of its fork to the log again.
 
+use crate::Log;
 use crate::format::batch;
-use crate::{Fault, ForkError, ForkReader, Log};
+use crate::format::version::Fault;
+use crate::segment::fork::{ForkError, ForkReader};
 
 impl ForkReader {
     /// Appends the records to the log that they were removed from, if it ends where they began.

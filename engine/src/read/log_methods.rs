@@ -5,9 +5,10 @@ use std::ops::{Bound, RangeBounds};
 use super::records::Records;
 use super::tail::{Tail, Waiter};
 use super::view::{LogItem, View};
+use crate::error::ReadError;
 use crate::format::BatchHeader;
 use crate::sync::Arc;
-use crate::{Log, Lsn, LsnRange, ReadError, Record};
+use crate::{Log, Lsn, LsnRange, Record};
 
 impl Log {
     /// The sequence number after the last durable record of a producer, or `None` if the log has no

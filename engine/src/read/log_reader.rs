@@ -21,6 +21,7 @@ use super::records::Records;
 use super::view::View;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::Disk;
+use crate::error::{IoFailure, OpenError, ReadError};
 use crate::format::Superblock;
 use crate::recovery::{
     ATTEMPTS_MAX, DirectoryState, Examined, REFRESH_INTERVAL, observe, open_existing,
@@ -28,7 +29,7 @@ use crate::recovery::{
 };
 use crate::segment::{Segment, Segments};
 use crate::sync::plain::Mutex;
-use crate::{IoFailure, Lsn, LsnRange, OpenError, ReadError, Verdict};
+use crate::{Lsn, LsnRange, Verdict};
 
 /// A value that is cheap to read, and changes soon after a writer has made records durable, has
 /// dropped records, or has ended.

@@ -9,12 +9,15 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::view::View;
+use crate::epoch::Epoch;
+use crate::error::{Corruption, ReadError};
 use crate::format::batch::producer_runs;
 use crate::format::stream_runs::streams_of;
+use crate::format::version::Fault;
 use crate::format::{BatchHeader, ProducerRun, to_u64};
 use crate::record::{BatchBytes, BatchRecords};
 use crate::segment::batches::Cursor;
-use crate::{Corruption, Epoch, Fault, Lsn, LsnRange, ReadError, Record, RecordRef};
+use crate::{Lsn, LsnRange, Record, RecordRef};
 
 /// The records of a range, in LSN order without gaps.
 ///

@@ -17,10 +17,11 @@ use futures_core::Stream;
 
 use super::records::Records;
 use super::task_reader::{Reader, TaskReader};
+use crate::error::{AppendError, ReadError};
 use crate::log::shared::LogShared;
 use crate::log::tasks::{READY_IN_A_ROW_MAX, yield_now};
 use crate::sync::{Arc, Instant};
-use crate::{AppendError, Lsn, ReadError, Record};
+use crate::{Lsn, Record};
 
 /// The next record of a reader; `None` if no more will come.
 type Next<R> = Result<Option<<R as Reader>::Record>, <R as Reader>::Error>;

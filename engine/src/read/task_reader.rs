@@ -8,7 +8,7 @@
 use std::fmt::Debug;
 use std::task::{Context, Poll, ready};
 
-use crate::ReadError;
+use crate::error::ReadError;
 use crate::log::shared::LogShared;
 use crate::log::tasks::Offloaded;
 

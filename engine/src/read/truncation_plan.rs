@@ -4,10 +4,11 @@
 use super::log_reader::LogReader;
 use crate::segment::Segment;
 
+use crate::error::{IoFailure, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::format::stream_runs::whole_appends;
 use crate::segment::batches::{Cursor, ReadMode};
-use crate::{IoFailure, Lsn, ReadError, checkpoint};
+use crate::{Lsn, checkpoint};
 
 /// Where a truncation would cut a segment.
 struct PlannedCut {

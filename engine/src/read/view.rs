@@ -6,13 +6,14 @@ use std::sync::Arc;
 use super::log_reader::Snapshot;
 use super::records::Records;
 use crate::disk::Disk;
+use crate::error::ReadError;
 use crate::format::BatchHeader;
 use crate::format::batch::producer_runs;
 use crate::log::shared::LogShared;
 use crate::recovery::superblock_of;
 use crate::segment::batches::{Cursor, ReadMode, read_failed};
 use crate::segment::{Index, Segment, Segments};
-use crate::{Lsn, LsnRange, ReadError};
+use crate::{Lsn, LsnRange};
 
 /// The source of a reader: a log that this process has open, or the state of a directory at one
 /// moment.

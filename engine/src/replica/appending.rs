@@ -7,8 +7,12 @@
 //! do not continue the log are refused.
 
 use super::{Promise, PromiseError, Replica, stored_promise};
+use crate::Ticket;
+use crate::epoch::Epoch;
+use crate::error::{AppendError, ChangeError};
 use crate::format::batch::Lost;
 use crate::format::segment::data_end;
+use crate::format::version::Fault;
 use crate::format::{EpochStart, segment_bytes_are_possible, to_usize};
 use crate::log::commit_thread::awaits_commit_thread;
 use crate::log::committer::{check_open, is_paused, refused};
@@ -18,9 +22,8 @@ use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::wal::commit::Commit;
 use crate::wal::raw::{RawPiece, parse};
-use crate::wal::scan::Chain;
+use crate::wal::scan::{Chain, LogPosition};
 use crate::wal::writer::RawPush;
-use crate::{AppendError, ChangeError, Epoch, Fault, LogPosition, Ticket};
 
 /// Why a piece of another replica's log was not appended.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -28,7 +31,7 @@ use crate::{AppendError, ChangeError, Epoch, Fault, LogPosition, Ticket};
 pub enum RawError {
     /// The bytes are damaged or do not continue this log. Some of the bytes before the fault may
     /// have been appended. Compare the logs again, and continue from
-    /// [`Replica::end_place`](crate::Replica::end_place).
+    /// [`Replica::end_place`](crate::replica::Replica::end_place).
     #[error("the piece does not continue the log: {0}")]
     Refused(Fault),
     /// A batch belongs to an epoch that was not promised. Nothing was appended.

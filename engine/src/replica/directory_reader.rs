@@ -3,12 +3,14 @@
 use std::path::Path;
 
 use super::{Identity, LogStart, RawReader};
-use crate::checkpoint::newest;
+use crate::checkpoint::{CheckpointReader, newest};
 use crate::directory::watermark::WatermarkStore;
+use crate::error::{IoFailure, OpenError, ReadError};
 use crate::format::checkpoint::Kind;
 use crate::read::View;
 use crate::sync::Arc;
-use crate::{CheckpointReader, IoFailure, LogPosition, LogReader, Lsn, OpenError, ReadError};
+use crate::wal::scan::LogPosition;
+use crate::{LogReader, Lsn};
 
 /// The directory of a log, at the moment of the last `open` or `refresh`.
 #[derive(Clone, Debug)]
@@ -70,7 +72,7 @@ impl DirectoryReader {
         self.commit_lsn.min(self.reader.range().end)
     }
 
-    /// The start of a trimmed log; see [`Replica::beginning`](crate::Replica::beginning).
+    /// The start of a trimmed log; see [`Replica::beginning`](crate::replica::Replica::beginning).
     #[must_use]
     pub fn beginning(&self) -> Option<LogStart> {
         LogStart::of(&self.reader.snapshot().superblock)
@@ -80,7 +82,7 @@ impl DirectoryReader {
     /// that are not durable yet: compare with the end of [`records`](Self::records).
     ///
     /// # Errors
-    /// As for [`Replica::read_raw`](crate::Replica::read_raw).
+    /// As for [`Replica::read_raw`](crate::replica::Replica::read_raw).
     pub fn read_raw(&self, from: LogPosition) -> Result<Option<RawReader>, ReadError> {
         RawReader::over(View::Snapshot(Arc::clone(self.reader.snapshot())), from)
     }

@@ -9,11 +9,12 @@
 use std::io::{self, Write};
 
 use super::{LeaderId, Missing, Replica};
+use crate::Lsn;
+use crate::error::ChangeError;
 use crate::format::Superblock;
-use crate::log::Placement;
 use crate::log::maintenance::check_cell;
+use crate::log::{Placement, Truncated};
 use crate::sync::atomic::Ordering;
-use crate::{ChangeError, Lsn, Truncated};
 
 /// The new ids of a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

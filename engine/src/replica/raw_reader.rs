@@ -15,18 +15,21 @@
 
 use super::Replica;
 use crate::disk::Disk;
+use crate::epoch::Epoch;
+use crate::error::ReadError;
 use crate::format::to_usize;
+use crate::format::version::Fault;
 use crate::log::shared::LogShared;
 use crate::read::View;
 use crate::segment::Segment;
 use crate::segment::batches::Cursor;
 use crate::sync::Arc;
-use crate::{Epoch, Fault, LogPosition, ReadError};
+use crate::wal::scan::LogPosition;
 
 /// Most batches are at most this long.
 const TYPICAL_BATCH_BYTES_MAX: usize = 2 << 20;
 
-/// Pieces of the log, for [`Replica::append_raw`](crate::Replica::append_raw) on another node.
+/// Pieces of the log, for [`Replica::append_raw`](crate::replica::Replica::append_raw) on another node.
 #[derive(Clone, Debug)]
 pub struct Raw {
     /// The position after the pieces.
@@ -228,7 +231,7 @@ impl Replica {
     }
 
     /// Reads a sealed segment from a position up to the offset `to`, for
-    /// [`SegmentRepair::supply`](crate::SegmentRepair::supply) on another replica. Returns whole
+    /// [`SegmentRepair::supply`](crate::replica::SegmentRepair::supply) on another replica. Returns whole
     /// batches, up to the one that reaches `bytes_max` bytes. For offset 0, returns the header.
     /// `None` if the segment is not sealed here or does not contain the position.
     ///

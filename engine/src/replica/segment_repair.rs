@@ -25,22 +25,25 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::Lsn;
 use crate::directory::file_names::{SEGMENT_REPAIR_SUFFIX, is_replaced};
 use crate::directory::files::{LenientFile, keep, remove_if_there};
 use crate::disk::{Access, DiskFile};
 use crate::epoch_history::EpochHistory;
+use crate::error::IoFailure;
+use crate::format::epoch::EpochEntry;
+use crate::format::version::Fault;
 use crate::format::{
     BatchHeader, Cut, DigestWriter, SegmentHeader, TableEntry, file_name, to_u64, to_usize,
 };
 use crate::log::shared::LogShared;
 use crate::segment::batches::Window;
-use crate::segment::footer;
 use crate::segment::parity::{open_segment, rebuilt};
 use crate::segment::rewriter::Rewriter;
-use crate::segment::{Segment, check_ends};
+use crate::segment::{Segment, check_ends, footer};
 use crate::sync::Arc;
 use crate::wal::raw::{RawPiece, copy_alone, parse};
-use crate::{EpochEntry, Fault, IoFailure, LogPosition, Lsn};
+use crate::wal::scan::LogPosition;
 
 /// After a read error, the file is read again in pieces of this size.
 const RETRY_READ_BYTES: usize = 512;
@@ -85,7 +88,7 @@ pub enum RepairedSegment {
 }
 
 /// The repair of a damaged segment, started by
-/// [`Replica::repair_segment`](crate::Replica::repair_segment). While [`SegmentRepair::wanted`]
+/// [`Replica::repair_segment`](crate::replica::Replica::repair_segment). While [`SegmentRepair::wanted`]
 /// returns a range, fetch it and pass it to [`SegmentRepair::supply`]. Then call
 /// [`SegmentRepair::finish`]. Dropping it changes nothing.
 #[derive(Debug)]
@@ -177,7 +180,7 @@ impl SegmentRepair {
     }
 
     /// Accepts the header if that is wanted, or else whole batches from the start of the wanted
-    /// range on, as [`Replica::read_range`](crate::Replica::read_range) returns them. They may
+    /// range on, as [`Replica::read_range`](crate::replica::Replica::read_range) returns them. They may
     /// cover only a part of it.
     ///
     /// # Errors

@@ -23,15 +23,20 @@ use std::io::{self, Write};
 use super::Replica;
 use crate::checkpoint::{self, PieceWriter, remove_transfers};
 use crate::directory::file_names::{TEMPORARY_SUFFIX, transfer_name};
+use crate::epoch::Epoch;
+use crate::error::{ChangeError, IoFailure};
 use crate::format::checkpoint::{HEADER_BYTES, Kind};
+use crate::format::epoch::EpochEntry;
 use crate::format::superblock::StoredLogStart;
 use crate::format::{
     COUNT_MAX, CheckpointHeader, Cut, CutKind, Restore, Superblock, Truncations, to_u64,
 };
+use crate::log::Truncated;
 use crate::log::shared::{LogShared, Maintenance};
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
-use crate::{ChangeError, Epoch, EpochEntry, IoFailure, LogPosition, Lsn, Truncated, layout};
+use crate::wal::scan::LogPosition;
+use crate::{Lsn, layout};
 
 layout! {
     /// The start of a trimmed log. Another replica needs it to continue from there.

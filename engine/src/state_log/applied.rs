@@ -14,12 +14,13 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::{CheckpointPolicy, StateError, StateMachine, StateReport};
-use crate::checkpoint::Strict;
+use crate::checkpoint::{CheckpointSchedule, Strict};
+use crate::error::ChangeError;
 use crate::log::shared::Signal;
 use crate::log::tasks::{READY_IN_A_ROW_MAX, yield_now};
 use crate::read::TaskReader;
 use crate::sync::plain::{Mutex, MutexGuard, RwLock};
-use crate::{ChangeError, CheckpointSchedule, Log, Lsn, RecordRef, Records, RecoveryReport};
+use crate::{Log, Lsn, RecordRef, Records, RecoveryReport};
 
 /// Time between two checks whether a checkpoint is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::StateMachine;
 use super::applied::Shared;
+use crate::error::{IoFailure, OpenError};
 use crate::sync::plain::Mutex;
 use crate::sync::thread::{self, JoinHandle};
-use crate::{IoFailure, OpenError};
 
 /// Owns the checkpoint thread, if there is one, and stops it when the last clone of the log is
 /// dropped.

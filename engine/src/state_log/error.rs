@@ -1,6 +1,7 @@
 //! The error of a [`StateLog`](super::StateLog).
 
-use crate::{AppendError, ChangeError, Lsn, OpenError, ReadError};
+use crate::Lsn;
+use crate::error::{AppendError, ChangeError, OpenError, ReadError};
 
 /// Why an operation of a [`StateLog`](super::StateLog) failed.
 #[derive(Debug, thiserror::Error)]

@@ -414,7 +414,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "state: a panic during `apply` is ignored",
         edits: &[(
             "state_log/applied.rs",
-            "applied.stuck = Some(\"the state machine panicked\".into());",
+            "applied.apply_error = Some(\"the state machine panicked\".into());",
             "",
         )],
         test: "all::checkpoints::state::a_panic_in_apply_stops_the_state",

@@ -7,8 +7,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a promise is answered before it is durable",
         edits: &[(
             "replica.rs",
-            "        changed.map_err(|failure| shared.not_changed(failure))?;\n",
-            "        let _ = changed;\n",
+            "result.map_err(|failure| shared.not_changed(failure))?;",
+            "let _ = result;",
         )],
         test: "all::replica::a_promise_survives_a_power_cut",
     },
@@ -50,7 +50,7 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: batches of an epoch that was not promised are appended",
-        edits: &[("replica/appending.rs", "if newest > shared.epoch() {", "if false {")],
+        edits: &[("replica/appending.rs", "if newest_epoch > shared.epoch() {", "if false {")],
         test: "all::replica::a_follower_accepts_only_the_promised_epoch",
     },
     Mutation {
@@ -102,14 +102,18 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "snapshot: it replaces a log that contains its start",
         edits: &[(
             "replica/snapshot.rs",
-            "if shared.holds(at).map_err(ChangeError::Unreadable)? {",
+            "if shared.holds(start).map_err(ChangeError::Unreadable)? {",
             "if false {",
         )],
         test: "all::snapshot_install::a_refused_snapshot",
     },
     Mutation {
         what: "snapshot: it replaces a log with more committed records",
-        edits: &[("replica/snapshot.rs", "if at.lsn < commit_lsn.min(end.lsn) {", "if false {")],
+        edits: &[(
+            "replica/snapshot.rs",
+            "if start.lsn < commit_lsn.min(durable_lsn) {",
+            "if false {",
+        )],
         test: "all::snapshot_install::a_refused_snapshot",
     },
     Mutation {
@@ -203,8 +207,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: a position is identified only by its LSN",
         edits: &[(
             "replica/raw_reader.rs",
-            "(place.lsn, place.link) == (at.lsn, at.link)",
-            "place.lsn == at.lsn",
+            "local.lsn != position.lsn || local.link != position.link",
+            "local.lsn != position.lsn",
         )],
         test: "all::replica::divergence::a_position_of_another_log_is_refused",
     },
@@ -226,8 +230,8 @@ pub(super) const REPLICATING: &[Mutation] = &[
         what: "replica: an epoch starts without a promise",
         edits: &[(
             "replica/appending.rs",
-            "let is_own = (incarnation, nonce) == (start.incarnation, start.nonce);",
-            "let is_own = (incarnation, nonce) == (incarnation, nonce);",
+            "if !is_own || promise.epoch",
+            "if (!is_own && false) || promise.epoch",
         )],
         test: "all::replica::promised_epochs_only_increase",
     },

@@ -108,7 +108,7 @@ pub(super) const TRUNCATING: &[Mutation] = &[
     },
     Mutation {
         what: "a reader after a cut gets no error",
-        edits: &[("read/records.rs", "if next > lsn {", "if false {")],
+        edits: &[("read/records.rs", "if self.next > cut_lsn {", "if false {")],
         test: TRUNCATE,
     },
     Mutation {

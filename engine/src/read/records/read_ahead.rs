@@ -6,10 +6,11 @@
 use std::collections::VecDeque;
 
 use super::Records;
+use crate::Record;
+use crate::error::ReadError;
 use crate::format::to_u64;
 use crate::read::View;
 use crate::read::task_reader::{NextRecord, READ_AHEAD_BYTES, Reader};
-use crate::{ReadError, Record};
 
 impl Reader for Records {
     type Record = Record;

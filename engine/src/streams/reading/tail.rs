@@ -136,7 +136,7 @@ impl StreamTail {
     ///
     /// # Errors
     /// As for [`StreamRecords::next_record`]. If the log has failed, every call after the last
-    /// durable record returns [`ReadError::Poisoned`](crate::ReadError::Poisoned).
+    /// durable record returns [`ReadError::Poisoned`](crate::errors::ReadError::Poisoned).
     pub fn next_record(&mut self) -> Result<Option<StreamRecord>, StreamError> {
         self.0.wait(None)
     }
