@@ -59,7 +59,7 @@ fn append(log: &StateLog<Count>, records: u64) {
     }
 }
 
-/// P1.
+/// CONSUMER-1.
 #[test]
 fn a_trim_waits_for_consumers() {
     let disk = SimDisk::new(1);
@@ -93,7 +93,7 @@ fn a_trim_waits_for_consumers() {
     assert!(log.log().first_lsn() > Lsn::new(1000));
 }
 
-/// P2.
+/// CONSUMER-2.
 #[test]
 fn a_late_consumer_learns_what_is_missing() {
     let disk = SimDisk::new(1);
@@ -106,7 +106,7 @@ fn a_late_consumer_learns_what_is_missing() {
     assert!(reader(&disk).iter(late.next_lsn()..).is_ok());
 }
 
-/// P1. Retention bounds what an absent consumer costs.
+/// CONSUMER-1. Retention bounds what an absent consumer costs.
 #[test]
 fn retention_does_not_wait_for_consumers() {
     let disk = SimDisk::new(1);
@@ -122,7 +122,7 @@ fn retention_does_not_wait_for_consumers() {
     assert!(log.first_lsn() > Lsn::new(500));
 }
 
-/// P2.
+/// CONSUMER-2.
 #[test]
 fn a_truncation_moves_consumers_back() {
     let disk = SimDisk::new(1);
@@ -198,7 +198,7 @@ fn plain(disk: &SimDisk, records: u64) -> Log {
     log
 }
 
-/// P1. P2. Also for a consumer that was ahead of a cut, and after a second cut.
+/// CONSUMER-1. CONSUMER-2. Also for a consumer that was ahead of a cut, and after a second cut.
 #[test]
 fn trims_and_cuts_leave_what_a_consumer_needs() {
     let log = plain(&SimDisk::new(1), 900);

@@ -23,7 +23,7 @@ mod rollback;
 use crate::common::replicas::{LOG, Node, assert_identical, replica_config};
 use crate::common::{Random, config};
 
-/// A3. P6.
+/// REPLICA-3. P6.
 #[test]
 fn replicas_are_identical() {
     for seed in 0..10 {
@@ -229,7 +229,7 @@ fn promised_epochs_only_increase() {
     node.append(10);
 }
 
-/// A1. P7.
+/// REPLICA-1. P7.
 #[test]
 fn a_promise_survives_a_power_cut() {
     let promised =
@@ -247,7 +247,7 @@ fn a_promise_survives_a_power_cut() {
     }
 }
 
-/// A2.
+/// REPLICA-2.
 #[test]
 fn a_follower_accepts_only_the_promised_epoch() {
     let mut random = Random(3);

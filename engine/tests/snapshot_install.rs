@@ -278,7 +278,7 @@ fn a_snapshot_is_not_truncated() {
     assert_identical(&follower, &leader);
 }
 
-/// B1.
+/// SNAPSHOT-1.
 #[test]
 fn a_refused_snapshot_changes_nothing() {
     let mut random = Random(3);
@@ -336,8 +336,8 @@ fn a_refused_snapshot_changes_nothing() {
     assert!(matches!(error, ChangeError::NoSuchPlace { .. }), "it goes through it: {error}");
 }
 
-/// B2: diverged records are kept in a fork, even if they extend past the start of the installed
-/// log.
+/// SNAPSHOT-2: diverged records are kept in a fork, even if they extend past the start of the
+/// installed log.
 #[test]
 fn diverged_records_are_kept_in_a_fork() {
     for seed in 0..4 {

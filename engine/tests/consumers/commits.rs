@@ -20,7 +20,7 @@ fn append(log: &Log, records: u64) {
     }
 }
 
-/// P3.
+/// CONSUMER-3.
 #[test]
 fn a_commit_past_the_end_is_refused() {
     with_each_consumer(5, |log, mut consumer| {
@@ -74,7 +74,7 @@ fn an_open_consumer_moves_back_to_the_cut() {
     });
 }
 
-/// P3. The program has read 30 records, and commits them after 20 of them were replaced.
+/// CONSUMER-3. The program has read 30 records, and commits them after 20 of them were replaced.
 #[test]
 fn a_commit_of_removed_records_is_refused() {
     with_each_consumer(30, |log, mut consumer| {

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// D1.
+/// RAW-READER-1.
 #[test]
 fn a_position_of_another_log_is_refused() {
     let mut random = Random(5);

@@ -8,7 +8,7 @@ use cairnlog_engine::{Lsn, RepairedSegment, SegmentRepairError};
 use super::pair::{Node, SEALED, ask, assert_mended, fetch, mend, pair, replica_config};
 use crate::common::Parity;
 
-/// Q3.
+/// SEGMENT-REPAIR-3.
 #[test]
 fn a_power_cut_while_a_segment_is_repaired() {
     let [node, other] = pair(Parity::Off);
@@ -63,7 +63,7 @@ fn a_power_cut_while_a_segment_is_repaired() {
     assert!(outcomes.iter().all(|count| *count > 0), "{outcomes:?}");
 }
 
-/// D11, Q3: if the disk loses a write of the new file, the old one is not replaced.
+/// D11, SEGMENT-REPAIR-3: if the disk loses a write of the new file, the old one is not replaced.
 #[test]
 fn d11_a_lost_write_while_a_segment_is_repaired() {
     let mut refused = 0;
@@ -86,7 +86,7 @@ fn d11_a_lost_write_while_a_segment_is_repaired() {
     assert!(refused >= 3, "header, batches and footer: {refused}");
 }
 
-/// Q4.
+/// SEGMENT-REPAIR-4.
 #[test]
 fn one_segment_is_repaired_at_a_time() {
     let [node, other] = pair(Parity::Off);

@@ -9,7 +9,8 @@ use cairnlog_engine::{LogPosition, Lsn, RepairedSegment, SegmentRepairError, rep
 use super::pair::{Node, SEALED, ask, assert_mended, fetch, mend, pair, replica_config};
 use crate::common::Parity;
 
-/// Q1. Batches of another position or another log, and bytes that are no batches, are refused.
+/// SEGMENT-REPAIR-1. Batches of another position or another log, and bytes that are no batches, are
+/// refused.
 #[test]
 fn batches_that_do_not_fit_are_refused() {
     let [node, other] = pair(Parity::Off);
@@ -47,7 +48,8 @@ fn batches_that_do_not_fit_are_refused() {
     assert_mended(&node, &other);
 }
 
-/// Q2. Batches of another history are refused, even if each one is valid at its position.
+/// SEGMENT-REPAIR-2. Batches of another history are refused, even if each one is valid at its
+/// position.
 #[test]
 fn batches_of_another_history_are_refused() {
     let [node, other] = pair(Parity::Off);
@@ -113,8 +115,8 @@ fn a_segment_with_a_lost_range_is_repaired() {
     }
 }
 
-/// Q2. Segment files of another history: all batches are valid, but they are not those that were
-///     sealed.
+/// SEGMENT-REPAIR-2. Segment files of another history: all batches are valid, but they are not
+/// those that were sealed.
 #[test]
 fn d12_segments_of_another_history_are_replaced() {
     let written_with = |history: u8| {
@@ -197,7 +199,7 @@ fn d12_damage_with_a_valid_checksum_is_repaired() {
     assert_mended(&node, &other);
 }
 
-/// Q2. A repair is refused if only the digest differs.
+/// SEGMENT-REPAIR-2. A repair is refused if only the digest differs.
 #[test]
 fn d12_another_digest_is_refused() {
     let [node, other] = pair(Parity::On);

@@ -88,7 +88,7 @@ impl Scenario for Streams {
     }
 }
 
-/// S1, S3.
+/// STREAM-LOG-1, S3.
 #[test]
 fn an_append_is_whole_after_a_power_cut() {
     let options = if cfg!(debug_assertions) { "" } else { "--release " };

@@ -55,7 +55,7 @@ fn rolled_back(disk: &SimDisk, lsn: Lsn) -> Result<Content, StreamError> {
     content_of(&StreamLog::open_on(sim(disk), config())?)
 }
 
-/// A1 of the design: D1.
+/// RECLAIM-1.
 #[test]
 fn a_rollback_brings_deleted_streams_back() {
     let disk = SimDisk::new(1);
@@ -83,7 +83,7 @@ fn a_rollback_brings_deleted_streams_back() {
     assert!(log.log().stats().segments <= 2, "{:?}", log.log().stats());
 }
 
-/// D2.
+/// RECLAIM-2.
 #[test]
 fn a_branch_keeps_its_source() {
     let disk = SimDisk::new(1);
@@ -102,7 +102,7 @@ fn a_branch_keeps_its_source() {
     assert!(log.log().stats().segments <= 2, "{:?}", log.log().stats());
 }
 
-/// D3. So does a consumer of the whole log that has not read the records.
+/// RECLAIM-3. So does a consumer of the whole log that has not read the records.
 #[test]
 fn plain_records_stay() {
     let disk = SimDisk::new(1);

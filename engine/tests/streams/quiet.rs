@@ -70,7 +70,7 @@ fn files_with(directory: &Path, text: &str) -> Vec<String> {
     found
 }
 
-/// Q1 of `streams::earlier`.
+/// EARLIER-1.
 #[test]
 fn an_earlier_checkpoint_has_the_earlier_streams() {
     let folder = Scratch::new("earlier");
@@ -126,7 +126,7 @@ fn a_deletion_before_a_crash_frees_its_space() {
     wait_until("only the newest segment is left", || log.log().stats().segments == 1);
 }
 
-/// Q2 of `streams::earlier`, also for a checkpoint after the last record of the segment.
+/// EARLIER-2, also for a checkpoint after the last record of the segment.
 #[test]
 fn a_deleted_name_goes_with_its_segment() {
     let name = "patients/erika.mustermann";

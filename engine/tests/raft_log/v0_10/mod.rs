@@ -116,7 +116,7 @@ fn it_passes_the_test_suite_of_openraft() {
     run(Suite::test_all(Builder)).expect("every test of it passes");
 }
 
-/// L2 of `raft_log::v0_10`.
+/// RAFT-0-10-1.
 #[test]
 fn a_restart_keeps_the_vote() {
     let disk = SimDisk::new(1);

@@ -111,7 +111,7 @@ fn it_passes_the_test_suite_of_openraft() {
     Suite::test_all(Builder).expect("every test of it passes");
 }
 
-/// L1 of `raft_log::v0_9`.
+/// RAFT-0-9-1.
 #[test]
 fn a_leader_that_restarts_starts_an_election() {
     let disk = SimDisk::new(1);
