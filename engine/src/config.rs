@@ -102,15 +102,16 @@ pub struct Config {
     pub lineage_id: Option<u128>,
     /// Memory for batches that are being written, for sending them to other replicas. Default: 0.
     pub feed_bytes_max: usize,
-    /// Whether the log is one of several replicas. [`Replica`](crate::replica::Replica) sets this. The open
-    /// then starts no epoch, and the log accepts records only after one was started. Default:
-    /// false.
+    /// Whether the log is one of several replicas. [`Replica`](crate::replica::Replica) sets this.
+    /// The open then starts no epoch, and the log accepts records only after one was started.
+    /// Default: false.
     pub is_replica: bool,
     /// Open a replica although durable records are damaged or missing, without them and everything
     /// after them. They stay in the directory under another name, and
-    /// [`Replica::missing`](crate::replica::Replica::missing) reports the loss. Blocks at the end of the log
-    /// that cannot be read for 10 seconds count as damaged. Only for embedders that fetch the
-    /// records from another replica, and do not count this replica until then. Default: false.
+    /// [`Replica::missing`](crate::replica::Replica::missing) reports the loss. Blocks at the end
+    /// of the log that cannot be read for 10 seconds count as damaged. Only for embedders that
+    /// fetch the records from another replica, and do not count this replica until then. Default:
+    /// false.
     pub gives_up_damage: bool,
     /// No other replica has the records of this one, so a missing segment file is damage, as in a
     /// log that is not replicated. By default such a replica opens without a segment that the

@@ -93,7 +93,8 @@ pub enum ConsumerError {
 /// ```
 /// # use cairnlog_engine::{Config, Log, LogReader};
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let directory = std::env::temp_dir().join(format!("cairnlog-consumer-{}", std::process::id()));
+/// # let name = format!("cairnlog-consumer-{}", std::process::id());
+/// # let directory = std::env::temp_dir().join(name);
 /// # let (log, _) = Log::open(&directory, Config::default())?;
 /// # log.append(b"deposit 100")?;
 /// // In another process than the one that appends:

@@ -11,7 +11,7 @@
 //!  CHECKPOINTS-4. A replica keeps a checkpoint that stays useful if the active segment is damaged.
 //!  Test: `a_checkpoint_before_the_last_segment_is_kept`. CHECKPOINTS-5. Two more checkpoints stay
 //!  for a rollback: the newest one from before `undo_seconds`, and the next one, which will replace
-//!  it. They limit `streams::dead_front` only. Trims and retention remove them with the records
+//!  it. They limit `streams::reclaim` only. Trims and retention remove them with the records
 //!  that they need. Test: `a_rollback_brings_deleted_streams_back`.
 //!
 //! Crash: a checkpoint is intact or does not exist.

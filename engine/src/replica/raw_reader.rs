@@ -29,7 +29,8 @@ use crate::wal::scan::LogPosition;
 /// Most batches are at most this long.
 const TYPICAL_BATCH_BYTES_MAX: usize = 2 << 20;
 
-/// Pieces of the log, for [`Replica::append_raw`](crate::replica::Replica::append_raw) on another node.
+/// Pieces of the log, for [`Replica::append_raw`](crate::replica::Replica::append_raw) on another
+/// node.
 #[derive(Clone, Debug)]
 pub struct Raw {
     /// The position after the pieces.
@@ -231,9 +232,9 @@ impl Replica {
     }
 
     /// Reads a sealed segment from a position up to the offset `to`, for
-    /// [`SegmentRepair::supply`](crate::replica::SegmentRepair::supply) on another replica. Returns whole
-    /// batches, up to the one that reaches `bytes_max` bytes. For offset 0, returns the header.
-    /// `None` if the segment is not sealed here or does not contain the position.
+    /// [`SegmentRepair::supply`](crate::replica::SegmentRepair::supply) on another replica. Returns
+    /// whole batches, up to the one that reaches `bytes_max` bytes. For offset 0, returns the
+    /// header. `None` if the segment is not sealed here or does not contain the position.
     ///
     /// # Errors
     /// The segment cannot be read, for example because it is damaged here too.
