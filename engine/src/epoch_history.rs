@@ -124,16 +124,6 @@ impl EpochHistory {
         false
     }
 
-    /// Adds the epochs that start in a segment; see [`EpochHistory::read_segment`].
-    pub(crate) fn read(
-        &mut self,
-        disk: &dyn Disk,
-        (header, extent): (&SegmentHeader, &Extent),
-        progress: &dyn Fn(),
-    ) -> bool {
-        self.read_segment(disk, header, extent, progress)
-    }
-
     /// Reads the header of each batch, until the last epoch of the segment has started. Only
     /// batches without records are verified, because only epoch starts matter.
     fn walk(

@@ -100,7 +100,7 @@ pub(crate) fn renew(
         progress();
         Ok(())
     })?;
-    rewriter.finish_as(header, Sealing::Unsealed, &|_| progress())?;
+    rewriter.finish(header, Sealing::Unsealed, &|_| progress())?;
 
     if old_file == OldFile::Keep {
         keep_original(disk, name)?;

@@ -38,9 +38,9 @@ use crate::format::{
 };
 use crate::log::shared::LogShared;
 use crate::segment::batches::Window;
-use crate::segment::parity::{open_segment, rebuilt};
-use crate::segment::rewriter::Rewriter;
-use crate::segment::{Segment, check_ends, footer};
+use crate::segment::parity::rebuilt;
+use crate::segment::rewriter::{Rewriter, Sealing};
+use crate::segment::{Segment, check_ends, footer, open_segment};
 use crate::sync::Arc;
 use crate::wal::raw::{RawPiece, copy_alone, parse};
 use crate::wal::scan::LogPosition;
@@ -153,7 +153,7 @@ impl SegmentRepair {
         let file = remove_if_there(&*shared.disk, &name)
             .and_then(|()| shared.disk.create(&name, segment.header.segment_bytes));
         let file = file.map_err(segment_failure("make a copy of", number))?;
-        let local = local_file(shared, &segment).map(|file| Window::new(file, true));
+        let local = local_file(shared, &segment).map(Window::direct);
         let header = (!segment.header_is_derived).then(|| segment.header.clone());
         Ok(SegmentRepair {
             shared: Arc::clone(shared),
@@ -340,7 +340,7 @@ impl SegmentRepair {
             self.shared.scrub.forget(self.segment.number());
             return Ok(RepairedSegment::WasWhole);
         }
-        let written = self.rewriter.finish(&header, true, &|_| ());
+        let written = self.rewriter.finish(&header, Sealing::Sealed, &|_| ());
         written.map_err(segment_failure("make a copy of", header.segment))?;
         self.publish(TableEntry { header, trailer, digest: sealed_digest })?;
         Ok(RepairedSegment::Mended)
@@ -459,8 +459,9 @@ impl LogShared {
         };
         let mut history = EpochHistory::of_table(first, Vec::new(), 0..0, Cut::default());
         for segment in self.segments.all() {
-            let place = (&segment.header, &segment.extent());
-            history.read(&*self.disk, place, &|| self.note_maintained());
+            history.read_segment(&*self.disk, &segment.header, &segment.extent(), &|| {
+                self.note_maintained()
+            });
             if first_known_segment == Some(segment.number()) {
                 break;
             }

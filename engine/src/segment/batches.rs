@@ -111,11 +111,6 @@ impl Window {
         Window::with_path(file, ReadPath::Direct)
     }
 
-    /// A view of `file`. With `direct`, reads bypass the page cache.
-    pub(crate) fn new(file: Arc<dyn DiskFile>, direct: bool) -> Window {
-        Window::with_path(file, if direct { ReadPath::Direct } else { ReadPath::PageCache })
-    }
-
     pub(crate) fn with_path(file: Arc<dyn DiskFile>, path: ReadPath) -> Window {
         let bytes_max = match path {
             ReadPath::Direct => SCAN_BYTES,

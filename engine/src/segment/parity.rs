@@ -26,7 +26,6 @@ use reed_solomon_simd::rate::{DefaultRateDecoder, RateDecoder as _};
 pub(super) use self::rebuilt_file::RebuiltFile;
 pub(crate) use self::rebuilt_file::rebuilt;
 pub(crate) use self::writer::ParityWriter;
-pub(crate) use super::open::open_segment;
 use super::open::packed_parity_offset;
 use crate::directory::files::read_blocks;
 use crate::disk::{Access, Aligned, Disk, DiskFile};

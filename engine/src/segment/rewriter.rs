@@ -87,7 +87,7 @@ pub(crate) fn rewrite<'a>(
         return Err(io::Error::other("the batches differ from those that were sealed"));
     }
     // An error of `progress` interrupts only the copy.
-    rewriter.finish_as(header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
+    rewriter.finish(header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
     Ok(file)
 }
 
@@ -164,24 +164,10 @@ impl Rewriter {
         }
     }
 
-    /// Completes the file; see [`Rewriter::finish_as`].
-    pub(crate) fn finish(
-        &mut self,
-        header: &SegmentHeader,
-        is_sealed: bool,
-        progress: &dyn Fn(u64),
-    ) -> io::Result<()> {
-        self.finish_as(
-            header,
-            if is_sealed { Sealing::Sealed } else { Sealing::Unsealed },
-            progress,
-        )
-    }
-
     /// Writes the header, zeros after the last batch and, if the segment is sealed, its footer.
     /// Then syncs the file, and reads it back, because the disk may have lost a write. Calls
     /// `progress` with the length of each piece.
-    pub(crate) fn finish_as(
+    pub(crate) fn finish(
         &mut self,
         header: &SegmentHeader,
         sealing: Sealing,

@@ -170,5 +170,5 @@ fn write_pieces(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io
     if end.lsn != segment.end.lsn || end.offset != segment.end.offset {
         return Err(io::Error::other("the segment changed during the repair"));
     }
-    rewriter.finish_as(header, segment.sealing, &|_| ())
+    rewriter.finish(header, segment.sealing, &|_| ())
 }
