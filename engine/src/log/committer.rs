@@ -339,17 +339,5 @@ impl LogShared {
     }
 }
 
-pub(crate) fn check_open(state: &State) -> Result<(), AppendError> {
-    state.check_open()
-}
-
-pub(crate) fn is_paused(state: &State) -> bool {
-    state.is_paused()
-}
-
-pub(crate) fn refused(failure: IoFailure) -> AppendError {
-    no_segment_error(failure)
-}
-
 #[cfg(all(test, not(shuttle)))]
 mod tests;

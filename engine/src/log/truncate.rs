@@ -102,15 +102,6 @@ impl LogShared {
         self.cut_at(maintenance, &cut_point, lsn, change)
     }
 
-    pub(crate) fn truncate_with(
-        &self,
-        lsn: Lsn,
-        _may_split: bool,
-        change: impl FnOnce(&mut Superblock),
-    ) -> Result<Truncated, ChangeError> {
-        self.truncate_at(lsn, SplitBatch::Allow, change)
-    }
-
     /// Removes everything after the end of a batch, in a log that does not lead.
     pub(crate) fn truncate_to(
         self: &Arc<LogShared>,

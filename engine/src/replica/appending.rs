@@ -14,9 +14,9 @@ use crate::format::batch::Lost;
 use crate::format::segment::data_end;
 use crate::format::version::Fault;
 use crate::format::{EpochStart, segment_bytes_are_possible, to_usize};
+use crate::log::append::no_segment_error;
 use crate::log::commit_thread::awaits_commit_thread;
-use crate::log::committer::{check_open, is_paused, refused};
-use crate::log::shared::StateGuard;
+use crate::log::state::StateGuard;
 use crate::segment::rewriter::lost_range;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
@@ -80,10 +80,10 @@ impl Replica {
         let commit = Arc::new(Commit::default());
         loop {
             let mut state = shared.lock_state();
-            while is_paused(&state) {
+            while state.is_paused() {
                 state.wait(&shared.resumed);
             }
-            check_open(&state)?;
+            state.check_open()?;
             if epoch != shared.epoch() || state.writer.has_pending() {
                 // Since the caller's check, another leader got the promise or has sent records.
                 return Err(AppendError::NotLeading);
@@ -97,7 +97,7 @@ impl Replica {
             }
             // The writer needs a new segment first.
             drop(state);
-            shared.prepare_segment().map_err(refused)?;
+            shared.prepare_segment().map_err(no_segment_error)?;
         }
     }
 
@@ -115,7 +115,7 @@ impl Replica {
                 shared.replication_buffer.announce();
                 return Ok(());
             }
-            shared.prepare_segment().map_err(refused)?;
+            shared.prepare_segment().map_err(no_segment_error)?;
         }
     }
 
@@ -245,7 +245,7 @@ impl Replica {
                 RawPush::NeedSegment(bytes) => {
                     drop(state);
                     shared.commit_waker.wake_sleeper();
-                    shared.prepare_segment_of(bytes).map_err(refused)?;
+                    shared.prepare_segment_of(bytes).map_err(no_segment_error)?;
                 }
                 RawPush::Backlogged => shared.make_room(state)?,
             }
@@ -257,7 +257,7 @@ impl Replica {
     fn lock_as_follower(&self) -> Result<StateGuard<'_>, RawError> {
         let mut state = self.shared().lock_state();
         loop {
-            check_open(&state)?;
+            state.check_open()?;
             if state.writer.leads() {
                 return Err(RawError::Leads);
             }

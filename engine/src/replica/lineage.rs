@@ -13,6 +13,7 @@ use crate::Lsn;
 use crate::error::ChangeError;
 use crate::format::Superblock;
 use crate::log::maintenance::check_cell;
+use crate::log::truncate::SplitBatch;
 use crate::log::{Placement, Truncated};
 use crate::sync::atomic::Ordering;
 
@@ -81,7 +82,7 @@ impl Replica {
             return Ok(Truncated::nothing(lsn));
         }
         let change = lineage_change(new, cell)?;
-        shared.truncate_with(lsn, true, |superblock| {
+        shared.truncate_at(lsn, SplitBatch::Allow, |superblock| {
             shared.commit_lsn.fetch_min(lsn.get(), Ordering::AcqRel);
             if superblock.beginning.state_lsn > lsn {
                 // The checkpoint from another replica covers records that are being removed.

@@ -252,7 +252,7 @@ impl SegmentRepair {
     fn copy_local(&mut self) -> Result<(), SegmentRepairError> {
         self.wanted = None;
         if self.header.is_none() {
-            let at = LogPosition { offset: 0, ..self.rewriter.chain.place() };
+            let at = LogPosition { offset: 0, ..self.rewriter.chain.position() };
             self.wanted = Some(Wanted { at, to: u64::from(self.segment.header.block_bytes) });
             return Ok(());
         }
@@ -260,7 +260,7 @@ impl SegmentRepair {
         while self.rewriter.chain.offset < end_offset {
             let Some((header, bytes)) = self.next_local_batch(end_offset) else {
                 let to = self.next_local_header_offset(end_offset).unwrap_or(end_offset);
-                self.wanted = Some(Wanted { at: self.rewriter.chain.place(), to });
+                self.wanted = Some(Wanted { at: self.rewriter.chain.position(), to });
                 return Ok(());
             };
             self.write_batch(&header, &bytes)?;

@@ -32,7 +32,8 @@ use crate::format::{
     COUNT_MAX, CheckpointHeader, Cut, CutKind, Restore, Superblock, Truncations, to_u64,
 };
 use crate::log::Truncated;
-use crate::log::shared::{LogShared, Maintenance};
+use crate::log::maintenance::Maintenance;
+use crate::log::shared::LogShared;
 use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 use crate::wal::scan::LogPosition;
@@ -135,7 +136,7 @@ impl Replica {
         let first_lsn = maintenance.superblock.current().first_lsn;
         let kept_lsn = kept_lsn.max(first_lsn).min(end_lsn);
         let fork = if kept_lsn < end_lsn {
-            let mut place = shared.find_place(kept_lsn).map_err(ChangeError::Unreadable)?;
+            let mut place = shared.find_cut_point(kept_lsn).map_err(ChangeError::Unreadable)?;
             place.restore = Restore::default();
             shared.write_fork(&maintenance, &place, kept_lsn..end_lsn)?
         } else {

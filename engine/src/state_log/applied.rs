@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::{CheckpointPolicy, StateError, StateMachine, StateReport};
 use crate::checkpoint::{CheckpointSchedule, Strict};
 use crate::error::ChangeError;
-use crate::log::shared::Signal;
+use crate::log::signals::Signal;
 use crate::log::tasks::{READY_IN_A_ROW_MAX, yield_now};
 use crate::read::TaskReader;
 use crate::sync::plain::{Mutex, MutexGuard, RwLock};

@@ -18,7 +18,7 @@ use super::replica_streams::{IndexFlush, ReplicaStreams};
 use crate::checkpoint::CheckpointSchedule;
 use crate::error::{ChangeError, IoFailure};
 use crate::log::Placement;
-use crate::log::shared::Signal;
+use crate::log::signals::Signal;
 use crate::sync::plain::Mutex;
 use crate::sync::thread::{self, JoinHandle};
 

@@ -136,10 +136,6 @@ impl Chain {
         }
     }
 
-    pub(crate) fn place(&self) -> LogPosition {
-        self.position()
-    }
-
     /// Decodes a batch header and checks that it continues the log. Does not check the body.
     pub(crate) fn accept_header(&self, bytes: &[u8]) -> Result<BatchHeader, Fault> {
         let header = BatchHeader::decode(bytes)?;

@@ -95,10 +95,6 @@ impl LogShared {
         }
     }
 
-    pub(crate) fn find_place(&self, lsn: Lsn) -> Result<CutPoint, ReadError> {
-        self.find_cut_point(lsn)
-    }
-
     /// Prepares the segment in which a truncation at `lsn` cuts. If the kept part is damaged, the
     /// segment is repaired with its parity, which the truncation removes. The caller learns from
     /// `check_kept` whether that has succeeded.
