@@ -6,12 +6,13 @@
 //! Invariants
 //!  ACKNOWLEDGER-1. Above `buffered`, an append is acknowledged only after its own write has
 //!      succeeded. The progress of the log is not enough: the LSNs of refused records are assigned
-//!      again. Test: `a_full_disk_stores_no_refused_records`.
+//!      again. Asserted in [`Acknowledger::poll_response`]. Test:
+//!      `a_full_disk_stores_no_refused_records`.
 //!  ACKNOWLEDGER-2. For the same reason, a response that depends on earlier records in flight fails
 //!      if the log has refused records since the admission. Test:
 //!      `a_retry_is_not_answered_for_refused_records`.
 //!  ACKNOWLEDGER-3. Each queue of a level is sorted by epoch and LSN, so only its first append has
-//!      to be checked. `Acknowledger::wait_for_level` inserts accordingly.
+//!      to be checked. Asserted in `Acknowledger::wait_for_level`.
 //!
 //! Bounds: the driver limits the bytes of writes in flight. Appends whose callers are gone are
 //! dropped before the queue of a level grows.
@@ -109,6 +110,8 @@ struct Waiter<C> {
     effect: Effect,
     /// From [`Basis::RecordsInFlight`].
     earlier_records: Option<OrderedAppender>,
+    /// Whether the response needs a write that has not succeeded yet.
+    awaits_write: bool,
     /// Set when the write of the records has succeeded.
     time_ms: Option<u64>,
 }
@@ -127,13 +130,21 @@ impl<C: Caller> Acknowledger<C> {
     pub(crate) fn add(&mut self, append: PendingAppend, caller: C) {
         let PendingAppend { target, effect, basis } = append;
         let epoch = target.epoch;
-        let mut waiter = Waiter { caller, target, effect, earlier_records: None, time_ms: None };
+        let mut waiter = Waiter {
+            caller,
+            target,
+            effect,
+            earlier_records: None,
+            awaits_write: false,
+            time_ms: None,
+        };
         match basis {
             Basis::Write(write) if waiter.target.ack == Ack::Buffered => {
                 self.writes.push_back(WriteInFlight { write, epoch, waiter: None });
                 self.wait_for_level(waiter);
             }
             Basis::Write(write) => {
+                waiter.awaits_write = true;
                 self.writes.push_back(WriteInFlight { write, epoch, waiter: Some(waiter) });
             }
             Basis::DurableRecords => self.wait_for_level(waiter),
@@ -156,8 +167,8 @@ impl<C: Caller> Acknowledger<C> {
         let is_durable = result.is_ok();
         if let Some(mut waiter) = waiter {
             match result {
-                Ok(first_lsn) => {
-                    assert_eq!(first_lsn, waiter.target.lsns.start, "ACKNOWLEDGER-1");
+                Ok(_) => {
+                    waiter.awaits_write = false;
                     waiter.time_ms = write.ticket.time_ms();
                     self.wait_for_level(waiter);
                 }
@@ -173,7 +184,7 @@ impl<C: Caller> Acknowledger<C> {
     /// The next response that may be sent. `progress` must have been read after the admission of
     /// every queued append.
     pub(crate) fn poll_response(&mut self, progress: &AckProgress) -> Option<Reply<C>> {
-        if let Some(reply) = self.poll_failed_write() {
+        if let Some(reply) = self.failed.pop_front() {
             return Some(reply);
         }
         for queue in &mut self.levels {
@@ -184,15 +195,17 @@ impl<C: Caller> Acknowledger<C> {
                 Err(rejection) => Err(rejection),
             };
             let waiter = queue.pop_front().expect("the queue has a first append");
+            assert!(!waiter.awaits_write, "ACKNOWLEDGER-1: {:?}", waiter.target);
             return Some(waiter.reply(level));
         }
         None
     }
 
-    /// The next response to an append whose write has failed. These need no progress, so they can
-    /// be sent after the event loop has ended.
-    pub(crate) fn poll_failed_write(&mut self) -> Option<Reply<C>> {
-        self.failed.pop_front()
+    /// Drops all appends but those whose callers wait for a write, and returns these. For the time
+    /// after the event loop has ended, when no append reaches its level any more.
+    pub(crate) fn into_awaited_writes(self) -> Vec<(Ticket, C)> {
+        let writes = self.writes.into_iter();
+        writes.filter_map(|entry| Some((entry.write.ticket, entry.waiter?.caller))).collect()
     }
 
     pub(crate) fn has_writes_in_flight(&self) -> bool {
@@ -211,6 +224,8 @@ impl<C: Caller> Acknowledger<C> {
         }
         // A duplicate has older LSNs than the appends that arrived before it.
         let index = queue.partition_point(|queued| queued.order() <= waiter.order());
+        let next = queue.get(index);
+        assert!(next.is_none_or(|next| waiter.order() < next.order()), "ACKNOWLEDGER-3");
         queue.insert(index, waiter);
     }
 }
@@ -223,7 +238,7 @@ impl<C> Waiter<C> {
 
     /// The response, now that the level is reached or never will be.
     fn reply(self, level: Result<ReachedLevel, Rejection>) -> Reply<C> {
-        let Waiter { caller, target, effect, earlier_records, time_ms } = self;
+        let Waiter { caller, target, effect, earlier_records, time_ms, .. } = self;
         let result = level.and_then(|level| {
             if let Some(appender) = earlier_records {
                 appender.check_refusals().map_err(Rejection::EarlierRecordsRefused)?;

@@ -6,6 +6,7 @@
 //! Invariants
 //!  ADMITTER-1. The check for a duplicate, the LSNs and the entry in the table of producers are one
 //!      step, so two attempts cannot both append. [`Admitter::admit`] takes `&mut self` for that.
+//!      Asserted in `appended`.
 //!  ADMITTER-2. An epoch admits idempotent appends only with a table of all earlier records.
 //!      Asserted in [`Admitter::handle_producer_table`].
 //!  ADMITTER-3. After the log has refused records, no idempotent append gets LSNs until the results
@@ -25,12 +26,14 @@ use super::append::{Append, Basis, Content, Effect, PendingAppend, Write};
 use super::level::AckTarget;
 use super::rejection::Rejection;
 use crate::producers::{Admitted, Numbering, ProducerTable, Run, Verdict};
-use crate::wire::request::Sequence;
+use crate::wire::request::{Ack, Sequence};
 
 /// The log to which an append is admitted.
 pub(crate) struct LeaderLog<'a> {
     /// The epoch that this node leads.
     pub(crate) epoch: Epoch,
+    /// Whether the leader acknowledges appends without a quorum.
+    pub(crate) is_degraded: bool,
     pub(crate) replica: &'a Replica,
     /// `None` while the log has no streams, or their table is being read.
     pub(crate) streams: Option<&'a ReplicaStreams>,
@@ -48,15 +51,39 @@ pub(crate) enum Admission {
     /// The log has this append to streams from an earlier attempt. Read its positions from the log,
     /// and pass [`PendingAppend::duplicate_in_streams`] to the acknowledger.
     DuplicateInStreams { first_lsn: Lsn },
-    /// A stream refuses the append, or the append changes nothing. Confirm the leadership if
-    /// necessary, and pass the append to the acknowledger.
-    Unchanged(PendingAppend),
+    /// A stream refuses the append, or the append changes nothing. After the confirmation, pass the
+    /// append to the acknowledger.
+    Unchanged(PendingAppend, Confirmation),
+    /// Nothing was added. After the confirmation, report the rejection.
+    Rejected(Rejection, Confirmation),
     /// The tables of this new leader do not reach the end of the log yet. Retry when they do.
     WaitForTables,
     /// The decision depends on writes in flight. Retry after [`Admitter::handle_ended_write`].
     WaitForWrites,
     /// The log has no capacity for more bytes in flight. Retry when it has.
     WaitForCapacity,
+}
+
+/// Whether a quorum must confirm that this node still leads, before it responds.
+///
+/// That concerns responses which depend on the content of the log, and add no record to it. A newer
+/// leader may have further records, so that a condition holds there which fails here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Confirmation {
+    Required,
+    NotRequired,
+}
+
+impl Confirmation {
+    /// For a response that depends on the log. Below `quorum`, and in degraded mode, the log of
+    /// this node decides.
+    fn for_level(ack: Ack, log: &LeaderLog<'_>) -> Confirmation {
+        if ack >= Ack::Quorum && !log.is_degraded {
+            Confirmation::Required
+        } else {
+            Confirmation::NotRequired
+        }
+    }
 }
 
 /// What the log contains of one producer.
@@ -141,10 +168,21 @@ impl Admitter {
     }
 
     /// Adds the records of an append to the log, unless they are duplicates or a condition fails.
-    ///
-    /// # Errors
-    /// Nothing was added. See [`Rejection::depends_on_log`] before you report the error.
-    pub(crate) fn admit(
+    pub(crate) fn admit(&mut self, log: &LeaderLog<'_>, append: &Append<'_>) -> Admission {
+        let mut rejection = match self.try_admit(log, append) {
+            Ok(admission) => return admission,
+            Err(rejection) => rejection,
+        };
+        if !rejection.depends_on_log() {
+            return Admission::Rejected(rejection, Confirmation::NotRequired);
+        }
+        if log.is_degraded && append.ack >= Ack::Quorum {
+            rejection = rejection.without_claim_of_loss();
+        }
+        Admission::Rejected(rejection, Confirmation::for_level(append.ack, log))
+    }
+
+    fn try_admit(
         &mut self,
         log: &LeaderLog<'_>,
         append: &Append<'_>,
@@ -237,11 +275,12 @@ impl Admitter {
             StreamSubmission::Repeated(positions, end_lsn) => (Effect::Streams(positions), end_lsn),
             StreamSubmission::Refused(error, end_lsn) => (Effect::Refusal(error), end_lsn),
         };
-        Ok(Admission::Unchanged(PendingAppend {
+        let pending = PendingAppend {
             target: AckTarget::records_before(end_lsn, append.ack, log.epoch),
             effect,
             basis: Basis::RecordsInFlight(producers.appender.clone()),
-        }))
+        };
+        Ok(Admission::Unchanged(pending, Confirmation::for_level(append.ack, log)))
     }
 
     fn producers_of(&mut self, epoch: Epoch) -> Option<&mut Producers> {
@@ -347,6 +386,7 @@ fn appended(
     admitted: Option<Admitted>,
     effect: Effect,
 ) -> Admission {
+    assert_eq!(admitted.is_some(), append.sequence.is_some(), "ADMITTER-1");
     Admission::Appended(PendingAppend {
         target: AckTarget { ack: append.ack, epoch: log.epoch, lsns: ticket.lsns_if_durable() },
         effect,

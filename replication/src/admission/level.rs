@@ -89,12 +89,3 @@ impl AckTarget {
         assert!(reported == self.ack || progress.degraded, "LEVEL-3: {self:?} at {reported:?}");
     }
 }
-
-/// Whether a response that depends on the content of the log, and adds no record to it, has to wait
-/// until a quorum confirms that this node still leads. A newer leader may have further records, so
-/// that a condition holds there which fails here.
-///
-/// Below `quorum`, and in degraded mode, the log of this node decides.
-pub(crate) fn must_confirm_leadership(ack: Ack, progress: &AckProgress) -> bool {
-    ack >= Ack::Quorum && !progress.degraded
-}

@@ -7,8 +7,8 @@
 //!
 //! 1. [`Admitter::admit`] looks for a duplicate, checks the conditions, and assigns LSNs in the
 //!    open batch of the log. Its [`Admission`] says what the driver does next.
-//! 2. A response that no new record backs is valid only if no other node leads. If
-//!    [`must_confirm_leadership`] says so, the driver first waits for a quorum of heartbeats.
+//! 2. A response that no new record backs is valid only if no other node leads. If the
+//!    admission requires a [`Confirmation`], the driver first waits for a quorum of heartbeats.
 //! 3. [`Acknowledger::add`] queues the append. The driver reports the result of each write to the
 //!    acknowledger, and passes the [`EndedWrite`] on to the admitter.
 //! 4. [`Acknowledger::poll_response`] returns the response when the ack level is reached.
@@ -31,7 +31,7 @@ mod level;
 mod rejection;
 
 pub(crate) use acknowledger::{Acknowledgement, Acknowledger, Caller, EndedWrite, Reply};
-pub(crate) use admitter::{Admission, Admitter, LeaderLog, ProducerState};
+pub(crate) use admitter::{Admission, Admitter, Confirmation, LeaderLog, ProducerState};
 pub(crate) use append::{Append, Content, PendingAppend};
-pub(crate) use level::{AckTarget, ReachedLevel, must_confirm_leadership};
+pub(crate) use level::{AckTarget, ReachedLevel};
 pub(crate) use rejection::Rejection;

@@ -6,8 +6,7 @@
 use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::{AppendError, Lsn};
 
-use crate::driver::ack_progress::AckProgress;
-use crate::wire::request::{Ack, Failure, Outcome, Reason};
+use crate::wire::request::{Failure, Outcome, Reason};
 
 /// Why a leader does not acknowledge an append.
 #[derive(Debug)]
@@ -54,24 +53,19 @@ impl Rejection {
         }
     }
 
-    /// Whether a leader with a longer log might accept the append. Such a rejection of the admitter
-    /// is subject to [`must_confirm_leadership`](super::must_confirm_leadership).
-    pub(crate) fn depends_on_log(&self) -> bool {
+    /// Whether a leader with a longer log might accept the append.
+    pub(super) fn depends_on_log(&self) -> bool {
         matches!(
             self,
             Rejection::UnexpectedLsn(_) | Rejection::SequenceGap(_) | Rejection::UnknownProducer(_)
         )
     }
 
-    /// The rejection to report if leadership is not confirmed.
-    ///
     /// A gap tells a client at `quorum` that acknowledged records were lost. A leader in degraded
-    /// mode cannot know that, because other nodes may have the records.
-    pub(crate) fn unconfirmed(self, ack: Ack, progress: &AckProgress) -> Rejection {
+    /// mode cannot know that, because other nodes may have the records. It reports this instead.
+    pub(super) fn without_claim_of_loss(self) -> Rejection {
         match self {
-            Rejection::SequenceGap(next) if ack >= Ack::Quorum && progress.degraded => {
-                Rejection::UnknownProducer(gap_text(next))
-            }
+            Rejection::SequenceGap(next) => Rejection::UnknownProducer(gap_text(next)),
             rejection => rejection,
         }
     }

@@ -59,6 +59,12 @@ impl Handle {
         self.leaders.clone()
     }
 
+    /// Whether this node acknowledges appends without a quorum. `None` unless it leads `epoch`.
+    pub(crate) fn is_degraded_in(&self, epoch: Epoch) -> Option<bool> {
+        let progress = self.ack_progress.borrow();
+        (progress.led == Some(epoch)).then_some(progress.degraded)
+    }
+
     /// The epoch that this node leads, if it does.
     pub(crate) fn led(&self) -> Option<Epoch> {
         self.ack_progress.borrow().led

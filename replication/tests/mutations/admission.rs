@@ -61,9 +61,9 @@ pub(super) const ADMISSION: &[Mutation] = &[
     Mutation {
         what: "admission: a deposed leader refuses without confirming its leadership",
         edits: &[(
-            "admission/level.rs",
-            "ack >= Ack::Quorum && !progress.degraded",
-            "let _ = (ack, progress); false",
+            "admission/admitter.rs",
+            "if ack >= Ack::Quorum && !log.is_degraded {",
+            "if ack >= Ack::Quorum && !log.is_degraded && false {",
         )],
         test: CLUSTERS,
     },
@@ -82,7 +82,7 @@ pub(super) const ADMISSION: &[Mutation] = &[
             "admission/acknowledger.rs",
             "let result = Err(Rejection::from(error));
              self.failed.push_back(Reply { caller: waiter.caller, result });",
-            "let _ = error; self.wait_for_level(waiter);",
+            "let _ = error; waiter.awaits_write = false; self.wait_for_level(waiter);",
         )],
         test: CLUSTERS,
     },

@@ -39,8 +39,8 @@ use self::responder::ResponseSender;
 pub(crate) use self::responder::{Responder, ResponderTask, TimedResponse, no_response};
 use super::{Log, failure};
 use crate::admission::{
-    AckTarget, Admission, Admitter, Append, Content, EndedWrite, LeaderLog, PendingAppend,
-    ReachedLevel, Rejection, must_confirm_leadership,
+    AckTarget, Admission, Admitter, Append, Confirmation, Content, EndedWrite, LeaderLog,
+    PendingAppend, ReachedLevel, Rejection,
 };
 use crate::producers::ProducerTable;
 use crate::wire::request::{Ack, Failure, Outcome, Reason};
@@ -72,6 +72,13 @@ pub(crate) struct SubmittedAppend {
     pub(crate) response: oneshot::Receiver<TimedResponse>,
     /// Whether the response will be the refusal of a stream.
     pub(crate) is_refused: bool,
+}
+
+/// The result of [`Log::admit`].
+enum Decision {
+    /// The append is ready for the responder.
+    Pending(PendingAppend),
+    Rejected(Rejection, Confirmation),
 }
 
 impl Appends {
@@ -191,16 +198,22 @@ impl Log {
         let permits = permits.await.map_err(|_| self.not_leading())?;
         let epoch = self.led().ok_or_else(|| self.not_leading())?;
 
-        let admitted = match in_another_log {
-            Some(error) => Ok(PendingAppend::for_another_log(epoch, self.committed_lsn(), error)),
-            None => self.admit(lane, epoch, append).await,
+        let decision = match in_another_log {
+            Some(error) => Decision::Pending(PendingAppend::for_another_log(
+                epoch,
+                self.committed_lsn(),
+                error,
+            )),
+            None => self.admit(lane, epoch, append).await?,
         };
-        let pending = match admitted {
-            Ok(pending) => pending,
-            Err(AdmitError::Failed(failure)) => return Err(failure),
-            Err(AdmitError::Rejected(rejection)) => {
+        let pending = match decision {
+            Decision::Pending(pending) => pending,
+            Decision::Rejected(rejection, confirmation) => {
                 drop(permits);
-                return Err(self.confirm_rejection(rejection, epoch, append.ack).await);
+                if confirmation == Confirmation::Required {
+                    self.confirm_epoch(epoch).await?;
+                }
+                return Err(self.failure_of(&rejection));
             }
         };
 
@@ -228,7 +241,7 @@ impl Log {
         lane: &OrderedAppender,
         epoch: Epoch,
         mut append: Append<'_>,
-    ) -> Result<PendingAppend, AdmitError> {
+    ) -> Result<Decision, Failure> {
         let prepared;
         if let Content::Streams(parts) = append.content
             && self.has_streams()
@@ -243,73 +256,73 @@ impl Log {
             // Created before the attempt, so that no change is missed.
             let changed = self.appends.changed.notified();
             match self.try_admit(lane, epoch, &append)? {
-                Admission::Appended(pending) | Admission::Duplicate(pending) => return Ok(pending),
+                Admission::Appended(pending) | Admission::Duplicate(pending) => {
+                    return Ok(Decision::Pending(pending));
+                }
                 Admission::DuplicateInStreams { first_lsn } => {
                     // Boxed, because every append would carry the memory of this future.
-                    return Ok(Box::pin(self.first_attempt(&append, epoch, first_lsn)).await?);
+                    let pending = Box::pin(self.first_attempt(&append, epoch, first_lsn)).await?;
+                    return Ok(Decision::Pending(pending));
                 }
-                Admission::Unchanged(pending) => {
-                    return Ok(self.confirm_unchanged(pending, append.ack).await?);
+                Admission::Unchanged(mut pending, confirmation) => {
+                    self.look_for_stream_in_other_logs(&mut pending).await?;
+                    if confirmation == Confirmation::Required {
+                        self.confirm_leadership().await?;
+                    }
+                    return Ok(Decision::Pending(pending));
+                }
+                Admission::Rejected(rejection, confirmation) => {
+                    return Ok(Decision::Rejected(rejection, confirmation));
                 }
                 Admission::WaitForTables | Admission::WaitForWrites => {
                     if timeout_at(deadline.into(), changed).await.is_err() {
-                        return Err(self.appends.timeout_failure().into());
+                        return Err(self.appends.timeout_failure());
                     }
                 }
                 Admission::WaitForCapacity => {
-                    self.storage.wait_for_room().await.map_err(Rejection::from)?;
+                    let waited = self.storage.wait_for_room().await;
+                    waited.map_err(|error| self.failure_of(&error.into()))?;
                     deadline = Instant::now() + WAIT_MAX;
                 }
             }
         }
     }
 
+    /// Runs the admitter once. Fails if this node no longer leads `epoch`.
     fn try_admit(
         &self,
         lane: &OrderedAppender,
         epoch: Epoch,
         append: &Append<'_>,
-    ) -> Result<Admission, Rejection> {
+    ) -> Result<Admission, Failure> {
         let mut admitter = self.appends.admitter.lock();
-        if self.led() != Some(epoch) {
-            return Err(Rejection::NotLeading);
-        }
+        let Some(is_degraded) = self.handle.is_degraded_in(epoch) else {
+            drop(admitter);
+            return Err(self.not_leading());
+        };
         let replica = self.replica();
-        admitter.admit(&LeaderLog { epoch, replica, streams: self.streams.get(), lane }, append)
+        let streams = self.streams.get();
+        Ok(admitter.admit(&LeaderLog { epoch, is_degraded, replica, streams, lane }, append))
     }
 
-    /// Makes sure that neither another log nor another leader would accept an append that has left
-    /// this log unchanged.
-    async fn confirm_unchanged(
+    /// If an append is refused because this log lacks a stream, directs it to the log that has the
+    /// stream.
+    async fn look_for_stream_in_other_logs(
         self: &Arc<Self>,
-        mut pending: PendingAppend,
-        ack: Ack,
-    ) -> Result<PendingAppend, Failure> {
+        pending: &mut PendingAppend,
+    ) -> Result<(), Failure> {
         if let Some(error) = pending.refusal().cloned() {
             // The stream may have expired just now, which adds a record of its own.
             self.handle.notify_appended();
             pending.replace_refusal(self.refusal_of(error).await?);
         }
-        if must_confirm_leadership(ack, &self.ack_progress().borrow()) {
-            self.confirm_leadership().await?;
-        }
-        Ok(pending)
+        Ok(())
     }
 
-    /// The failure for a rejection, after making sure that no other leader would accept the append.
-    async fn confirm_rejection(&self, rejection: Rejection, epoch: Epoch, ack: Ack) -> Failure {
-        if !rejection.depends_on_log() {
-            return self.failure_of(&rejection);
-        }
-        let progress = self.ack_progress().borrow().clone();
-        if !must_confirm_leadership(ack, &progress) {
-            return self.failure_of(&rejection.unconfirmed(ack, &progress));
-        }
-        match self.confirm_leadership().await {
-            Err(unconfirmed) => unconfirmed,
-            Ok(()) if self.led() != Some(epoch) => self.not_leading(),
-            Ok(()) => self.failure_of(&rejection),
-        }
+    /// Waits until a quorum confirms that this node still leads `epoch`.
+    async fn confirm_epoch(&self, epoch: Epoch) -> Result<(), Failure> {
+        self.confirm_leadership().await?;
+        if self.led() == Some(epoch) { Ok(()) } else { Err(self.not_leading()) }
     }
 
     /// The failure for a client. A full disk is also reported to the event loop, which may hand the
@@ -355,26 +368,5 @@ impl Log {
                 return Err(self.appends.timeout_failure());
             }
         }
-    }
-}
-
-/// Why [`Log::admit`] has failed.
-#[derive(Debug)]
-enum AdmitError {
-    /// The admitter has rejected the append. That may need a confirmation.
-    Rejected(Rejection),
-    /// A step before or after the admitter has failed.
-    Failed(Failure),
-}
-
-impl From<Rejection> for AdmitError {
-    fn from(rejection: Rejection) -> AdmitError {
-        AdmitError::Rejected(rejection)
-    }
-}
-
-impl From<Failure> for AdmitError {
-    fn from(failure: Failure) -> AdmitError {
-        AdmitError::Failed(failure)
     }
 }

@@ -170,14 +170,12 @@ fn collect_ended_writes(log: &Log, acknowledger: &mut Acknowledger<ResponseSende
 
 /// After the event loop has ended, no append reaches its level any more. The log still reports why
 /// a write has failed, which tells a client more than [`no_response`].
-async fn finish(weak_log: &Weak<Log>, mut acknowledger: Acknowledger<ResponseSender>) {
-    while let Some(ticket) = acknowledger.oldest_write() {
-        let result = ticket.await;
-        acknowledger.handle_write_result(result);
-        if let Some(reply) = acknowledger.poll_failed_write()
+async fn finish(weak_log: &Weak<Log>, acknowledger: Acknowledger<ResponseSender>) {
+    for (ticket, caller) in acknowledger.into_awaited_writes() {
+        if let Err(error) = ticket.await
             && let Some(log) = weak_log.upgrade()
         {
-            send(&log, reply);
+            send(&log, Reply { caller, result: Err(error.into()) });
         }
     }
     if let Some(log) = weak_log.upgrade() {

@@ -40,10 +40,10 @@ fn caller() -> (ResponseSender, oneshot::Receiver<TimedResponse>) {
 async fn admit(server: &Server, append: Append<'_>) -> Result<PendingAppend, Failure> {
     let epoch = leads(server).await;
     let log = log(server);
-    log.admit(&log.new_lane(), epoch, append).await.map_err(|error| match error {
-        AdmitError::Rejected(rejection) => log.failure_of(&rejection),
-        AdmitError::Failed(failure) => failure,
-    })
+    match log.admit(&log.new_lane(), epoch, append).await? {
+        Decision::Pending(pending) => Ok(pending),
+        Decision::Rejected(rejection, _) => Err(log.failure_of(&rejection)),
+    }
 }
 
 /// Appends the first record of a producer.

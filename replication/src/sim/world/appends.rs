@@ -14,8 +14,8 @@ use cairnlog_engine::{Epoch, Log, Lsn, OrderedAppender};
 use super::LEASE_MS;
 use super::request::Request;
 use crate::admission::{
-    AckTarget, Acknowledger, Admission, Admitter, Append, Caller, LeaderLog, PendingAppend,
-    Rejection, Reply, must_confirm_leadership,
+    AckTarget, Acknowledger, Admission, Admitter, Append, Caller, Confirmation, LeaderLog,
+    PendingAppend, Rejection, Reply,
 };
 use crate::driver::ack_progress::AckProgress;
 use crate::protocol::node_id::NodeId;
@@ -84,8 +84,24 @@ struct Unconfirmed {
 enum Decision {
     New(PendingAppend),
     Duplicate(PendingAppend),
-    Unchanged(PendingAppend),
-    Rejected(Rejection),
+    Unchanged(PendingAppend, Confirmation),
+    Rejected(Rejection, Confirmation),
+}
+
+impl Decision {
+    /// A failure of the driver, before or after the admitter.
+    fn failed(rejection: Rejection) -> Decision {
+        Decision::Rejected(rejection, Confirmation::NotRequired)
+    }
+
+    fn confirmation(&self) -> Confirmation {
+        match self {
+            Decision::New(_) | Decision::Duplicate(_) => Confirmation::NotRequired,
+            Decision::Unchanged(_, confirmation) | Decision::Rejected(_, confirmation) => {
+                *confirmation
+            }
+        }
+    }
 }
 
 impl Appends {
@@ -160,26 +176,16 @@ impl Appends {
         let request = lane.requests.front()?;
         let progress = node.progress;
         let Some(epoch) = progress.led else {
-            return Some(Decision::Rejected(Rejection::NotLeading));
+            return Some(Decision::failed(Rejection::NotLeading));
         };
         if *lane.epoch.get_or_insert(epoch) != epoch {
-            return Some(Decision::Rejected(Rejection::NotLeading));
+            return Some(Decision::failed(Rejection::NotLeading));
         }
 
         if lane.unconfirmed.is_none() {
             let decision = self.decide(request, &lane.appender, epoch, node, needs)?;
-            let depends_on_log = match &decision {
-                Decision::New(_) | Decision::Duplicate(_) => false,
-                Decision::Unchanged(_) => true,
-                Decision::Rejected(rejection) => rejection.depends_on_log(),
-            };
-            if !depends_on_log || !must_confirm_leadership(request.ack, progress) {
-                return Some(match decision {
-                    Decision::Rejected(rejection) => {
-                        Decision::Rejected(rejection.unconfirmed(request.ack, progress))
-                    }
-                    decision => decision,
-                });
+            if decision.confirmation() == Confirmation::NotRequired {
+                return Some(decision);
             }
             lane.unconfirmed = Some(Unconfirmed { decision, since_ms: node.now_ms });
         }
@@ -203,32 +209,42 @@ impl Appends {
         if parts.iter().any(StreamAppend::may_begin_streams)
             && let Err(error) = ReplicaStreams::switch_on(node.replica)
         {
-            return Some(Decision::Rejected(Rejection::StreamTable(error.into())));
+            return Some(Decision::failed(Rejection::StreamTable(error.into())));
         }
 
         let append = request.as_append(&parts);
-        let log = LeaderLog { epoch, replica: node.replica, streams: node.streams, lane };
+        let log = LeaderLog {
+            epoch,
+            is_degraded: node.progress.degraded,
+            replica: node.replica,
+            streams: node.streams,
+            lane,
+        };
         match self.admitter.admit(&log, &append) {
-            Err(rejection) => Some(Decision::Rejected(rejection)),
-            Ok(Admission::Appended(pending)) => {
+            Admission::Rejected(rejection, confirmation) => {
+                Some(Decision::Rejected(rejection, confirmation))
+            }
+            Admission::Appended(pending) => {
                 needs.write = true;
                 Some(Decision::New(pending))
             }
-            Ok(Admission::Duplicate(pending)) => Some(Decision::Duplicate(pending)),
-            Ok(Admission::DuplicateInStreams { first_lsn }) => {
+            Admission::Duplicate(pending) => Some(Decision::Duplicate(pending)),
+            Admission::DuplicateInStreams { first_lsn } => {
                 let Some(streams) = node.streams else {
                     needs.tables = true;
                     return None;
                 };
                 Some(first_attempt(streams, &append, epoch, first_lsn))
             }
-            Ok(Admission::Unchanged(pending)) => Some(Decision::Unchanged(pending)),
-            Ok(Admission::WaitForTables) => {
+            Admission::Unchanged(pending, confirmation) => {
+                Some(Decision::Unchanged(pending, confirmation))
+            }
+            Admission::WaitForTables => {
                 needs.tables = true;
                 None
             }
-            Ok(Admission::WaitForWrites) => None,
-            Ok(Admission::WaitForCapacity) => {
+            Admission::WaitForWrites => None,
+            Admission::WaitForCapacity => {
                 // A server would wait for the log, which then writes what it has.
                 needs.write = node.replica.log().durable_lsn() != node.replica.log().end_lsn();
                 None
@@ -247,13 +263,13 @@ impl Appends {
         match decision {
             Decision::New(pending)
             | Decision::Duplicate(pending)
-            | Decision::Unchanged(pending) => {
+            | Decision::Unchanged(pending, _) => {
                 if pending.refusal().is_some() {
                     lane.requests.clear();
                 }
                 self.acknowledger.add(pending, caller);
             }
-            Decision::Rejected(rejection) => {
+            Decision::Rejected(rejection, _) => {
                 lane.requests.clear();
                 self.rejected.push_back(Reply { caller, result: Err(rejection) });
             }
@@ -273,6 +289,6 @@ fn first_attempt(
             let target = AckTarget { ack: append.ack, epoch, lsns };
             Decision::Duplicate(PendingAppend::duplicate_in_streams(target, positions))
         }
-        Err(error) => Decision::Rejected(Rejection::of_stream_table(error)),
+        Err(error) => Decision::failed(Rejection::of_stream_table(error)),
     }
 }
