@@ -13,9 +13,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
-use cairnlog_engine::{
-    AppendError, ChangeError, Config, Log, Lsn, Record, RecordRef, StateLogOptions, StateMachine,
-};
+use cairnlog_engine::errors::{AppendError, ChangeError};
+use cairnlog_engine::{Config, Log, Lsn, Record, RecordRef, StateLogOptions, StateMachine};
 use futures_core::Stream;
 
 const RECORD_BYTES: usize = 3000;

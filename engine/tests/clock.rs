@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
+use cairnlog_engine::answers::DropReason;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{Config, DropReason, Log, Lsn};
+use cairnlog_engine::{Config, Log, Lsn};
 
 const HOUR_MS: u64 = 3600 * 1000;
 const DAY_MS: u64 = 24 * HOUR_MS;

@@ -8,9 +8,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::ConsumerError;
+use cairnlog_engine::offline::{Inspected, inspect_on};
 use cairnlog_engine::{
-    Config, ConsumerError, Inspected, Log, LogReader, Lsn, RecordRef, StateLog, StateLogOptions,
-    StateMachine, inspect_on,
+    Config, Log, LogReader, Lsn, RecordRef, StateLog, StateLogOptions, StateMachine,
 };
 
 const RECORD: [u8; 1000] = [7; 1000];

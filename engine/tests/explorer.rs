@@ -12,8 +12,9 @@ use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::packed::PackedHeader;
 use cairnlog_engine::format::segment::{SegmentHeader, parse_file_name};
 use cairnlog_engine::format::superblock::{COPY_BYTES, Superblock};
+use cairnlog_engine::offline::verify_on;
 use cairnlog_engine::sim::{Explorer, OperationKind, Report, Scenario, SimDisk};
-use cairnlog_engine::{Config, Log, RecoveryReport, verify_on};
+use cairnlog_engine::{Config, Log, RecoveryReport};
 
 use crate::common::{Model, Random, Stopped, config, config_of};
 

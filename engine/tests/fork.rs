@@ -1,7 +1,9 @@
 //! Reading the discarded records of a truncation from its fork.
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{Epoch, ForkError, ForkReader, Log, Lsn, Record};
+use cairnlog_engine::offline::{ForkError, ForkReader};
+use cairnlog_engine::{Log, Lsn, Record};
 
 use crate::common::{Model, config};
 

@@ -23,7 +23,8 @@ use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::superblock::Superblock;
 use cairnlog_engine::format::version::VERSION;
 use cairnlog_engine::format::watermark::Watermark;
-use cairnlog_engine::{Config, Log, LogReader, Lsn, Records, Verdict, verify_on};
+use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::{Config, Log, LogReader, Lsn, Records, Verdict};
 
 use disk::FixedDisk;
 

@@ -12,10 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{
-    AppendError, ChangeError, Config, Log, LogReader, Lsn, LsnRange, ReadError, RecoveryReport,
-    Verdict,
-};
+use cairnlog_engine::errors::{AppendError, ChangeError, ReadError};
+use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange, RecoveryReport, Verdict};
 use proptest::prelude::*;
 
 const CELL_BYTES_MAX: usize = 1024;

@@ -10,13 +10,12 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
 
+use cairnlog_engine::errors::{Corruption, OpenError, ReadError};
 use cairnlog_engine::format::parity::{HEADER_BYTES, Layout, UNIT_BYTES, file_name as parity_name};
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{
-    Config, Corruption, Log, LogReader, Lsn, OpenError, ReadError, Records, RecoveryReport,
-    Verdict, verify_on,
-};
+use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::{Config, Log, LogReader, Lsn, Records, RecoveryReport, Verdict};
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 /// FORMAT.md, "Digest and parity": the offsets of the table's checksum and of the block's checksum

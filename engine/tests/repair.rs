@@ -11,14 +11,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::common::Parity;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
+use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::checkpoint::{Kind, file_name as checkpoint_name};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::{
-    Config, Epoch, Inspected, Log, LogReader, Lsn, OpenError, ReadError, RepairError, RepairReport,
-    RepairStep, Replica, Verdict, inspect_on, repair_copy_on, repair_on, verify_on,
+use cairnlog_engine::offline::{
+    Inspected, RepairError, RepairReport, RepairStep, inspect_on, repair_copy_on, repair_on,
+    verify_on,
 };
+use cairnlog_engine::replica::Replica;
+use cairnlog_engine::{Config, Log, LogReader, Lsn, Verdict};
 
 const SEGMENT_BYTES: u64 = 64 << 10;
 

@@ -4,14 +4,17 @@
 
 use std::sync::{Arc, Mutex};
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::{OperationKind, PowerCut, SimDisk};
+use cairnlog_engine::errors::{AppendError, ChangeError, OpenError};
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::segment::{data_end, file_name};
 use cairnlog_engine::format::superblock::{COPY_BYTES, LeaderId, Superblock};
-use cairnlog_engine::{
-    AppendError, BufferRead, ChangeError, Epoch, ForkReader, Log, LogEvent, LogPosition, Lsn,
-    OpenError, Promise, PromiseError, RawError, Replica, Verdict,
+use cairnlog_engine::offline::ForkReader;
+use cairnlog_engine::replica::{
+    BufferRead, LogEvent, LogPosition, Promise, PromiseError, RawError, Replica,
 };
+use cairnlog_engine::{Log, Lsn, Verdict};
 
 mod damaged;
 mod deferred;

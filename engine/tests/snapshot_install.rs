@@ -4,12 +4,13 @@
 use std::io::{Read, Write};
 use std::sync::Arc;
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::PowerCut;
+use cairnlog_engine::errors::{ChangeError, ReadError};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::{
-    ChangeError, Epoch, ForkReader, LogPosition, LogStart, Lsn, NewLineage, ReadError, Replica,
-    verify_on,
-};
+use cairnlog_engine::offline::{ForkReader, verify_on};
+use cairnlog_engine::replica::{LogPosition, LogStart, NewLineage, Replica};
 
 use crate::common::Random;
 use crate::common::replicas::{LOG, Node, assert_identical, replica_config};

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use cairnlog_engine::disk::Disk as _;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::streams::{
     StreamAppend, StreamError, StreamLog, StreamReader, StreamSettings,
 };
-use cairnlog_engine::{Config, Log, Lsn, OpenError, Record};
+use cairnlog_engine::{Config, Log, Lsn, Record};
 
 mod branches;
 mod consumers;

@@ -8,12 +8,13 @@
 //!      decoding returns an error.
 //!  B4. Only an epoch start contains a writer's identity.
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::format::batch::{
     BatchHeader, EpochStart, HEADER_BYTES, Kind, LENGTH_MAX, RECORD_PREFIX_BYTES, Records,
     producer_runs,
 };
 use cairnlog_engine::format::stream_runs::stream_runs;
-use cairnlog_engine::{Epoch, Lsn};
 
 use crate::forge;
 

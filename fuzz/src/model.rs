@@ -5,7 +5,8 @@
 //! model.
 
 use cairnlog_engine::disk::sim::OperationKind;
-use cairnlog_engine::{Config, Log, Lsn, ReadError, Record};
+use cairnlog_engine::errors::ReadError;
+use cairnlog_engine::{Config, Log, Lsn, Record};
 
 /// Small segments and blocks, so that a few records fill several.
 pub(crate) fn config() -> Config {

@@ -19,9 +19,11 @@ use std::io;
 use std::sync::Arc;
 
 use arbitrary::{Arbitrary, Unstructured};
+use cairnlog_engine::Config;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::{POWER_CUT, SimDisk};
-use cairnlog_engine::{AppendError, Config, verify_on};
+use cairnlog_engine::errors::AppendError;
+use cairnlog_engine::offline::verify_on;
 
 use crate::model::{OPERATION_KINDS, config};
 

@@ -18,14 +18,13 @@ use std::path::Path;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::CONTROL_DIRECTORY;
 use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
+use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::offline::{ForkError, Inspected, inspect};
-use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::ReplicaStreams;
-use cairnlog_engine::{Config, Identity, Lsn, NewLineage, PromiseError};
+use cairnlog_engine::replica::{Identity, NewLineage, PromiseError, Replica};
+use cairnlog_engine::{Config, Lsn};
 
 use crate::driver::{cluster_state, lineage_file};
-use crate::producers::encode;
-use crate::producers::stored_table;
+use crate::producers::{encode, stored_table};
 use crate::protocol::lineages::Lineages;
 use crate::protocol::members::{Members, is_same_directory};
 use crate::protocol::node_id::NodeId;

@@ -8,7 +8,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::{Epoch, LeaderId};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LeaderId;
 use cairnlog_replication::Coordination;
 use cairnlog_replication::coordination::{ConfigStore, EtcdStore, Outcome, Register, Versioned};
 use cairnlog_replication::events::queue::queue;

@@ -12,7 +12,8 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::{Epoch, LeaderId};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LeaderId;
 use cairnlog_replication::protocol::failover::EpochRequest;
 use cairnlog_replication::protocol::members::commit_quorum;
 use cairnlog_replication::protocol::members::{Members, Sets};

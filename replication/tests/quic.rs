@@ -12,7 +12,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::{Epoch, LeaderId, LogPosition, Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 use cairnlog_replication::protocol::divergence::Summary;
 use cairnlog_replication::protocol::members::Members;
 use cairnlog_replication::protocol::message::Message;

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::{Config, Lsn, OpenError};
+use cairnlog_engine::errors::OpenError;
+use cairnlog_engine::{Config, Lsn};
 use cairnlog_replication::wire::request::{Ack, Reason, Request, Response, Visibility};
 use cairnlog_replication::wire::request_codec::encode_request;
 use cairnlog_replication::{AppendOptions, Client, ClientConfig, Role, ServerError};

@@ -15,7 +15,8 @@ use cairnlog_engine::disk::{
     Backend, BackendChoice, DurableWrite, OsDisk, check_locks, has_copies,
 };
 use cairnlog_engine::errors::OpenError;
-use cairnlog_engine::{Config, LogReader, Verdict, leaves_directory_empty};
+use cairnlog_engine::internals::leaves_directory_empty;
+use cairnlog_engine::{Config, LogReader, Verdict};
 use indicatif::BinaryBytes;
 use rustix::process::{Resource, getrlimit};
 use serde_json::{Map, Value, json};

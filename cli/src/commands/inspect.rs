@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::io::Write;
 use std::ops::ControlFlow;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::ConsumerPosition;
 use cairnlog_engine::format::batch::{BatchHeader, Kind};
 use cairnlog_engine::format::segment::Trailer;
@@ -13,7 +14,7 @@ use cairnlog_engine::format::superblock::Superblock;
 use cairnlog_engine::format::version::Fault;
 use cairnlog_engine::format::watermark::Watermark;
 use cairnlog_engine::offline::Inspected;
-use cairnlog_engine::{Lsn, Missing};
+use cairnlog_engine::replica::Missing;
 
 use super::server_logs::{LeftOut, note_left_out};
 use crate::args::{Directory, Format};

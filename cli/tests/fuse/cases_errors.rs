@@ -2,9 +2,8 @@
 //! file system that turns read-only.
 
 use cairnlog_engine::disk::{BackendChoice, DurableWrite};
-use cairnlog_engine::{
-    AppendError, Log, LogReader, Lsn, OpenError, ReadError, Record, Verdict, is_of_the_medium,
-};
+use cairnlog_engine::errors::{AppendError, OpenError, ReadError, is_of_the_medium};
+use cairnlog_engine::{Log, LogReader, Lsn, Record, Verdict};
 use fuser::Errno;
 
 use crate::common::{Random, answer, assert_code, cairnlog};

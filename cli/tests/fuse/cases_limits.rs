@@ -13,8 +13,9 @@ use crate::fuse::mount::{Mount, under_both_drivers};
 use crate::fuse::program::{append, append_lines, assert_refused, flag, line, lines_in, lsns};
 use crate::fuse::store::{Lost, Store};
 use crate::fuse::workload::{Model, Stop, config};
+use cairnlog_engine::Log;
 use cairnlog_engine::disk::DurableWrite;
-use cairnlog_engine::{AppendError, Log, OpenError};
+use cairnlog_engine::errors::{AppendError, OpenError};
 
 /// More file descriptors than the program needs.
 const DESCRIPTORS_MAX: u32 = 60;

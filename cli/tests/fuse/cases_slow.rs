@@ -9,7 +9,8 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::DurableWrite;
-use cairnlog_engine::{AppendError, Log, Lsn, OpenError};
+use cairnlog_engine::errors::{AppendError, OpenError};
+use cairnlog_engine::{Log, Lsn};
 use rustix::process::Signal;
 
 use crate::common::serving::{Node, eventually};

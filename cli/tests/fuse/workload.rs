@@ -10,10 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use cairnlog_engine::disk::{BackendChoice, DurableWrite};
-use cairnlog_engine::{
-    AppendError, ChangeError, Config, Log, LogReader, Lsn, OpenError, ReadError, Record, Ticket,
-    Verdict, verify,
-};
+use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
+use cairnlog_engine::offline::verify;
+use cairnlog_engine::{Config, Log, LogReader, Lsn, Record, Ticket, Verdict};
 
 /// Short segments, few spares, and no records in memory, so that every operation uses the files.
 pub(crate) fn config(backend: BackendChoice, durable_write: DurableWrite) -> Config {

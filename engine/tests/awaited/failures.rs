@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
+use cairnlog_engine::errors::{AppendError, ReadError};
 use cairnlog_engine::streams::{StreamError, StreamSettings};
-use cairnlog_engine::{AppendError, Log, Lsn, ReadError, StreamLog};
+use cairnlog_engine::{Log, Lsn, StreamLog};
 
 use super::{block_on, config, next, open};
 

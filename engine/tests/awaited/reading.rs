@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::ReadError;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::streams::StreamSettings;
-use cairnlog_engine::{Config, Log, Lsn, ReadError, StateLogOptions, StreamLog};
+use cairnlog_engine::{Config, Log, Lsn, StateLogOptions, StreamLog};
 
 use super::watched::{WatchedDisk, yields};
 use super::{Numbers, block_on, config, open};

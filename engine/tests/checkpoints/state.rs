@@ -11,11 +11,11 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{ScopedJoinHandle, sleep};
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::answers::StateReport;
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
+use cairnlog_engine::errors::StateError;
 use cairnlog_engine::format::checkpoint::{Kind, file_name};
-use cairnlog_engine::{
-    CheckpointPolicy, Lsn, RecordRef, StateError, StateLog, StateMachine, StateReport,
-};
+use cairnlog_engine::{CheckpointPolicy, Lsn, RecordRef, StateLog, StateMachine};
 
 use super::{config, open};
 

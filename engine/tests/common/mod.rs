@@ -12,12 +12,11 @@ use std::io::Read;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{
-    AppendError, ChangeError, Config, Epoch, Log, LogReader, Lsn, OpenError, ReadError,
-    RecoveryReport, Verdict,
-};
+use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
+use cairnlog_engine::{Config, Log, LogReader, Lsn, RecoveryReport, Verdict};
 
 /// Whether a log writes parity files for its sealed segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

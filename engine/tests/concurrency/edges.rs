@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::BackendChoice;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::{AppendError, OpenError, ReadError};
 use cairnlog_engine::format::superblock::LeaderId;
-use cairnlog_engine::{
-    AppendError, Config, Epoch, Identity, Log, LogEvent, LogReader, Lsn, OpenError, Promise,
-    RECORD_BYTES_MAX, ReadError, Replica, Ticket, Verdict,
-};
+use cairnlog_engine::replica::{Identity, LogEvent, Promise, Replica};
+use cairnlog_engine::{Config, Log, LogReader, Lsn, RECORD_BYTES_MAX, Ticket, Verdict};
 
 use super::{SILENCE, Scratch, block_on, config, directory, origin, record, settled};
 

@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use cairnlog_engine::disk::BackendChoice;
-use cairnlog_engine::{Log, LogReader, Lsn, Tail, Ticket, Verdict, verify};
+use cairnlog_engine::offline::verify;
+use cairnlog_engine::{Log, LogReader, Lsn, Tail, Ticket, Verdict};
 
 use super::{LOAD, SILENCE, Scratch, block_on, config, origin, record};
 

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use cairnlog_engine::disk::BackendChoice;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{Config, Log, LogReader, Lsn, OpenError, ReadError, verify};
+use cairnlog_engine::errors::{OpenError, ReadError};
+use cairnlog_engine::offline::verify;
+use cairnlog_engine::{Config, Log, LogReader, Lsn};
 
 use super::mixed_load::check_unalarmed;
 use super::{LOAD, Scratch, config, origin, record, settled};

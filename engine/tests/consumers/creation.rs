@@ -1,8 +1,9 @@
 //! A crash while a consumer is created leaves a consumer at the oldest record, or none.
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::{PowerCut, SimDisk};
-use cairnlog_engine::{ConsumerError, Lsn};
+use cairnlog_engine::errors::ConsumerError;
 
 use super::plain;
 

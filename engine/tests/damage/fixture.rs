@@ -5,12 +5,11 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, OnceLock};
 
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::{Corruption, OpenError};
 use cairnlog_engine::format::batch::{BatchHeader, HEADER_BYTES};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::{
-    Config, Corruption, Inspected, Log, LogReader, Lsn, OpenError, RecoveryReport, Verdict,
-    VerifyReport, inspect_on, verify_on,
-};
+use cairnlog_engine::offline::{Inspected, VerifyReport, inspect_on, verify_on};
+use cairnlog_engine::{Config, Log, LogReader, Lsn, RecoveryReport, Verdict};
 
 pub(crate) const BLOCK_BYTES: u64 = 512;
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 10;

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use cairnlog_engine::errors::{Corruption, ReadError};
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::segment::{data_end, file_name};
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{Corruption, LogReader, Lsn, ReadError, Verdict};
+use cairnlog_engine::{LogReader, Lsn, Verdict};
 
 use super::fixture::{
     ACTIVE, BLOCK_BYTES, Fixture, SEALED, SEGMENT_BYTES, assert_same, body_of, files, flip, patch,

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use cairnlog_engine::disk::sim::{OperationKind, PowerCut, SimDisk};
 use cairnlog_engine::disk::{Access, Aligned, Disk as _};
+use cairnlog_engine::errors::OpenError;
 use cairnlog_engine::format::batch::BatchHeader;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{
-    Config, Log, LogReader, OpenError, Verdict, inspect_on, repair_on, verify_on,
-};
+use cairnlog_engine::offline::{inspect_on, repair_on, verify_on};
+use cairnlog_engine::{Config, Log, LogReader, Verdict};
 
 use super::fixture::{
     ACTIVE, BLOCK_BYTES, COPY_BYTES, Fixture, SEGMENT_BYTES, assert_same, body_of, files, flip,

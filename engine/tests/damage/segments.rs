@@ -1,8 +1,9 @@
 //! Segment files that are missing, too short, too long, outdated, swapped, or from another log.
 
+use cairnlog_engine::errors::Corruption;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{Corruption, Lsn, Verdict};
+use cairnlog_engine::{Lsn, Verdict};
 
 use super::fixture::{ACTIVE, Fixture, SEGMENT_BYTES, assert_at, first_lost, record, segment_of};
 

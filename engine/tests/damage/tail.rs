@@ -1,8 +1,9 @@
 //! Damage to batches of the active segment.
 
+use cairnlog_engine::Verdict;
+use cairnlog_engine::errors::Corruption;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{Corruption, Verdict};
 
 use super::fixture::{ACTIVE, Fixture, assert_at, body_of, flip, patch};
 

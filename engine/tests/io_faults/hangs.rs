@@ -12,10 +12,8 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 use cairnlog_engine::disk::sim::{OperationKind, SimDisk};
-use cairnlog_engine::{
-    AppendError, ChangeError, CheckpointPolicy, Config, Log, Lsn, RecordRef, StateError, StateLog,
-    StateMachine,
-};
+use cairnlog_engine::errors::{AppendError, ChangeError, StateError};
+use cairnlog_engine::{CheckpointPolicy, Config, Log, Lsn, RecordRef, StateLog, StateMachine};
 
 const RECORD_BYTES: usize = 3000;
 const DEADLINE_MS: u32 = 40;

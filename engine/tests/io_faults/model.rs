@@ -4,10 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{
-    AppendError, ChangeError, Config, Log, LogReader, Lsn, OpenError, ReadError, RecoveryReport,
-    Verdict,
-};
+use cairnlog_engine::errors::{AppendError, ChangeError, OpenError, ReadError};
+use cairnlog_engine::{Config, Log, LogReader, Lsn, RecoveryReport, Verdict};
 
 pub(crate) fn config() -> Config {
     let mut config = Config::with_segment_bytes(64 << 10);

@@ -6,9 +6,10 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{AppendError, Config, Log, Lsn};
+use cairnlog_engine::{Config, Log, Lsn};
 
 /// The log checks its names once in this time.
 const INTERVAL_MS: u64 = 1000;

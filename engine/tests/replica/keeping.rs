@@ -1,7 +1,8 @@
 //! Records that a replica must keep: committed ones, and those that other replicas need.
 
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamSettings, StreamSubmission};
+use cairnlog_engine::internals::{ReplicaStreams, StreamSubmission};
+use cairnlog_engine::streams::{StreamAppend, StreamSettings};
 
 use super::*;
 
@@ -47,7 +48,7 @@ fn a_new_lineage_survives_a_power_cut() {
     node.append(100);
     let before = node.replica.identity();
     let promised = node.replica.promised();
-    let new = cairnlog_engine::NewLineage { lineage_id: 7, incarnation: 8 };
+    let new = cairnlog_engine::replica::NewLineage { lineage_id: 7, incarnation: 8 };
     let error = node.replica.begin_lineage(new, &[0; 1025]).expect_err("the cell is too large");
     assert!(matches!(error, ChangeError::CellTooLarge { .. }), "{error}");
     node.replica.begin_lineage(new, b"cell").expect("no fault is injected");

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use cairnlog_engine::Epoch;
-use cairnlog_engine::streams::{
-    LogEntry, LogList, ReplicaStreams, StreamAppend, StreamSettings, StreamSubmission,
-};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::internals::{ReplicaStreams, StreamSubmission};
+use cairnlog_engine::streams::{LogEntry, LogList, StreamAppend, StreamSettings};
 
 use super::Random;
 use crate::common::replicas::{LOG, Node};

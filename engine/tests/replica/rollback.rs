@@ -1,10 +1,12 @@
 //! A replica goes back to an earlier record and starts a new lineage there. The removed records are
 //! committed, and are kept in a fork.
 
+use cairnlog_engine::answers::Truncated;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{
-    ChangeError, ForkReader, LogReader, Lsn, NewLineage, Replica, Truncated, verify_on,
-};
+use cairnlog_engine::errors::ChangeError;
+use cairnlog_engine::offline::{ForkReader, verify_on};
+use cairnlog_engine::replica::{NewLineage, Replica};
+use cairnlog_engine::{LogReader, Lsn};
 
 use super::*;
 

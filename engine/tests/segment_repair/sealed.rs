@@ -1,10 +1,12 @@
 //! A repair accepts only the original batches, even if others are valid.
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::format::parity::file_name as parity_name;
 use cairnlog_engine::format::segment::file_name;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{LogPosition, Lsn, RepairedSegment, SegmentRepairError, repair_on};
+use cairnlog_engine::offline::repair_on;
+use cairnlog_engine::replica::{LogPosition, RepairedSegment, SegmentRepairError};
 
 use super::pair::{Node, SEALED, ask, assert_mended, fetch, mend, pair, replica_config};
 use crate::common::Parity;

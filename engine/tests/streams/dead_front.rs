@@ -1,11 +1,12 @@
 //! Segments at the front of the log go when all their records are dead, and a rollback still finds
 //! what it needs.
 
+use cairnlog_engine::answers::DropReason;
 use cairnlog_engine::disk::Disk;
 use cairnlog_engine::disk::sim::SimDisk;
 use cairnlog_engine::sim::{Explorer, Scenario};
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
-use cairnlog_engine::{Config, DropReason, Log, Lsn};
+use cairnlog_engine::{Config, Log, Lsn};
 
 use super::model::{Content, content_of};
 use super::{create, read_all};

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use cairnlog_engine::{AppendError, ReadError};
+use cairnlog_engine::errors::{AppendError, ReadError};
 
 use super::*;
 

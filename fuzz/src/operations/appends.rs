@@ -1,6 +1,7 @@
 //! All ways to append.
 
-use cairnlog_engine::{AppendError, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::errors::AppendError;
 
 use super::Operation;
 use super::world::{Pending, World};

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 
-use cairnlog_engine::{ChangeError, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::errors::ChangeError;
 
 use super::world::World;
 

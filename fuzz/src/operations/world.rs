@@ -8,11 +8,10 @@ use std::io;
 use std::sync::Arc;
 
 use cairnlog_engine::disk::sim::{OperationKind, POWER_CUT, SimDisk};
+use cairnlog_engine::errors::{AppendError, ChangeError, IoFailure, OpenError, ReadError};
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{
-    AppendError, ChangeError, IoFailure, Log, Lsn, OpenError, ReadError, Records, Ticket, Verdict,
-    verify_on,
-};
+use cairnlog_engine::offline::verify_on;
+use cairnlog_engine::{Log, Lsn, Records, Ticket, Verdict};
 
 use super::Operation;
 use super::appends::Producer;

@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::format::batch::EpochStart;
-use cairnlog_engine::{Epoch, EpochBoundary, LogPosition, Lsn, Missing, Promise};
+use cairnlog_engine::replica::{EpochBoundary, LogPosition, Missing, Promise};
 use cairnlog_replication::protocol::divergence::Summary;
 use cairnlog_replication::protocol::members::Members;
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use arbitrary::Arbitrary;
-use cairnlog_engine::{Epoch, EpochEntry, LeaderId, LogPosition, LogStart, Lsn, Missing, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::{Epoch, EpochEntry};
+use cairnlog_engine::replica::{LeaderId, LogPosition, LogStart, Missing, Promise};
 use cairnlog_replication::protocol::divergence::Summary;
 use cairnlog_replication::protocol::lease::LeaderLease;
 use cairnlog_replication::protocol::members::Members;

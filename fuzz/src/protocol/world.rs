@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cairnlog_engine::{LeaderId, LogPosition, LogStart, Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::{LeaderId, LogPosition, LogStart, Promise};
 use cairnlog_replication::protocol::action::{
     Action, Lookup, Operation, Outcome, ReadRequest, SentPiece, SnapshotChunk,
 };

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use arbitrary::Arbitrary;
 use cairnlog_engine::disk::Disk;
-use cairnlog_engine::{
-    ChangeError, Config, RecordRef, StateError, StateLog, StateLogOptions, StateMachine,
-};
+use cairnlog_engine::errors::{ChangeError, StateError};
+use cairnlog_engine::{Config, RecordRef, StateLog, StateLogOptions, StateMachine};
 
 use super::{Failed, Subject, record_of};
 use crate::model::RECORD_BYTES_MAX;

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arbitrary::Arbitrary;
+use cairnlog_engine::Config;
 use cairnlog_engine::disk::Disk;
+use cairnlog_engine::errors::ChangeError;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamLog, StreamSettings};
-use cairnlog_engine::{ChangeError, Config};
 
 use super::{Failed, Subject, record_of};
 

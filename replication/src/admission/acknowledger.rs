@@ -19,8 +19,10 @@
 
 use std::collections::VecDeque;
 
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::streams::StreamPlace;
-use cairnlog_engine::{AppendError, Epoch, Lsn, LsnRange, OrderedAppender, Ticket};
+use cairnlog_engine::{Lsn, LsnRange, OrderedAppender, Ticket};
 
 use super::append::{Basis, Effect, PendingAppend, Write};
 use super::level::{AckTarget, ReachedLevel};

@@ -17,9 +17,12 @@
 //!
 //! Threads: the server keeps the admitter under one lock.
 
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::errors::AppendError;
+use cairnlog_engine::internals::{ReplicaStreams, StreamSubmission};
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::{ReplicaStreams, StreamAppend, StreamError, StreamSubmission};
-use cairnlog_engine::{AppendError, Epoch, Log, Lsn, LsnRange, OrderedAppender, Ticket};
+use cairnlog_engine::streams::{StreamAppend, StreamError};
+use cairnlog_engine::{Log, Lsn, LsnRange, OrderedAppender, Ticket};
 
 use super::acknowledger::EndedWrite;
 use super::append::{Append, Basis, Content, Effect, PendingAppend, Write};

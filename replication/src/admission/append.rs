@@ -1,7 +1,8 @@
 //! An append as a client requests it, and as it waits for its response after admission.
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::{StreamAppend, StreamError, StreamPlace};
-use cairnlog_engine::{Epoch, Lsn, OrderedAppender, Ticket};
+use cairnlog_engine::{Lsn, OrderedAppender, Ticket};
 
 use super::level::AckTarget;
 use crate::producers::Admitted;

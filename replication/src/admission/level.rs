@@ -6,7 +6,8 @@
 //!  LEVEL-2. The level in a response is never higher than the one that the records have reached.
 //!  LEVEL-3. It is lower than the requested level only while the leader runs in degraded mode.
 
-use cairnlog_engine::{Epoch, Lsn, LsnRange};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::{Lsn, LsnRange};
 
 use super::rejection::Rejection;
 use crate::driver::ack_progress::AckProgress;

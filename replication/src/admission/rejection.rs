@@ -3,8 +3,9 @@
 //! Invariant REJECTION-1. A failure with the outcome `Retryable` or `Final` promises that this
 //! attempt has stored nothing. Every doubt gives `Unknown`. Test: `no_promise_is_broken`.
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::streams::StreamError;
-use cairnlog_engine::{AppendError, Lsn};
 
 use crate::wire::request::{Failure, Outcome, Reason};
 

@@ -17,7 +17,7 @@
 mod encoding;
 
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::{LogPosition, LogStart};
+use cairnlog_engine::replica::{LogPosition, LogStart};
 use serde::{Deserialize, Serialize};
 
 pub(super) use encoding::StoredStart;
@@ -227,8 +227,9 @@ pub(super) fn parse_hex(text: &str) -> Option<u128> {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use cairnlog_engine::Lsn;
+    use cairnlog_engine::answers::Epoch;
     use cairnlog_engine::format::batch::EpochStart;
-    use cairnlog_engine::{Epoch, Lsn};
 
     use super::*;
 

@@ -6,11 +6,12 @@
 
 use std::ops::Range;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
 use cairnlog_engine::format::batch::{BatchHeader, EpochStart};
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::{LogPosition, Lsn};
+use cairnlog_engine::replica::LogPosition;
 
 /// A walk through pieces.
 #[derive(Debug)]

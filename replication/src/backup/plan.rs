@@ -8,8 +8,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
-use cairnlog_engine::{LogStart, Lsn};
+use cairnlog_engine::replica::LogStart;
 
 use super::manifest::{Checkpoint, Manifest, Object, Span};
 

@@ -4,8 +4,9 @@
 use std::io::{self, Cursor, Read};
 
 use bytes::Bytes;
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::CheckpointReader;
-use cairnlog_engine::{LogPosition, Lsn};
+use cairnlog_engine::replica::LogPosition;
 use serde::{Deserialize, Serialize};
 
 use super::manifest::{StoredStart, hex, parse_hex};

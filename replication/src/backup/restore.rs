@@ -26,8 +26,9 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use cairnlog_engine::internals::leaves_directory_empty;
 use cairnlog_engine::streams::{LogList, StreamReader};
-use cairnlog_engine::{LogReader, Lsn, LsnRange, leaves_directory_empty};
+use cairnlog_engine::{LogReader, Lsn, LsnRange};
 
 use super::fetch::{Fetched, fetch_object, read_manifest, salvage_manifest};
 use super::logs::{LogStore, directories, directory_of};

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 use cairnlog_engine::answers::CheckpointReader;
 use cairnlog_engine::errors::{OpenError, ReadError};
 use cairnlog_engine::format::segment::file_name;
-use cairnlog_engine::{DirectoryReader, Identity, LogPosition, LogStart, Lsn, RawReader, Verdict};
+use cairnlog_engine::replica::{DirectoryReader, Identity, LogPosition, LogStart, RawReader};
+use cairnlog_engine::{Lsn, Verdict};
 use rustix::fs::{Advice, fadvise};
 
 use super::pieces::intact_batches;

@@ -1,6 +1,7 @@
 //! Acquires epochs from the register, and marks them as active. `protocol::failover` decides when.
 
-use cairnlog_engine::{Epoch, LeaderId, Promise};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LeaderId, Promise};
 
 use super::register::{ConfigStore, Outcome, Register, StoreError};
 use crate::protocol::grant::{ActivationResult, EpochGrant, EpochRequest};

@@ -91,7 +91,7 @@ fn insert_history(
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::Epoch;
+    use cairnlog_engine::answers::Epoch;
 
     use super::*;
     use crate::wire::frame::MEMBERS_MAX;

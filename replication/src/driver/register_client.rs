@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::Promise;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::LeaderId;
+use cairnlog_engine::replica::{LeaderId, Promise};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use cairnlog_engine::answers::{CheckpointReader, Truncated};
 use cairnlog_engine::errors::{AppendError, ChangeError, ReadError};
-use cairnlog_engine::replica::{Identity, LogPosition, Missing, Replica, TransferWriter};
-use cairnlog_engine::{Lsn, LsnRange, Promise};
+use cairnlog_engine::replica::{Identity, LogPosition, Missing, Promise, Replica, TransferWriter};
+use cairnlog_engine::{Lsn, LsnRange};
 use parking_lot::Mutex;
 
 use self::reading::Reader;

@@ -11,7 +11,8 @@
 
 use std::fmt;
 
-use cairnlog_engine::{Epoch, LsnRange};
+use cairnlog_engine::LsnRange;
+use cairnlog_engine::answers::Epoch;
 
 use crate::protocol::node_id::NodeId;
 

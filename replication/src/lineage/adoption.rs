@@ -93,9 +93,9 @@ impl Adoption {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::EpochBoundary;
     use cairnlog_engine::answers::Epoch;
     use cairnlog_engine::format::batch::EpochStart;
+    use cairnlog_engine::replica::EpochBoundary;
 
     use super::*;
 

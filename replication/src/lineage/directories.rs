@@ -6,8 +6,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use cairnlog_engine::Identity;
 use cairnlog_engine::disk::LOGS_DIRECTORY;
+use cairnlog_engine::replica::Identity;
 
 /// Where the directories of further logs are while [`set_aside`] replaces that of log 1.
 fn logs_beside(directory: &Path) -> PathBuf {

@@ -18,12 +18,10 @@ use cairnlog_engine::answers::{Epoch, Truncated};
 use cairnlog_engine::errors::{ChangeError, OpenError};
 use cairnlog_engine::format::fork::{ForkHeader, file_name};
 use cairnlog_engine::format::packed::{HEADER_BYTES, PackedHeader};
+use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::offline::ForkReader;
-use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::ReplicaStreams;
-use cairnlog_engine::{
-    Config, Identity, LeaderId, Log, LogReader, Lsn, LsnRange, NewLineage, Promise,
-};
+use cairnlog_engine::replica::{Identity, LeaderId, NewLineage, Promise, Replica};
+use cairnlog_engine::{Config, Log, LogReader, Lsn, LsnRange};
 
 use super::{LineageError, go_on_alone, others_of, start_lineage};
 use crate::driver::{cluster_state, lineage_file};

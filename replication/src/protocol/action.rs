@@ -2,9 +2,9 @@
 //!
 //! The driver carries out actions in their order and reports their results to the node.
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::{LogPosition, LogStart};
-use cairnlog_engine::{Lsn, Promise};
+use cairnlog_engine::replica::{LogPosition, LogStart, Promise};
 
 use super::lineages::{Conflict, Lineages};
 use super::message::Message;

@@ -24,8 +24,8 @@ pub(crate) mod repair;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use cairnlog_engine::replica::LogPosition;
-use cairnlog_engine::{Lsn, SealedDigest};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::{LogPosition, SealedDigest};
 
 use self::repair::PeerRepair;
 use super::message::Message;

@@ -129,7 +129,7 @@ pub(crate) fn members(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairnlog_engine::Epoch;
+    use cairnlog_engine::answers::Epoch;
 
     fn node(number: u64) -> NodeId {
         NodeId::new(number).expect("not 0")

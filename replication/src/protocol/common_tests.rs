@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::format::batch::EpochStart;
-use cairnlog_engine::{Epoch, LeaderId, LogPosition, Lsn, Promise};
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::action::{Action, Lookup};
 use super::divergence::Summary;

@@ -9,9 +9,9 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::{LogPosition, Missing};
-use cairnlog_engine::{EpochBoundary, Lsn, Promise};
+use cairnlog_engine::replica::{EpochBoundary, LogPosition, Missing, Promise};
 
 use super::members::{MEMBERS_MAX, Members};
 use super::node_id::NodeId;

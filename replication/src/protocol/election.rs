@@ -7,9 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::LogPosition;
-use cairnlog_engine::{Lsn, Promise};
+use cairnlog_engine::replica::{LogPosition, Promise};
 
 use super::action::{Action, Notice, Operation, Reason};
 use super::divergence::{Summary, common_position, lags_far};

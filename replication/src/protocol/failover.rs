@@ -28,8 +28,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use cairnlog_engine::Promise;
 use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::Promise;
 
 use super::divergence::lags_far;
 use super::handover::Handover;

@@ -5,8 +5,7 @@
 //! offers the flow from there, and the peer reports that its log now ends there. Then the node
 //! requests one read after the other, as far as the window allows.
 
-use cairnlog_engine::Promise;
-use cairnlog_engine::replica::LogPosition;
+use cairnlog_engine::replica::{LogPosition, Promise};
 
 use super::action::{Action, Lookup, Notice, ReadRequest, SentPiece};
 use super::divergence::{Summary, common_position};

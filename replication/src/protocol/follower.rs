@@ -3,9 +3,9 @@
 //!
 //! This file enforces NODE-1 and NODE-2 for flows and heartbeats.
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::LogPosition;
-use cairnlog_engine::{Lsn, Promise};
+use cairnlog_engine::replica::{LogPosition, Promise};
 
 use super::action::{Action, Notice, Operation, Outcome, Reason};
 use super::flows::FlowLookup;

@@ -56,7 +56,7 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::LogPosition;
+    use cairnlog_engine::replica::LogPosition;
 
     use super::*;
     use crate::protocol::common_tests::{LEADERS, end, new_leader, node_id, promise, takes_all};

@@ -11,8 +11,8 @@
 
 use std::collections::VecDeque;
 
-use cairnlog_engine::replica::LogPosition;
-use cairnlog_engine::{Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::{LogPosition, Promise};
 
 use super::node_id::NodeId;
 use super::segment_offset::SegmentOffset;
@@ -190,7 +190,7 @@ impl Inbound {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairnlog_engine::Epoch;
+    use cairnlog_engine::answers::Epoch;
 
     fn place(offset: u64) -> LogPosition {
         LogPosition { segment: 1, offset, lsn: Lsn::new(offset), epoch: Epoch::new(1), link: 5 }

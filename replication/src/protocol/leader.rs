@@ -2,8 +2,8 @@
 //! segments that replicas still need. `flows` sends its log, and `reconfiguration` changes the
 //! members.
 
-use cairnlog_engine::replica::LogPosition;
-use cairnlog_engine::{Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::{LogPosition, Promise};
 
 use super::action::{Action, Notice};
 use super::divergence::Summary;

@@ -24,8 +24,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::{EpochBoundary, Lsn};
+use cairnlog_engine::replica::EpochBoundary;
 
 use super::action::{Action, Lookup, Notice, Reason};
 use super::divergence::Summary;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::LogPosition;
-use cairnlog_engine::{Lsn, Promise, SealedDigest};
+use cairnlog_engine::replica::{LogPosition, Promise, SealedDigest};
 
 use super::anti_entropy::{DIGESTS_MAX, PART_BYTES_MAX};
 use super::divergence::Summary;

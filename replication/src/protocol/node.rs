@@ -18,9 +18,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
-use cairnlog_engine::replica::{LeaderId, LogPosition};
-use cairnlog_engine::{Lsn, Promise};
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::action::{Action, Notice, Operation, Reason};
 use super::alone::OtherReplica;

@@ -169,7 +169,8 @@ impl Outbound {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairnlog_engine::{Epoch, Lsn};
+    use cairnlog_engine::Lsn;
+    use cairnlog_engine::answers::Epoch;
 
     fn place(offset: u64) -> LogPosition {
         LogPosition { segment: 1, offset, lsn: Lsn::new(offset), epoch: Epoch::new(1), link: 5 }

@@ -22,8 +22,8 @@
 //! Limits: one chunk of at most [`CHUNK_BYTES_MAX`] in flight, and [`STATE_BYTES_MAX`] for a
 //! checkpoint.
 
-use cairnlog_engine::replica::{LogPosition, LogStart};
-use cairnlog_engine::{Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::{LogPosition, LogStart, Promise};
 
 use super::action::{Action, Lookup, Notice, Operation, Outcome, SnapshotChunk};
 use super::divergence::{Summary, common_position};

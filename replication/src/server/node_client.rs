@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::LogList;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

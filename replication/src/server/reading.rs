@@ -13,7 +13,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use cairnlog_engine::streams::{StreamError, StreamUse};
+use cairnlog_engine::internals::StreamUse;
+use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::{Lsn, RecordRef};
 
 use super::memory::{Client, Holds, PART_BYTES, ResponseBudget};

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 
 use crate::driver::node_status::{FollowerStatus, NodeStatus};
 use crate::node::LocalNode;

@@ -13,8 +13,9 @@ mod history;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::{Epoch, Lsn};
 
 pub(super) use self::history::History;
 pub use super::report::Report;

@@ -313,7 +313,9 @@ fn out_of_place(frame: &[u8]) -> TransportError {
 
 #[cfg(test)]
 mod tests {
-    use cairnlog_engine::{Epoch, LogPosition, Lsn};
+    use cairnlog_engine::Lsn;
+    use cairnlog_engine::answers::Epoch;
+    use cairnlog_engine::replica::LogPosition;
 
     use super::*;
 

@@ -22,8 +22,10 @@
 //! Bounds: [`RECORDS_MAX`], [`ADDRESS_BYTES_MAX`], [`TEXT_BYTES_MAX`].
 
 use bytes::Bytes;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::StreamPlace;
-use cairnlog_engine::{Epoch, LogPosition, Lsn, LsnRange};
+use cairnlog_engine::{Lsn, LsnRange};
 
 use super::frame::FRAME_BYTES_MAX;
 use super::streams::StreamPart;

@@ -15,7 +15,8 @@
 //! Bounds: [`FRAME_BYTES_MAX`](super::frame::FRAME_BYTES_MAX) bytes, [`RECORDS_MAX`] records.
 
 use bytes::Bytes;
-use cairnlog_engine::{Epoch, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 
 use super::frame::{Fault, LENGTH_BYTES, begin, finish};
 use super::request::{Ack, RECORDS_MAX, Request, Response, Sequence};

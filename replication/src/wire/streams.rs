@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{StreamAppend, StreamError, StreamUse};
+use cairnlog_engine::internals::StreamUse;
+use cairnlog_engine::streams::{StreamAppend, StreamError};
 use serde::{Deserialize, Serialize};
 
 use super::request::{JSON_BYTES_MAX, RECORDS_MAX};

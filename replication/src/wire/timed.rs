@@ -8,8 +8,9 @@
 
 use std::ops::Range;
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::streams::StreamPlace;
-use cairnlog_engine::{Epoch, Lsn, LsnRange};
+use cairnlog_engine::{Lsn, LsnRange};
 use serde::{Deserialize, Serialize};
 
 use super::frame::LENGTH_BYTES;

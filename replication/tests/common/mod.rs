@@ -12,7 +12,8 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairnlog_engine::{Config, OpenError};
+use cairnlog_engine::Config;
+use cairnlog_engine::errors::OpenError;
 use cairnlog_replication::Role;
 use cairnlog_replication::protocol::node_id::NodeId;
 use cairnlog_replication::transport::{

@@ -5,7 +5,8 @@
 
 use std::path::Path;
 
-use cairnlog_engine::streams::{StreamReader, StreamRecord, has_deletion};
+use cairnlog_engine::internals::has_deletion;
+use cairnlog_engine::streams::{StreamReader, StreamRecord};
 use cairnlog_replication::backup::directories;
 use cairnlog_replication::events::now_ms;
 use cairnlog_replication::{

@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::EpochEntry;
-use cairnlog_engine::{LogPosition, Lsn};
+use cairnlog_engine::replica::LogPosition;
 
 use super::{Copier, OBJECT_BYTES, Progress};
 use crate::backup::BackupError;

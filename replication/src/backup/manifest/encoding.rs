@@ -3,9 +3,10 @@
 //! The `Stored*` types mirror the JSON. Those that occur once for each object are tuple structs,
 //! because they are stored as arrays, which keeps a long manifest short.
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::{Epoch, EpochEntry};
 use cairnlog_engine::format::batch::EpochStart;
-use cairnlog_engine::{LogPosition, LogStart, Lsn};
+use cairnlog_engine::replica::{LogPosition, LogStart};
 use serde::{Deserialize, Serialize};
 
 use super::{

@@ -12,8 +12,8 @@ use std::sync::mpsc::sync_channel;
 use cairnlog_engine::format::batch_prefix::prefix;
 use cairnlog_engine::format::segment::SegmentHeader;
 use cairnlog_engine::format::version::Fault;
-use cairnlog_engine::replica::Replica;
-use cairnlog_engine::{Config, LeaderId, LogPosition, Lsn, NewLineage, Promise, Ticket};
+use cairnlog_engine::replica::{LeaderId, LogPosition, NewLineage, Promise, Replica};
+use cairnlog_engine::{Config, Lsn, Ticket};
 
 use super::{RestoreError, RestoreOptions, UNFINISHED, log_failed, read_object};
 use crate::backup::fetch::read_manifest;

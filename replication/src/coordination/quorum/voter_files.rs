@@ -17,9 +17,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairnlog_engine::Config;
-use cairnlog_engine::errors::{OpenError, ReadError};
+use cairnlog_engine::errors::{OpenError, ReadError, is_of_the_medium};
 use cairnlog_engine::format::version::Fault::Unreadable;
-use cairnlog_engine::is_of_the_medium;
 use cairnlog_engine::raft_log::{RaftLog, RaftLogError};
 
 use super::machine::Machine;

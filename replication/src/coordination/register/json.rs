@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::{Epoch, LeaderId};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LeaderId;
 use serde::{Deserialize, Serialize};
 
 use super::{Register, StoreError};

@@ -1,6 +1,7 @@
 //! Tests the JSON form of the register.
 
-use cairnlog_engine::{Epoch, LeaderId};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LeaderId;
 
 use super::*;
 use crate::protocol::failover::EpochRequest;

@@ -2,8 +2,10 @@
 
 use std::sync::mpsc::{self, Sender};
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{Config, Epoch, LeaderId, LogPosition, Lsn, Promise, Replica};
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
+use cairnlog_engine::{Config, Lsn};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::*;

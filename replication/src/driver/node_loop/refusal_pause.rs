@@ -89,7 +89,8 @@ impl RefusalPause {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cairnlog_engine::{Epoch, Lsn};
+    use cairnlog_engine::Lsn;
+    use cairnlog_engine::answers::Epoch;
 
     fn end(lsn: u64) -> LogPosition {
         LogPosition { segment: 1, offset: 512, lsn: Lsn::new(lsn), epoch: Epoch::new(1), link: 0 }

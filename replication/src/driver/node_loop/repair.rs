@@ -1,6 +1,6 @@
 //! Carries out the tasks of `protocol::anti_entropy` for the event loop.
 
-use cairnlog_engine::SealedDigest;
+use cairnlog_engine::replica::SealedDigest;
 
 use super::{NodeLoop, thread_ended};
 use crate::driver::storage::StorageError;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cairnlog_engine::format::batch::EpochStart;
-use cairnlog_engine::{EpochBoundary, LeaderId, Promise};
+use cairnlog_engine::replica::{EpochBoundary, LeaderId, Promise};
 
 use super::*;
 use crate::protocol::action::{Action, Lookup};

@@ -9,9 +9,9 @@
 
 use std::io::Write;
 
+use cairnlog_engine::Lsn;
 use cairnlog_engine::errors::ChangeError;
-use cairnlog_engine::replica::{LogPosition, LogStart, PromiseError, RawError};
-use cairnlog_engine::{Lsn, Promise};
+use cairnlog_engine::replica::{LogPosition, LogStart, Promise, PromiseError, RawError};
 
 use super::{Done, ReceivedCheckpoint, Storage, StorageError, is_final};
 use crate::protocol::action::{Operation, Outcome, SnapshotChunk};

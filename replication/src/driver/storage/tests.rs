@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use cairnlog_engine::Config;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::SimDisk;
-use cairnlog_engine::{Config, Epoch, LeaderId, LogPosition, Promise, Replica};
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise, Replica};
 
 use super::{Done, Storage};
-use crate::protocol::action::Operation;
-use crate::protocol::action::Outcome;
+use crate::protocol::action::{Operation, Outcome};
 use crate::protocol::node_id::NodeId;
 
 #[test]

@@ -1,6 +1,8 @@
 //! Tests which events the watcher reports, and how often.
 
-use cairnlog_engine::{Epoch, LeaderId, Lsn, LsnRange};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LeaderId;
+use cairnlog_engine::{Lsn, LsnRange};
 
 use super::*;
 use crate::driver::node_status::FollowerStatus;

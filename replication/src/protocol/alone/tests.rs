@@ -1,6 +1,8 @@
 //! Tests of two replicas.
 
-use cairnlog_engine::{Epoch, LogPosition, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LogPosition;
 
 use super::{OtherReplica, STALL_FACTOR};
 use crate::protocol::common_tests::{LEADERS, actions, new_node, node_id, promise, takes_all};

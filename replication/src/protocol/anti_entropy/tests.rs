@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use cairnlog_engine::{Epoch, Wanted};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::Wanted;
 
 use super::*;
 use crate::protocol::anti_entropy::repair::RepairStep;

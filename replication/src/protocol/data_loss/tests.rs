@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::{Epoch, LeaderId, Lsn};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::LeaderId;
 
 use super::*;
 use crate::protocol::action::Notice;
@@ -11,7 +13,7 @@ use crate::protocol::node::Settings;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::MemberHistory;
 use crate::protocol::view::RoleKind;
-use cairnlog_engine::{LogPosition, Promise};
+use cairnlog_engine::replica::{LogPosition, Promise};
 
 fn node(number: u64) -> NodeId {
     NodeId::new(number).expect("not 0")

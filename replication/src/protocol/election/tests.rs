@@ -1,7 +1,9 @@
 //! Tests of candidates that lose connections or wait for their voters.
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::format::batch::EpochStart;
-use cairnlog_engine::{Epoch, EpochBoundary, LeaderId, Lsn, Promise};
+use cairnlog_engine::replica::{EpochBoundary, LeaderId, Promise};
 
 use super::*;
 use crate::protocol::action::Lookup;

@@ -1,6 +1,8 @@
 //! Tests of when a replica campaigns.
 
-use cairnlog_engine::{Epoch, LogPosition, Lsn, Missing, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LogPosition, Missing, Promise};
 
 use super::*;
 use crate::protocol::common_tests::{

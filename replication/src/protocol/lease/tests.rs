@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::{LeaderId, LogPosition, Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::*;
-use crate::protocol::action::SentPiece;
-use crate::protocol::action::{Action, Lookup, Operation};
+use crate::protocol::action::{Action, Lookup, Operation, SentPiece};
 use crate::protocol::common_tests::{actions, node_id as node};
 use crate::protocol::divergence::Summary;
 use crate::protocol::message::Message;

@@ -1,8 +1,9 @@
 //! Tests a node whose log was continued in another lineage. Its own one is 2, that of
 //! `Summary::empty`.
 
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::format::batch::EpochStart;
-use cairnlog_engine::{Epoch, EpochBoundary};
+use cairnlog_engine::replica::EpochBoundary;
 
 use super::*;
 use crate::protocol::common_tests::{

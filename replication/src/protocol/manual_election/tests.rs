@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::{Epoch, LeaderId, Promise};
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LeaderId, Promise};
 
 use super::*;
 use crate::protocol::action::{Action, Operation, Reason};

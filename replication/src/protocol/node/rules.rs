@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use cairnlog_engine::{Epoch, LeaderId, LogPosition, Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::{Node, Settings};
-use crate::protocol::action::Outcome;
-use crate::protocol::action::SentPiece;
-use crate::protocol::action::{Action, Lookup, Notice, Operation};
+use crate::protocol::action::{Action, Lookup, Notice, Operation, Outcome, SentPiece};
 use crate::protocol::common_tests::{actions, node_id as node};
 use crate::protocol::divergence::Summary;
 use crate::protocol::message::Message;

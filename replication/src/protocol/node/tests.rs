@@ -1,11 +1,11 @@
 //! Tests of cases that simulated clusters do not reach.
 
-use cairnlog_engine::{Epoch, EpochBoundary, LogPosition, Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{EpochBoundary, LogPosition, Promise};
 
 use super::*;
-use crate::protocol::action::Lookup;
-use crate::protocol::action::ReadRequest;
-use crate::protocol::action::SentPiece;
+use crate::protocol::action::{Lookup, ReadRequest, SentPiece};
 use crate::protocol::common_tests::{
     LEADERS, actions, new_leader, new_node, node_id, promise, sent, start, takes_all,
 };

@@ -1,6 +1,8 @@
 //! Tests of directories that are older copies, and of some that only seem to be.
 
-use cairnlog_engine::{Epoch, LeaderId, LogPosition, Lsn, Promise};
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::replica::{LeaderId, LogPosition, Promise};
 
 use super::*;
 use crate::protocol::common_tests::{actions, node_id as node};

@@ -1,10 +1,10 @@
 //! Tests of a replica that installs a checkpoint, and of the sender.
 
-use cairnlog_engine::{Epoch, EpochBoundary, EpochEntry, LeaderId, LogPosition};
+use cairnlog_engine::answers::{Epoch, EpochEntry};
+use cairnlog_engine::replica::{EpochBoundary, LeaderId, LogPosition};
 
 use super::*;
-use crate::protocol::action::SentPiece;
-use crate::protocol::action::{ReadRequest, Reason};
+use crate::protocol::action::{ReadRequest, Reason, SentPiece};
 use crate::protocol::common_tests::{
     LEADERS, actions, leader, new_leader, new_node, node_id, promise, sent, start,
 };

@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use cairnlog_engine::disk::LOGS_DIRECTORY;
-use cairnlog_engine::streams::{LogEntry, ReplicaStreams, StreamError};
+use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::streams::{LogEntry, StreamError};
 
 use crate::node::Log;
 use crate::node::opening::free_bytes;

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairnlog_engine::Config;
+use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::disk::sim::SimDisk;
+use cairnlog_engine::replica::Replica;
 use cairnlog_engine::streams::{StreamAppend, StreamSettings};
-use cairnlog_engine::{Config, Epoch, Replica};
 
 use super::*;
 use crate::admission::{Append, Content};

@@ -7,9 +7,11 @@ use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::internals::ReplicaStreams;
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::{ReplicaStreams, StreamAppend};
-use cairnlog_engine::{Epoch, Log, Lsn, OrderedAppender};
+use cairnlog_engine::streams::StreamAppend;
+use cairnlog_engine::{Log, Lsn, OrderedAppender};
 
 use super::LEASE_MS;
 use super::request::Request;

@@ -1,6 +1,6 @@
 //! Checks what the event loop of a node reports: its notices, its commit LSN, and its lease.
 
-use cairnlog_engine::Epoch;
+use cairnlog_engine::answers::Epoch;
 
 use super::disk_thread::SLOW_JOB_MS_MAX;
 use super::{LEASE_MS, World};

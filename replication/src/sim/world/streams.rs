@@ -7,7 +7,8 @@
 //!  SIM-STREAMS-3. The streams of jobs and of results have as many records as the history.
 
 use cairnlog_engine::Lsn;
-use cairnlog_engine::streams::{ReplicaStreams, StreamError};
+use cairnlog_engine::internals::ReplicaStreams;
+use cairnlog_engine::streams::StreamError;
 
 use super::World;
 use super::request::{JOBS, RESULTS};

@@ -4,9 +4,10 @@
 //! after a restart, a trim and the installation of a snapshot. Checked in
 //! `World::checkpoint_tables`.
 
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::Epoch;
+use cairnlog_engine::internals::{ReplicaStreams, SavedStreams};
 use cairnlog_engine::replica::Replica;
-use cairnlog_engine::streams::{ReplicaStreams, SavedStreams};
-use cairnlog_engine::{Epoch, Lsn};
 
 use super::{Work, World};
 use crate::admission::Admitter;

@@ -9,10 +9,11 @@ use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::MemberHistory;
 use crate::protocol::snapshot_install::Offer;
+use cairnlog_engine::Lsn;
+use cairnlog_engine::answers::{Epoch, EpochEntry};
 use cairnlog_engine::format::batch::EpochStart;
-use cairnlog_engine::{
-    Epoch, EpochBoundary, EpochEntry, LeaderId, LogPosition, LogStart, Lsn, Missing, Promise,
-    SealedDigest,
+use cairnlog_engine::replica::{
+    EpochBoundary, LeaderId, LogPosition, LogStart, Missing, Promise, SealedDigest,
 };
 
 fn node(number: u64) -> NodeId {

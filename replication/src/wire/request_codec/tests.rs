@@ -11,7 +11,7 @@ use crate::wire::request::{
     ADDRESS_BYTES_MAX, CopyPart, Failure, Outcome, Reason, TEXT_BYTES_MAX, Visibility, WireRecord,
 };
 use crate::wire::streams::StreamPart;
-use cairnlog_engine::LogPosition;
+use cairnlog_engine::replica::LogPosition;
 use cairnlog_engine::streams::StreamPlace;
 
 fn requests() -> Vec<Request> {
