@@ -110,11 +110,11 @@ fn advance(sequence: Sequence, count: usize) -> Sequence {
 
 /// What decides whether an append can be retried, and what its errors mean.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct AppendAttempt {
+pub(crate) struct AppendAttempt {
     /// `None` if the append is not idempotent.
-    pub(super) sequence: Option<Sequence>,
+    pub(crate) sequence: Option<Sequence>,
     /// Whether an earlier attempt may have been stored.
-    pub(super) is_in_doubt: bool,
+    pub(crate) is_in_doubt: bool,
 }
 
 /// Appends at the leader. `encode` creates the frame, which uses `sequence_count` sequence numbers

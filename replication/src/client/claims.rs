@@ -109,7 +109,7 @@ impl Client {
             Ok(records) => Ok(Some((claim, records))),
             Err(error) => {
                 // Release the claim, so that another worker gets the records at once.
-                let _ = log.keep_here(&claim, 0).await;
+                let _ = log.keep_claim_in_this_log(&claim, 0).await;
                 Err(error)
             }
         }
@@ -179,7 +179,7 @@ impl Client {
             ClaimResponse::Supported(held) => Ok(held.map(Claim::from)),
             ClaimResponse::Unsupported => {
                 let request = StreamRequest::Claim { wanted: wanted.clone(), wait_ms };
-                self.ask_about_streams(&request).await
+                self.request_about_streams(&request).await
             }
         }
     }
@@ -208,18 +208,18 @@ impl Client {
     pub async fn keep_claim(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
         claim.check_lengths().map_err(ClientError::Stream)?;
         match self.logs {
-            Some(_) => self.of_stream(&claim.stream).await?.keep_here(claim, seconds).await,
-            None => self.keep_here(claim, seconds).await,
+            Some(_) => self.of_stream(&claim.stream).await?.keep_claim_in_this_log(claim, seconds).await,
+            None => self.keep_claim_in_this_log(claim, seconds).await,
         }
     }
 
     /// Renews or releases a claim in the log of this client.
-    pub(crate) async fn keep_here(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
+    pub(crate) async fn keep_claim_in_this_log(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
         let request = ClaimRequest::RenewClaim { held: claim.clone().into(), seconds };
         match self.request_about_claims(&request).await? {
             ClaimResponse::Supported(is_kept) => Ok(is_kept),
             ClaimResponse::Unsupported => {
-                self.ask_about_streams(&StreamRequest::KeepClaim(claim.clone(), seconds)).await
+                self.request_about_streams(&StreamRequest::KeepClaim(claim.clone(), seconds)).await
             }
         }
     }

@@ -8,7 +8,7 @@ use super::append::{AppendHeader, Appended, append_at_leader, decode_appended};
 use super::appender::Appender;
 use super::cluster::Cluster;
 use super::error::ClientError;
-use super::leader_watch::LeaderChange;
+use super::leader_watch::{LeaderChange, LeaderSource};
 use super::logs::Logs;
 use super::net::{Dial, Quic};
 use super::options::{Ack, AppendOptions, ClientConfig, ReadOptions};
@@ -67,17 +67,16 @@ impl Client {
         Ok(Client { logs, ..client })
     }
 
-    /// A client that uses the endpoint of a server, and connects when it is first used. If
-    /// `owner_reports_leaders`, the server calls [`Client::note_leader`] for each leader, so the
-    /// client does not watch other servers.
+    /// A client that uses the endpoint of a server, and connects when it is first used. With
+    /// [`LeaderSource::OwnNode`], the server must call [`Client::note_leader`] for each leader.
     pub(crate) fn of_endpoint(
         config: ClientConfig,
         endpoint: Endpoint,
-        owner_reports_leaders: bool,
+        leader_source: LeaderSource,
     ) -> Client {
         let tls_folder = config.tls_folder.clone();
         let cluster = Cluster::new(config, Box::new(Quic { endpoint, tls_folder }));
-        if owner_reports_leaders {
+        if leader_source == LeaderSource::OwnNode {
             cluster.disable_leader_watch();
         }
         Client { cluster: Arc::new(cluster), logs: None }
@@ -217,7 +216,7 @@ impl Client {
     }
 
     /// Requests a membership change from the leader, and retries until it is done.
-    pub(crate) async fn have_member_changed(
+    pub(crate) async fn request_membership_change(
         &self,
         change: MembershipChange,
     ) -> Result<String, ClientError> {

@@ -23,6 +23,15 @@ use crate::protocol::node_id::NodeId;
 use crate::wire::request::{Reason, Request, Response};
 use crate::wire::request_codec::encode_request;
 
+/// How the client of a node learns of new leaders.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderSource {
+    /// The node reports each leader to its client.
+    OwnNode,
+    /// The client watches the other servers.
+    OtherServers,
+}
+
 /// First pause before a server that has not responded is tried again. The pause doubles until the
 /// server reports a leader.
 const PAUSE_MIN: Duration = Duration::from_millis(200);

@@ -90,7 +90,7 @@ impl Client {
         let own_log = self.cluster.config.log;
         let first_log = logs.streams.lock().get(stream).copied().unwrap_or(own_log);
 
-        let mut search = Way::new(stream, first_log, self.cluster.deadline());
+        let mut search = LogSearch::new(stream, first_log, self.cluster.deadline());
         loop {
             let log = search.log;
             let result = request(self.for_log(logs, log)).await;
@@ -134,7 +134,7 @@ impl Client {
 
     async fn fetch_log_list(&self) -> Result<LogList, ClientError> {
         let (list, _is_newest): (LogList, bool) =
-            self.ask_about_streams(&StreamRequest::Logs).await?;
+            self.request_about_streams(&StreamRequest::Logs).await?;
         Ok(list)
     }
 
@@ -186,7 +186,7 @@ impl Client {
             after: after.map(str::to_owned),
             max: max.min(LISTED_MAX),
         };
-        let mut streams: Vec<StreamInfo> = client.ask_about_streams(&request).await?;
+        let mut streams: Vec<StreamInfo> = client.request_about_streams(&request).await?;
         for info in &mut streams {
             info.log = log;
         }
@@ -199,7 +199,7 @@ impl Client {
     /// The servers refuse the request, and report why. The same request may be retried: it finishes
     /// what it has begun.
     pub async fn add_logs(&self, logs: &NewLogs) -> Result<LogChange, ClientError> {
-        self.ask_about_streams(&StreamRequest::AddLogs(logs.clone())).await
+        self.request_about_streams(&StreamRequest::AddLogs(logs.clone())).await
     }
 
     /// Changes the limits of a log. A dry run only reports what that would do.
@@ -207,7 +207,7 @@ impl Client {
     /// # Errors
     /// As for [`add_logs`](Self::add_logs).
     pub async fn set_log(&self, limits: &LogLimits) -> Result<LogChange, ClientError> {
-        self.ask_about_streams(&StreamRequest::SetLog(limits.clone())).await
+        self.request_about_streams(&StreamRequest::SetLog(limits.clone())).await
     }
 
     /// If the error is a redirect to another log, the connections for that log.
@@ -218,7 +218,7 @@ impl Client {
 }
 
 /// Follows the redirects of a request to the log that has a stream, or would create it.
-pub(crate) struct Way<'a> {
+pub(crate) struct LogSearch<'a> {
     stream: &'a str,
     /// The log to try next.
     pub(crate) log: u32,
@@ -226,13 +226,13 @@ pub(crate) struct Way<'a> {
     deadline: Instant,
 }
 
-impl Way<'_> {
-    pub(crate) fn new(stream: &str, log: u32, deadline: Instant) -> Way<'_> {
-        Way { stream, log, tried_logs: BTreeSet::new(), deadline }
+impl LogSearch<'_> {
+    pub(crate) fn new(stream: &str, log: u32, deadline: Instant) -> LogSearch<'_> {
+        LogSearch { stream, log, tried_logs: BTreeSet::new(), deadline }
     }
 
-    /// Handles the result from [`Way::log`]. Returns `None` after a redirect: the caller then tries
-    /// the new log. Otherwise returns the final result of the request.
+    /// Handles the result from [`LogSearch::log`]. Returns `None` after a redirect: the caller then
+    /// tries the new log. Otherwise returns the final result of the request.
     pub(crate) async fn follow<T>(
         &mut self,
         result: Result<T, ClientError>,

@@ -149,23 +149,20 @@ impl Client {
     }
 
     /// Calls `append` with a sequence number that no other call uses.
-    pub(crate) async fn numbered<T, F: Future<Output = Result<T, ClientError>>>(
+    pub(crate) async fn with_own_sequence<T, F: Future<Output = Result<T, ClientError>>>(
         &self,
         append: impl Fn(Sequence) -> F,
     ) -> Result<T, ClientError> {
         with_own_producer(&self.cluster.producers, SEQUENCES_PER_APPEND, append).await
     }
 
-    /// Forwards an append of a front end to the leader, under this number, and requests the time of
-    /// its records. `is_in_doubt`: the append may have been stored already.
-    pub(crate) async fn append_as(
+    /// Forwards an append of a front end to the leader, and requests the time of its records.
+    pub(crate) async fn forward_append(
         &self,
         appends: &[StreamAppend<'_>],
         ack: Ack,
-        sequence: Option<Sequence>,
-        is_in_doubt: bool,
+        attempt: AppendAttempt,
     ) -> Result<AppendedToStreams, ClientError> {
-        let attempt = AppendAttempt { sequence, is_in_doubt };
         let encode = |sequence| {
             let mut frame = encode_appends(ack, sequence, appends)?;
             request_time(&mut frame);
@@ -207,7 +204,7 @@ impl Client {
         stream: &str,
         kind: StreamUse,
     ) -> Result<StreamInfo, ClientError> {
-        self.ask_about_streams(&StreamRequest::Look { stream: stream.to_owned(), kind }).await
+        self.request_about_streams(&StreamRequest::Look { stream: stream.to_owned(), kind }).await
     }
 
     /// Describes a stream.
@@ -226,7 +223,7 @@ impl Client {
         &self,
         stream: &str,
     ) -> Result<StreamInfo, ClientError> {
-        self.ask_about_streams(&StreamRequest::Info { stream: stream.to_owned() }).await
+        self.request_about_streams(&StreamRequest::Info { stream: stream.to_owned() }).await
     }
 
     /// Describes up to `max` streams whose names begin with `prefix`, by name. To get the next
@@ -266,7 +263,7 @@ impl Client {
     /// # Errors
     /// No leader was found before the deadline.
     pub async fn log_consumers(&self) -> Result<Vec<ConsumerInfo>, ClientError> {
-        self.ask_about_streams(&StreamRequest::LogConsumers).await
+        self.request_about_streams(&StreamRequest::LogConsumers).await
     }
 
     /// Whether streams and their records expire, as their settings say. After a restore they do
@@ -275,11 +272,11 @@ impl Client {
     /// # Errors
     /// No leader was found before the deadline.
     pub async fn streams_expire(&self) -> Result<bool, ClientError> {
-        self.ask_about_streams(&StreamRequest::Expires).await
+        self.request_about_streams(&StreamRequest::Expires).await
     }
 
     /// Sends a request to the leader of this client's log, and decodes the JSON in the response.
-    pub(crate) async fn ask_about_streams<T: for<'a> serde::Deserialize<'a>>(
+    pub(crate) async fn request_about_streams<T: for<'a> serde::Deserialize<'a>>(
         &self,
         request: &StreamRequest,
     ) -> Result<T, ClientError> {

@@ -21,6 +21,7 @@ use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
 use super::route::{LocalRetry, Need, OPERATION_MAX, Route, route};
 use crate::admission::{Append, Content};
+use crate::client::append::AppendAttempt;
 use crate::client::error::ClientError;
 use crate::client::options::Ack;
 use crate::client::streams::{AppendedToStreams, appended_of};
@@ -128,10 +129,10 @@ impl LogHandle {
         let appended = async {
             if is_single_node {
                 // Only a retry on another leader could store the append twice.
-                return self.append_as(&node, appends, ack, None).await;
+                return self.append_with_sequence(&node, appends, ack, None).await;
             }
-            let append = |sequence| self.append_as(&node, appends, ack, Some(sequence));
-            self.client.numbered(append).await
+            let append = |sequence| self.append_with_sequence(&node, appends, ack, Some(sequence));
+            self.client.with_own_sequence(append).await
         };
         timeout(OPERATION_MAX, appended).await.unwrap_or_else(|_| {
             Err(ClientError::unknown(format!(
@@ -142,7 +143,7 @@ impl LogHandle {
     }
 
     /// Appends under one producer number, and retries until the append has a result.
-    async fn append_as(
+    async fn append_with_sequence(
         &self,
         node: &Arc<LocalNode>,
         appends: &[StreamAppend<'_>],
@@ -174,7 +175,7 @@ impl LogHandle {
             }
         }
         // Boxed, so that the future of a local append stays small.
-        Box::pin(node.client().append_as(appends, ack, sequence, is_in_doubt)).await
+        Box::pin(node.client().forward_append(appends, ack, AppendAttempt { sequence, is_in_doubt })).await
     }
 }
 

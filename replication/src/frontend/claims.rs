@@ -321,7 +321,7 @@ impl LogHandle {
             }
         }
         drop(node);
-        self.client.keep_here(claim, seconds).await
+        self.client.keep_claim_in_this_log(claim, seconds).await
     }
 
     /// The claims of a stream, each with the milliseconds until it expires.
@@ -336,6 +336,6 @@ impl LogHandle {
             }
         }
         drop(node);
-        self.client.ask_about_streams(&StreamRequest::OpenClaims(stream.to_owned())).await
+        self.client.request_about_streams(&StreamRequest::OpenClaims(stream.to_owned())).await
     }
 }

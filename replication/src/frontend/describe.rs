@@ -174,7 +174,7 @@ impl LogHandle {
                 return result;
             }
         }
-        node.client().ask_about_streams(&StreamRequest::List { prefix, after, max }).await
+        node.client().request_about_streams(&StreamRequest::List { prefix, after, max }).await
     }
 }
 

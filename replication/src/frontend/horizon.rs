@@ -87,10 +87,10 @@ impl LogHandle {
         while let Route::Local(log) = route(&node, Need::Leadership) {
             let attempt = log.committed_logs().await;
             if let Some(result) = retry.conclude(log, attempt).await {
-                return result.map(|(logs, _)| Arc::new(logs));
+                return result.map(|logs| logs.list);
             }
         }
-        match node.client().ask_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await {
+        match node.client().request_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await {
             Ok((logs, _)) => Ok(Arc::new(logs)),
             // A leader of an older version has one log.
             Err(ClientError::Final(_)) => Ok(Arc::default()),

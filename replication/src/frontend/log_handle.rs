@@ -175,7 +175,7 @@ impl LogHandle {
             (pending.newest_read, pending.uses.clone())
         };
         let use_count = uses.len();
-        let result = node.client().ask_about_streams(&StreamRequest::CommitLsn { uses }).await;
+        let result = node.client().request_about_streams(&StreamRequest::CommitLsn { uses }).await;
         // Removed only now: if this read is cancelled, the next request reports the uses.
         self.pending_reads.lock().uses.drain(..use_count);
         *last_response = Some(CommitResponse { newest_read, result: result.clone() });

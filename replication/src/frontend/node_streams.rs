@@ -21,7 +21,7 @@ use super::StreamWatch;
 use super::log_handle::{LogHandle, shutting_down};
 use super::route::{Need, Route, route};
 use crate::client::error::ClientError;
-use crate::client::logs::{Way, numbers_below};
+use crate::client::logs::{LogSearch, numbers_below};
 use crate::server::Process;
 use crate::server::handle::Server;
 use crate::server::node_client::DEADLINE;
@@ -139,14 +139,14 @@ impl NodeStreams {
             return Ok(numbers_below(&list, prefix));
         }
         // The copy of this node has no streams yet, but the leader may have some.
-        let (list, _) = node.newest_logs().await.ok_or_else(|| node.not_leading())?;
-        Ok(numbers_below(&list, prefix))
+        let newest = node.newest_logs().await.ok_or_else(|| node.not_leading())?;
+        Ok(numbers_below(&newest.list, prefix))
     }
 }
 
 /// Starts the search for the log of a stream. It begins with the log that has the stream as far as
 /// this node knows, or else with the newest log that can have it.
-pub(super) fn search_log_of<'a>(stream: &'a str, process: &Process) -> Way<'a> {
+pub(super) fn search_log_of<'a>(stream: &'a str, process: &Process) -> LogSearch<'a> {
     let candidates = process.logs.list().logs_with(stream);
     let mut first = candidates[0];
     if candidates.len() > 1 {
@@ -157,5 +157,5 @@ pub(super) fn search_log_of<'a>(stream: &'a str, process: &Process) -> Way<'a> {
             }
         }
     }
-    Way::new(stream, first, Instant::now() + DEADLINE)
+    LogSearch::new(stream, first, Instant::now() + DEADLINE)
 }

@@ -37,4 +37,4 @@ pub use error::ServerError;
 pub(crate) use error::failure;
 pub(crate) use local_node::{Host, LocalNode, UNKNOWN_BYTES};
 pub(crate) use log::Log;
-pub(crate) use site::{KnownLogs, Site};
+pub(crate) use site::{CommittedLogs, Site};

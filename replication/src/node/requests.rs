@@ -43,7 +43,10 @@ impl Log {
                 let expires = self.leader_view(ReplicaStreams::expires).await?;
                 json(&expires.unwrap_or(true))
             }
-            StreamRequest::Logs => json(&self.committed_logs().await?),
+            StreamRequest::Logs => {
+                let logs = self.committed_logs().await?;
+                json(&(&*logs.list, logs.is_newest))
+            }
             StreamRequest::Claim { wanted, wait_ms } => {
                 json(&self.claim_for_client(wanted, wait_ms).await?)
             }

@@ -21,8 +21,21 @@ pub(super) const NO_LEADER: &str = "this node does not lead, and knows no leader
 /// Finds the node of another log in this process, by the number of the log.
 pub(crate) type Siblings = Box<dyn Fn(u32) -> Option<Arc<LocalNode>> + Send + Sync>;
 
-/// The committed list of logs, and whether that is the newest one that the log had.
-pub(crate) type KnownLogs = (Arc<LogList>, bool);
+/// The list of logs that is committed in one log.
+#[derive(Clone, Debug)]
+pub(crate) struct CommittedLogs {
+    pub(crate) list: Arc<LogList>,
+    /// Whether this is the newest list that the log ever had. After a restore or a rollback, other
+    /// logs may have a newer one.
+    pub(crate) is_newest: bool,
+}
+
+impl CommittedLogs {
+    /// The list of a cluster to which no log was ever added.
+    pub(crate) fn of_single_log() -> CommittedLogs {
+        CommittedLogs { list: Arc::default(), is_newest: true }
+    }
+}
 
 /// The surroundings of the log of a node: its settings, its connections, and its process.
 pub(crate) struct Site {
@@ -33,7 +46,7 @@ pub(crate) struct Site {
     /// One permit for each request in flight, to any log of the process. A shutdown waits for them.
     pub(crate) request_permits: Arc<Semaphore>,
     /// The list of logs in this log, as soon as its streams are known.
-    pub(crate) logs: watch::Sender<KnownLogs>,
+    pub(crate) logs: watch::Sender<CommittedLogs>,
     /// Becomes true when the node shuts down.
     pub(crate) ending: watch::Sender<bool>,
     quorum_store: OnceLock<Arc<QuorumStore>>,
@@ -54,7 +67,7 @@ impl Site {
             endpoint,
             event_sink,
             request_permits,
-            logs: watch::Sender::new((Arc::default(), true)),
+            logs: watch::Sender::new(CommittedLogs::of_single_log()),
             ending: watch::Sender::new(false),
             quorum_store: OnceLock::new(),
             siblings,
@@ -73,7 +86,7 @@ impl Site {
 
     /// Whether the list of logs in this log is the newest one that the log ever had.
     pub(crate) fn has_newest_logs(&self) -> bool {
-        self.logs.borrow().1
+        self.logs.borrow().is_newest
     }
 
     /// The node of another log in this process. The node of log 1 has no siblings.

@@ -14,7 +14,7 @@ use cairnlog_engine::streams::{LogList, ReplicaStreams, StreamAppend, StreamErro
 
 use super::error::RequestError;
 use super::other_nodes::RemoteError;
-use super::{Log, failure};
+use super::{CommittedLogs, Log, failure};
 use crate::admission::{Append, Content, Rejection};
 use crate::driver::node_status::list_of;
 use crate::protocol::node_id::NodeId;
@@ -178,24 +178,23 @@ impl Log {
         self.streams.get().map(ReplicaStreams::logs)
     }
 
-    /// On the leader: the committed list of logs, and whether that is the newest list that the log
-    /// ever had.
-    pub(crate) async fn newest_logs(self: &Arc<Self>) -> Result<(LogList, bool), Failure> {
+    /// On the leader: the committed list of logs.
+    pub(crate) async fn newest_logs(self: &Arc<Self>) -> Result<CommittedLogs, Failure> {
         let is_newest = self.leader_view(|streams| {
             let is_newest = streams.has_newest_logs();
             let (_, changed_lsn) = streams.expires();
             (is_newest, changed_lsn)
         });
-        let Some(is_newest) = is_newest.await? else { return Ok((LogList::default(), true)) };
+        let Some(is_newest) = is_newest.await? else { return Ok(CommittedLogs::of_single_log()) };
         // The list is read only after the wait. A list that was in flight, also one of the previous
         // leader, is committed now. A change that is derived from an older list would be refused.
         let list = self.logs().unwrap_or_default();
-        Ok((LogList::clone(&list), is_newest))
+        Ok(CommittedLogs { list, is_newest })
     }
 
     /// As [`Log::newest_logs`], but a new leader first waits for its first commit. Until then it
     /// may not know that the newest list is committed.
-    pub(crate) async fn committed_logs(self: &Arc<Self>) -> Result<(LogList, bool), Failure> {
+    pub(crate) async fn committed_logs(self: &Arc<Self>) -> Result<CommittedLogs, Failure> {
         if !self.has_committed() {
             self.commit_point().await?;
         }
@@ -204,8 +203,8 @@ impl Log {
 
     /// Whether this log must get the list before it creates further streams.
     pub(crate) fn needs_logs(&self, list: &LogList) -> bool {
-        let (own_list, is_newest) = &*self.site.logs.borrow();
-        !is_newest || own_list.version < list.version
+        let own = self.site.logs.borrow();
+        !own.is_newest || own.list.version < list.version
     }
 
     /// Stores the list of logs in this log.
@@ -253,7 +252,7 @@ impl Log {
         if self.has_stream(name) {
             return Ok(None);
         }
-        let (list, is_newest) = self.site.logs.borrow().clone();
+        let CommittedLogs { list, is_newest } = self.site.logs.borrow().clone();
         if !is_newest {
             return Err(self.stream_failure(&StreamError::OldList));
         }

@@ -20,7 +20,7 @@ use super::memory::ClientMemory;
 use crate::driver::node_status::list_of;
 use crate::lineage::random;
 use crate::node::config::Coordination;
-use crate::node::{KnownLogs, Log, failure};
+use crate::node::{CommittedLogs, Log, failure};
 use crate::protocol::members::MembershipChange;
 use crate::transport::{LOG_MAX, LOGS_VERSION};
 use crate::wire::request::{Failure, Outcome, Reason, Response};
@@ -175,17 +175,17 @@ impl Process {
             return Err(refused("only log 1 has the list of logs"));
         }
         let log = self.node.log().ok_or_else(|| self.node.not_leading())?;
-        let (list, is_newest) = log.newest_logs().await?;
+        let CommittedLogs { list, is_newest } = log.newest_logs().await?;
         if !is_newest {
             return Err(log.stream_failure(&StreamError::OldList));
         }
-        Ok((log, list))
+        Ok((log, Arc::unwrap_or_clone(list)))
     }
 
     async fn change_list(&self, log: &Arc<Log>, list: &mut LogList) -> Result<(), Failure> {
         list.version += 1;
         log.set_logs(list).await?;
-        let is_current = |(known, _): &KnownLogs| known.version >= list.version;
+        let is_current = |known: &CommittedLogs| known.list.version >= list.version;
         // The event loop reports the new list soon, unless the log is closed.
         let _ = timeout(OPEN_MAX, self.logs.known.clone().wait_for(is_current)).await;
         Ok(())
@@ -220,7 +220,7 @@ impl Process {
             let is_created = entry.folder.is_some() || !node.status().members.is_empty();
             if is_created {
                 changes.spawn(async move {
-                    let result = node.client().have_member_changed(change).await;
+                    let result = node.client().request_membership_change(change).await;
                     (node.site.log_number(), result)
                 });
             }

@@ -34,7 +34,7 @@ use super::{Process, ServerError};
 use crate::events::queue::EventSink;
 use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_if_there};
-use crate::node::{Host, KnownLogs, LocalNode, Log, UNKNOWN_BYTES};
+use crate::node::{Host, CommittedLogs, LocalNode, Log, UNKNOWN_BYTES};
 use crate::status::report::{LogStatus, Role};
 
 /// Interval between two checks of the logs, if there are several.
@@ -68,7 +68,7 @@ enum IfMissing {
 /// The nodes of the logs besides log 1.
 pub(crate) struct Logs {
     /// The committed list of log 1, as far as this node knows it.
-    pub(super) known: watch::Receiver<KnownLogs>,
+    pub(super) known: watch::Receiver<CommittedLogs>,
     slots: Mutex<Slots>,
     /// The logs that have not caught up on this node since its start.
     late: Mutex<BTreeSet<u32>>,
@@ -90,12 +90,12 @@ impl Logs {
 
     /// The committed list, as far as this node knows it. Without a list, log 1 has all streams.
     pub(crate) fn list(&self) -> Arc<LogList> {
-        Arc::clone(&self.known.borrow().0)
+        Arc::clone(&self.known.borrow().list)
     }
 
     /// False if another log may have a newer list than [`Logs::list`].
     fn is_list_newest(&self) -> bool {
-        self.known.borrow().1
+        self.known.borrow().is_newest
     }
 
     pub(super) fn slots(&self) -> Vec<NodeSlot> {
@@ -189,9 +189,9 @@ fn running(process: &Weak<Process>) -> Option<Arc<Process>> {
 }
 
 /// Opens the logs in the list and spreads their leaders, until the process ends.
-pub(super) async fn follow(weak_process: Weak<Process>, mut known: watch::Receiver<KnownLogs>) {
+pub(super) async fn follow(weak_process: Weak<Process>, mut known: watch::Receiver<CommittedLogs>) {
     // Most servers have one log, and wait here.
-    let has_others = |(list, is_newest): &KnownLogs| !list.logs.is_empty() || !is_newest;
+    let has_others = |known: &CommittedLogs| !known.list.logs.is_empty() || !known.is_newest;
     if known.wait_for(has_others).await.is_err() {
         return;
     }
@@ -204,7 +204,7 @@ pub(super) async fn follow(weak_process: Weak<Process>, mut known: watch::Receiv
         logs.late.lock().retain(|log| list.logs.iter().any(|entry| entry.number == *log));
 
         let has_newer_list =
-            |node: &Arc<LocalNode>| node.site.logs.borrow().0.version > list.version;
+            |node: &Arc<LocalNode>| node.site.logs.borrow().list.version > list.version;
         if !logs.is_list_newest() || logs.nodes().iter().any(has_newer_list) {
             process.recover_list(&mut opened).await;
         }
@@ -342,8 +342,8 @@ async fn open(
 async fn may_expire(log: &Arc<Log>) -> bool {
     // Until the table of streams has a current list, it has not reached the end of a restored log.
     let has_current_list = {
-        let (list, is_newest) = &*log.site.logs.borrow();
-        list.version > 0 && *is_newest
+        let logs = log.site.logs.borrow();
+        logs.list.version > 0 && logs.is_newest
     };
     has_current_list && log.with_streams(|streams| Ok(streams.expires().0)).await.unwrap_or(false)
 }
@@ -405,7 +405,7 @@ impl Process {
     /// the leader must confirm it: right after a start, this node's list may be outdated.
     async fn is_entry_current(&self, entry: &LogEntry) -> bool {
         entry.folder.is_some()
-            || self.node.newest_logs().await.is_some_and(|(list, _)| list.logs.contains(entry))
+            || self.node.newest_logs().await.is_some_and(|newest| newest.list.logs.contains(entry))
     }
 
     /// After log 1 was restored, rolled back or promoted, gives it the newest list from the logs
@@ -434,7 +434,7 @@ impl Process {
             // The copy here may be the only one that is left.
             lists.extend(node.log().and_then(|copy| copy.logs()));
             match node.newest_logs().await {
-                Some((list, _)) => lists.push(Arc::new(list)),
+                Some(newest) => lists.push(newest.list),
                 None => silent.push(number),
             }
         }
@@ -464,11 +464,11 @@ impl Process {
             return;
         }
         // This node's copy of log 1 may lag, and the log may have been rolled back.
-        if let Some((newest, is_newest)) = self.node.newest_logs().await
-            && is_newest
+        if let Some(committed) = self.node.newest_logs().await
+            && committed.is_newest
         {
             // The next round tries again.
-            let _ = timeout(APPEND_MAX, log.set_logs(&newest)).await;
+            let _ = timeout(APPEND_MAX, log.set_logs(&committed.list)).await;
         }
     }
 

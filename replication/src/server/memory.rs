@@ -44,7 +44,7 @@ use tokio::time::timeout;
 
 use crate::events::queue::EventSink;
 use crate::events::{Event, EventKind};
-use crate::node::KnownLogs;
+use crate::node::CommittedLogs;
 use crate::node::config::ServerConfig;
 use crate::transport::{CLIENT_WINDOW_BYTES_MIN, ClientConnection, LOG_MAX, TransportError};
 use crate::wire::request::RECORDS_MAX;
@@ -174,11 +174,11 @@ pub(super) struct ClientMemory {
     read_bytes: usize,
     /// Maximum window of a connection.
     window_bytes: usize,
-    logs: Receiver<KnownLogs>,
+    logs: Receiver<CommittedLogs>,
 }
 
 impl ClientMemory {
-    pub(super) fn new(config: &ServerConfig, logs: Receiver<KnownLogs>) -> ClientMemory {
+    pub(super) fn new(config: &ServerConfig, logs: Receiver<CommittedLogs>) -> ClientMemory {
         let bytes_max = config.client_memory_bytes;
         let part = usize::try_from(bytes_max / PARTS as u64).unwrap_or(usize::MAX / PARTS);
         let request_bytes = REQUEST_PARTS * part;
@@ -368,7 +368,7 @@ impl Client {
     }
 
     fn common_shares(&self) -> impl Iterator<Item = &Requests> {
-        let is_only_log = self.memory.logs.borrow().0.logs.is_empty();
+        let is_only_log = self.memory.logs.borrow().list.logs.is_empty();
         let logs = if is_only_log { LogCount::One } else { LogCount::Several };
         self.memory.request_shares(self.log, logs)
     }
@@ -498,7 +498,7 @@ mod tests {
     fn memory(bytes_max: u64) -> ClientMemory {
         let mut config = ServerConfig::new("").with_client_memory_bytes(bytes_max);
         config.engine.record_bytes_max = RECORD;
-        ClientMemory::new(&config, tokio::sync::watch::channel(KnownLogs::default()).1)
+        ClientMemory::new(&config, tokio::sync::watch::channel(CommittedLogs::of_single_log()).1)
     }
 
     fn used(share: &Share) -> usize {

@@ -16,9 +16,9 @@ use tokio::time::{sleep, timeout};
 
 use crate::client::error::ClientError;
 use crate::client::handle::Client;
-use crate::client::leader_watch::LeaderChange;
+use crate::client::leader_watch::{LeaderChange, LeaderSource};
 use crate::client::options::ClientConfig;
-use crate::node::LocalNode;
+use crate::node::{CommittedLogs, LocalNode};
 use crate::node::other_nodes::{OtherNodes, RemoteError, Reply};
 use crate::wire::claims::ClaimsPage;
 use crate::wire::streams::StreamRequest;
@@ -102,10 +102,10 @@ impl LocalNode {
         client_config.log = self.site.log_number();
 
         // A witness has no log, so its client has to find the leader itself.
-        let knows_leader = !config.is_witness();
-        let client = Client::of_endpoint(client_config, self.site.endpoint.clone(), knows_leader);
+        let leader_source = if config.is_witness() { LeaderSource::OtherServers } else { LeaderSource::OwnNode };
+        let client = Client::of_endpoint(client_config, self.site.endpoint.clone(), leader_source);
         let mut leader_task = JoinSet::new();
-        if knows_leader {
+        if leader_source == LeaderSource::OwnNode {
             leader_task.spawn(follow_leader(Arc::downgrade(self), client.clone()));
         }
         RunningClient { client, _leader_task: leader_task }
@@ -148,22 +148,28 @@ impl LocalNode {
         Ok(())
     }
 
-    /// The committed list of logs that the leader has, and whether that is the newest list that its
-    /// log ever had. `None` if no leader responds.
-    pub(crate) async fn newest_logs(self: &Arc<Self>) -> Option<(LogList, bool)> {
+    /// The committed list of logs that the leader has. `None` if no leader responds.
+    pub(crate) async fn newest_logs(self: &Arc<Self>) -> Option<CommittedLogs> {
         self.check_open().ok()?;
         if let Some(log) = self.log()
             && log.leads()
         {
             return log.newest_logs().await.ok();
         }
-        let request = self.client().ask_about_streams(&StreamRequest::Logs);
+        self.request_logs(self.client()).await
+    }
+
+    /// Requests the list of logs from the leader, which is another node. `None` if it does not
+    /// respond.
+    pub(crate) async fn request_logs(&self, client: &Client) -> Option<CommittedLogs> {
+        let request = client.request_about_streams::<(LogList, bool)>(&StreamRequest::Logs);
         match timeout(LIST_DEADLINE, request).await.ok()? {
+            Ok((list, is_newest)) => Some(CommittedLogs { list: Arc::new(list), is_newest }),
             // A leader of an older version has one log.
             Err(ClientError::Final(_)) if self.site.log_number() == 1 => {
-                Some((LogList::default(), true))
+                Some(CommittedLogs::of_single_log())
             }
-            response => response.ok(),
+            Err(_) => None,
         }
     }
 }

@@ -29,7 +29,7 @@ use tokio::sync::watch;
 
 use self::checkpoints::Checkpoints;
 use self::upkeep::Upkeep;
-use super::Log;
+use super::{CommittedLogs, Log};
 use crate::driver::ack_progress::AckProgress;
 use crate::driver::storage::StorageError;
 use crate::events::{Event, EventKind};
@@ -211,7 +211,7 @@ fn open_streams(log: &Log) -> Result<&ReplicaStreams, StreamError> {
 /// Tells the process which logs the cluster has, according to this log.
 fn publish_list_of_logs(log: &Log, streams: &ReplicaStreams) {
     let list = streams.logs();
-    let (published_list, was_newest) = log.site.logs.borrow().clone();
+    let CommittedLogs { list: published_list, is_newest: was_newest } = log.site.logs.borrow().clone();
     let is_same_list = list == published_list;
     // `has_newest_logs` may wait for the disk. Once it is true for a list, it stays true.
     if list.version > 0 && is_same_list && was_newest {
@@ -219,6 +219,6 @@ fn publish_list_of_logs(log: &Log, streams: &ReplicaStreams) {
     }
     let is_newest = streams.has_newest_logs();
     if !is_same_list || is_newest != was_newest {
-        log.site.logs.send_replace((list, is_newest));
+        log.site.logs.send_replace(CommittedLogs { list, is_newest });
     }
 }

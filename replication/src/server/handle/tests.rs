@@ -102,7 +102,7 @@ async fn the_newest_list_of_logs_includes_one_in_flight() {
         let append = Append { ack, sequence: None, content: Content::Streams(&change), bytes: 100 };
         let response = log.append(log.responder(), append).await.response;
         assert!(matches!(response, Response::AppendedToStreams { .. }), "{response:?}");
-        let (newest, _) = log.newest_logs().await.expect("it leads");
+        let newest = log.newest_logs().await.expect("it leads").list;
         assert_eq!(newest.version, version);
     }
     server.shutdown().await.expect("the disk works");
