@@ -156,9 +156,13 @@ impl LogHandle {
             content: Content::Streams(appends),
             bytes: record_bytes(appends),
         };
-        let retry = LocalRetry::start();
+        let mut retry = LocalRetry::start();
         let mut is_in_doubt = false;
-        while let Route::Local(log) = route(node, Need::Leadership) {
+        let client = loop {
+            let log = match route(node, Need::Leadership) {
+                Route::Local(log) => log,
+                Route::Remote(client) => break client,
+            };
             let responder = self.appends.responder(log);
             let TimedResponse { response, time_ms } = log.append(&responder, append).await;
             let attempt = appended_of(response).map(|plain| AppendedToStreams { time_ms, ..plain });
@@ -168,14 +172,16 @@ impl LogHandle {
             if is_unknown && sequence.is_some() {
                 // The client resolves the doubt with the next leader, whichever node that is.
                 is_in_doubt = true;
-                break;
+                break node.client();
             }
             if let Some(result) = retry.conclude(log, attempt).await {
                 return result;
             }
-        }
+        };
+
+        let attempt = AppendAttempt { sequence, is_in_doubt };
         // Boxed, so that the future of a local append stays small.
-        Box::pin(node.client().forward_append(appends, ack, AppendAttempt { sequence, is_in_doubt })).await
+        Box::pin(client.forward_append(appends, ack, attempt)).await
     }
 }
 

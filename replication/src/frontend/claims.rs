@@ -297,45 +297,57 @@ impl LogHandle {
         copies: RecordCopies,
     ) -> Result<Option<Grant>, ClientError> {
         let node = self.node()?;
-        let retry = LocalRetry::start();
-        while let Route::Local(log) = route(&node, Need::Leadership) {
+        let mut retry = LocalRetry::with_backoff();
+        let client = loop {
+            let log = match route(&node, Need::Leadership) {
+                Route::Local(log) => log,
+                Route::Remote(client) => break client.clone(),
+            };
             let _permit = request_permit(&node)?;
             let attempt = log.claim(wanted.clone(), wait, copies).await;
             if let Some(result) = retry.conclude(log, attempt).await {
                 return result;
             }
-        }
+        };
         drop(node);
-        let claim = self.client.request_claim(wanted, wait).await?;
+        let claim = client.request_claim(wanted, wait).await?;
         Ok(claim.map(|claim| Grant { claim, records: None }))
     }
 
     async fn keep_claim(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
         let node = self.node()?;
-        let retry = LocalRetry::start();
-        while let Route::Local(log) = route(&node, Need::Leadership) {
+        let mut retry = LocalRetry::with_backoff();
+        let client = loop {
+            let log = match route(&node, Need::Leadership) {
+                Route::Local(log) => log,
+                Route::Remote(client) => break client.clone(),
+            };
             let _permit = request_permit(&node)?;
             let attempt = log.keep_claim(claim.clone(), seconds).await;
             if let Some(result) = retry.conclude(log, attempt).await {
                 return result;
             }
-        }
+        };
         drop(node);
-        self.client.keep_claim_in_this_log(claim, seconds).await
+        client.keep_claim_in_this_log(claim, seconds).await
     }
 
     /// The claims of a stream, each with the milliseconds until it expires.
     async fn open_claims(&self, stream: &str) -> Result<Vec<(Claim, u64)>, ClientError> {
         let node = self.node()?;
-        let retry = LocalRetry::start();
-        while let Route::Local(log) = route(&node, Need::Leadership) {
+        let mut retry = LocalRetry::with_backoff();
+        let client = loop {
+            let log = match route(&node, Need::Leadership) {
+                Route::Local(log) => log,
+                Route::Remote(client) => break client.clone(),
+            };
             let _permit = request_permit(&node)?;
             let attempt = log.open_claims(stream.to_owned()).await;
             if let Some(result) = retry.conclude(log, attempt).await {
                 return result;
             }
-        }
+        };
         drop(node);
-        self.client.request_about_streams(&StreamRequest::OpenClaims(stream.to_owned())).await
+        client.request_about_streams(&StreamRequest::OpenClaims(stream.to_owned())).await
     }
 }

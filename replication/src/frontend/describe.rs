@@ -14,7 +14,7 @@ use cairnlog_engine::streams::{StreamError, StreamInfo, StreamUse};
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
-use super::route::{LocalRetry, Need, Route, missing_as_deleted, route, with_time_limit};
+use super::route::{LocalRetry, Need, Route, local_log, missing_as_deleted, route, with_time_limit};
 use crate::client::error::ClientError;
 use crate::client::logs::numbers_below;
 use crate::node::error::RequestError;
@@ -104,7 +104,7 @@ impl LogHandle {
         let described = async {
             let node = self.node()?;
             let _permit = request_permit(&node)?;
-            if let Route::Local(copy) = route(&node, Need::Streams)
+            if let Some(copy) = local_log(&node, Need::Streams)
                 && let Some(info) = self.describe_in_copy(&node, copy, stream, kind).await?
             {
                 return Ok(info);
@@ -123,10 +123,10 @@ impl LogHandle {
         stream: &str,
         kind: StreamUse,
     ) -> Result<Option<StreamInfo>, ClientError> {
-        if copy.leads() {
-            match copy.describe_stream(stream, kind).await {
+        if let Some(log) = local_log(node, Need::Leadership) {
+            match log.describe_stream(stream, kind).await {
                 // This node has stopped leading, and continues as a follower.
-                Err(RequestError::Failed(_)) if !copy.leads() => {}
+                Err(RequestError::Failed(_)) if !log.leads() => {}
                 result => return Ok(Some(result?)),
             }
         }
@@ -155,7 +155,7 @@ impl LogHandle {
         let prefix = prefix.to_owned();
         let after = after.map(str::to_owned);
 
-        if let Route::Local(copy) = route(&node, Need::RecordsBefore(horizon)) {
+        if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon)) {
             let prefix = prefix.clone();
             let after = after.clone();
             let listed = copy.committed_view(move |streams| {
@@ -167,14 +167,18 @@ impl LogHandle {
             }
         }
 
-        let retry = LocalRetry::start();
-        while let Route::Local(log) = route(&node, Need::Leadership) {
+        let mut retry = LocalRetry::start();
+        let client = loop {
+            let log = match route(&node, Need::Leadership) {
+                Route::Local(log) => log,
+                Route::Remote(client) => break client,
+            };
             let attempt = log.list_streams(prefix.clone(), after.clone(), max).await;
             if let Some(result) = retry.conclude(log, attempt).await {
                 return result;
             }
-        }
-        node.client().request_about_streams(&StreamRequest::List { prefix, after, max }).await
+        };
+        client.request_about_streams(&StreamRequest::List { prefix, after, max }).await
     }
 }
 
@@ -183,12 +187,16 @@ async fn describe_on_leader(
     stream: &str,
     kind: StreamUse,
 ) -> Result<StreamInfo, ClientError> {
-    let retry = LocalRetry::start();
-    while let Route::Local(log) = route(node, Need::Leadership) {
+    let mut retry = LocalRetry::start();
+    let client = loop {
+            let log = match route(node, Need::Leadership) {
+                Route::Local(log) => log,
+                Route::Remote(client) => break client,
+            };
         let attempt = log.describe_stream(stream, kind).await;
         if let Some(result) = retry.conclude(log, attempt).await {
             return result;
         }
-    }
-    node.client().look_at_stream(stream, kind).await
+    };
+    client.look_at_stream(stream, kind).await
 }

@@ -13,7 +13,7 @@ use cairnlog_engine::streams::LogList;
 
 use super::NodeStreams;
 use super::log_handle::LogHandle;
-use super::route::{LocalRetry, Need, Route, route, with_time_limit};
+use super::route::{LocalRetry, Need, Route, local_log, route, with_time_limit};
 use crate::client::error::ClientError;
 use crate::client::logs::numbers_below;
 use crate::wire::streams::StreamRequest;
@@ -60,14 +60,14 @@ impl LogHandle {
     /// 1 s to reach it.
     async fn horizon_lsn(&self) -> Result<Lsn, ClientError> {
         let node = self.node()?;
-        let Route::Local(copy) = route(&node, Need::Copy) else {
+        let Some(copy) = local_log(&node, Need::Copy) else {
             // A copy that opens meanwhile must not be used: it may lack any number of records.
             return Ok(Lsn::MAX);
         };
-        if copy.leads() {
-            match copy.commit_point().await {
+        if let Some(log) = local_log(&node, Need::Leadership) {
+            match log.commit_point().await {
                 // This node has stopped leading, and continues as a follower.
-                Err(_) if !copy.leads() => {}
+                Err(_) if !log.leads() => {}
                 result => return Ok(result?),
             }
         }
@@ -77,20 +77,24 @@ impl LogHandle {
     /// The list of logs, with all records of log 1 before `horizon`.
     async fn logs_at(&self, horizon: Lsn) -> Result<Arc<LogList>, ClientError> {
         let node = self.node()?;
-        if let Route::Local(copy) = route(&node, Need::RecordsBefore(horizon))
+        if let Some(copy) = local_log(&node, Need::RecordsBefore(horizon))
             && let Some(logs) = copy.committed_view(|streams| Ok(streams.logs())).await?
         {
             return Ok(logs);
         }
 
-        let retry = LocalRetry::start();
-        while let Route::Local(log) = route(&node, Need::Leadership) {
+        let mut retry = LocalRetry::start();
+        let client = loop {
+            let log = match route(&node, Need::Leadership) {
+                Route::Local(log) => log,
+                Route::Remote(client) => break client,
+            };
             let attempt = log.committed_logs().await;
             if let Some(result) = retry.conclude(log, attempt).await {
                 return result.map(|logs| logs.list);
             }
-        }
-        match node.client().request_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await {
+        };
+        match client.request_about_streams::<(LogList, bool)>(&StreamRequest::Logs).await {
             Ok((logs, _)) => Ok(Arc::new(logs)),
             // A leader of an older version has one log.
             Err(ClientError::Final(_)) => Ok(Arc::default()),

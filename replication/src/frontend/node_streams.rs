@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::StreamWatch;
 use super::log_handle::{LogHandle, shutting_down};
-use super::route::{Need, Route, route};
+use super::route::{Need, Route, local_log, route};
 use crate::client::error::ClientError;
 use crate::client::logs::{LogSearch, numbers_below};
 use crate::server::Process;
@@ -135,11 +135,16 @@ impl NodeStreams {
     /// The logs that may have streams whose names begin with `prefix`. Log 1 is the first.
     pub(super) async fn logs_of_prefix(&self, prefix: &str) -> Result<Vec<u32>, ClientError> {
         let node = Arc::clone(&self.process()?.node);
-        if let Some(list) = node.log().and_then(|log| log.logs()) {
+        if let Some(list) = local_log(&node, Need::Copy).and_then(|copy| copy.logs()) {
             return Ok(numbers_below(&list, prefix));
         }
         // The copy of this node has no streams yet, but the leader may have some.
-        let newest = node.newest_logs().await.ok_or_else(|| node.not_leading())?;
+        node.check_open().map_err(|_| node.not_leading())?;
+        let newest = match route(&node, Need::Leadership) {
+            Route::Local(log) => log.newest_logs().await.ok(),
+            Route::Remote(client) => node.request_logs(client).await,
+        };
+        let newest = newest.ok_or_else(|| node.not_leading())?;
         Ok(numbers_below(&newest.list, prefix))
     }
 }

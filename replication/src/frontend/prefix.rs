@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeStreams;
 use super::horizon::Horizon;
-use super::route::{Need, Route, route, with_time_limit};
+use super::route::{Need, Route, local_log, route, with_time_limit};
 use crate::client::error::{ClientError, ErrorKind};
 use crate::client::handle::Client;
 use crate::client::logs::numbers_below;
@@ -298,10 +298,7 @@ impl PrefixReader {
     /// The copy of a log on this node, if it has reached the horizon.
     fn current_copy(&self, number: u32) -> Option<Arc<Log>> {
         let node = self.streams.log(number).ok()?.node().ok()?;
-        match route(&node, Need::RecordsBefore(self.horizon.lsn_of(number))) {
-            Route::Local(copy) => Some(Arc::clone(copy)),
-            Route::Remote(_) => None,
-        }
+        local_log(&node, Need::RecordsBefore(self.horizon.lsn_of(number))).cloned()
     }
 }
 

@@ -12,7 +12,7 @@ use cairnlog_engine::{Lsn, RecordRef};
 
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
-use super::route::{Need, Route, missing_as_deleted, route};
+use super::route::{Need, Route, local_log, missing_as_deleted, route};
 use crate::client::error::ClientError;
 use crate::client::handle::Client;
 use crate::client::streams::StreamReadOptions;
@@ -140,12 +140,8 @@ impl NodeStreams {
             return Ok(Some(Lsn::NONE));
         }
         let node = self.log(info.log)?.node()?;
-        match route(&node, Need::Stream(info)) {
-            Route::Local(copy) => {
-                look_up(copy, info, move |streams, name| streams.lsn_before(name, sequence)).await
-            }
-            Route::Remote(_) => Ok(None),
-        }
+        let Some(copy) = local_log(&node, Need::Stream(info)) else { return Ok(None) };
+        look_up(copy, info, move |streams, name| streams.lsn_before(name, sequence)).await
     }
 
     /// The sequence number of the first record that was appended at or after this time, in

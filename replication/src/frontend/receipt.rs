@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
-use super::route::{Need, Route, route};
+use super::route::{Need, Route, local_log, route};
 use crate::client::error::ClientError;
 use crate::client::options::{Ack, ReadOptions};
 use crate::client::streams::AppendedToStreams;
@@ -207,13 +207,13 @@ impl LogHandle {
     /// node cannot read the append, because only the leader may have it.
     async fn wait_until_readable(&self, appended: &AppendedToStreams) -> bool {
         let Ok(node) = self.node_even_if_stopping() else { return false };
-        if let Route::Local(_) = route(&node, Need::Leadership) {
+        if local_log(&node, Need::Leadership).is_some() {
             return true;
         }
         if appended.ack < Ack::Quorum {
             return false;
         }
-        let Route::Local(copy) = route(&node, Need::Copy) else { return true };
+        let Some(copy) = local_log(&node, Need::Copy) else { return true };
 
         // The acknowledgement proves the commit. A heartbeat would report it up to 40 ms later.
         let end_lsn = appended.lsns.end;

@@ -1,7 +1,8 @@
 //! Decides whether this node serves an operation from its own copy of a log, or forwards it.
 //!
 //! Invariants
-//!  ROUTE-1. Every operation of the API gets its log or its client from [`route`].
+//!  ROUTE-1. [`local_log`] decides for every operation of the API whether it runs on this node.
+//!      [`route`] also returns the client for an operation that does not.
 //!  ROUTE-2. A leader serves its own claims, descriptions and lists without a connection.
 //!      Test: `a_claim_on_the_leader_opens_no_connection` in tests/node_streams/receipts.rs.
 //!
@@ -26,6 +27,8 @@ use crate::wire::request::Outcome;
 pub(super) const OPERATION_MAX: Duration = Duration::from_secs(12);
 /// The pause before a leader retries an operation that its own log has refused.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The first pause of [`LocalRetry::with_backoff`]. A client begins with the same one.
+const BACKOFF_MIN: Duration = Duration::from_millis(20);
 
 /// What an operation needs of this node to run here.
 #[derive(Clone, Copy, Debug)]
@@ -55,10 +58,16 @@ pub(super) enum Route<'a> {
 
 /// Decides where an operation runs.
 pub(super) fn route<'a>(node: &'a Arc<LocalNode>, need: Need<'_>) -> Route<'a> {
-    match node.log() {
-        Some(log) if need.is_met_by(log) => Route::Local(log),
-        _ => Route::Remote(node.client()),
+    match local_log(node, need) {
+        Some(log) => Route::Local(log),
+        None => Route::Remote(node.client()),
     }
+}
+
+/// The copy of this node, if an operation can run on it. Use this instead of [`route`] unless the
+/// client is needed: getting the client takes locks.
+pub(super) fn local_log<'a>(node: &'a LocalNode, need: Need<'_>) -> Option<&'a Arc<Log>> {
+    node.log().filter(|log| need.is_met_by(log))
 }
 
 impl Need<'_> {
@@ -81,17 +90,31 @@ impl Need<'_> {
 /// Retries an operation that a leader runs on its own log, as a client would retry it.
 pub(super) struct LocalRetry {
     deadline: Instant,
+    next_pause: Duration,
 }
 
 impl LocalRetry {
+    /// Every pause takes [`RETRY_PAUSE`].
     pub(super) fn start() -> LocalRetry {
-        LocalRetry { deadline: Instant::now() + DEADLINE }
+        LocalRetry { deadline: Instant::now() + DEADLINE, next_pause: RETRY_PAUSE }
+    }
+
+    /// The pauses double from [`BACKOFF_MIN`] to [`RETRY_PAUSE`]. This suits claims, which a new
+    /// leader refuses only until it has those of the previous one.
+    pub(super) fn with_backoff() -> LocalRetry {
+        LocalRetry { next_pause: BACKOFF_MIN, ..LocalRetry::start() }
+    }
+
+    fn take_pause(&mut self) -> Duration {
+        let pause = self.next_pause;
+        self.next_pause = RETRY_PAUSE.min(2 * pause);
+        pause
     }
 
     /// Returns the result of an attempt if that ends the operation. `None`: the caller must route
     /// the operation again.
     pub(super) async fn conclude<T>(
-        &self,
+        &mut self,
         log: &Log,
         attempt: Result<T, impl Into<ClientError>>,
     ) -> Option<Result<T, ClientError>> {
@@ -100,10 +123,11 @@ impl LocalRetry {
             result => return Some(result),
         };
         if log.leads() {
-            if Instant::now() + RETRY_PAUSE > self.deadline {
+            let pause = self.take_pause();
+            if Instant::now() + pause > self.deadline {
                 return Some(Err(error));
             }
-            sleep(RETRY_PAUSE).await;
+            sleep(pause).await;
         }
         None
     }
@@ -136,5 +160,20 @@ impl From<RequestError> for ClientError {
             RequestError::Failed(failure) => failure.into(),
             RequestError::Refused(error) => ClientError::Stream(error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn first_pauses_ms(mut retry: LocalRetry) -> [u128; 6] {
+        std::array::from_fn(|_| retry.take_pause().as_millis())
+    }
+
+    #[tokio::test]
+    async fn a_backoff_begins_with_short_pauses() {
+        assert_eq!(first_pauses_ms(LocalRetry::with_backoff()), [20, 40, 80, 160, 200, 200]);
+        assert_eq!(first_pauses_ms(LocalRetry::start()), [200; 6]);
     }
 }
