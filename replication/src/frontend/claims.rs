@@ -4,6 +4,8 @@
 //!  WORKERS-1. Waiting workers with equal options share one request to the leader of each log, and
 //!      at most [`WAITING_REQUESTS_MAX`] such requests wait at a time: a connection between nodes
 //!      has 256 lanes. Test: `many_workers_wait_at_a_follower` in tests/node_streams.rs.
+//!
+//! Bounds: for each log, [`COPIED_CLAIMS_MAX`] claims hold copies of their records at a time.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -11,26 +13,34 @@ use std::time::Duration;
 
 use cairnlog_engine::streams::{StreamInfo, StreamUse};
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::log_handle::{LogHandle, request_permit};
-use super::route::{LocalRetry, Need, Route, route, with_time_limit};
+use super::route::{LocalRetry, Need, OPERATION_MAX, Route, route, with_time_limit};
 use super::{NodeStreams, OwnedRecord, ReadCursor};
 use crate::client::claims::ClaimSource;
 use crate::client::error::ClientError;
 use crate::client::handle::Client;
 use crate::events::now_ms;
+use crate::node::failure;
 use crate::node::work::turns::Turns;
-use crate::node::work::{Grant, RecordCopies};
-use crate::wire::request::Outcome;
+use crate::node::work::{CopiedRecords, Grant, RecordCopies};
+use crate::wire::request::{Outcome, Reason};
 use crate::wire::streams::{Claim, ClaimOptions, StreamRequest};
 
 /// The most requests that wait for records at the same time. Further workers take turns.
 const WAITING_REQUESTS_MAX: usize = 64;
+/// The most claims of one log whose records the leader has copied, and has not returned yet. The
+/// records of further claims are read as on a follower.
+const COPIED_CLAIMS_MAX: usize = 16;
 /// The longest time for which one request waits for records.
 const REQUEST_WAIT: Duration = Duration::from_secs(1);
 /// Replaces [`REQUEST_WAIT`] while other workers may be waiting for their turn.
 const BUSY_REQUEST_WAIT: Duration = Duration::from_millis(100);
+
+/// The [text](crate::Why::text) of the retryable error with which
+/// [`NodeStreams::claim_with_records`] reports that this node lags behind the leader.
+pub const NODE_LAGS: &str = "this node does not have the records yet";
 
 /// A claim with its records.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +56,7 @@ pub struct ClaimedRecords {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct OpenClaim {
-    /// The claim.
+    /// The claim, without [`Claim::holder`] and [`Claim::has_failed_alone`].
     pub claim: Claim,
     /// The time until the claim expires, in milliseconds.
     pub left_ms: u64,
@@ -58,6 +68,8 @@ pub(super) struct WaitingWorkers {
     turns: Turns,
     /// One permit for each request that waits.
     request_permits: Semaphore,
+    /// One permit for each claim that holds copies of its records.
+    copy_permits: Arc<Semaphore>,
 }
 
 impl WaitingWorkers {
@@ -65,6 +77,7 @@ impl WaitingWorkers {
         WaitingWorkers {
             turns: Turns::default(),
             request_permits: Semaphore::new(WAITING_REQUESTS_MAX),
+            copy_permits: Arc::new(Semaphore::new(COPIED_CLAIMS_MAX)),
         }
     }
 
@@ -95,7 +108,8 @@ impl NodeStreams {
     /// # Errors
     /// [`ClientError::Stream`] if the options name a stream that does not exist. Retryable if no
     /// leader was found before the deadline, or if the records cannot be read. The claim is then
-    /// released.
+    /// released. Unknown if the leader does not respond in time: it may still grant the claim,
+    /// which then expires.
     pub async fn claim_with_records(
         &self,
         wanted: &ClaimOptions,
@@ -118,7 +132,7 @@ impl NodeStreams {
     ///
     /// # Errors
     /// [`ClientError::Stream`] if the options name a stream that does not exist. Retryable if no
-    /// leader was found before the deadline.
+    /// leader was found before the deadline. Unknown if the leader does not respond in time.
     pub async fn claim(&self, wanted: &ClaimOptions) -> Result<Option<Claim>, ClientError> {
         let grant = self.wait_for_grant(wanted, RecordCopies::Omit).await?;
         Ok(grant.map(|grant| grant.claim))
@@ -142,7 +156,12 @@ impl NodeStreams {
     /// No leader was found before the deadline.
     pub async fn claims_of(&self, info: &StreamInfo) -> Result<Vec<OpenClaim>, ClientError> {
         let claims = with_time_limit(self.log(info.log)?.open_claims(&info.name)).await?;
-        Ok(claims.into_iter().map(|(claim, left_ms)| OpenClaim { claim, left_ms }).collect())
+        let open_claims = claims.into_iter().map(|(claim, left_ms)| {
+            // Only the worker may know its holder. Every node returns what a follower receives.
+            let claim = Claim { holder: None, has_failed_alone: false, ..claim };
+            OpenClaim { claim, left_ms }
+        });
+        Ok(open_claims.collect())
     }
 
     /// Requests a claim from the logs until one grants it, or until [`ClaimOptions::wait`] is over.
@@ -237,16 +256,16 @@ impl NodeStreams {
         grant
     }
 
-    /// Notes that the stream of a claim is read, and returns the claimed records. A leader has
-    /// their `copies` already, because it has read the records to size the claim.
+    /// Notes that the stream of a claim is read, and returns the claimed records. A leader may
+    /// have their `copies` already, because it has read the records to size the claim.
     async fn records_of(
         &self,
         claim: &Claim,
-        copies: Option<Vec<OwnedRecord>>,
+        copies: Option<CopiedRecords>,
     ) -> Result<Vec<OwnedRecord>, ClientError> {
         let info = self.look(&claim.stream, StreamUse::Read).await?;
-        if let Some(records) = copies {
-            return Ok(records);
+        if let Some(copies) = copies {
+            return Ok(copies.into_records());
         }
 
         let end = claim.to;
@@ -266,7 +285,7 @@ impl NodeStreams {
         });
         let (records, progress) = read.await?;
         if progress.next_sequence < end {
-            return Err(ClientError::retryable("this node does not have the records yet"));
+            return Err(ClientError::retryable(NODE_LAGS));
         }
         Ok(records)
     }
@@ -284,8 +303,18 @@ impl ClaimSource for WorkLog {
         wanted: &ClaimOptions,
         wait: Duration,
     ) -> Result<Option<Grant>, ClientError> {
-        with_time_limit(self.handle.claim(wanted, wait, self.copies)).await
+        with_claim_time_limit(self.handle.claim(wanted, wait, self.copies)).await
     }
+}
+
+/// Ends a request for a claim after [`OPERATION_MAX`]. The leader may still grant the claim.
+async fn with_claim_time_limit(
+    request: impl Future<Output = Result<Option<Grant>, ClientError>>,
+) -> Result<Option<Grant>, ClientError> {
+    timeout(OPERATION_MAX, request).await.unwrap_or_else(|_| {
+        let text = format!("the leader did not answer in {} s", OPERATION_MAX.as_secs());
+        Err(failure(Outcome::Unknown, Reason::TimedOut, text).into())
+    })
 }
 
 /// A request to another node does not hold this node, so it does not delay a shutdown.
@@ -296,6 +325,10 @@ impl LogHandle {
         wait: Duration,
         copies: RecordCopies,
     ) -> Result<Option<Grant>, ClientError> {
+        let copy_permits = match copies {
+            RecordCopies::Include => Some(&self.workers.copy_permits),
+            RecordCopies::Omit => None,
+        };
         let node = self.node()?;
         let mut retry = LocalRetry::with_backoff();
         let client = loop {
@@ -304,7 +337,7 @@ impl LogHandle {
                 Route::Remote(client) => break client.clone(),
             };
             let _permit = request_permit(&node)?;
-            let attempt = log.claim(wanted.clone(), wait, copies).await;
+            let attempt = log.claim(wanted.clone(), wait, copy_permits).await;
             if let Some(result) = retry.conclude(log, attempt).await {
                 return result;
             }
@@ -349,5 +382,16 @@ impl LogHandle {
         };
         drop(node);
         client.request_about_streams(&StreamRequest::OpenClaims(stream.to_owned())).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_late_claim_may_still_be_granted() {
+        let result = with_claim_time_limit(std::future::pending()).await;
+        assert_eq!(result.expect_err("no response comes").outcome(), Outcome::Unknown);
     }
 }

@@ -117,7 +117,7 @@ pub use access::{AccessError, AccessPolicy, Caller};
 pub use chunks::{
     Chunk, ChunkError, ChunkReader, ChunkRequest, Cutoff, Encoder, LastRecord, ReadLimits,
 };
-pub use claims::{ClaimedRecords, OpenClaim};
+pub use claims::{ClaimedRecords, NODE_LAGS, OpenClaim};
 pub use memory::{MemoryBudget, MemoryExhausted, Reservation};
 pub use node_streams::NodeStreams;
 pub use permissions::{Permission, PermissionDenied, Permissions};

@@ -8,7 +8,6 @@ use cairnlog_engine::Epoch;
 use cairnlog_engine::streams::{ReplicaStreams, StreamUse};
 
 use super::error::RequestError;
-use super::work::RecordCopies;
 use super::{Log, failure};
 use crate::wire::claims::{ClaimRequest, HeldClaim};
 use crate::wire::request::{Outcome, Reason, Response};
@@ -91,7 +90,7 @@ impl Log {
         wanted: ClaimOptions,
         wait_ms: u64,
     ) -> Result<Option<Claim>, RequestError> {
-        let grant = self.claim(wanted, Duration::from_millis(wait_ms), RecordCopies::Omit).await?;
+        let grant = self.claim(wanted, Duration::from_millis(wait_ms), None).await?;
         Ok(grant.map(|grant| grant.claim))
     }
 }

@@ -20,6 +20,8 @@ clocked_tests!(
     a_retry_gets_the_time_of_the_first_attempt,
     a_cursor_continues_after_its_last_record,
     a_claim_has_its_records_on_every_node,
+    many_claims_at_once_have_their_records,
+    open_claims_are_equal_on_every_node,
     a_claim_on_the_leader_opens_no_connection,
     the_example_serves_its_protocol,
 );
@@ -164,6 +166,43 @@ async fn a_claim_has_its_records_on_every_node() {
     assert_eq!(contents, [b"a", b"b"]);
     assert_eq!(records[1].sequence, 1);
     assert_eq!(Some(records[1].time_ms), receipt.time_ms);
+}
+
+/// The leader copies the records of only some claims at a time, and reads those of the others.
+async fn many_claims_at_once_have_their_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_all(&electing(folder.path(), 1)).await;
+    let streams = servers[some_leader(&servers).await].streams();
+    append(&streams, "jobs/a", &["one"]).await;
+
+    let mut workers = tokio::task::JoinSet::new();
+    for index in 0..64 {
+        let streams = streams.clone();
+        let wanted = ClaimOptions::of_folder(&format!("consumer-{index}"), "jobs/");
+        workers.spawn(async move { streams.claim_with_records(&wanted).await });
+    }
+    for claimed in workers.join_all().await {
+        let records = claimed.unwrap().unwrap().records;
+        assert_eq!(records.len(), 1);
+        assert_eq!(records[0].bytes, b"one");
+    }
+}
+
+async fn open_claims_are_equal_on_every_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_all(&electing(folder.path(), 3)).await;
+    let leader = servers[some_leader(&servers).await].streams();
+    append(&leader, "jobs/a", &["one"]).await;
+    let wanted = ClaimOptions::of_folder("mailer", "jobs/").with_seconds(600);
+    let mut expected = leader.claim(&wanted).await.unwrap().unwrap();
+    expected.holder = None;
+
+    let info = leader.look("jobs/a", StreamUse::Look).await.unwrap();
+    for server in &servers {
+        let open = server.streams().claims_of(&info).await.unwrap();
+        assert_eq!(open.len(), 1);
+        assert_eq!(open[0].claim, expected);
+    }
 }
 
 /// ROUTE-2.

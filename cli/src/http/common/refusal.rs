@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderName, HeaderValue, Response, StatusCode};
-use cairnlog_replication::frontend::{ChunkError, MemoryExhausted, PermissionDenied};
+use cairnlog_replication::frontend::{ChunkError, MemoryExhausted, NODE_LAGS, PermissionDenied};
 use cairnlog_replication::{ClientError, ErrorKind, StreamError};
 use serde_json::{Value, json};
 
@@ -68,7 +68,7 @@ impl Refusal {
 
     /// This node has fewer records than the stream.
     pub(in crate::http) fn node_lags() -> Refusal {
-        Refusal::retry_later("this node does not have the records yet")
+        Refusal::retry_later(NODE_LAGS)
     }
 
     pub(in crate::http) fn with_header(
@@ -185,7 +185,9 @@ impl From<ClientError> for Refusal {
         let kind = error.kind();
         match error {
             ClientError::Stream(error) => error.into(),
-            // Other nodes run an older version, which ends when they are upgraded too.
+            ClientError::Retryable(why) if why.text == NODE_LAGS => Refusal::node_lags(),
+            // Other nodes run an older version, which ends when they are upgraded too. Only the
+            // text shows this: the protocol has no reason for it that older nodes would accept.
             ClientError::Final(why) if why.text.ends_with(": upgrade it") => {
                 Refusal::retry_later(why.text)
             }
@@ -248,6 +250,14 @@ mod tests {
         let message = refusal.message();
         assert!(message.len() < 2100, "{}", message.len());
         assert!(message.starts_with("offset: x€") && message.ends_with("€ is wrong"));
+    }
+
+    #[test]
+    fn a_lagging_node_has_one_message() {
+        let why = Why { reason: None, text: NODE_LAGS.to_owned() };
+        let refusal = Refusal::from(ClientError::Retryable(why));
+        assert_eq!(refusal.status, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(refusal.message(), "this node does not have the records yet");
     }
 
     /// A cluster may be in the middle of an upgrade.

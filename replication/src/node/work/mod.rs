@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use cairnlog_engine::streams::{ReplicaStreams, StreamChange, StreamError};
 use cairnlog_engine::{Epoch, Lsn};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::RequestError;
@@ -65,8 +66,29 @@ pub(crate) enum RecordCopies {
 #[derive(Debug)]
 pub(crate) struct Grant {
     pub(crate) claim: Claim,
-    /// The records of the claim. `None` with [`RecordCopies::Omit`].
-    pub(crate) records: Option<Vec<OwnedRecord>>,
+    /// `None` if the worker has to read the records itself.
+    pub(crate) records: Option<CopiedRecords>,
+}
+
+/// The records of a claim, and the permit that limits how many such copies exist.
+#[derive(Debug)]
+pub(crate) struct CopiedRecords {
+    records: Vec<OwnedRecord>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl CopiedRecords {
+    /// Releases the permit. From now on, the caller accounts for the memory.
+    pub(crate) fn into_records(self) -> Vec<OwnedRecord> {
+        self.records
+    }
+}
+
+/// The records that a consumer gets next from a stream.
+struct NextRecords {
+    claim: Claim,
+    /// Empty with [`RecordCopies::Omit`].
+    records: Vec<OwnedRecord>,
 }
 
 /// The claims of the epoch that this node leads, or has led last.
@@ -129,11 +151,12 @@ impl Log {
     }
 
     /// On the leader: gives the next records to a worker. `None` if there are none for `wait`.
+    /// The grant includes its records only if one of the `copy_permits` is free.
     pub(crate) async fn claim(
         self: &Arc<Self>,
         wanted: ClaimOptions,
         wait: Duration,
-        copies: RecordCopies,
+        copy_permits: Option<&Arc<Semaphore>>,
     ) -> Result<Option<Grant>, RequestError> {
         wanted.check_lengths().map_err(RequestError::Refused)?;
         if let Some(node) = self.site.peers.older_than(LOGS_VERSION) {
@@ -148,8 +171,10 @@ impl Log {
         loop {
             let attempt_lsn = self.committed_lsn();
             let options = Arc::clone(&wanted);
+            let permits = copy_permits.cloned();
             let attempt = self.with_claims(move |claims, streams, now_ms| {
-                grant(claims, streams, &options, copies, now_ms)
+                let copy_permit = permits.and_then(|permits| permits.try_acquire_owned().ok());
+                grant(claims, streams, &options, copy_permit, now_ms)
             });
             let granted = attempt.await?;
             if granted.is_some() || Instant::now() >= deadline || self.site.is_ending() {
@@ -221,12 +246,12 @@ impl Log {
     }
 }
 
-/// Gives the next records to a worker, if a stream has some.
+/// Gives the next records to a worker, if a stream has some. Copies them only with a permit.
 fn grant(
     claims: &mut Claims,
     streams: &ReplicaStreams,
     wanted: &ClaimOptions,
-    copies: RecordCopies,
+    copy_permit: Option<OwnedSemaphorePermit>,
     now_ms: u64,
 ) -> Result<Option<Grant>, StreamError> {
     let consumer = wanted.consumer.as_str();
@@ -241,17 +266,21 @@ fn grant(
             streams.with_work(consumer, (prefix, after), SEARCH_PAGE_STREAMS);
         SearchPage { streams, last_name }
     };
+    let copies = if copy_permit.is_some() { RecordCopies::Include } else { RecordCopies::Omit };
     // A claim comes from the last call of `read`, so these end up as its records.
-    let mut records = None;
+    let mut records = Vec::new();
     let read = |stream: &str, limit| -> Result<Option<Claim>, StreamError> {
+        // Frees the copies of a stream that was skipped because a worker holds its records.
+        records.clear();
         let Some(next) = next_records(streams, consumer, stream, limit, copies)? else {
             return Ok(None);
         };
         records = next.records;
         Ok(Some(next.claim))
     };
-    let claim = claims.take(wanted, now_ms, search, read)?;
-    Ok(claim.map(|claim| Grant { claim, records }))
+    let Some(claim) = claims.take(wanted, now_ms, search, read)? else { return Ok(None) };
+    let records = copy_permit.map(|permit| CopiedRecords { records, _permit: permit });
+    Ok(Some(Grant { claim, records }))
 }
 
 /// Whether the consumer has still to commit records of this claim. The position of the consumer
@@ -273,7 +302,7 @@ fn next_records(
     stream: &str,
     limit: u64,
     copies: RecordCopies,
-) -> Result<Option<Grant>, StreamError> {
+) -> Result<Option<NextRecords>, StreamError> {
     let (Ok(info), _) = streams.info(stream) else { return Ok(None) };
     let position = info.consumers.iter().find(|known| known.name == consumer);
     let first = info.next_of(consumer);
@@ -286,7 +315,7 @@ fn next_records(
         stream: info.name,
         ..Claim::default()
     };
-    let mut records = (copies == RecordCopies::Include).then(Vec::new);
+    let mut records = Vec::new();
 
     let mut reader = streams.read(stream, first)?;
     let mut bytes = 0;
@@ -312,7 +341,7 @@ fn next_records(
         }
         claim.to = next.sequence + 1;
         claim.last_lsn = next.record.lsn;
-        if let Some(records) = &mut records {
+        if copies == RecordCopies::Include {
             // A copy, because the record itself keeps its whole batch in memory.
             records.push(OwnedRecord {
                 sequence: next.sequence,
@@ -326,5 +355,5 @@ fn next_records(
     if claim.to == claim.first {
         return Ok(None);
     }
-    Ok(Some(Grant { claim, records }))
+    Ok(Some(NextRecords { claim, records }))
 }
