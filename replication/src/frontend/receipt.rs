@@ -46,8 +46,8 @@ pub struct Receipt {
     /// The time of all records of the append. For a retry, it is that of the first attempt. `None`
     /// if the append has changed nothing, and possibly at [`Ack::Buffered`].
     pub time_ms: Option<u64>,
-    /// When the stream of the first part was created, if that part has created it and has no
-    /// records.
+    /// When the stream of the append was created, if the append has one part, which has created
+    /// the stream and has no records.
     pub created_ms: Option<u64>,
     /// The number of the log that has the streams.
     pub log: u32,
@@ -123,12 +123,12 @@ impl NodeStreams {
             Some(time_ms) => Some(time_ms),
             None => Box::pin(lookup.of_append()).await,
         };
-        let created_ms = match appends.first() {
-            Some(first) if first.may_begin_streams() && first.record_bytes().is_empty() => {
-                Box::pin(lookup.in_first_record(TimeOf::Creation)).await
-            }
-            _ => None,
-        };
+        // The lookup of the time has waited for the copy already, unless it was not needed.
+        if appended.time_ms.is_some()
+            && let Some(lsn) = newest_older_tail(&appended)
+        {
+            Box::pin(lookup.wait_for_copy_of(lsn)).await;
+        }
 
         let mut parts = Vec::with_capacity(appended.places.len());
         for part in &appended.places {
@@ -145,6 +145,14 @@ impl NodeStreams {
             parts.push(PartReceipt { sequences: part.sequences.clone(), tail });
         }
 
+        // This is last, so that it takes no time from the lookups that every caller needs.
+        let created_ms = match appends {
+            [part] if part.may_begin_streams() && part.record_bytes().is_empty() => {
+                Box::pin(lookup.in_first_record(TimeOf::Creation)).await
+            }
+            _ => None,
+        };
+
         let AppendedToStreams { log, lsns, epoch, ack, .. } = appended;
         Ok(Receipt { parts, time_ms, created_ms, log, lsns, epoch, ack })
     }
@@ -157,6 +165,12 @@ impl NodeStreams {
     pub async fn time_at(&self, log: u32, lsn: Lsn) -> Result<Option<u64>, ClientError> {
         self.log(log)?.time_in_record(lsn, TimeOf::Append).await
     }
+}
+
+/// The newest LSN among the tails of the parts without records, whose times must be looked up.
+fn newest_older_tail(appended: &AppendedToStreams) -> Option<Lsn> {
+    let without_records = appended.places.iter().filter(|part| part.sequences.is_empty());
+    without_records.map(|part| part.last_lsn).filter(|lsn| *lsn != Lsn::NONE).max()
 }
 
 /// Reads the times for one receipt from the log. A failed or late read yields `None`.
@@ -188,6 +202,16 @@ impl TimeLookup<'_> {
             log.time_in_record(self.appended.lsns.start, time_of).await.ok()?
         };
         timeout_at(self.deadline, lookup).await.ok()?
+    }
+
+    /// If a follower cannot read this record from before the append yet, lets its copy catch up
+    /// with the append. That is cheaper than a read on another node.
+    async fn wait_for_copy_of(&self, lsn: Lsn) {
+        let Ok(log) = self.streams.log(self.appended.log) else { return };
+        let Ok(node) = log.node_even_if_stopping() else { return };
+        if local_log(&node, Need::Record(lsn)).is_none() && !self.appended.lsns.is_empty() {
+            let _ = timeout_at(self.deadline, log.wait_until_readable(self.appended)).await;
+        }
     }
 
     async fn of_last_record(&self, part: &StreamPlace) -> Option<u64> {

@@ -17,6 +17,7 @@ mod example;
 clocked_tests!(
     a_receipt_has_the_time_and_the_tails_on_every_node,
     the_leader_reports_the_time_to_a_follower,
+    only_an_append_of_one_part_has_a_time_of_creation,
     a_retry_gets_the_time_of_the_first_attempt,
     a_cursor_continues_after_its_last_record,
     a_claim_has_its_records_on_every_node,
@@ -101,6 +102,17 @@ async fn the_leader_reports_the_time_to_a_follower() {
     // This commits the record before it.
     append(&streams, "b", &[]).await;
     assert_eq!(times(&streams, "a").await, [receipt.time_ms]);
+}
+
+async fn only_an_append_of_one_part_has_a_time_of_creation() {
+    let folder = tempfile::tempdir().unwrap();
+    let servers = start_all(&electing(folder.path(), 1)).await;
+    let streams = servers[some_leader(&servers).await].streams();
+    assert!(append(&streams, "a", &[]).await.created_ms.is_some());
+
+    let parts = ["b", "c"].map(|name| StreamAppend::to(name).creating(StreamSettings::default()));
+    let receipt = streams.append_with_receipt(&parts, Ack::Quorum).await.unwrap();
+    assert_eq!(receipt.created_ms, None);
 }
 
 async fn a_retry_gets_the_time_of_the_first_attempt() {
