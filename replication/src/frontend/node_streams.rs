@@ -46,6 +46,18 @@ struct LogHandles {
     runtime: Handle,
 }
 
+/// Distinguishes the servers of a process. It is the address of the server's state, which is not
+/// reused while a [`NodeStreams`] of that server exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct ServerId(usize);
+
+#[cfg(test)]
+impl ServerId {
+    pub(super) fn for_test(number: usize) -> ServerId {
+        ServerId(number)
+    }
+}
+
 impl Server {
     /// The streams of the cluster, for a [front end](crate::frontend) in this process. Call this
     /// once, and clone the result.
@@ -101,6 +113,10 @@ impl NodeStreams {
         let Route::Remote(client) = route(&node, Need::Leadership) else { return Ok(None) };
         let Some(address) = node.status().leader_address else { return Ok(None) };
         client.status_of(&address).await.map(Some)
+    }
+
+    pub(super) fn server_id(&self) -> ServerId {
+        ServerId(self.0.process.as_ptr().addr())
     }
 
     pub(super) fn process(&self) -> Result<Arc<Process>, ClientError> {

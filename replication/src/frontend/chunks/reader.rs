@@ -290,6 +290,7 @@ impl<E: Encoder> ChunkReader<E> {
     /// Joins the read that other readers of the same chunk wait for, or starts it.
     fn join_shared_read(&mut self, request: ChunkRequest) -> SharedRead {
         let key = ReadKey {
+            server: self.streams.server_id(),
             log: self.info.log,
             stream_id: self.info.id,
             sequences: self.next_sequence()..request.end_sequence,

@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
 use super::{Chunk, Encoder, ReadLimits};
+use crate::frontend::node_streams::ServerId;
 
 /// Resolves to the next chunk with records, or to `None` if each reader has to read itself.
 type PendingChunk = BoxFuture<'static, Option<Arc<Chunk>>>;
@@ -35,6 +36,8 @@ type Registry<E> = HashMap<ReadKey<E>, WeakShared<PendingChunk>>;
 /// Everything that determines the content of a chunk. Readers with equal keys share a read.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(super) struct ReadKey<E> {
+    /// Several servers in a process may share their resources.
+    pub(super) server: ServerId,
     pub(super) log: u32,
     pub(super) stream_id: Lsn,
     /// The chunk begins at the start of this range, and ends within it.
@@ -111,6 +114,7 @@ mod tests {
 
     fn key(from: u64, encoder: Format) -> ReadKey<Format> {
         ReadKey {
+            server: ServerId::for_test(1),
             log: 1,
             stream_id: Lsn::new(1),
             sequences: from..u64::MAX,
@@ -127,6 +131,8 @@ mod tests {
         assert!(first.ptr_eq(&reads.clone().join_or_start(key(7, Format(1)), pending)));
         assert!(!first.ptr_eq(&reads.join_or_start(key(8, Format(1)), pending)));
         assert!(!first.ptr_eq(&reads.join_or_start(key(7, Format(2)), pending)));
+        let of_other_server = ReadKey { server: ServerId::for_test(2), ..key(7, Format(1)) };
+        assert!(!first.ptr_eq(&reads.join_or_start(of_other_server, pending)));
     }
 
     /// SHARED-1.
