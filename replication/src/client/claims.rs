@@ -208,13 +208,19 @@ impl Client {
     pub async fn keep_claim(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
         claim.check_lengths().map_err(ClientError::Stream)?;
         match self.logs {
-            Some(_) => self.of_stream(&claim.stream).await?.keep_claim_in_this_log(claim, seconds).await,
+            Some(_) => {
+                self.of_stream(&claim.stream).await?.keep_claim_in_this_log(claim, seconds).await
+            }
             None => self.keep_claim_in_this_log(claim, seconds).await,
         }
     }
 
     /// Renews or releases a claim in the log of this client.
-    pub(crate) async fn keep_claim_in_this_log(&self, claim: &Claim, seconds: u64) -> Result<bool, ClientError> {
+    pub(crate) async fn keep_claim_in_this_log(
+        &self,
+        claim: &Claim,
+        seconds: u64,
+    ) -> Result<bool, ClientError> {
         let request = ClaimRequest::RenewClaim { held: claim.clone().into(), seconds };
         match self.request_about_claims(&request).await? {
             ClaimResponse::Supported(is_kept) => Ok(is_kept),

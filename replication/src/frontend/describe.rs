@@ -14,7 +14,9 @@ use cairnlog_engine::streams::{StreamError, StreamInfo, StreamUse};
 use super::NodeStreams;
 use super::log_handle::{LogHandle, request_permit};
 use super::node_streams::search_log_of;
-use super::route::{LocalRetry, Need, Route, local_log, missing_as_deleted, route, with_time_limit};
+use super::route::{
+    LocalRetry, Need, Route, local_log, missing_as_deleted, route, with_time_limit,
+};
 use crate::client::error::ClientError;
 use crate::client::logs::numbers_below;
 use crate::node::error::RequestError;
@@ -189,10 +191,10 @@ async fn describe_on_leader(
 ) -> Result<StreamInfo, ClientError> {
     let mut retry = LocalRetry::start();
     let client = loop {
-            let log = match route(node, Need::Leadership) {
-                Route::Local(log) => log,
-                Route::Remote(client) => break client,
-            };
+        let log = match route(node, Need::Leadership) {
+            Route::Local(log) => log,
+            Route::Remote(client) => break client,
+        };
         let attempt = log.describe_stream(stream, kind).await;
         if let Some(result) = retry.conclude(log, attempt).await {
             return result;

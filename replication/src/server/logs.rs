@@ -34,7 +34,7 @@ use super::{Process, ServerError};
 use crate::events::queue::EventSink;
 use crate::node::config::Coordination;
 use crate::node::opening::{FailureReporter, NodeTask, Opening, open_if_there};
-use crate::node::{Host, CommittedLogs, LocalNode, Log, UNKNOWN_BYTES};
+use crate::node::{CommittedLogs, Host, LocalNode, Log, UNKNOWN_BYTES};
 use crate::status::report::{LogStatus, Role};
 
 /// Interval between two checks of the logs, if there are several.

@@ -18,8 +18,8 @@ use crate::client::error::ClientError;
 use crate::client::handle::Client;
 use crate::client::leader_watch::{LeaderChange, LeaderSource};
 use crate::client::options::ClientConfig;
-use crate::node::{CommittedLogs, LocalNode};
 use crate::node::other_nodes::{OtherNodes, RemoteError, Reply};
+use crate::node::{CommittedLogs, LocalNode};
 use crate::wire::claims::ClaimsPage;
 use crate::wire::streams::StreamRequest;
 
@@ -102,7 +102,8 @@ impl LocalNode {
         client_config.log = self.site.log_number();
 
         // A witness has no log, so its client has to find the leader itself.
-        let leader_source = if config.is_witness() { LeaderSource::OtherServers } else { LeaderSource::OwnNode };
+        let leader_source =
+            if config.is_witness() { LeaderSource::OtherServers } else { LeaderSource::OwnNode };
         let client = Client::of_endpoint(client_config, self.site.endpoint.clone(), leader_source);
         let mut leader_task = JoinSet::new();
         if leader_source == LeaderSource::OwnNode {

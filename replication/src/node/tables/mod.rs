@@ -211,7 +211,8 @@ fn open_streams(log: &Log) -> Result<&ReplicaStreams, StreamError> {
 /// Tells the process which logs the cluster has, according to this log.
 fn publish_list_of_logs(log: &Log, streams: &ReplicaStreams) {
     let list = streams.logs();
-    let CommittedLogs { list: published_list, is_newest: was_newest } = log.site.logs.borrow().clone();
+    let CommittedLogs { list: published_list, is_newest: was_newest } =
+        log.site.logs.borrow().clone();
     let is_same_list = list == published_list;
     // `has_newest_logs` may wait for the disk. Once it is true for a list, it stays true.
     if list.version > 0 && is_same_list && was_newest {
