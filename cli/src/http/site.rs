@@ -15,9 +15,9 @@ use axum::http::{Method, Request, Response, StatusCode, Version};
 use axum::routing::{MethodFilter, MethodRouter, on};
 use cairnlog_replication::events::EventSender;
 use cairnlog_replication::frontend::{
-    AccessPolicy, Caller, NodeStreams, Permission, Resources, TokenFileError,
+    AccessPolicy, Caller, NodeStreams, Permission, Resources, TokenFileError, https_settings,
 };
-use cairnlog_replication::{Event, EventKind, https_settings};
+use cairnlog_replication::{Event, EventKind};
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
