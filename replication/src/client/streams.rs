@@ -3,6 +3,7 @@
 //!
 //! Bounds: those of a frame.
 
+use std::fmt;
 use std::ops::Range;
 
 use cairnlog_engine::streams::{
@@ -31,7 +32,7 @@ use crate::{Epoch, LsnRange};
 const SEQUENCES_PER_APPEND: usize = 1;
 
 /// The result of an append to streams.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 #[non_exhaustive]
 pub struct AppendedToStreams {
     /// For each part, the position of its records in the stream.
@@ -48,7 +49,37 @@ pub struct AppendedToStreams {
     #[doc(hidden)]
     pub log: u32,
     /// When the records were appended, in milliseconds since 1970, if the leader has reported it.
+    /// Programs cannot see this field, so `PartialEq` and `Debug` ignore it.
     pub(crate) time_ms: Option<u64>,
+}
+
+impl PartialEq for AppendedToStreams {
+    fn eq(&self, other: &AppendedToStreams) -> bool {
+        let AppendedToStreams { places, lsns, epoch, ack, replicas, log, time_ms: _ } = self;
+        *places == other.places
+            && *lsns == other.lsns
+            && *epoch == other.epoch
+            && *ack == other.ack
+            && *replicas == other.replicas
+            && *log == other.log
+    }
+}
+
+impl Eq for AppendedToStreams {}
+
+impl fmt::Debug for AppendedToStreams {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let AppendedToStreams { places, lsns, epoch, ack, replicas, log, time_ms: _ } = self;
+        formatter
+            .debug_struct("AppendedToStreams")
+            .field("places", places)
+            .field("lsns", lsns)
+            .field("epoch", epoch)
+            .field("ack", ack)
+            .field("replicas", replicas)
+            .field("log", log)
+            .finish()
+    }
 }
 
 impl Client {
@@ -362,4 +393,27 @@ fn decode_timed_appended(
 pub(crate) fn appended_of(response: Response) -> Result<AppendedToStreams, ClientError> {
     let response = check_response(response)?;
     Ok(decode_appended(response)?.appended)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Lsn;
+
+    #[test]
+    fn the_time_of_an_append_is_neither_compared_nor_shown() {
+        let plain = AppendedToStreams {
+            places: Vec::new(),
+            lsns: Lsn::new(1)..Lsn::new(2),
+            epoch: Epoch::new(1),
+            ack: Ack::Quorum,
+            replicas: Vec::new(),
+            log: 0,
+            time_ms: None,
+        };
+        let timed = AppendedToStreams { time_ms: Some(7), ..plain.clone() };
+        assert_eq!(timed, plain);
+        assert_eq!(format!("{timed:?}"), format!("{plain:?}"));
+        assert_ne!(AppendedToStreams { log: 2, ..timed }, plain);
+    }
 }
