@@ -82,6 +82,8 @@ pub(super) struct Lane {
     /// The rest of the last received group.
     ready: FrameGroup,
     tasks: JoinSet<()>,
+    /// The protocol version of the server. Another connection to its address may reach another one.
+    version: u8,
 }
 
 /// The end of a [`Lane`] that faces the network.
@@ -92,7 +94,7 @@ pub(super) struct NetworkEnd {
 }
 
 impl Lane {
-    pub(super) fn pair() -> (Lane, NetworkEnd) {
+    pub(super) fn pair(version: u8) -> (Lane, NetworkEnd) {
         let (request_sender, request_receiver) = mpsc::unbounded_channel();
         let (response_sender, response_receiver) = mpsc::channel(GROUPS_MAX);
         let lane = Lane {
@@ -100,8 +102,14 @@ impl Lane {
             responses: response_receiver,
             ready: VecDeque::new(),
             tasks: JoinSet::new(),
+            version,
         };
         (lane, NetworkEnd { requests: request_receiver, responses: response_sender })
+    }
+
+    /// The protocol version of the server at the other end.
+    pub(super) fn version(&self) -> u8 {
+        self.version
     }
 
     /// Queues a frame, with its length prefix. If the lane is broken, [`Lane::receive`] reports it.
@@ -130,9 +138,9 @@ impl Lane {
         self.ready.pop_front()
     }
 
-    fn from_transport(lane: transport::Lane) -> Lane {
+    fn from_transport(lane: transport::Lane, version: u8) -> Lane {
         let (sender, receiver) = lane.split();
-        let (mut lane, network_end) = Lane::pair();
+        let (mut lane, network_end) = Lane::pair(version);
         lane.tasks.spawn(forward_requests(network_end.requests, sender));
         lane.tasks.spawn(forward_responses(receiver, network_end.responses));
         lane
@@ -236,7 +244,7 @@ impl Link for ClientConnection {
     fn open(&self) -> BoxFuture<'_, Result<Lane, String>> {
         Box::pin(async move {
             let lane = ClientConnection::open(self).await.map_err(|error| error.to_string())?;
-            Ok(Lane::from_transport(lane))
+            Ok(Lane::from_transport(lane, ClientConnection::version(self)))
         })
     }
 

@@ -399,6 +399,28 @@ pub(crate) fn appended_of(response: Response) -> Result<AppendedToStreams, Clien
 mod tests {
     use super::*;
     use crate::Lsn;
+    use crate::client::cluster::Cluster;
+    use crate::client::net::Lane;
+    use crate::client::options::ClientConfig;
+    use crate::client::test_cluster::Fake;
+    use crate::wire::timed::{TIMED_VERSION, requests_time};
+
+    /// The connection that the client has for an address may have replaced that of the lane.
+    #[tokio::test(start_paused = true)]
+    async fn the_lane_decides_whether_the_time_is_requested() {
+        let cluster = Cluster::new(ClientConfig::new(["a"]), Box::new(Fake::new()));
+        for version in [TIMED_VERSION - 1, TIMED_VERSION] {
+            let append = StreamAppend::to("orders").record("a pear");
+            let mut frame = encode_appends(Ack::Quorum, None, &[append]).expect("it is valid");
+            request_time(&mut frame);
+
+            let (lane, mut network) = Lane::pair(version);
+            let response = cluster.request_on_lane(lane, "a", frame, cluster.deadline()).await;
+            assert!(response.is_err(), "nobody responds");
+            let sent = network.requests.try_recv().expect("the request was sent");
+            assert_eq!(requests_time(&sent), version == TIMED_VERSION);
+        }
+    }
 
     #[test]
     fn the_time_of_an_append_is_neither_compared_nor_shown() {

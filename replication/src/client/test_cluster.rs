@@ -178,7 +178,7 @@ impl Link for Node {
             if !self.fake.read(|world| world.up.contains(&self.address)) {
                 return Err("it went away".to_owned());
             }
-            let (lane, network_end) = Lane::pair();
+            let (lane, network_end) = Lane::pair(self.version());
             tokio::spawn(self.clone().serve(network_end.requests, network_end.responses));
             Ok(lane)
         })

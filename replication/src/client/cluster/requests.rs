@@ -62,7 +62,7 @@ impl Cluster {
         mut frame: Vec<u8>,
         deadline: Instant,
     ) -> Result<Response, ClientError> {
-        if requests_time(&frame) && !self.supports(address, TIMED_VERSION) {
+        if requests_time(&frame) && lane.version() < TIMED_VERSION {
             take_time_request(&mut frame[LENGTH_BYTES..]);
         }
         self.check_version(address, &frame)?;
@@ -129,11 +129,6 @@ impl Cluster {
             };
             self.pause(route, error, &mut deadline).await?;
         }
-    }
-
-    /// Whether the server at this address is connected, and has at least this protocol version.
-    fn supports(&self, address: &str, version: u8) -> bool {
-        self.state.lock().links.get(address).is_some_and(|link| link.version() >= version)
     }
 
     /// Checks that a server supports this request. An older server would close the connection.
