@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::NodeStreams;
 use super::horizon::Horizon;
-use super::route::{Need, Route, local_log, route, with_time_limit};
+use super::route::{Need, local_log, with_time_limit};
 use crate::client::error::{ClientError, ErrorKind};
 use crate::client::handle::Client;
 use crate::client::logs::numbers_below;
@@ -265,7 +265,7 @@ impl PrefixReader {
 
         let need = Need::RecordsBefore(self.horizon.lsn_of(number));
         let scanned = async {
-            if let Route::Local(copy) = route(&node, need) {
+            if let Some(copy) = local_log(&node, need) {
                 let permit = Arc::clone(&log.read_permits).acquire_owned().await;
                 if let Some(scanned) = copy.scan(scan.clone(), log.lineage(), permit).await? {
                     return Ok(scanned);
