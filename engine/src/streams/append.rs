@@ -1,13 +1,31 @@
 //! Atomic appends to one stream or several.
 //!
-//! Owns [`StreamAppend`], the request of a caller. An append passes through these modules:
+//! [`StreamAppend`] is the caller's request for one stream. An append passes through these modules:
 //!
-//! 1. `prepare` looks up what needs the disk, before the table of streams is locked.
+//! 1. `prepare` does the lookups that need disk I/O, before the table of streams is locked.
 //! 2. `duplicates` recognizes the retry of an idempotent append.
 //! 3. `planner` checks the `conditions`, and builds a `plan`: the records to append, and their
 //!    effect on the table.
 //! 4. `submit` assigns LSNs to those records, and applies the plan to the table.
 //! 5. `outcome` reconstructs the response from the log, if the client retries later.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *part* is the portion of an atomic append that addresses one stream.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
+//!   the name is reused or the log is restored.
+//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
+//!   previous one, which fences stale writers.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 
 mod conditions;
 mod duplicates;
@@ -50,7 +68,7 @@ pub struct StreamAppend<'a> {
     /// The id that the stream must have. Another stream may have taken over the name.
     #[serde(skip_serializing_if = "Option::is_none")]
     stream_id: Option<Lsn>,
-    /// Like `stream_id`, but also identifies the lineage of the log.
+    /// Like `stream_id`, but also detects that the log was restored since the claim was made.
     #[serde(skip_serializing_if = "Option::is_none")]
     claim_id: Option<Cow<'a, str>>,
     /// The sequence number that the first record must get.
@@ -78,7 +96,8 @@ struct BranchPoint<'a> {
     /// The first sequence number that is not inherited. `None` for the end of the source.
     #[serde(skip_serializing_if = "Option::is_none")]
     sequence: Option<u64>,
-    /// Bytes of the next record of the source that the first record of the branch repeats.
+    /// If the branch point lies inside a record of the source, the number of leading bytes of that
+    /// record that are copied into the first record of the branch.
     copied_bytes: u64,
     /// The LSN of the last inherited record. Set by [`StreamAppend::prepare`].
     #[serde(skip)]
@@ -249,8 +268,8 @@ impl<'a> StreamAppend<'a> {
         self
     }
 
-    /// Branches off only if the source has this id. Notes that the first record repeats this many
-    /// bytes of the next record of the source.
+    /// Branches off only if the source has this id. `copied_bytes` records how many bytes of the
+    /// source's next record were copied into the first record of the branch.
     #[doc(hidden)]
     pub fn branching_exactly(mut self, source_id: Lsn, copied_bytes: u64) -> StreamAppend<'a> {
         if let Some(point) = &mut self.branch {
@@ -299,8 +318,8 @@ impl<'a> StreamAppend<'a> {
         self.with(Change::Produce(Request { producer: Cow::Borrowed(producer), epoch, number }))
     }
 
-    /// Stores that a consumer of the stream, or of the log, has processed all records before
-    /// `next`.
+    /// Commits the position of a consumer of the stream, or of the log: the consumer has processed
+    /// all records before `next`.
     pub fn committing(self, consumer: &'a str, next: u64) -> StreamAppend<'a> {
         self.with(Change::Commit(Cow::Borrowed(consumer), Some(next)))
     }
@@ -310,8 +329,8 @@ impl<'a> StreamAppend<'a> {
         self.with(Change::Advance(Cow::Borrowed(consumer), next))
     }
 
-    /// Stores that a consumer of the stream has processed the records of this range, but only if
-    /// its position is the start of the range. So if two workers process the same records, one of
+    /// Moves a consumer of the stream to the end of the range, but only if its position is the
+    /// start of the range (compare-and-set). So if two workers process the same records, one of
     /// them is refused. An end of 0 removes the consumer.
     pub fn committing_from(self, consumer: &'a str, range: Range<u64>) -> StreamAppend<'a> {
         self.with(Change::CommitFrom(Cow::Borrowed(consumer), range))

@@ -1,12 +1,19 @@
-//! The background work for the streams of a directory: writes the index, removes what has expired,
-//! and takes checkpoints of the table.
+//! The background work of a standalone (not replicated) log with streams: writes the index, removes
+//! what has expired, and takes checkpoints of the table.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
 //!
 //! Crash: the next open replays the log from the last checkpoint, and indexes it from the end of
 //! the last index file.
 //! Bounds: one checkpoint for each [`CHECKPOINT_BYTES`] of the log. Checkpoints take at most
-//! 1/[`TIME_SHARE_DIVISOR`] of the time.
-//! Threads: one of its own, if the log has threads. Otherwise the thread that appends does the
-//! work.
+//! 1/[`PAUSE_FACTOR`] of the time.
+//! Threads: one background thread, if the log has threads. Otherwise the thread that appends does
+//! the work.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,10 +31,11 @@ use crate::sync::thread::{self, JoinHandle};
 
 /// A checkpoint is due after this many bytes of batches. An open replays at most that much.
 const CHECKPOINT_BYTES: u64 = 16 << 20;
-/// Checkpoints take at most one part in this many of the time.
-const TIME_SHARE_DIVISOR: u64 = 20;
-/// The shortest time between a checkpoint and a further one that retention waits for.
-const NEEDED_PAUSE_MS: u64 = 1000;
+/// The pause after a checkpoint is this many times as long as the checkpoint took.
+const PAUSE_FACTOR: u64 = 20;
+/// The minimum pause before an extra checkpoint, which is taken because retention cannot drop a
+/// segment without it.
+const EXTRA_CHECKPOINT_PAUSE_MS: u64 = 1000;
 /// The time between two rounds of work. It is short, so that new batches are still in memory.
 const ROUND_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -43,7 +51,8 @@ pub(super) struct Background {
 struct Work {
     streams: Arc<ReplicaStreams>,
     schedule: Mutex<CheckpointSchedule>,
-    /// Paces the checkpoints before the newest one. Locked while `schedule` is.
+    /// Paces the checkpoints that are written for an LSN before the newest checkpoint (see
+    /// `earlier_checkpoint`). Locked only while `schedule` is locked.
     earlier_schedule: Mutex<CheckpointSchedule>,
     signal: Signal,
     is_stopping: AtomicBool,
@@ -53,14 +62,8 @@ impl Background {
     pub(super) fn start(streams: &Arc<ReplicaStreams>) -> Result<Background, IoFailure> {
         let work = Arc::new(Work {
             streams: Arc::clone(streams),
-            schedule: Mutex::new(CheckpointSchedule::by_bytes(
-                CHECKPOINT_BYTES,
-                TIME_SHARE_DIVISOR,
-            )),
-            earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(
-                u64::MAX,
-                TIME_SHARE_DIVISOR,
-            )),
+            schedule: Mutex::new(CheckpointSchedule::by_bytes(CHECKPOINT_BYTES, PAUSE_FACTOR)),
+            earlier_schedule: Mutex::new(CheckpointSchedule::by_bytes(u64::MAX, PAUSE_FACTOR)),
             signal: Signal::default(),
             is_stopping: AtomicBool::new(false),
         });
@@ -78,7 +81,7 @@ impl Background {
     /// In a log without threads, runs one round of work in the calling thread.
     pub(super) fn run_inline_if_threadless(&self) {
         if !self.work.has_thread() {
-            self.work.round();
+            self.work.run_round();
         }
     }
 
@@ -91,7 +94,8 @@ impl Background {
     /// Stops the work, after a last index file and checkpoint. Later calls do nothing.
     pub(super) fn stop(&self) {
         if !self.work.streams.log.shared().process.is_current() {
-            // A forked child does not have the thread, so it must not use or drop the handle.
+            // The thread does not exist in a child process after `fork()`, so the child must
+            // neither join nor drop the handle.
             if let Some(mut thread) = self.thread.try_lock() {
                 std::mem::forget(thread.take());
             }
@@ -102,11 +106,11 @@ impl Background {
         self.work.signal.raise();
         match thread.take() {
             // The background thread has dropped the last clone of the log, in a waker that it
-            // called.
-            // It cannot join itself.
+            // called. It cannot join itself.
             Some(thread) if thread.thread().id() == thread::current().id() => {}
             // A panic of the thread was already reported, and the next open repeats its work.
             Some(thread) => drop(thread.join()),
+            // An earlier call has already done the final work.
             None if was_stopping || self.work.has_thread() => {}
             None => self.work.finish(),
         }
@@ -126,7 +130,7 @@ impl Work {
 
     fn run(&self) {
         while !self.is_stopping.load(Ordering::SeqCst) {
-            self.round();
+            self.run_round();
             self.signal.wait_timeout(ROUND_INTERVAL);
             self.signal.take();
         }
@@ -142,7 +146,7 @@ impl Work {
 
     /// Does the work that is due. Errors are ignored: they come from the disk, the log reports them
     /// to appenders, and the next round retries.
-    fn round(&self) {
+    fn run_round(&self) {
         let _ = self.streams.update_index(IndexFlush::WhenDue);
 
         let bytes = self.batch_bytes();
@@ -151,17 +155,21 @@ impl Work {
         schedule.set_interval(self.streams.drop_dead());
         if schedule.due_in_ms(bytes, now_ms) == Some(0) {
             let _ = self.checkpoint(&mut schedule);
-        } else if schedule.pause_ms(NEEDED_PAUSE_MS, now_ms) == 0 {
-            let _ = self.take_needed_checkpoint(&mut schedule);
+        } else if schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, now_ms) == 0 {
+            let _ = self.checkpoint_for_retention(&mut schedule);
         }
         drop(schedule);
-        let _ = self.remove_due();
+        let _ = self.enforce_stream_limits();
     }
 
     /// Takes a checkpoint that retention waits for, if there is one.
-    fn take_needed_checkpoint(&self, schedule: &mut CheckpointSchedule) -> Result<(), StreamError> {
+    fn checkpoint_for_retention(
+        &self,
+        schedule: &mut CheckpointSchedule,
+    ) -> Result<(), StreamError> {
         if self.streams.log.needs_checkpoint() {
-            // The newest records may belong to no stream.
+            // Records that belong to no stream bypass the table, so advance the table past them
+            // first.
             self.streams.follow()?;
             return self.checkpoint(schedule);
         }
@@ -169,7 +177,7 @@ impl Work {
         let shared = self.streams.log.shared();
         let begun_ms = shared.disk.elapsed_ms();
         let mut earlier_schedule = self.earlier_schedule.lock();
-        if earlier_schedule.pause_ms(NEEDED_PAUSE_MS, begun_ms) > 0 {
+        if earlier_schedule.pause_ms(EXTRA_CHECKPOINT_PAUSE_MS, begun_ms) > 0 {
             return Ok(());
         }
         let Some(lsn) = self.streams.needs_earlier_checkpoint() else { return Ok(()) };
@@ -181,7 +189,7 @@ impl Work {
     }
 
     /// Appends the trims and deletions that the settings of streams require.
-    fn remove_due(&self) -> Result<(), StreamError> {
+    fn enforce_stream_limits(&self) -> Result<(), StreamError> {
         let refusals = self.refusals();
         let operations = self.streams.due()?;
         for operation in &operations {
@@ -194,8 +202,9 @@ impl Work {
         Ok(())
     }
 
-    /// The number of the log's refusals so far. A sync that is given this number fails if the log
-    /// has refused records since, and leaves the error for dropped records to the user's own sync.
+    /// The number of the log's refusals so far. A sync that is given this number fails if there was
+    /// a later refusal. It does not consume the error about discarded records, which the user's own
+    /// sync must still report.
     fn refusals(&self) -> u64 {
         self.streams.log.shared().lock_state().refusal_count()
     }

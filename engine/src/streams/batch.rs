@@ -1,4 +1,11 @@
 //! Finds the records of streams inside one batch. Performs no I/O.
+//!
+//! Terms:
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - The *id* of a stream is the LSN of the record that created the stream.
 
 use std::ops::Range;
 
@@ -36,7 +43,8 @@ pub(super) fn stream_bytes(header: &BatchHeader, batch: &[u8], runs: &[ProducerR
         return 0;
     }
     if count == u64::from(header.record_count) {
-        // All records count, so the header has enough information.
+        // All records count, so the total follows from the header: the payload without the length
+        // prefixes and the runs.
         let prefix_bytes = count * to_u64(RECORD_PREFIX_BYTES);
         let run_bytes = u64::from(header.producer_run_count) * to_u64(ProducerRun::BYTES);
         return u64::from(header.payload_bytes).saturating_sub(prefix_bytes + run_bytes);

@@ -1,5 +1,12 @@
 //! Reports which streams the committed records have changed, so that a server can wake the readers
 //! that wait for them.
+//!
+//! Terms:
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - The *id* of a stream is the LSN of the record that created the stream.
 
 use super::batch::record_ranges;
 use super::error::StreamError;
@@ -17,7 +24,7 @@ const SCAN_BYTES_MAX: usize = 16 << 20;
 /// A change that readers of a stream wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamChange<'a> {
-    /// The stream with this id got records.
+    /// Records were appended to the stream with this id.
     Records(Lsn),
     /// The stream with this name was closed or deleted.
     Ended(&'a str),

@@ -1,6 +1,12 @@
 //! Saves the current table of streams to a checkpoint, while appends continue.
 //!
-//! `table::encoding` owns the bytes. The caller owns the checkpoint file.
+//! `table::encoding` defines the format. The caller creates the checkpoint file.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
 
 use std::io::{self, BufRead, Write};
 
@@ -15,7 +21,7 @@ const STREAMS_PER_CHUNK: u32 = 1024;
 
 impl ReplicaStreams {
     /// Takes a snapshot of the table for a checkpoint. Write it once all records below its LSN are
-    /// committed, and only if [`ReplicaStreams::may_save`] agrees.
+    /// committed, and only if [`ReplicaStreams::may_save`] returns true.
     #[must_use]
     pub fn begin_saving(&self) -> SavedStreams<'_> {
         let mut live = self.streams.lock();

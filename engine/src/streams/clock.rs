@@ -1,10 +1,11 @@
 //! Decides how far the wall clock is trusted when streams and their records expire.
 //!
 //! A state machine without I/O: the caller reads the clocks. When the wall clock jumps ahead, it
-//! may be wrong, or the machine was suspended, and the two cases look the same. So the time since
-//! any moment counts as at most one hour plus twice the time for which the process has run since.
-//! An interval that began before a jump is measured by a clock that catches up slowly. An interval
-//! that begins after the jump is measured by a new clock, so that a lease still ends on time.
+//! may be wrong, or the machine was suspended, and the two cases look the same. To avoid expiring
+//! data early, the measured length of an interval is therefore capped: at twice the time that has
+//! passed on the monotonic clock, plus one hour. An interval that began before a jump is measured
+//! by a clock that catches up slowly. An interval that begins after the jump is measured by a new
+//! clock, so that a lease still ends on time.
 //!
 //! Bounds: [`JUMPS_MAX`] jumps are remembered. An interval that began after a forgotten jump is
 //! measured as if it began before that jump.
@@ -13,8 +14,10 @@ use crate::Lsn;
 
 /// A wall clock may jump ahead by this much before it is not trusted.
 const CLOCK_JUMP_MAX_MS: u64 = 3600 * 1000;
+/// The maximum number of jumps that are remembered.
 const JUMPS_MAX: usize = 32;
-/// The two clocks of a reading are read one after the other, and a thread may pause in between.
+/// The margin for the error of a reading. The wall clock and the monotonic clock are read one after
+/// the other, and the thread may be descheduled in between.
 const READING_ERROR_MS: u64 = 60_000;
 
 /// The clocks at one moment.
@@ -41,7 +44,7 @@ impl SteadyClock {
         self.time_ms = wall_ms.clamp(self.time_ms, limit_ms);
     }
 
-    /// The latest time that this clock accepts from the wall clock.
+    /// The latest wall-clock time that is still trusted. A later time counts as a jump.
     fn limit_ms(self) -> u64 {
         self.time_ms.saturating_add(CLOCK_JUMP_MAX_MS)
     }
@@ -80,17 +83,20 @@ pub(super) struct TrustedClock {
 }
 
 impl TrustedClock {
-    /// The log is served from the next reading on. Earlier jumps still count.
+    /// Restarts [`TrustedClock::served_ms`] at the next reading. Earlier jumps are still
+    /// remembered.
     pub(super) fn begin_serving(&mut self) {
         self.serving_since_ms = None;
     }
 
+    /// Advances all clocks to `reading`, and detects a new jump.
     pub(super) fn handle_reading(&mut self, reading: ClockReading) {
         let last = self.last.unwrap_or(reading);
         // Another thread may have read the clocks later, and got here first.
         let Some(passed_ms) = reading.elapsed_ms.checked_sub(last.elapsed_ms) else { return };
         if self.last.is_none() {
-            // A wall clock that is behind for a moment does not hold this one back.
+            // Start no earlier than the newest record, in case the wall clock is temporarily
+            // behind.
             self.steady.time_ms = reading.wall_ms.max(reading.newest_ms);
         }
         if self.serving_since_ms.is_none() || reading.newest_ms != last.newest_ms {
@@ -134,10 +140,11 @@ impl TrustedClock {
         elapsed_ms.saturating_sub(self.serving_since_ms.unwrap_or(elapsed_ms))
     }
 
-    /// Whether a deadline has passed that the record with this LSN has set.
+    /// Whether a deadline has passed. `set_lsn` is the record that set the deadline.
     pub(super) fn has_passed(&self, deadline_ms: u64, set_lsn: Lsn) -> bool {
-        // The LSN of a jump is only a lower bound. But no deadline in the past can be set, so one
-        // that the jump has skipped is older than the jump.
+        // Find the last jump before the deadline was set. The LSN alone cannot decide that, because
+        // `from_lsn` is only a lower bound. But deadlines in the past are rejected, so a deadline
+        // that lies before the target of a jump must have been set before that jump.
         let preceding_jump =
             self.jumps.iter().rfind(|jump| jump.from_lsn <= set_lsn && jump.from_ms < deadline_ms);
         let clock = preceding_jump.map_or(self.steady, |jump| jump.clock);

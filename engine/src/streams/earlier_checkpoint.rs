@@ -2,6 +2,10 @@
 //! precedes the newest one. `log::retention::needed_checkpoints` explains why a log with few
 //! appends needs such checkpoints.
 //!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//!
 //! Invariants, with tests in tests/streams/quiet.rs
 //!  EARLIER-1. Such a checkpoint equals one that was taken at that moment.
 //!     Test: `an_earlier_checkpoint_has_the_earlier_streams`.
@@ -22,7 +26,8 @@ use crate::checkpoint::CheckpointReader;
 use crate::format::checkpoint::Kind;
 
 impl ReplicaStreams {
-    /// The LSN of a checkpoint to write, or to write again, with [`ReplicaStreams::table_at`].
+    /// The LSN at which a checkpoint has to be written or rewritten, if there is one. Build its
+    /// content with [`ReplicaStreams::table_at`].
     #[must_use]
     pub fn needs_earlier_checkpoint(&self) -> Option<Lsn> {
         self.log.needs_earlier_checkpoint().or_else(|| self.checkpoint_with_dropped_names())
@@ -48,9 +53,9 @@ impl ReplicaStreams {
     /// The LSN of a checkpoint that must be rewritten, because it has names of streams that were
     /// deleted in a dropped segment.
     ///
-    /// A checkpoint has the names that were deleted in its segment, and is normally removed with
-    /// that segment. Only a checkpoint after the last record of the segment outlives it. That one
-    /// is then at the start of the log.
+    /// A checkpoint lists the names of the streams that were deleted in its segment, and is
+    /// normally removed with that segment. The exception is a checkpoint at the very end of the
+    /// segment: it survives, and its LSN is then the first LSN of the log.
     fn checkpoint_with_dropped_names(&self) -> Option<Lsn> {
         let shared = self.log.shared();
         let first_lsn = self.streams.view().first_lsn();

@@ -1,4 +1,16 @@
 //! Why an operation on streams failed.
+//!
+//! Terms:
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
+//!   the name is reused or the log is restored.
+//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
+//!   previous one, which fences stale writers.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
 
 use std::fmt;
 use std::ops::Range;
@@ -25,13 +37,13 @@ impl fmt::Display for Quoted<'_> {
     }
 }
 
-/// Why an operation on a stream failed. The documentation of each variant has the next step.
+/// Why an operation on a stream failed. The documentation of each variant explains what to do next.
 #[derive(Clone, Debug, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum StreamError {
     /// The name is empty, has more than 1024 bytes, or contains control characters. Or it begins
-    /// with `__cairnlog/`, which new streams cannot. Choose another one.
+    /// with `__cairnlog/`, which is reserved. Choose another one.
     #[error(
         "{} is no name for a stream: it takes 1 to {NAME_BYTES_MAX} bytes without control characters, and cannot begin with \
          __cairnlog/",
@@ -44,7 +56,8 @@ pub enum StreamError {
     /// The stream was deleted. Its name can be used for a new one.
     #[error("the stream {0:?} was deleted: create it to use the name again")]
     Deleted(String),
-    /// The stream was deleted, as its settings say. Its name can be used for a new one.
+    /// The stream was deleted automatically, because it reached its deadline or idle limit. Its
+    /// name can be used for a new one.
     #[error("the stream {0:?} has expired: create it to use the name again")]
     Expired(String),
     /// The stream was deleted, but others that branch off it still have its records. Its name
@@ -155,7 +168,8 @@ pub enum StreamError {
     /// The stream, or the log, has the maximum number of consumers. Remove some.
     #[error("there are {0} consumers, and no place for another one: remove some")]
     TooManyConsumers(usize),
-    /// The consumer is already past the position. Another process may do its work: stop this one.
+    /// The consumer is already past the position. Another process may do its work: stop this
+    /// process.
     #[error("the consumer {consumer:?} has come to {position}, and does not go back to {next}")]
     Behind {
         /// The consumer.
@@ -168,7 +182,7 @@ pub enum StreamError {
     /// The stream has the maximum number of producers, and all were active in the last seven days.
     #[error("the stream has {0} producers, and takes no other for now")]
     TooManyProducers(usize),
-    /// Another process uses the name of this producer, with a later epoch. Stop this one.
+    /// Another process uses the name of this producer, with a later epoch. Stop this process.
     #[error("producer {producer:?} is in epoch {epoch}: another process continues its work")]
     Fenced {
         /// The producer.
@@ -194,7 +208,7 @@ pub enum StreamError {
         /// The allowed values.
         reason: String,
     },
-    /// The name belongs to another log. Nothing was stored. Send the request to that one.
+    /// The name belongs to another log. Nothing was stored. Send the request to that log.
     #[error("{name:?} is in log {log}")]
     InLog {
         /// The stream.
@@ -202,7 +216,7 @@ pub enum StreamError {
         /// The number of its log.
         log: u32,
     },
-    /// An append, or a branch and its source, would reach several logs.
+    /// An append, or a branch and its source, would span several logs.
     #[error("one append reaches one log: {0}. Nothing was stored")]
     SeveralLogs(String),
     /// The log was restored, truncated or promoted, and there may be a newer list of logs. Retry.
@@ -244,7 +258,7 @@ pub enum StreamError {
         /// The oldest record kept.
         first_lsn: Lsn,
     },
-    /// The log does not open.
+    /// The log could not be opened.
     #[error("{0}")]
     #[serde(skip)]
     Open(std::sync::Arc<OpenError>),

@@ -4,6 +4,16 @@
 //! Only the writer of the log decides, and it appends each decision as an operation. So all readers
 //! and replicas agree, whatever their clocks show.
 //!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - A *renewal* is an operation that restarts the idle timer of a stream.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *index* maps the records of each stream to the batches that contain them.
+//!
 //! Invariants
 //!  EXPIRY-1. If the clock jumps while the log is open, no record or stream expires more than an
 //!     hour early. What begins after the jump still expires on time (see `clock`).
@@ -36,8 +46,8 @@ const OUTAGE_GRACE_MS: u64 = 3600 * 1000;
 const SCAN_INTERVAL_MS: u64 = 1000;
 /// One scan finds at most this many operations.
 const OPERATIONS_MAX: usize = 1000;
-/// A stream that is read is renewed in the log at most this often during its idle limit. Only the
-/// leader knows about the reads between two renewals.
+/// Reads cause at most this many renewals of a stream within its idle limit. Only the leader knows
+/// about the reads between two renewals.
 const RENEWALS_PER_IDLE_LIMIT: u64 = 8;
 
 /// How a client uses a stream.
@@ -64,7 +74,8 @@ pub struct DueOperation {
 #[derive(Debug, Default)]
 pub(super) struct ExpiryState {
     clock: TrustedClock,
-    /// By stream id, the uses of streams with an idle limit since this replica leads.
+    /// By stream id, the last use of each stream with an idle limit, since this replica became the
+    /// leader.
     uses: HashMap<Lsn, LastUse>,
     /// Whether expiry was active at the last scan.
     is_active: bool,
@@ -97,12 +108,13 @@ impl ExpiryState {
         Some(self.clock.clone())
     }
 
-    /// The time since a stream was used. `None` if it was not used since this replica leads.
+    /// The time since a stream was used. `None` if it has not been used since this replica became
+    /// the leader.
     fn idle_ms(&self, stream_id: Lsn, now_ms: u64) -> Option<u64> {
         self.uses.get(&stream_id).map(|last_use| now_ms.saturating_sub(last_use.used_ms))
     }
 
-    /// Notes the use of a stream, and returns the operation to append for it: a deletion if the
+    /// Records the use of a stream, and returns the operation to append for it: a deletion if the
     /// stream has expired, or a renewal if the last one is too old.
     fn handle_use(
         &mut self,
@@ -155,12 +167,12 @@ impl ReplicaStreams {
     }
 
     /// Checks for a jump of the clock. Followers do so too, because they may lead later.
-    pub(super) fn note_time(&self) {
+    pub(super) fn detect_clock_jump(&self) {
         let reading = self.read_clocks();
         self.expiry.lock().clock.handle_reading(reading);
     }
 
-    /// Notes on a leader that a client uses a stream. Deletes the stream if it has expired, and
+    /// On a leader, records that a client uses a stream. Deletes the stream if it has expired, and
     /// renews it in the log if that is due. Returns whether an operation was appended.
     ///
     /// # Errors
@@ -172,11 +184,11 @@ impl ReplicaStreams {
         kind: StreamUse,
     ) -> Result<bool, StreamError> {
         let mut live = self.lock_as_leader(epoch)?;
-        self.note_use_locked(&mut live, stream, kind)
+        self.expire_or_renew(&mut live, stream, kind)
     }
 
     /// Like [`ReplicaStreams::note_use`], for a caller that has locked the table.
-    pub(super) fn note_use_locked(
+    pub(super) fn expire_or_renew(
         &self,
         live: &mut LiveTable,
         name: &str,
@@ -199,8 +211,8 @@ impl ReplicaStreams {
         }
     }
 
-    /// Notes that the log has accepted an append to a stream.
-    pub(super) fn note_append(&self, live: &LiveTable, name: &str) {
+    /// Restarts the idle timer of a stream, after the log has accepted an append to it.
+    pub(super) fn restart_idle_timer(&self, live: &LiveTable, name: &str) {
         if let Ok(stream) = live.table.find(name)
             && stream.expires_when_idle()
         {
@@ -249,7 +261,7 @@ impl ReplicaStreams {
     /// Returns the operation that enables expiry on this timeline, once any stream has a limit.
     fn enable_expiry_if_needed(&self, timeline: String) -> Vec<DueOperation> {
         let mut has_limited_stream = false;
-        self.streams.scan_limited(|_| {
+        self.streams.scan_streams_with_limits(|_| {
             has_limited_stream = true;
             ControlFlow::Break(())
         });
@@ -301,7 +313,7 @@ impl Scan<'_> {
     /// the table.
     fn candidates(&self) -> Vec<Stream> {
         let mut candidates = Vec::new();
-        self.owner.streams.scan_limited(|stream| {
+        self.owner.streams.scan_streams_with_limits(|stream| {
             if self.has_expired(stream)
                 || stream.size_trim_point().is_some_and(|first| first > stream.first_sequence)
                 || self.age_trim_lsn(stream).is_some()
@@ -340,7 +352,8 @@ impl Scan<'_> {
         Ok(Some(DueOperation { operation, used_lsn: None }))
     }
 
-    /// The LSN below which the records of a stream are too old, if its oldest record is.
+    /// The LSN below which the records of a stream are too old, or `None` if even its oldest record
+    /// is young enough.
     fn age_trim_lsn(&self, stream: &Stream) -> Option<Lsn> {
         if stream.sequences().is_empty() {
             return None;
@@ -354,7 +367,8 @@ impl Scan<'_> {
             return true;
         }
 
-        // Without a use since this replica leads, the age of the last use in the log decides.
+        // If the stream has not been used since this replica became the leader, fall back to the
+        // age of the last use that the log records. Wait for the grace period first (EXPIRY-3).
         match logged_idle_limit_ms(stream) {
             Some(limit_ms) if idle_ms.is_none() => {
                 self.clock.served_ms() >= limit_ms.min(OUTAGE_GRACE_MS)
@@ -366,14 +380,15 @@ impl Scan<'_> {
 }
 
 /// For each age limit in milliseconds that some stream has, the ranges of records that are older.
-/// There is one range for each period of the clock.
+/// There is one range for each period of the clock: from the start of the log, and from each
+/// forward jump (see `clock`).
 #[derive(Debug, Default)]
 struct OldRecords(BTreeMap<u64, Vec<LsnRange>>);
 
 impl OldRecords {
     fn find(streams: &Streams, clock: &TrustedClock) -> Result<OldRecords, StreamError> {
         let mut ranges_by_limit = BTreeMap::new();
-        streams.scan_limited(|stream| {
+        streams.scan_streams_with_limits(|stream| {
             let limits_ms = [logged_idle_limit_ms(stream), age_limit_ms(stream)];
             for limit_ms in limits_ms.into_iter().flatten() {
                 ranges_by_limit.insert(limit_ms, Vec::new());
@@ -397,8 +412,8 @@ impl OldRecords {
         Ok(OldRecords(ranges_by_limit))
     }
 
-    /// If the record at `lsn` is older than the limit, returns the LSN up to which the following
-    /// records are too. Also returns `None` for a limit that was set after [`OldRecords::find`].
+    /// If the record at `lsn` is older than the limit, returns the end of the range of old records
+    /// that it belongs to. Also returns `None` for a limit that was set after [`OldRecords::find`].
     fn end_lsn(&self, limit_ms: u64, lsn: Lsn) -> Option<Lsn> {
         let ranges = self.0.get(&limit_ms)?;
         ranges.iter().filter(|range| range.contains(&lsn)).map(|range| range.end).max()

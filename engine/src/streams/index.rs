@@ -8,6 +8,13 @@
 //! file sorted by stream, [`ENTRIES_IN_MEMORY`] at a time. [`FILES_MERGED`] files of one level are
 //! merged into one, so a reader searches few files however long the log is.
 //!
+//! Terms:
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - Records are *lost* if a repair has discarded them because they were damaged. Their LSNs remain
+//!   as a gap.
+//!
 //! Invariants
 //!  INDEX-1. Every record of a stream below [`Index::end_lsn`] has an entry that points to its
 //!     batch. Test: `every_record_is_found`.
@@ -37,8 +44,8 @@ use crate::{Lsn, LsnRange, layout};
 pub(super) const ENTRIES_IN_MEMORY: usize = 1 << 16;
 /// This many files of one level are merged into one file of the next level.
 const FILES_MERGED: usize = 8;
-/// The byte count in a file includes runs and a share of the operations. That adds at most about
-/// this much for each record.
+/// The byte count in an index file also includes runs, and a share of the records that are
+/// operations on streams. This is the approximate upper bound of that overhead for each record.
 const OVERHEAD_BYTES_MAX: u64 = 128;
 
 layout! {
@@ -81,7 +88,7 @@ impl Key {
     }
 }
 
-/// The bytes of the records of streams in one part of the log.
+/// The total size of the stream records in one range of the log.
 #[derive(Debug)]
 struct Tally {
     lsns: LsnRange,
@@ -114,7 +121,7 @@ fn take_longest_covering(files: &mut Vec<IndexFile>, lsn: Lsn) -> Option<IndexFi
 }
 
 /// The share of `bytes`, spread evenly over `lsns`, that is at or after `first_lsn`.
-pub(super) fn share_from(first_lsn: Lsn, lsns: &LsnRange, bytes: u64) -> u64 {
+pub(super) fn prorate_from(first_lsn: Lsn, lsns: &LsnRange, bytes: u64) -> u64 {
     if first_lsn <= lsns.start {
         return bytes;
     }
@@ -150,7 +157,8 @@ pub(super) struct Index {
 
 impl Index {
     /// Opens the index files that cover the log without a gap from `first_lsn` on. All other index
-    /// files become obsolete. `log_has` returns whether the log has a position.
+    /// files become obsolete. `log_has` returns whether the log contains a position, which detects
+    /// files that are stale after a truncation.
     pub(super) fn open(
         disk: &dyn Disk,
         log_id: u128,
@@ -213,7 +221,8 @@ impl Index {
             records += u64::from(run.record_count);
         }
 
-        // The records of streams count with their share of the payload.
+        // Attribute the payload to streams in proportion to their number of records. `max(1)`
+        // avoids a division by zero for a batch without records.
         let payload_bytes = u64::from(header.payload_bytes) * records;
         self.recent_bytes += payload_bytes / u64::from(header.record_count.max(1));
 
@@ -236,7 +245,7 @@ impl Index {
     pub(super) fn bytes_from(&self, first_lsn: Lsn) -> u64 {
         self.tallies
             .iter()
-            .map(|tally| share_from(first_lsn, &tally.lsns, tally.bytes))
+            .map(|tally| prorate_from(first_lsn, &tally.lsns, tally.bytes))
             .fold(0, u64::saturating_add)
     }
 
@@ -244,7 +253,7 @@ impl Index {
     pub(super) fn uncertain_bytes_from(&self, first_lsn: Lsn) -> u64 {
         let mut records = 0_u64;
         for tally in self.tallies.iter().filter(|tally| tally.segment.is_none()) {
-            records += share_from(first_lsn, &tally.lsns, tally.lsns.end.since(tally.lsns.start));
+            records += prorate_from(first_lsn, &tally.lsns, tally.lsns.end.since(tally.lsns.start));
         }
         records.saturating_mul(OVERHEAD_BYTES_MAX)
     }
@@ -288,7 +297,7 @@ impl Index {
             }
         }
 
-        for entry in self.recent_in(&query.lsns) {
+        for entry in self.recent_entries_in(&query.lsns) {
             if entry.stream_id != stream_id {
                 continue;
             }
@@ -303,7 +312,7 @@ impl Index {
     }
 
     /// The entries in memory for the batches that overlap `lsns`.
-    fn recent_in(&self, lsns: &LsnRange) -> &[Entry] {
+    fn recent_entries_in(&self, lsns: &LsnRange) -> &[Entry] {
         // The range may begin in the middle of a batch.
         let begun = self.recent.partition_point(|entry| entry.lsn <= lsns.start.get());
         let first_batch_lsn = self.recent[..begun].last().map_or(0, |entry| entry.lsn);
@@ -352,7 +361,7 @@ impl Index {
         std::mem::take(&mut self.obsolete_files)
     }
 
-    /// Notes that a merge has failed. No merge is tried until the number of files changes.
+    /// Records that a merge has failed. No merge is tried until the number of files changes.
     pub(super) fn postpone_merge(&mut self) {
         self.file_count_at_failed_merge = self.files.len();
     }

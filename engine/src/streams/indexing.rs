@@ -1,5 +1,11 @@
 //! Keeps the index of streams up to date: adds new batches, writes files, and merges them.
 //!
+//! Terms:
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//!
 //! Threads: any thread extends the index, under its lock. Only the background work calls
 //! [`Streams::write_index`], which writes and merges files without that lock.
 
@@ -55,6 +61,7 @@ impl Streams {
                 remove_files(view.disk(), index.take_obsolete_files());
                 match pending.write(view.disk(), self.log_id) {
                     Ok(file) => index.add_file(&pending, file, view.first_lsn()),
+                    // The entries stay in memory. The background work tries to write them later.
                     Err(_) => can_write = false,
                 }
             }
@@ -68,7 +75,7 @@ impl Streams {
         let view = self.view();
         let first_lsn = view.first_lsn();
         let disk = view.disk();
-        // A new file may get the name of an obsolete one.
+        // Remove obsolete files first, because the new file may reuse the name of one of them.
         self.remove_obsolete_files(disk);
 
         let pending = self.index.lock().pending_file(entries_min);

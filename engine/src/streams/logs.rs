@@ -2,14 +2,23 @@
 //!
 //! Each log has its own leader, directory and limits. An operator assigns a *prefix* of stream
 //! names, which ends with a `/`, to a *group* of new logs. The stored field for the prefix is
-//! `folder`. Within a group, the hash of the next component of the name selects the log. Log 1 has
-//! all other streams. Each log has a copy of the list in its table, and creates only the streams
-//! that the list assigns to it.
+//! `folder`. Within a group, the hash of the *shard key*, which is the component of the name after
+//! the prefix, selects the log. Log 1 has all other streams. Each log has a copy of the list in its
+//! table, and creates only the streams that the list assigns to it.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
 //!
 //! Invariants
 //!  LOGS-1. The name of a new stream decides its log. The longest prefix wins, and among equal
 //!     prefixes the newest group. Test: `the_name_decides`.
-//!  LOGS-2. Names move to newer logs only, and numbers are never reused.
+//!  LOGS-2. A change of the list reassigns names only to newer logs, and log numbers are never
+//!     reused.
 //!     Test: `names_move_to_newer_logs_only`.
 //!  LOGS-3. An append to several streams never succeeds only because their hashes select the same
 //!     log. Test: `one_append_reaches_one_log`.
@@ -157,13 +166,17 @@ impl LogList {
             let reason = format!("{first:?} is in log {log}, {other:?} in log {other_log}");
             return Err(StreamError::SeveralLogs(reason));
         }
-        self.check_together(log, &streams)?;
+        self.check_same_shard_key(log, &streams)?;
         Ok(log)
     }
 
     /// Checks that streams are not in the same log by chance (LOGS-3). If the group of the log has
     /// several logs, all streams need the same shard key.
-    pub(super) fn check_together(&self, log: u32, streams: &[&str]) -> Result<(), StreamError> {
+    pub(super) fn check_same_shard_key(
+        &self,
+        log: u32,
+        streams: &[&str],
+    ) -> Result<(), StreamError> {
         let Some(entry) = self.logs.iter().find(|entry| entry.number == log && entry.count > 1)
         else {
             return Ok(());
@@ -195,6 +208,7 @@ impl LogList {
                 format!("version {} of the list comes after {}", self.version, before.version);
             return Err(StreamError::setting("logs", reason));
         }
+        // Log 1 counts toward the limit, but is not in the list.
         if self.logs.len() >= LOGS_MAX {
             return Err(StreamError::setting("logs", format!("there can be {LOGS_MAX} logs")));
         }
@@ -207,7 +221,8 @@ impl LogList {
         Ok(())
     }
 
-    /// Whether the entries are sorted and valid, and each one is new or continues one of `before`.
+    /// Whether the entries are sorted and valid, and each entry is either new or a valid update of
+    /// an entry in `before`.
     fn has_valid_entries(&self, before: &LogList) -> bool {
         if !self.logs.is_sorted_by(|a, b| a.number < b.number) {
             return false;
@@ -295,7 +310,7 @@ impl KnownLogs {
         self.list.check_after(before.map_or(&LogList::default(), |before| &before.list))
     }
 
-    /// The error for a branch whose name belongs to another log than its source in this log.
+    /// The error for a branch whose source is in this log, but whose name belongs to another log.
     pub(super) fn branch_name_error(&self, source: &str, name: &str) -> StreamError {
         let example = format!("{source}/NAME");
         let hint = match self.check_owns(&example) {

@@ -1,5 +1,15 @@
 //! Finds the records of one stream by sequence number, LSN or time. The index points to batches,
-//! and the batches have the records.
+//! which are then read to get the records.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - An *extent* is a range of a branch's records that were all appended to the same stream: to the
+//!   branch itself or to one of its ancestors.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
 //!
 //! Threads: any. These calls may read the disk, so the table must not be locked.
 
@@ -23,7 +33,7 @@ use crate::{Lsn, LsnRange};
 /// How long a client of a replica waits for the index. After a restore, the index is locked while
 /// it is rebuilt from the whole log.
 const INDEX_WAIT: Duration = Duration::from_secs(1);
-/// A damaged index is rebuilt once for a search.
+/// If the first attempt finds the index damaged, the second attempt rebuilds it.
 const SEARCH_ATTEMPTS: usize = 2;
 
 /// The records of one stream in one batch.
@@ -38,7 +48,8 @@ impl Streams {
     pub(super) fn search_index(&self, query: &Query) -> Result<Vec<Entry>, StreamError> {
         let view = self.view();
         let mut index = match &view {
-            // A client of a server retries. Meanwhile, other clients can use its memory budget.
+            // On a server, time out instead of blocking. The client retries, and meanwhile its
+            // memory budget is free for other clients.
             View::Live(shared) if shared.config.is_replica => {
                 self.index.try_lock_for(INDEX_WAIT).ok_or_else(|| {
                     index_error(ErrorKind::TimedOut, "it is being built from the log")
@@ -49,7 +60,8 @@ impl Streams {
 
         for _ in 0..SEARCH_ATTEMPTS {
             if index.end_lsn() < query.lsns.end {
-                // The index takes whole batches, and the range of the query may end inside of one.
+                // Extend the index to the commit LSN and not only to the end of the query, which
+                // may lie inside a batch. Only whole batches are indexed.
                 self.extend_index(&mut index, &view, self.committed_lsn())?;
             }
             match index.find(query) {
@@ -131,7 +143,7 @@ impl Streams {
             Some(entry) if entry.lsn >= first_lsn => entry,
             _ => return Ok(None),
         };
-        let records = self.read_records(stream.owner_of(sequence), &entry)?.records;
+        let records = self.read_records(stream.origin_id_of(sequence), &entry)?.records;
         let record = records.iter().find(|record| record.sequence == sequence);
         Ok(record.map(|record| record.record.lsn))
     }
@@ -162,7 +174,7 @@ impl Streams {
     /// The index entry of the batch that has a record.
     fn entry_of(&self, stream: &Stream, sequence: u64) -> Result<Option<Entry>, StreamError> {
         let entries = self.search_index(&Query {
-            stream_id: stream.owner_of(sequence),
+            stream_id: stream.origin_id_of(sequence),
             key: Key::Sequence(sequence),
             lsns: self.committed_range(stream),
             entries_max: 1,
@@ -191,7 +203,7 @@ impl Streams {
             return Err(ReadError::OutOfRange { lsn, range: view.range() });
         };
         let load_index = || segments.index(&segment, view.disk()).ok().flatten();
-        read_batch(view.disk(), &segment, view.way(), load_index, lsn, entry.offset)
+        read_batch(view.disk(), &segment, view.read_mode(), load_index, lsn, entry.offset)
     }
 }
 

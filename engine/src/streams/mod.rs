@@ -1,8 +1,8 @@
 //! Many named streams of records in one log.
 //!
 //! A [`StreamLog`] keeps any number of streams in one directory. One sync serves all of them, so
-//! 100,000 streams cost what one costs. [`StreamReader`] reads the streams of a log that another
-//! process writes.
+//! 100,000 streams need no more syncs than one. [`StreamReader`] reads the streams of a log that
+//! another process writes.
 //!
 //! - A **stream** is a named sequence of records with the sequence numbers 0, 1, 2 ... without
 //!   gaps. Each record also has its LSN in the log.
@@ -35,9 +35,8 @@
 //! ```
 //!
 //! Internally, an operation on a stream, such as its creation, is a record of the log
-//! (`operation`).
-//! The state of all streams is a function of the log up to an LSN (`table`). An index finds the
-//! records of one stream (`index`). It is derived from the log, and never synced.
+//! (`operation`). The state of all streams is a function of the log up to an LSN (`table`). An
+//! index finds the records of one stream (`index`). It is derived from the log, and never synced.
 
 mod append;
 mod background;

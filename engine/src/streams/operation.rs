@@ -1,7 +1,18 @@
-//! Operations on streams, as the log stores them.
+//! Operations on streams, such as creating, trimming or deleting one, as the log stores them.
 //!
 //! An operation is one record: a line of JSON, so that plain readers of the log can show it.
 //! Layout: FORMAT.md, "Streams".
+//!
+//! Terms:
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
+//!   previous one, which fences stale writers.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +52,7 @@ pub(crate) enum Operation {
         is_expired: bool,
     },
     /// A consumer has processed all records before `next`: a sequence number of the stream, or an
-    /// LSN without a stream.
+    /// LSN if `stream` is `None`.
     Commit {
         consumer: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,7 +95,8 @@ pub(crate) struct Branch {
     pub(crate) next_sequence: u64,
     /// The LSN of the last inherited record; 0 without one.
     pub(crate) last_lsn: Lsn,
-    /// Bytes of the next record of the source that the first own record repeats.
+    /// If the branch point lies inside a record of the source, the number of leading bytes of that
+    /// record that are copied into the first record of the branch.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(crate) copied_bytes: u64,
 }
@@ -95,7 +107,7 @@ fn is_zero(value: &u64) -> bool {
 }
 
 /// Whether a record of a log is an operation on its streams, such as the creation of one: a line of
-/// JSON. The result is also true for a user's record that has exactly such a text.
+/// JSON. The result is also true for a user's record that happens to have the same form.
 #[must_use]
 pub fn is_operation(record: &[u8]) -> bool {
     record.starts_with(br#"{"operation":"#) && Operation::decode(record).is_ok()

@@ -1,5 +1,14 @@
-//! Queries over all streams whose names begin with a prefix: which of them have work for a
-//! consumer, and their records in the order of the log.
+//! Queries over all streams whose names begin with a prefix: finding the streams with records that
+//! a consumer has not processed, and reading the records of all these streams in log order.
+//! Released names call such a prefix a *folder*.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
+//!   the name is reused or the log is restored.
+//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
 
 use std::sync::Arc;
 
@@ -18,7 +27,8 @@ use crate::record::{BatchBytes, Record};
 
 /// One read stops after scanning this many bytes of batches.
 const SCAN_BYTES_MAX: usize = 64 << 20;
-/// Each record counts for this much more than its length, against the byte limit of a read.
+/// The overhead that is added to the length of each record when the byte limit of a read is
+/// checked.
 const RECORD_OVERHEAD_BYTES: usize = 8;
 
 /// The name of a stream, and a record of that stream.
@@ -94,8 +104,9 @@ impl ReplicaStreams {
     }
 
     /// Reads the committed records of all streams whose names begin with `prefix`, from `from_lsn`
-    /// on. `limits` is the maximum number of records, and of bytes. A single record may exceed the
-    /// bytes. Also returns the LSN for the next call, which may be before the end of the log.
+    /// on. `limits` is the maximum number of records, and of bytes. The first record is returned
+    /// even if it exceeds the byte limit. Also returns the LSN for the next call, which may be
+    /// before the end of the log.
     ///
     /// # Errors
     /// The log cannot be read.

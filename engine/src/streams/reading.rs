@@ -1,6 +1,15 @@
 //! Reads the records of one stream in order, in this process or another.
 //!
-//! Bounds: [`ENTRIES_PER_SEARCH`] index entries, and one batch.
+//! Terms:
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - An *extent* is a range of a branch's records that were all appended to the same stream: to the
+//!   branch itself or to one of its ancestors.
+//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
+//!
+//! Bounds: memory for [`ENTRIES_PER_SEARCH`] index entries, and one batch.
 
 mod tail;
 
@@ -123,7 +132,7 @@ impl StreamRecords {
         loop {
             while let Some(record) = self.buffer.pop_front() {
                 if record.sequence == self.next_sequence {
-                    self.pass_record();
+                    self.advance_position();
                     return Ok(Some(record));
                 }
                 if record.sequence > self.next_sequence {
@@ -143,11 +152,12 @@ impl StreamRecords {
     }
 
     /// Moves the position past the record that is being returned.
-    fn pass_record(&mut self) {
+    fn advance_position(&mut self) {
         let extent = self.current_extent();
         self.next_sequence += 1;
         if self.next_sequence == extent.end_sequence {
-            // The next extent has another stream id. Its records follow the record with that id.
+            // The next extent belongs to another stream, so the search starts over. That stream's
+            // id is the LSN of its creation, and thus a lower bound for its records.
             self.buffer.clear();
             self.entries.clear();
             self.from_lsn = self.current_extent().stream_id;

@@ -1,9 +1,18 @@
 //! Reclaims disk space: drops the oldest segments of a log when all their records are *dead*, that
 //! is, deleted, expired or trimmed in their streams.
 //!
-//! The newest checkpoint that is older than [`Config::undo_seconds`](crate::Config::undo_seconds)
+//! The work is done in periodic *passes*. A *plain* record is one that belongs to no stream. The
+//! newest checkpoint that is older than [`Config::undo_seconds`](crate::Config::undo_seconds)
 //! decides what is dead (`Stream::needed_lsn`). If the disk is full, the newest checkpoint decides.
 //! Consumers of the log, other replicas and the backup keep the records that they need.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
 //!
 //! Invariants, with tests in tests/streams/dead_front.rs
 //!  RECLAIM-1. A truncation to any moment within `undo_seconds` brings back all streams of that
@@ -15,7 +24,7 @@
 //!     disk is full. Test: `dead_records_wait_for_others` in tests/replica/keeping.rs.
 //!
 //! Bounds: one pass reads [`SCAN_BYTES_MAX`] of the log. Passes take at most
-//! 1/[`TIME_SHARE_DIVISOR`] of the time. A saved table is read without keeping it in memory.
+//! 1/[`PAUSE_FACTOR`] of the time. A saved table is read without keeping it in memory.
 //! Crash: nothing is stored. The next open starts again.
 
 use std::io::{self, BufReader};
@@ -41,7 +50,7 @@ const INTERVAL_MAX_MS: u64 = 60_000;
 /// One pass reads this many bytes of batches.
 const SCAN_BYTES_MAX: u64 = 16 << 20;
 /// The pause after a pass is at least this many times as long as the pass.
-const TIME_SHARE_DIVISOR: u64 = 20;
+const PAUSE_FACTOR: u64 = 20;
 /// The number of checkpoints within `undo_seconds`, while the log grows. Records count as dead only
 /// once a checkpoint shows it.
 const CHECKPOINTS_PER_UNDO_WINDOW: u64 = 24;
@@ -55,7 +64,7 @@ pub(super) struct ReclaimState {
     /// Deletions before this LSN can no longer be undone, whatever their timestamps are: the disk
     /// was full, or a sample has become old enough.
     irreversible_lsn: Lsn,
-    /// The result for the last checkpoint that was read.
+    /// Caches the first needed LSN of the checkpoint that was read last.
     needed: NeededLsn,
     /// All records before this LSN belong to streams.
     scanned_lsn: Lsn,
@@ -66,7 +75,7 @@ pub(super) struct ReclaimState {
 }
 
 impl ReclaimState {
-    /// The LSN of the batch whose record without a stream has stopped the last scan.
+    /// The LSN of the batch at which the last scan stopped because it found a plain record.
     pub(super) fn plain_record_lsn(&self) -> Option<Lsn> {
         self.plain_record_lsn
     }
@@ -137,7 +146,7 @@ impl ReplicaStreams {
         } else {
             checkpoint_interval_ms.clamp(INTERVAL_MIN_MS, INTERVAL_MAX_MS)
         };
-        let pause_ms = fixed_pause_ms.max(TIME_SHARE_DIVISOR * state.last_pass.duration_ms);
+        let pause_ms = fixed_pause_ms.max(PAUSE_FACTOR * state.last_pass.duration_ms);
         if now_ms >= state.last_pass.ended_ms + pause_ms {
             let scanned_lsn = state.scanned_lsn;
             // The log itself reports errors of the disk. The next pass retries.
@@ -154,7 +163,7 @@ impl ReplicaStreams {
 
     fn run_pass(&self, state: &mut ReclaimState, pass: &Pass) -> Result<(), StreamError> {
         let shared = self.log.shared();
-        let Some(checkpoint_lsn) = self.deciding_checkpoint(state, pass)? else {
+        let Some(checkpoint_lsn) = self.update_undo_boundary(state, pass)? else {
             return Ok(());
         };
         let Some(first_segment) = shared.segments.first() else {
@@ -195,9 +204,10 @@ impl ReplicaStreams {
         Ok(())
     }
 
-    /// The LSN of the newest checkpoint before the records that can still be undone. Also notifies
-    /// the log of that boundary, and of a checkpoint that is missing.
-    fn deciding_checkpoint(
+    /// The LSN of the newest checkpoint before the records that can still be undone. Also publishes
+    /// to the log where those records begin, and requests a checkpoint if none covers the records
+    /// before them.
+    fn update_undo_boundary(
         &self,
         state: &mut ReclaimState,
         pass: &Pass,
@@ -222,8 +232,8 @@ impl ReplicaStreams {
         let undo_lsn = old_lsn.max(state.irreversible_lsn);
         shared.checkpoints.undo_lsn.store(undo_lsn.get(), Ordering::SeqCst);
 
-        // Request the checkpoint that covers the last deletion. Otherwise only further appends
-        // would cause it.
+        // Request the checkpoint that covers the last deletion. Otherwise an idle log would never
+        // take that checkpoint.
         let due_lsn = if pass.is_disk_full { self.streams.committed_lsn() } else { undo_lsn };
         let is_saved = newest_checkpoint.is_some_and(|checkpoint_lsn| checkpoint_lsn >= due_lsn);
         let unsaved_lsn = if is_saved { Lsn::NONE } else { due_lsn };
@@ -238,6 +248,7 @@ impl ReplicaStreams {
         let view = self.streams.view();
         let from_lsn = state.scanned_lsn.max(view.first_lsn());
         let mut scanned_bytes = 0;
+        // The error only means that the scan stopped early. `state` records how far it got.
         let _ = view.each_batch(from_lsn..end_lsn, |item| {
             match item {
                 LogItem::Batch { header, bytes } => {

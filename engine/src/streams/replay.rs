@@ -1,4 +1,14 @@
 //! Builds the table of streams from a checkpoint and the records after it.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - A change of the table is *settled* once its record can no longer be rolled back.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
 
 use std::io::BufReader;
 use std::ops::Range;
@@ -25,7 +35,7 @@ pub(super) struct StoredTable {
 
 impl StoredTable {
     /// Reads the table from the checkpoint, or returns an empty table if the log needs none. The
-    /// table may have more records than the log.
+    /// table may be ahead of the log, if its checkpoint came from another replica.
     ///
     /// # Errors
     /// [`StreamError::AnotherState`], [`StreamError::NoTable`], or the checkpoint cannot be read.
@@ -44,7 +54,8 @@ impl StoredTable {
             .map_err(|error| IoFailure::new("read", "the checkpoint of streams", error))?;
 
         // A `StreamLog` would replace the checkpoint of another program, so it must refuse one.
-        // The checkpoints of replicas have a table only once there are streams.
+        // The checkpoint of a replica, in contrast, legitimately lacks a table until the first
+        // stream is created.
         let is_stream_log = matches!(view, View::Live(shared) if !shared.config.is_replica);
         match table {
             Some(table) if table.end_lsn() >= checkpoint_lsn => Ok(table),
@@ -54,10 +65,10 @@ impl StoredTable {
     }
 }
 
-/// Whether replayed records can still leave the log.
+/// Whether replayed records can still be rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Finality {
-    /// The records never leave the log, so the table settles them.
+    /// The records are permanent, so the table settles them.
     Committed,
     /// The table must be able to roll the records back.
     Uncommitted,

@@ -1,12 +1,24 @@
-//! The streams of a log that this process writes: the log of a replica, or that of a directory,
-//! which is a cluster of one.
+//! The streams of a log that this process writes: the log of a replica, or a standalone log, which
+//! is treated as a cluster of one node.
 //!
-//! Owns [`ReplicaStreams`], its change between follower and leader, and its queries. Its other
-//! methods are in `append`, `changes`, `checkpoint`, `expiry`, `prefix`, `reclaim` and `summary`.
+//! This file defines [`ReplicaStreams`], its transitions between follower and leader, and its
+//! queries. Its other methods are in `append`, `changes`, `checkpoint`, `expiry`, `prefix`,
+//! `reclaim` and `summary`.
 //!
 //! The table of a follower has the committed records only, so a truncation does not change it. The
 //! table of a leader extends to the end of the log, because the leader checks appends against it.
 //! Uncommitted records are rolled back when the replica stops leading.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 //!
 //! Invariants
 //!  STREAMS-1. The table never keeps a record that the log has lost.
@@ -137,14 +149,15 @@ impl ReplicaStreams {
         }
         let shared = self.shared();
         if !shared.config.is_replica {
-            // The log of a directory has no other writer.
+            // A standalone log has no other writer.
             return true;
         }
         shared.epoch() == epoch && shared.lock_state().writer.leads()
     }
 
-    /// Returns whether this replica still leads the epoch of its table. Rolls back the records
-    /// that the log has refused if it does, and all uncommitted records if it does not.
+    /// Returns whether this replica still leads the epoch of its table. If it leads, the records
+    /// that the log has refused are rolled back. If it no longer leads, all uncommitted records are
+    /// rolled back.
     pub(super) fn confirm_leadership(&self, live: &mut LiveTable) -> bool {
         let leads = self.leads(live.leader_epoch());
         if leads {
@@ -178,9 +191,9 @@ impl ReplicaStreams {
     /// As for [`ReplicaStreams::follow`].
     pub fn lead(&self, epoch: Epoch) -> Result<(), StreamError> {
         self.expiry.lock().begin_leading();
-        // The table is about to get newer streams than the summary has.
+        // The replay below makes the cached summary stale.
         self.summary.lock().invalidate();
-        // This may wait for the disk, so it precedes the lock of the table.
+        // This may wait for the disk, so it is done before the table is locked.
         let timeline = timeline_of(self.shared());
 
         let mut live = self.streams.lock();
@@ -193,7 +206,7 @@ impl ReplicaStreams {
 
         live.table.set_lineage(&timeline);
         let has_other_logs = live.table.logs().is_some() || self.expects_logs.load(Relaxed);
-        live.table.require_list_of(has_other_logs.then_some(timeline));
+        live.table.require_log_list_on(has_other_logs.then_some(timeline));
 
         if result.is_err() {
             live.step_down();
@@ -343,7 +356,7 @@ impl ReplicaStreams {
     /// # Errors
     /// The log or the index cannot be read or written. Call it again.
     pub fn keep_index(&self) -> Result<(), StreamError> {
-        self.note_time();
+        self.detect_clock_jump();
         self.update_index(IndexFlush::WhenDue)?;
         self.summarize();
         Ok(())

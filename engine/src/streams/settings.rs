@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::error::StreamError;
 use crate::setters;
 
-/// The content type of a stream without one.
+/// The default content type of a stream.
 pub(super) const UNKNOWN_TYPE: &str = "application/octet-stream";
 /// Longest content type, in bytes.
 const CONTENT_TYPE_BYTES_MAX: usize = 256;
@@ -85,7 +85,8 @@ impl StreamSettings {
             || self.expire_at_ms.is_some()
     }
 
-    /// Checks the settings for a stream that gets them now.
+    /// Checks settings that are about to be applied. Unlike [`StreamSettings::check`], this also
+    /// rejects a deadline in the past.
     ///
     /// # Errors
     /// [`StreamError::Setting`].

@@ -1,8 +1,17 @@
 //! The state that the appenders, readers and background work of a log with streams share: the
 //! table, the index, and the view of the log.
 //!
-//! This file owns the locks and the queries of the table. `lookup` finds records with the index,
-//! and `indexing` keeps the index up to date.
+//! This file contains the locks and the queries of the table. `lookup` finds records with the
+//! index, and `indexing` keeps the index up to date.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
+//! - A *slot* is the position of a stream in the table's vector of streams.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
 //!
 //! Threads: any. The table is locked while records get their LSNs, and never while an appender
 //! waits for the disk. The index is locked without the lock of the table.
@@ -38,8 +47,8 @@ pub(super) struct Streams {
 #[derive(Debug)]
 pub(super) struct LiveTable {
     pub(super) table: StreamTable,
-    /// The number of the log's refusals that the table reflects. The log refuses records that it
-    /// has accepted before if it cannot write them, as on a full disk.
+    /// The number of the log's refusals that the table reflects. If the log's count is higher, the
+    /// table has to roll records back.
     refusals: u64,
     /// The epoch that this replica leads, while the table extends to the end of the log.
     /// [`Epoch::NONE`] while the table has committed records only.
@@ -195,7 +204,10 @@ impl Streams {
     }
 
     /// Like [`Streams::scan`], but only for the streams with retention or expiry settings.
-    pub(super) fn scan_limited(&self, mut visit: impl FnMut(&Stream) -> ControlFlow<()>) {
+    pub(super) fn scan_streams_with_limits(
+        &self,
+        mut visit: impl FnMut(&Stream) -> ControlFlow<()>,
+    ) {
         self.scan(|stream| {
             if stream.settings().is_some_and(StreamSettings::has_limits) {
                 visit(stream)
@@ -210,7 +222,7 @@ impl Streams {
     }
 }
 
-/// The records of the view below this LSN never leave the log.
+/// The records of the view below this LSN are never rolled back.
 fn committed_lsn(view: &View) -> Lsn {
     match view {
         View::Live(shared) => shared.commit_lsn().min(view.end_lsn()),

@@ -1,13 +1,24 @@
 //! [`StreamLog`]: a log of many streams for a program that embeds the engine.
 //!
-//! It is a cluster of one that always leads. `replica_streams` does the work of each call, and
-//! `background` the work that no caller waits for. This file adds the waiting: for capacity, and
-//! until a result depends on durable records only.
+//! It works like a cluster of one node that is always the leader. `replica_streams` does the work
+//! of each call, and `background` the work that no caller waits for. This file adds the waiting:
+//! for capacity, and until a result depends on durable records only.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
+//! - A change of the table is *settled* once its record can no longer be rolled back.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - A *ticket* is a handle that completes when the submitted records are durable.
 //!
 //! Invariants, with tests in tests/streams
 //!  STREAM-LOG-1. An append to several streams is atomic, also across a crash.
 //!     Test: `an_append_is_whole_after_a_power_cut`.
-//!  STREAM-LOG-2. An append is refused only because of durable records.
+//!  STREAM-LOG-2. An append fails a condition only because of durable records, never because of
+//!     records that may still be rolled back.
 //!     Test: `a_refusal_waits_for_what_it_rests_on`.
 
 use std::borrow::Cow;
@@ -36,13 +47,14 @@ use crate::read::Waiter;
 use crate::wal::commit::Commit;
 use crate::{Config, Log, Lsn, RecoveryReport};
 
-/// The durable changes of the table are settled when it has this many unsettled ones.
+/// When the table has this many unsettled changes, those that are durable are settled, which bounds
+/// the undo log.
 const UNSETTLED_MAX: usize = 1024;
 
 /// A directory with many named streams of records. One process writes to it, from any number of
 /// threads and tasks.
 ///
-/// Clones are cheap and are the same log. See the [module](crate::streams) for an example.
+/// Clones are cheap and share the same log. See the [module](crate::streams) for an example.
 ///
 /// Old segments are dropped as [`Config::retain_bytes`] and [`Config::retain_seconds`] say, for all
 /// streams together. By default everything is kept; [`StreamLog::drop_unused`] drops what no stream
@@ -268,10 +280,10 @@ impl StreamLog {
         self.change(StreamAppend::to(stream).setting(settings))
     }
 
-    /// Stores that a consumer of a stream has processed all records before `next`. To do so
-    /// together with an append, use [`StreamAppend::committing`]. [`StreamLog::info`] has the
-    /// positions of all consumers. If a stream has 1,000 consumers, a new one replaces those that
-    /// have not committed for 30 days.
+    /// Commits the position of a consumer of a stream: the consumer has processed all records
+    /// before `next`. To do so together with an append, use [`StreamAppend::committing`].
+    /// [`StreamLog::info`] has the positions of all consumers. If a stream has 1,000 consumers, a
+    /// new one replaces those that have not committed for 30 days.
     ///
     /// # Errors
     /// [`StreamError::Client`], [`StreamError::OutOfRange`], [`StreamError::TooManyConsumers`], or
@@ -434,7 +446,7 @@ impl StreamLog {
         let shared = self.log().shared();
         let count = to_u32(records.len());
         self.retry_until_admitted(|live| {
-            live.table.check_complete()?;
+            live.table.check_no_lost_operations()?;
             let (slot, stream) = live.table.find_open(name)?;
             if stream.settings().is_some_and(StreamSettings::is_json) {
                 check_json(name, records)?;
@@ -471,8 +483,9 @@ impl StreamLog {
         loop {
             let mut live = self.streams.streams.lock();
             if live.table.unsettled() >= UNSETTLED_MAX {
-                // The LSN is read before the rollback. A later value could cover other records
-                // that have replaced refused ones.
+                // Read the durable LSN before the rollback. If it were read afterwards, a refusal
+                // in between could let new records reuse the LSNs, and the table would settle
+                // changes that it has to roll back.
                 let durable_lsn = shared.progress.durable_lsn();
                 live.roll_back_refused(shared);
                 live.table.settle(durable_lsn);

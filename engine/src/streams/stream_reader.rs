@@ -1,4 +1,14 @@
 //! Reads the streams of a log that another process writes, or that is closed.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
+//! - The *format level* records which features a log uses, so that older versions refuse to open
+//!   it.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -62,14 +72,14 @@ impl StreamReader {
         }
 
         let mut some_expire = false;
-        reader.streams.scan_limited(|stream| {
+        reader.streams.scan_streams_with_limits(|stream| {
             some_expire = stream.settings().is_some_and(StreamSettings::has_time_limits);
             if some_expire { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         Ok(some_expire)
     }
 
-    /// The list of logs that the log in a directory has. Quick if there is none.
+    /// The list of logs that is stored in the log in a directory. Returns quickly if there is none.
     ///
     /// # Errors
     /// As for [`StreamReader::open`].
@@ -101,7 +111,8 @@ impl StreamReader {
         let view = View::Snapshot(Arc::clone(self.reader.snapshot()));
         let is_trimmed = self.streams.lock().table.end_lsn() < view.first_lsn();
         if is_trimmed {
-            // The log has dropped records that the table lacks, so the table is loaded anew.
+            // The log has dropped records that the table lacks, so the table is reloaded from a
+            // checkpoint.
             let table = newest_stored_table(&self.reader)?.load(&view)?;
             self.streams.lock().table = table;
         }
@@ -175,7 +186,7 @@ impl StreamReader {
     }
 }
 
-/// Finds the newest checkpoint that fits the snapshot of a reader.
+/// Finds the newest checkpoint that is not ahead of the reader's snapshot.
 fn newest_stored_table(reader: &LogReader) -> Result<StoredTable, StreamError> {
     let snapshot = reader.snapshot();
     let disk = &*snapshot.disk;

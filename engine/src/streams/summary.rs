@@ -1,6 +1,13 @@
 //! A periodic summary of all streams, and the warnings that operators get from it: consumers that
-//! have missed records, settings of the log that overrule those of a stream, and what keeps removed
-//! records on the disk.
+//! have missed records, settings of the log that overrule those of a stream, and the *holder*: the
+//! stream, consumer or record that pins the oldest segment, and so keeps removed records on the
+//! disk. A setting of the log *overrules* a stream if it removes records that the stream's own
+//! settings would keep.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *index* maps the records of each stream to the batches that contain them.
 //!
 //! Bounds: a consumer is reported each time it begins to miss records. At most [`OVERRULED_MAX`]
 //! streams are reported because their records are removed early.
@@ -14,11 +21,11 @@ use crate::{Config, Lsn};
 
 /// The time between two summaries.
 const SUMMARY_INTERVAL_MS: u64 = 5000;
-/// A summary names at most this many streams whose records the log removes early.
+/// A summary lists at most this many streams whose records the log removes early.
 const OVERRULED_MAX: usize = 10;
-/// A summary names this many consumers with the greatest lag.
+/// A summary lists this many consumers with the greatest lag.
 const SLOWEST_MAX: usize = 10;
-/// A summary names at most this many consumers that have missed records.
+/// A summary lists at most this many consumers that have missed records.
 const MISSING_MAX: usize = 100;
 /// A summary searches the index for the first retained record of at most this many streams.
 const INDEX_SEARCHES_MAX: usize = 100;
@@ -44,7 +51,7 @@ struct ConsumerKey {
 pub struct StreamsSummary {
     /// Number of streams.
     pub streams: u64,
-    /// Length of their records in bytes, about.
+    /// The approximate size of their records in bytes.
     pub bytes: u64,
     /// Length of deleted, expired and trimmed records that are still on the disk, because other
     /// records need their segments.
@@ -69,7 +76,7 @@ pub struct StreamsSummary {
     missed: MissedRecords,
 }
 
-/// What keeps the oldest segment, and so all newer ones.
+/// What prevents the oldest segment, and thus all newer segments, from being dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Holder {
     Stream(String),
@@ -118,7 +125,7 @@ impl SummaryState {
         self.next_summary_ms = 0;
     }
 
-    fn warn_of_missed_records(&mut self, warnings: &mut Vec<String>) {
+    fn warn_about_missed_records(&mut self, warnings: &mut Vec<String>) {
         for (key, missed) in &self.summary.missed {
             if self.reported_missed.contains_key(key) {
                 continue;
@@ -138,7 +145,7 @@ impl SummaryState {
         self.reported_missed.clone_from(&self.summary.missed);
     }
 
-    fn warn_of_overruled_settings(&mut self, warnings: &mut Vec<String>) {
+    fn warn_about_overruled_settings(&mut self, warnings: &mut Vec<String>) {
         for warning in &self.summary.overruled {
             if !self.reported_overruled.contains(warning) {
                 warnings.push(warning.clone());
@@ -147,7 +154,7 @@ impl SummaryState {
         self.reported_overruled.clone_from(&self.summary.overruled);
     }
 
-    fn warn_of_holder(&mut self, now_ms: u64, warnings: &mut Vec<String>) {
+    fn warn_about_holder(&mut self, now_ms: u64, warnings: &mut Vec<String>) {
         if self.summary.holder.is_none() {
             self.reported_holder = None;
         } else if self.summary.holder != self.reported_holder
@@ -230,7 +237,7 @@ impl ReplicaStreams {
 
         let (expires, _) = self.expires();
         summary.expiry_paused = !expires;
-        self.streams.scan_limited(|stream| {
+        self.streams.scan_streams_with_limits(|stream| {
             summary.overruled.extend(self.overruled(stream));
             if summary.overruled.len() < OVERRULED_MAX {
                 ControlFlow::Continue(())
@@ -262,7 +269,7 @@ impl ReplicaStreams {
                 summary.add_consumers_of(stream);
             }
 
-            if let Some(lsn) = stream.needed_from(first_lsn)
+            if let Some(lsn) = stream.needed_lsn_from(first_lsn)
                 && lsn < oldest_lsn
             {
                 oldest_lsn = lsn;
@@ -318,9 +325,9 @@ impl ReplicaStreams {
         let mut warnings = Vec::new();
         if state.is_unreported {
             state.is_unreported = false;
-            state.warn_of_missed_records(&mut warnings);
-            state.warn_of_overruled_settings(&mut warnings);
-            state.warn_of_holder(self.log.shared().disk.elapsed_ms(), &mut warnings);
+            state.warn_about_missed_records(&mut warnings);
+            state.warn_about_overruled_settings(&mut warnings);
+            state.warn_about_holder(self.log.shared().disk.elapsed_ms(), &mut warnings);
         }
         warnings
     }
@@ -330,14 +337,16 @@ impl ReplicaStreams {
         let shared = self.log.shared();
         let first = shared.segments.first()?;
         let last = shared.segments.last()?;
-        // `retain_bytes` has removed records only if one more segment would exceed it.
+        // `retain_bytes` can have removed records only if one more segment would exceed it. Hence
+        // `+ 2`: one to count both the first and the last segment, and one for the additional
+        // segment.
         let bytes = (last.number() + 2 - first.number()) * shared.config.segment_bytes;
         let is_full = shared.config.retain_bytes.is_some_and(|retain_bytes| bytes > retain_bytes);
         let size_cutoff = is_full.then(|| SizeCutoff {
             lsn: first.header.base_lsn,
             time_ms: first.extent().first_time_ms,
         });
-        overruling(stream, &shared.config, size_cutoff, shared.now_ms())
+        describe_overruling_setting(stream, &shared.config, size_cutoff, shared.now_ms())
     }
 }
 
@@ -349,7 +358,7 @@ struct SizeCutoff {
 }
 
 /// Describes the setting of the log that removes records which the stream's settings would keep.
-fn overruling(
+fn describe_overruling_setting(
     stream: &Stream,
     config: &Config,
     size_cutoff: Option<SizeCutoff>,

@@ -3,13 +3,27 @@
 //! A state machine without I/O or clock. A leader applies each append as it assigns the LSNs, and
 //! a follower replays the committed records. Both arrive at equal tables.
 //!
-//! This file owns the lookups and the checks. `apply` changes the table, `undo` rolls changes back,
-//! and `encoding` saves the table to a checkpoint.
+//! This file contains the lookups and the checks. `apply` changes the table, `undo` rolls changes
+//! back, and `encoding` saves the table to a checkpoint.
+//!
+//! Terms:
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
+//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
+//!   the name is reused or the log is restored.
+//! - A *lineage* is one history of a replicated log. Replicas of different lineages never exchange
+//!   records.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 //!
 //! Invariants
 //!  TABLE-1. Tables that applied the same records are equal, however the records were grouped.
 //!     Test: `a_table_does_not_depend_on_how_records_are_grouped`.
-//!  TABLE-2. Records that the log refuses leave no trace in the table.
+//!  TABLE-2. Records that the log accepts but then fails to write leave no trace in the table.
 //!     Test: `refused_records_leave_no_trace`.
 //!  TABLE-3. A saved table is the table at one LSN, whatever is appended while it is saved.
 //!     Test: `a_saved_table_is_that_of_one_lsn`.
@@ -135,7 +149,7 @@ impl StreamTable {
         self.end_lsn
     }
 
-    /// Notes that there are no further records of streams below this LSN.
+    /// Advances the end of the table. The caller has applied all records of streams below this LSN.
     pub(super) fn advance(&mut self, end_lsn: Lsn) {
         self.end_lsn = self.end_lsn.max(end_lsn);
     }
@@ -193,12 +207,12 @@ impl StreamTable {
     }
 
     /// Refuses new streams until a list of logs is stored on `timeline`. `None` requires no list.
-    pub(super) fn require_list_of(&mut self, timeline: Option<String>) {
+    pub(super) fn require_log_list_on(&mut self, timeline: Option<String>) {
         self.required_list_timeline = timeline;
     }
 
     /// Whether new streams wait for a list of logs on the current timeline.
-    pub(super) fn awaits_list(&self) -> bool {
+    pub(super) fn awaits_log_list(&self) -> bool {
         match &self.required_list_timeline {
             Some(required) => self.logs().is_none_or(|logs| logs.timeline != *required),
             None => false,
@@ -231,11 +245,11 @@ impl StreamTable {
             return Err(StreamError::Name(name.to_owned()));
         }
         if self.slots_by_name.contains_key(name) {
-            // A stream that is left to its branches has its own error.
+            // If the stream is left to its branches, `find` returns a more specific error.
             self.find(name)?;
             return Err(StreamError::Exists(name.to_owned()));
         }
-        if self.awaits_list() {
+        if self.awaits_log_list() {
             return Err(StreamError::OldList);
         }
         if let Some(logs) = self.logs() {
@@ -248,7 +262,7 @@ impl StreamTable {
     }
 
     /// Checks that no operation on streams was lost.
-    pub(super) fn check_complete(&self) -> Result<(), StreamError> {
+    pub(super) fn check_no_lost_operations(&self) -> Result<(), StreamError> {
         match self.metadata.lost {
             Some(lost) => Err(StreamError::Lost(lost.start..lost.end)),
             None => Ok(()),
@@ -265,7 +279,8 @@ impl StreamTable {
         if self.logs_lsn < lsn {
             return self.logs();
         }
-        // The first change at or after the LSN has kept the metadata from before it.
+        // The undo entry of the first metadata change at or after `lsn` holds the metadata as it
+        // was before that change.
         for entry in &self.undo_log {
             if let Undo::Metadata { before } = &entry.undo
                 && entry.lsn >= lsn
@@ -314,13 +329,13 @@ impl StreamTable {
             // `check_commit` checks the position of a commit.
             Operation::Commit { .. } | Operation::Expire { .. } | Operation::Logs(_) => {}
         }
-        self.check_complete()
+        self.check_no_lost_operations()
     }
 
     /// Checks that a position is in range, and that there is capacity for its consumer. The stream
     /// need not exist, because the same append may create it.
     pub(super) fn check_commit(&self, commit: &ProposedCommit<'_>) -> Result<(), StreamError> {
-        self.check_complete()?;
+        self.check_no_lost_operations()?;
         if !is_name(commit.consumer) {
             return Err(StreamError::Client(commit.consumer.to_owned()));
         }

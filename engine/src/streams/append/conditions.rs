@@ -1,4 +1,15 @@
 //! The conditions under which a stream accepts a part of an append. `planner` calls these checks.
+//!
+//! Terms:
+//! - A *part* is the portion of an atomic append that addresses one stream.
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A *claim* is a worker's lease on records of a stream. Its id identifies the stream, even if
+//!   the name is reused or the log is restored.
+//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
+//!   previous one, which fences stale writers.
 
 use serde::de::IgnoredAny;
 
@@ -10,7 +21,7 @@ use crate::streams::operation::Branch;
 use crate::streams::settings::{StreamSettings, UNKNOWN_TYPE};
 use crate::streams::table::{Stream, StreamTable};
 
-/// The longest mark of a writer.
+/// The maximum length of a mark.
 const MARK_BYTES_MAX: usize = 1024;
 
 /// The stream that a part appends to.
@@ -65,7 +76,7 @@ pub(super) fn check_names(
     }
     if let Some(logs) = table.logs() {
         let names: Vec<&str> = parts.iter().flat_map(StreamAppend::referenced_streams).collect();
-        logs.list.check_together(logs.number, &names)?;
+        logs.list.check_same_shard_key(logs.number, &names)?;
     }
     Ok(())
 }
@@ -137,7 +148,8 @@ fn check_content_type(
     settings: Option<&StreamSettings>,
 ) -> Result<(), StreamError> {
     let Some(declared_type) = part.content_type.as_deref() else {
-        // A caller that declares the type has validated the records. This caller has not.
+        // A caller that declares a content type has validated the records itself. No type was
+        // declared, so validate the records here.
         if settings.is_some_and(StreamSettings::is_json) {
             check_json(name, &part.records)?;
         }

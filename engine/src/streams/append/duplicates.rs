@@ -1,7 +1,13 @@
-//! Recognizes the retry of an idempotent append.
+//! Detects the retry of an idempotent append. Each part of such an append carries a *request*: the
+//! name, epoch and sequence number of its producer.
 //!
 //! This check precedes the conditions of the append, because the first attempt may have changed
 //! what they test: it has advanced the stream, and may have closed it.
+//!
+//! Terms:
+//! - A *part* is the portion of an atomic append that addresses one stream.
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
 
 use super::{Change, StreamAppend, StreamPlace};
 use crate::Lsn;
@@ -34,8 +40,8 @@ pub(super) fn find_duplicate(
             continue;
         };
         if part.stream.is_some() && !finds_or_creates_stream(table, name, part) {
-            // Let the planner refuse the stream, not the request number: another log may have the
-            // stream, and this producer with it.
+            // Let the planner report the missing stream. An error about the request number would
+            // mislead, because the stream and this producer may be in another log.
             return Ok(None);
         }
 
@@ -94,7 +100,8 @@ fn end_of_stream(table: &StreamTable, name: &str) -> StreamPlace {
 
 /// The position of the records of a stored request.
 fn position_of_request(table: &StreamTable, name: &str, request: &StoredRequest) -> StreamPlace {
-    // The table knows the LSN of the request's last record only while that ends the stream.
+    // The table knows the LSN of the request's last record only as long as that record is the
+    // newest one of the stream.
     let last_lsn = match table.find(name) {
         Ok(stream) if stream.next_sequence == request.end_sequence => stream.last_lsn,
         _ => Lsn::NONE,

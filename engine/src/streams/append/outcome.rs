@@ -1,5 +1,13 @@
 //! Reconstructs what a stored append did. A leader needs this to respond to a retry as it would
 //! have responded to the first attempt.
+//!
+//! Terms:
+//! - A *part* is the portion of an atomic append that addresses one stream.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - The *index* maps the records of each stream to the batches that contain them.
 
 use super::{Change, StreamAppend, StreamPlace};
 use crate::error::ReadError;
@@ -12,8 +20,8 @@ use crate::streams::replica_streams::ReplicaStreams;
 use crate::{Lsn, LsnRange};
 
 impl StreamAppend<'_> {
-    /// The position of a stored part without records, as far as the part itself proves it. It is
-    /// exact if the part expects a sequence number. Otherwise the stream may have been longer.
+    /// For a stored part without records, infers from the part alone where its stream ended. The
+    /// result is exact if the part expects a sequence number, and a lower bound otherwise.
     #[doc(hidden)]
     #[must_use]
     pub fn proven_place(&self) -> StreamPlace {
@@ -56,7 +64,8 @@ impl ReplicaStreams {
 
         let tail = self.streams.sequence_at(&stream, lsn)?;
         if tail == stream.next_sequence {
-            // The stream has a record at or after `lsn`, but the index has committed records only.
+            // The stream has a record at or after `lsn`, but the search missed it because the index
+            // covers only committed records.
             return Ok(None);
         }
         let Some(last_sequence) = tail.checked_sub(1) else {
@@ -95,6 +104,7 @@ impl ReplicaStreams {
                 positions.push(StreamPlace::default());
                 continue;
             }
+            // Skip the operations that precede the records of this part.
             while let Some(run) = run_covering(&content_runs, index)
                 && StreamRun::of(run) == Some(StreamRun::Operations)
             {

@@ -2,6 +2,16 @@
 //!
 //! `planner` builds a plan without changing the table. The table changes only in [`Plan::apply`],
 //! after the log has accepted the records.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *part* is the portion of an atomic append that addresses one stream.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - The *id* of a stream is the LSN of the record that created the stream.
 
 use std::borrow::Cow;
 
@@ -24,7 +34,7 @@ pub(in crate::streams) struct Plan<'a> {
     positions: Vec<StreamPlace>,
     /// The effect of the records on the table.
     steps: Vec<Step<'a>>,
-    /// The log has this append already, or the append changes nothing.
+    /// True if the append is a duplicate or changes nothing, so that nothing is written.
     is_noop: bool,
 }
 
@@ -106,7 +116,8 @@ impl<'a> Plan<'a> {
         first_record
     }
 
-    /// Adds a part for a stream. Its records, if it has any, get the numbers of `position`.
+    /// Adds a part for a stream. Its records, if it has any, get the sequence numbers in
+    /// `position`.
     pub(super) fn push_stream_part(
         &mut self,
         stream: &'a str,

@@ -2,6 +2,19 @@
 //!
 //! Changes nothing and performs no I/O. If several conditions fail, the client gets the error of
 //! the first one, so the order of the checks is part of the interface.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *part* is the portion of an atomic append that addresses one stream.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
+//!   previous one, which fences stale writers.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 
 use std::collections::HashSet;
 use std::ops::Range;
@@ -30,7 +43,7 @@ impl<'a> Plan<'a> {
         now_ms: u64,
     ) -> Result<Plan<'a>, StreamError> {
         if parts.iter().any(|part| part.stream.is_some()) {
-            table.check_complete()?;
+            table.check_no_lost_operations()?;
         }
         check_names(table, parts)?;
         if let Some(positions) = find_duplicate(table, parts, now_ms)? {
@@ -63,7 +76,7 @@ struct Planner<'a, 't> {
     created_streams: usize,
 }
 
-/// What the changes of one part have in common.
+/// The state that is shared while the changes of one part are planned.
 struct PartContext<'a> {
     /// `None` for the log itself.
     stream: Option<&'a str>,
@@ -210,8 +223,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         match change {
             // `add_stream_part` has added the creation.
             Change::Create(_) | Change::CreateNew(_) => Ok(()),
-            // The next two were checked with the part. The table cannot check them again, because
-            // it lacks a stream that this append creates.
+            // `Close` and `Produce` were checked together with the part. They bypass
+            // `add_operation`, whose check would fail for a stream that this same append creates.
             Change::Close => {
                 self.plan.push_operation(Operation::Close { stream: name.to_owned() });
                 Ok(())
@@ -343,8 +356,8 @@ impl<'a: 't, 't> Planner<'a, 't> {
         })
     }
 
-    /// Commits the positions of idle consumers again, because the table would otherwise forget
-    /// them when `consumer` commits. Also sets the time for all commits of the part.
+    /// Commits the positions of idle consumers again, because applying the commit of `consumer`
+    /// would otherwise evict them from the table. Also sets the time for all commits of the part.
     fn renew_idle_consumers(&mut self, context: &mut PartContext<'_>, consumer: &str) {
         let Some(positions) = self.table.positions(context.stream) else {
             return;

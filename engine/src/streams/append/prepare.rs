@@ -1,4 +1,14 @@
 //! Looks up what an append needs from the disk, before the table of streams is locked for it.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 
 use super::{BranchPoint, Change, StreamAppend};
 use crate::format::version::LEVEL_LOGS;
@@ -18,7 +28,7 @@ impl StreamAppend<'_> {
         change_needs_lookup || self.branch.as_ref().is_some_and(|point| point.sequence.is_some())
     }
 
-    /// Fills in the fields whose lookup needs the disk or another lock than that of the table.
+    /// Fills in the fields whose lookup needs disk I/O, or a lock other than the table's.
     ///
     /// A missing stream is not an error here. The planner refuses the append later.
     pub(in crate::streams) fn prepare(

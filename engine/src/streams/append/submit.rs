@@ -1,7 +1,19 @@
 //! Assigns LSNs to the records of an append, and applies them to the table of streams.
 //!
-//! The conditions are checked, the LSNs are assigned and the table is changed under one lock, that
-//! of the table. Callers wait for capacity and for the disk without that lock.
+//! The conditions are checked, the LSNs are assigned and the table is changed while the table stays
+//! locked. Callers wait for capacity and for the disk without that lock.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *part* is the portion of an atomic append that addresses one stream.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - A *refusal* is a rollback by the log: it discards records that it had accepted but could not
+//!   write, for example because the disk is full.
+//! - A *ticket* is a handle that completes when the submitted records are durable.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -36,8 +48,9 @@ pub enum StreamSubmission {
     NoRoom,
 }
 
-/// Hands records to the log: [`LogShared::try_submit`] or [`LogShared::try_append`]. Returns their
-/// first LSN and the commit that makes them durable, or `None` if the log has no capacity.
+/// A function that passes records to the log: [`LogShared::try_submit`] or
+/// [`LogShared::try_append`]. Returns their first LSN and the commit that makes them durable, or
+/// `None` if the log has no capacity.
 pub(in crate::streams) type Enqueue<R> = fn(
     &LogShared,
     &[R],
@@ -86,7 +99,7 @@ impl ReplicaStreams {
         let mut live = self.lock_as_leader(epoch)?;
         // Delete expired streams first, so that the append does not revive them.
         for name in appends.iter().filter_map(StreamAppend::stream_name) {
-            self.note_use_locked(&mut live, name, StreamUse::Look)?;
+            self.expire_or_renew(&mut live, name, StreamUse::Look)?;
         }
 
         let result = admit_append(&mut live, shared, appends, producer_run, LogShared::try_submit);
@@ -95,7 +108,7 @@ impl ReplicaStreams {
             Ok(Some(Admitted::Appended { ticket, positions })) => {
                 // Only an accepted append counts as a use of its streams.
                 for name in appends.iter().filter_map(StreamAppend::stream_name) {
-                    self.note_append(&live, name);
+                    self.restart_idle_timer(&live, name);
                 }
                 Ok(StreamSubmission::New(ticket, positions))
             }
@@ -129,7 +142,8 @@ pub(in crate::streams) fn admit_append<'a>(
 ) -> Result<Option<Admitted>, StreamError> {
     let mut plan = Plan::build(&live.table, parts, shared.now_ms())?;
     if plan.is_noop() && live.roll_back_refused(shared) {
-        // The records that made this append a no-op may be among those that the log has refused.
+        // The append may have looked like a no-op only because of records that were just rolled
+        // back, so plan it again.
         plan = Plan::build(&live.table, parts, shared.now_ms())?;
     }
     if plan.is_noop() {

@@ -1,5 +1,6 @@
-//! A file of index entries, sorted by stream and sequence number. Files that follow each other can
-//! be merged. Layout: FORMAT.md, "Streams".
+//! One file of the index of streams. Each entry points from a stream and a sequence number to a
+//! batch of the log. The entries are sorted by those two fields. Files that cover adjacent ranges
+//! of the log can be merged, as in an LSM tree. Layout: FORMAT.md, "Streams".
 //!
 //! Bounds: one block of memory for each search, and for each file that is merged.
 
@@ -40,7 +41,7 @@ layout! {
     }
 }
 
-/// What a new file states about its entries. [`IndexFile`] describes the fields.
+/// The header fields that the caller supplies for a new file. [`IndexFile`] describes the fields.
 #[derive(Clone, Copy)]
 pub(super) struct Coverage {
     pub(super) start_lsn: Lsn,
@@ -66,7 +67,7 @@ pub(in crate::streams) struct IndexFile {
 }
 
 impl IndexFile {
-    /// Opens a file. `None` if it is damaged or of another log.
+    /// Opens a file. `None` if it is damaged or belongs to another log.
     pub(super) fn open(disk: &dyn Disk, name: &str, log_id: u128) -> io::Result<Option<IndexFile>> {
         let file = disk.open(name, Access::Read)?;
         let mut block = Aligned::zeroed(BLOCK_BYTES);
@@ -89,7 +90,8 @@ impl IndexFile {
         Ok(Some(IndexFile { name: name.to_owned(), file, start_lsn, end, level, bytes, entries }))
     }
 
-    /// Writes sorted entries. The file gets its name at the end, and is not synced.
+    /// Writes sorted entries. The file is renamed into place at the end. It is not synced, because
+    /// the index can be rebuilt.
     pub(super) fn write(
         disk: &dyn Disk,
         log_id: u128,
@@ -223,7 +225,7 @@ pub(in crate::streams) fn merge(
     };
 
     let mut sources: Vec<_> = files.iter().map(|file| file.iter().peekable()).collect();
-    let entries = from_fn(|| take_least(&mut sources)).filter(|entry| match entry {
+    let entries = from_fn(|| pop_smallest(&mut sources)).filter(|entry| match entry {
         // The log drops whole segments, so a batch is either kept or dropped as a whole.
         Ok(entry) => entry.lsn >= first_lsn.get(),
         // An error ends the merge.
@@ -232,8 +234,8 @@ pub(in crate::streams) fn merge(
     IndexFile::write(disk, log_id, coverage, entries)
 }
 
-/// Takes the least of the next entries of all sources, or the first error.
-fn take_least<I: Iterator<Item = io::Result<Entry>>>(
+/// Removes and returns the smallest of the next entries of all sources, or the first error.
+fn pop_smallest<I: Iterator<Item = io::Result<Entry>>>(
     sources: &mut [Peekable<I>],
 ) -> Option<io::Result<Entry>> {
     let mut least: Option<(usize, Entry)> = None;

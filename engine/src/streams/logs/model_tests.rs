@@ -112,7 +112,7 @@ impl OneLog {
     fn new(number: u32) -> OneLog {
         let [mut leader, committed, behind] = [1, 2, 3].map(|_| StreamTable::new(Lsn::FIRST));
         let line = "0".to_owned();
-        leader.require_list_of(Some(line.clone()).filter(|_| number > 1));
+        leader.require_log_list_on(Some(line.clone()).filter(|_| number > 1));
         OneLog {
             number,
             operations: Vec::new(),
@@ -177,7 +177,7 @@ impl OneLog {
         for table in [&mut self.leader, &mut self.committed, &mut self.behind] {
             follow(table, &self.operations, end_lsn);
         }
-        self.leader.require_list_of(Some(line.clone()));
+        self.leader.require_log_list_on(Some(line.clone()));
         self.requires_list = true;
         self.line = line;
     }

@@ -1,4 +1,9 @@
-//! Waits for new records of one stream, in a thread or a task.
+//! The tail of a stream: a reader that waits for new records, in a thread or an async task.
+//!
+//! Terms:
+//! - The *index* maps the records of each stream to the batches that contain them.
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -12,7 +17,8 @@ use crate::read::{NextRecord, READ_AHEAD_BYTES, Reader, Waiter};
 use crate::streams::error::StreamError;
 use crate::sync::Instant;
 
-/// A batch that was read from the disk may keep a buffer alive that is this much longer.
+/// A batch that was read from the disk may keep a read buffer alive that is up to this much larger
+/// than the batch.
 const BUFFER_OVERHEAD_BYTES: usize = 128 << 10;
 
 impl StreamRecords {
@@ -40,7 +46,7 @@ impl StreamRecords {
     }
 
     /// Buffers the records of further batches whose index entries are known. Stops at an error,
-    /// which the reader meets again when it reaches that batch.
+    /// which occurs again, and is reported, when it reaches that batch.
     fn prefetch(&mut self) {
         let committed_lsn = self.streams.committed_lsn();
         let mut bytes = 0;
@@ -100,11 +106,13 @@ impl Reader for StreamRecords {
 
     fn read_ahead(&mut self) -> Result<(), StreamError> {
         let has_next = self.load_next();
-        if has_next.is_err() {
-            self.has_failed = true;
-        }
-        if has_next? {
-            self.prefetch();
+        match has_next {
+            Ok(true) => self.prefetch(),
+            Ok(false) => {}
+            Err(error) => {
+                self.has_failed = true;
+                return Err(error);
+            }
         }
         Ok(())
     }
@@ -131,8 +139,8 @@ impl StreamTail {
         self.0.has_ended()
     }
 
-    /// Waits for the next record. `None` if the stream or the log was closed, and after an error of
-    /// reading.
+    /// Waits for the next record. `None` if the stream or the log was closed, and after a read
+    /// error.
     ///
     /// # Errors
     /// As for [`StreamRecords::next_record`]. If the log has failed, every call after the last

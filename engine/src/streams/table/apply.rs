@@ -2,6 +2,20 @@
 //!
 //! Nothing here fails, because the records are already in the log. An operation that refers to a
 //! missing stream is ignored: a repair may have discarded the record that created the stream.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - A *slot* is the position of a stream in the table's vector of streams.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 
 use std::sync::Arc;
 
@@ -67,7 +81,8 @@ impl StreamTable {
             }
             Operation::Produce { stream, producer, epoch, number, records, time_ms } => {
                 self.change_stream(lsn, stream, |stream| {
-                    // The records of the request precede this operation, so they end the stream.
+                    // The records of the request precede this operation, so they are the newest
+                    // records of the stream.
                     let request = StoredRequest {
                         epoch: *epoch,
                         number: *number,
@@ -102,7 +117,7 @@ impl StreamTable {
         }
     }
 
-    /// Notes that a repair has discarded these records.
+    /// Records that a repair has discarded these records.
     pub(in crate::streams) fn apply_loss(&mut self, lost: LsnRange) {
         self.change_metadata(lost.start, |metadata| {
             let start = metadata.lost.map_or(lost.start, |earlier| earlier.start);
@@ -148,6 +163,8 @@ impl StreamTable {
             return;
         }
 
+        // Removing the last branch of a deleted source also removes that source, and so on up the
+        // chain.
         let mut next_slot = Some(slot);
         while let Some(slot) = next_slot {
             let source_id = self.at(slot).source_id();
@@ -208,7 +225,8 @@ impl StreamTable {
             let Some(previous) = metadata.logs.replace(logs.clone()) else {
                 return;
             };
-            // A restored log stores the list again by itself. That must not resume its expiry.
+            // After a restore, the list is automatically stored again on the new timeline. That
+            // must not resume expiry, so pin expiry to the previous timeline.
             if previous.timeline != logs.timeline && (previous.limits_age() || logs.limits_age()) {
                 metadata.expiring_timeline.get_or_insert(previous.timeline);
             }

@@ -4,6 +4,12 @@
 //! after that. It does not depend on what happens to the source later. A source that is deleted is
 //! *left to its branches*: it keeps its name until its last branch is deleted.
 //!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *id* of a stream is the LSN of the record that created the stream.
+//! - A *slot* is the position of a stream in the table's vector of streams.
+//!
 //! Bounds: a branch has records of at most [`EXTENTS_MAX`] streams.
 
 use serde::{Deserialize, Serialize};
@@ -15,8 +21,8 @@ use crate::Lsn;
 use crate::streams::error::StreamError;
 use crate::streams::operation::Branch;
 
-/// The maximum number of streams whose records a branch has: itself, its source, the source of that
-/// one, and so on.
+/// The maximum number of streams whose records a branch has: itself, its source, the source of its
+/// source, and so on.
 const EXTENTS_MAX: usize = 1000;
 
 /// Consecutive records of a stream that were all appended under the same stream id. An extent
@@ -81,7 +87,7 @@ impl Stream {
     }
 
     /// The id under which the log has the record with this sequence number.
-    pub(in crate::streams) fn owner_of(&self, sequence: u64) -> Lsn {
+    pub(in crate::streams) fn origin_id_of(&self, sequence: u64) -> Lsn {
         let extent = self.extents().find(|extent| sequence < extent.end_sequence);
         extent.map_or(self.id, |extent| extent.stream_id)
     }

@@ -1,8 +1,12 @@
 //! The committed positions of the consumers of one stream, or of the whole log.
 //!
-//! Applying a commit makes the table forget all consumers that have not committed for
-//! [`CONSUMER_IDLE_MS`]. While there is capacity, the leader prevents that: it adds commits for the
-//! idle consumers to the same append. See [`Positions::idle_to_renew`].
+//! Applying a commit evicts all consumers that have not committed for [`CONSUMER_IDLE_MS`]. While
+//! there is capacity, the leader prevents that: it adds commits for the idle consumers to the same
+//! append. See [`Positions::idle_to_renew`].
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
 //!
 //! Bounds: [`CONSUMERS_MAX`] consumers for each stream, and for the log.
 
@@ -153,7 +157,8 @@ impl Positions {
 
     /// The other consumers that a commit of `committer` at `now_ms` would make the table forget.
     /// At most [`RENEWALS_MAX`] are returned, those that were idle longest. None are returned if
-    /// the maximum number of consumers is reached, so that the idle ones make way.
+    /// the maximum number of consumers is reached, so that idle consumers are evicted to free
+    /// capacity.
     pub(in crate::streams) fn idle_to_renew(&self, committer: &str, now_ms: u64) -> Renewal<'_> {
         if self.0.len() >= CONSUMERS_MAX {
             return Renewal { consumers: Vec::new(), time_ms: now_ms };
@@ -165,7 +170,9 @@ impl Positions {
             .collect();
         consumers.sort_by_key(|consumer| consumer.position.time_ms);
 
-        // If some do not fit, the commits are backdated to when those were not yet idle.
+        // If there are more idle consumers than one append can renew, the commits are backdated to
+        // a time at which the omitted consumers were not yet idle. Applying the commits then evicts
+        // none of them.
         let time_ms = match consumers.get(RENEWALS_MAX) {
             Some(first_omitted) => first_omitted.position.active_until_ms(),
             None => now_ms,
@@ -174,7 +181,8 @@ impl Positions {
         Renewal { consumers, time_ms }
     }
 
-    /// Whether the consumer `name` can commit after `pending` other consumers, which may be new.
+    /// Whether there is capacity for the consumer `name`. `pending` is the number of earlier
+    /// commits in the same append, each of which may add a consumer.
     pub(super) fn has_capacity(&self, name: &str, now_ms: u64, pending: usize) -> bool {
         if self.0.len() + pending < CONSUMERS_MAX || self.get(name).is_some() {
             return true;

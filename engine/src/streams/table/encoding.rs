@@ -3,6 +3,11 @@
 //! The table is saved in chunks, and may change between two chunks. A stream that changes before
 //! its chunk is written is copied first, so that the result is the table at one LSN (TABLE-3).
 //!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *slot* is the position of a stream in the table's vector of streams.
+//!
 //! Invariants
 //!  ENCODING-1. Decoding never panics, and allocates at most a small multiple of the input.
 //!     Test: `any_bytes`.
@@ -42,7 +47,8 @@ layout! {
 }
 
 layout! {
-    /// The fixed part of a saved [`Stream`]. It is followed by the name, and the extras as JSON.
+    /// The fixed part of a saved [`Stream`]. It is followed by the name, and the rarely used fields
+    /// ([`Extras`]) as JSON.
     struct StreamHeader {
         id: Lsn,
         first_sequence: u64,
@@ -107,8 +113,9 @@ impl StreamTable {
 
     /// Encodes what precedes the streams. Returns `None` if a rollback has cancelled the save.
     ///
-    /// `segment_lsn` is the start of the segment that has the LSN of the table. Names that were
-    /// deleted before it are left out, because the checkpoint outlives their segments.
+    /// `segment_lsn` is the start of the segment that has the LSN of the table. The names of
+    /// streams that were deleted in earlier segments are left out. Otherwise the checkpoint would
+    /// keep those names on the disk after their segments are dropped.
     pub(crate) fn save_head(&mut self, segment_lsn: Lsn) -> Option<Vec<u8>> {
         let saving = self.saving.as_mut()?;
         saving.metadata.deleted.retain(|deleted| deleted.lsn >= segment_lsn);
@@ -175,13 +182,13 @@ impl StreamTable {
     pub(crate) fn needed_lsn(input: &mut dyn Read, first_lsn: Lsn) -> io::Result<Lsn> {
         let mut needed_by_streams = Lsn::MAX;
         let table = StreamTable::read_with(input, |_, stream| {
-            if let Some(lsn) = stream.needed_from(first_lsn) {
+            if let Some(lsn) = stream.needed_lsn_from(first_lsn) {
                 needed_by_streams = needed_by_streams.min(lsn);
             }
             Ok(())
         })?;
         match table {
-            Some(table) if table.check_complete().is_ok() => {
+            Some(table) if table.check_no_lost_operations().is_ok() => {
                 Ok(needed_by_streams.min(table.first_needed_lsn()))
             }
             _ => Ok(Lsn::NONE),
@@ -231,6 +238,8 @@ impl StreamTable {
         let (end_lsn, metadata) = read_head(input)?;
         let mut table = StreamTable::new(end_lsn);
         table.metadata = from_json(&metadata)?;
+        // Checkpoints do not store the LSN of a deletion. Use the last record that the checkpoint
+        // covers, which is in the same segment.
         for deleted in &mut table.metadata.deleted {
             deleted.lsn = Lsn::new(end_lsn.get() - 1);
         }

@@ -1,4 +1,8 @@
 //! The public descriptions of a stream and its consumers.
+//!
+//! Terms:
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
 
 use std::ops::Range;
 
@@ -54,7 +58,8 @@ pub struct BranchInfo {
     pub source_id: Lsn,
     /// The first sequence number that is not inherited from the source.
     pub next_sequence: u64,
-    /// The first own record of the branch repeats this many bytes of the source's next record.
+    /// If the branch point lies inside a record of the source, the number of leading bytes of that
+    /// record that are copied into the first record of the branch.
     pub copied_bytes: u64,
 }
 

@@ -1,4 +1,12 @@
 //! The part of the table that belongs to no single stream. Checkpoints store it as JSON.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - The *timeline* of a log changes whenever its history is rewritten, for example by a restore,
+//!   as in PostgreSQL.
+//! - The *list of logs* assigns stream names to logs, if a cluster shards its streams over several
+//!   logs.
 
 use std::collections::VecDeque;
 
@@ -8,7 +16,7 @@ use super::consumers::Positions;
 use crate::Lsn;
 use crate::streams::logs::KnownLogs;
 
-/// What a table has besides its streams.
+/// The state of the table that is not specific to one stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Metadata {

@@ -3,7 +3,7 @@
 //! A producer numbers its requests 0, 1, 2 ... in each of its epochs. The stream keeps the newest
 //! request of each producer. That is enough to recognize a retry, a gap, and a fenced producer.
 //!
-//! Bounds: [`PRODUCERS_MAX`] producers. One more replaces a producer that was idle for
+//! Bounds: [`PRODUCERS_MAX`] producers. At that limit, a new producer evicts one that was idle for
 //! [`PRODUCER_IDLE_MS`], or is refused.
 
 use std::borrow::Cow;

@@ -1,4 +1,6 @@
-//! Tracks where to trim a stream that has `retain_bytes`, without storing each record's length.
+//! Tracks where to trim a stream that has `retain_bytes`, without storing each record's length. A
+//! *mark* is a sample: a sequence number, with the number of bytes appended before it. The stream
+//! is trimmed only at marks, so it may exceed its limit by the distance between two marks.
 //!
 //! Bounds: about [`MARKS_PER_LIMIT`] marks for each stream.
 
@@ -6,7 +8,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-/// A new mark is set after each such fraction of the size limit.
+/// The distance between two marks is the size limit divided by this number.
 const MARKS_PER_LIMIT: u64 = 16;
 
 /// A record at which the stream can be trimmed. Checkpoints store it as a pair.

@@ -1,4 +1,16 @@
 //! The entry of one stream in the table.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - An *operation* is a log record that changes a stream, for example by creating, trimming or
+//!   deleting it.
+//! - A *branch* is a stream that starts with the records of another stream, its *source*, without
+//!   copying them.
+//! - A stream is *left to its branches* if it was deleted but its branches still need its records.
+//! - A *mark* is a string that a writer may attach to an append. Each mark must be greater than the
+//!   previous one, which fences stale writers.
+//! - A *renewal* is an operation that restarts the idle timer of a stream.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,7 +22,7 @@ use super::consumers::Positions;
 use super::producers::Producers;
 use super::size_marks::SizeMarks;
 use crate::Lsn;
-use crate::streams::index::share_from;
+use crate::streams::index::prorate_from;
 use crate::streams::settings::StreamSettings;
 
 /// The state of one stream. Other modules only get shared references to the entries of the table,
@@ -116,8 +128,10 @@ impl Stream {
         first_sequence: u64,
         lengths: impl Iterator<Item = usize>,
     ) {
-        // The two numbers differ only if records in between were lost.
+        // `first_sequence` already equals `next_sequence`, unless a repair has discarded records in
+        // between.
         self.next_sequence = first_sequence;
+        // If the stream is empty, these records become its oldest ones.
         if self.first_sequence == self.next_sequence {
             self.first_lsn = first_lsn;
         }
@@ -179,8 +193,9 @@ impl Stream {
         self.first_sequence..self.next_sequence
     }
 
-    /// The stream needs no record before this LSN. `None` if it needs no record at all. Each branch
-    /// reports the records that it inherits itself.
+    /// The stream needs no record before this LSN. `None` if it needs no record at all. A deleted
+    /// source needs no records, because each of its branches reports the inherited records as its
+    /// own need.
     pub(super) fn needed_lsn(&self) -> Option<Lsn> {
         let is_gone = self.is_deleted || self.is_left_to_branches();
         if is_gone || self.sequences().is_empty() {
@@ -190,7 +205,7 @@ impl Stream {
     }
 
     /// Like [`Stream::needed_lsn`], in a log that has dropped the records before `first_lsn`.
-    pub(crate) fn needed_from(&self, first_lsn: Lsn) -> Option<Lsn> {
+    pub(crate) fn needed_lsn_from(&self, first_lsn: Lsn) -> Option<Lsn> {
         if self.records_end() <= first_lsn {
             return None;
         }
@@ -231,7 +246,7 @@ impl Stream {
     /// Like [`Stream::own_bytes`], without the records before `first_lsn`. An estimate.
     pub(crate) fn own_bytes_from(&self, first_lsn: Lsn) -> u64 {
         let own_lsns = self.first_lsn.max(self.id)..self.records_end();
-        share_from(first_lsn, &own_lsns, self.own_bytes())
+        prorate_from(first_lsn, &own_lsns, self.own_bytes())
     }
 
     /// The first sequence number to keep, if the stream exceeds its `retain_bytes`.

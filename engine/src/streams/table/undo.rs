@@ -1,5 +1,12 @@
-//! Rolls back changes whose records have left the log again, because the disk was full or another
-//! replica leads. Also compacts the table, which renumbers the slots in the undo log.
+//! Rolls back changes of the table whose records the log has discarded, because the disk was full
+//! or another replica became the leader. Also compacts the table, which renumbers the slots in the
+//! undo log.
+//!
+//! Terms:
+//! - The *table* is the in-memory state of all streams: their names, sequence numbers, settings and
+//!   consumers.
+//! - A *slot* is the position of a stream in the table's vector of streams.
+//! - A change of the table is *settled* once its record can no longer be rolled back.
 
 use std::sync::Arc;
 
@@ -80,7 +87,7 @@ impl StreamTable {
         self.undo_log.len()
     }
 
-    /// Notes that the records below this LSN never leave the log, and drops their undo entries.
+    /// Marks the records below this LSN as permanent, and drops their undo entries.
     pub(crate) fn settle(&mut self, lsn: Lsn) {
         while self.undo_log.front().is_some_and(|entry| entry.lsn < lsn) {
             self.undo_log.pop_front();
