@@ -1,6 +1,13 @@
 //! Consumers: named readers whose positions are stored in the log's directory.
 //!
-//! Owns the meaning of a position. `directory::consumer_files` owns the file that stores it.
+//! This module validates and commits positions. `directory::consumer_files` reads and writes the
+//! file that stores a position.
+//!
+//! Terms:
+//! - A *trim* removes the oldest records, whereas a *truncation* removes the newest ones, from an
+//!   LSN called the *cut*.
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
 //!
 //! Invariants, with tests in tests/consumers.rs
 //!  CONSUMER-1. A trim keeps every record that a consumer has not committed. Retention by bytes and
@@ -32,7 +39,7 @@ use crate::recovery::superblock_of;
 use crate::sync::plain::Mutex;
 use crate::{Log, LogReader, Lsn, LsnRange};
 
-/// Why a consumer was not opened, or its position not stored.
+/// Why a consumer could not be opened, or its position could not be stored.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConsumerError {
@@ -48,7 +55,8 @@ pub enum ConsumerError {
     /// starts again at the oldest record.
     #[error("the position of consumer {name:?} is damaged: {fault}")]
     Damaged {
-        /// The consumer. In a list of all consumers, its file.
+        /// The name of the consumer, or the name of its file if the error comes from listing all
+        /// consumers.
         name: String,
         /// What is wrong.
         fault: Fault,
@@ -158,7 +166,7 @@ impl Consumer {
             }
         };
 
-        let range = view.range_now();
+        let range = view.current_range();
         let committed_lsn = file.position.next_lsn;
         let next_lsn = consumer_files::resume_lsn(&file.position, &truncations).min(range.end);
         let resume = Resume { next_lsn: next_lsn.max(range.start), truncations: truncations.count };
@@ -196,8 +204,8 @@ impl Consumer {
         self.missing.clone()
     }
 
-    /// Stores that every record before `next_lsn` is processed. This waits for the disk: commit
-    /// once for many records.
+    /// Commits a position: every record before `next_lsn` has been processed. This waits for the
+    /// disk: commit once for many records.
     ///
     /// # Errors
     /// [`ConsumerError::OutOfRange`] past the durable end, [`ConsumerError::Truncated`] if the
@@ -236,8 +244,8 @@ impl Consumer {
     ) -> Result<u64, ConsumerError> {
         let cut_lsn = match log.cut_lsn {
             Some(cut_lsn) if lsn > cut_lsn => cut_lsn,
-            // No truncation has removed the committed records. The next commit may still refer to
-            // removed ones, so a truncation does not count as known yet.
+            // This commit ends at or before any cut, so it is valid. It does not show that the
+            // program has noticed the truncation, though, so the next commit is checked again.
             _ => return Ok(known_truncations),
         };
         match self.log_end.removed_end_lsn(cut_lsn, log.truncations - known_truncations) {
@@ -272,12 +280,12 @@ impl Log {
     /// See [`ConsumerError`].
     pub fn consumer(&self, name: &str) -> Result<Consumer, ConsumerError> {
         // Wait for a trim in progress, which would ignore this consumer, and for the background
-        // work that locks positions to move them after a truncation. If the lock is not available
-        // in time, the log is poisoned and does neither.
+        // work that locks positions to move them after a truncation. A timeout is ignored: it
+        // poisons the log, which then neither trims nor moves positions.
         let _maintenance = self.shared.lock_maintenance_in_time().ok();
         let view = View::Live(Arc::clone(&self.shared));
         Consumer::open(&view, LogEnd::of_open_log(&self.shared), name)
-            .inspect_err(|error| self.poison_if_in_doubt(error))
+            .inspect_err(|error| self.poison_if_directory_sync_failed(error))
     }
 
     /// The positions of all consumers, by name. [`ConsumerPosition::time_ms`] is the time of the
@@ -300,16 +308,16 @@ impl Log {
             Ok(false) => Err(ConsumerError::InUse(name.to_owned())),
             Err(error) => {
                 let error = IoFailure::new("remove", "the position of a consumer", error).into();
-                self.poison_if_in_doubt(&error);
+                self.poison_if_directory_sync_failed(&error);
                 Err(error)
             }
         }
     }
 
     /// Poisons the log if the error is a failed sync of the directory. After that, a later sync may
-    /// succeed without making the name of a new segment durable. A power cut would then remove
-    /// acknowledged records.
-    fn poison_if_in_doubt(&self, error: &ConsumerError) {
+    /// succeed without making the directory entry of a new segment durable. A power cut would then
+    /// remove acknowledged records.
+    fn poison_if_directory_sync_failed(&self, error: &ConsumerError) {
         if let ConsumerError::Io(failure) = error
             && failure.source.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>())
         {

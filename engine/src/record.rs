@@ -1,8 +1,8 @@
-//! Records as readers get them.
+//! The record types that readers return, and the memory that backs them.
 //!
 //! A record shares the memory that its batch was read into, and keeps that memory alive. Records of
 //! the newest batches are copied instead, because those batches are in write buffers of several
-//! MiB, which the writer needs back.
+//! MiB, which the writer needs to reuse.
 
 use std::fmt;
 use std::ops::{Deref, Range};
@@ -20,7 +20,8 @@ const COPY_BYTES: usize = 32 << 10;
 /// A record of at least this length is copied alone.
 const COPIED_ALONE_BYTES: usize = 4 << 10;
 
-/// A record. It keeps at most its batch in memory, and up to 128 KiB around it.
+/// A record that owns its bytes. It may keep its whole batch in memory, plus up to 128 KiB of
+/// neighboring data.
 #[derive(Clone, Debug)]
 pub struct Record {
     /// The LSN.
@@ -128,7 +129,8 @@ pub(crate) struct KeptBytes {
 }
 
 impl KeptBytes {
-    /// Keeps at least `part` of a batch. It is copied out of a write buffer, and shared otherwise.
+    /// Keeps at least `part` of a batch alive. If the batch is in a write buffer, `part` is copied.
+    /// Otherwise the whole batch is shared.
     pub(crate) fn of(batch: &BatchBytes, part: Range<usize>) -> KeptBytes {
         match batch {
             BatchBytes::Hot(hot) => {
@@ -171,7 +173,7 @@ impl BatchRecords {
     }
 
     /// The LSN of the next record, and its byte range in the batch.
-    pub(crate) fn next_place(&mut self) -> Result<Option<(Lsn, Range<usize>)>, Corruption> {
+    pub(crate) fn next_lsn_and_range(&mut self) -> Result<Option<(Lsn, Range<usize>)>, Corruption> {
         let lsn = self.next;
         let range = self.ranges.next_in(&self.bytes).map_err(|fault| {
             let BatchHeader { segment, offset, .. } = self.header;
@@ -181,8 +183,8 @@ impl BatchRecords {
         Ok(range.map(|range| (lsn, range)))
     }
 
-    /// Makes an owned record of what [`BatchRecords::next_place`] has just returned. The reader
-    /// ends at `end_lsn`, so later records are not copied.
+    /// Makes an owned record of what [`BatchRecords::next_lsn_and_range`] has just returned. The
+    /// reader ends at `end_lsn`, so later records are not copied.
     pub(crate) fn record(&mut self, lsn: Lsn, range: Range<usize>, end_lsn: Lsn) -> Record {
         if self.kept.as_ref().is_some_and(|kept| kept.part.end < range.end) {
             self.kept = None;
@@ -201,7 +203,7 @@ impl BatchRecords {
 
     /// The next record at or after `from`.
     pub(crate) fn next_from(&mut self, from: Lsn) -> Result<Option<Record>, Corruption> {
-        while let Some((lsn, range)) = self.next_place()? {
+        while let Some((lsn, range)) = self.next_lsn_and_range()? {
             if lsn >= from {
                 return Ok(Some(self.record(lsn, range, Lsn::MAX)));
             }

@@ -1,6 +1,18 @@
 //! The log as one of several replicas: promises, epochs that start on request, and pieces of the
 //! log that are copied between replicas. The replication crate decides who leads and what is sent.
 //!
+//! Terms:
+//! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
+//!   (terms) from then on.
+//! - A *piece* is a segment header or a sequence of batches, byte for byte as on the disk.
+//! - A *lineage* is one history of a replicated log. Replicas of different lineages never exchange
+//!   records.
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
+//! - A *fork* is a file in which a truncation saves the records that it removes.
+//! - A segment is *sealed* once it is complete and receives no more batches.
+//! - The *scrub* is the background task that verifies sealed segments.
+//!
 //! Invariants
 //!  REPLICA-1. A promise is in both copies of the superblock before it is acknowledged, and
 //!     promised epochs only increase.
@@ -74,7 +86,7 @@ pub struct Identity {
     pub lineage_id: u128,
     /// The id of this directory.
     pub incarnation: u128,
-    /// A random number of this open.
+    /// A random number that is generated each time the log is opened.
     pub nonce: u128,
     /// Number of times that the log was opened for writing.
     pub start_counter: u64,
@@ -115,7 +127,7 @@ layout! {
     }
 }
 
-/// Why a promise was not given, or an epoch not started.
+/// Why a promise was refused, or an epoch could not be started.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PromiseError {
@@ -304,8 +316,8 @@ impl Replica {
         self.shared().commit_lsn()
     }
 
-    /// Notes that records below this LSN are committed. This is not durable yet when the call
-    /// returns. A lower value has no effect.
+    /// Marks the records below this LSN as committed. The new value is persisted later, in the
+    /// background. A lower value has no effect.
     pub fn set_commit_lsn(&self, lsn: Lsn) {
         let shared = self.shared();
         let previous = shared.commit_lsn.fetch_max(lsn.get(), Ordering::AcqRel);
@@ -342,9 +354,9 @@ impl Replica {
         self.shared().retention.set(segment, bytes_max);
     }
 
-    /// Keeps the dead records of streams from this LSN on, because another replica may need them;
-    /// see [`Config::undo_seconds`]. There is no limit in bytes. [`Lsn::MAX`] keeps none; this is
-    /// the initial state.
+    /// Keeps the dead (deleted, expired or trimmed) records of streams from this LSN on, because
+    /// another replica may need them; see [`Config::undo_seconds`]. There is no limit in bytes.
+    /// [`Lsn::MAX`] keeps none; this is the initial state.
     pub fn retain_dead_from(&self, lsn: Lsn) {
         self.shared().retention.dead_lsn.store(lsn.get(), Ordering::Release);
     }
@@ -391,8 +403,8 @@ impl Replica {
     }
 
     /// The digests of sealed segments from number `from` on, oldest first, at most `max`. Only
-    /// segments before a committed record are included, and only if the scrub has computed the
-    /// digest. Does not wait for the disk.
+    /// segments that are followed by a committed record are included, and only if the scrub has
+    /// computed the digest. Does not wait for the disk.
     #[must_use]
     pub fn digests(&self, from: u64, max: usize) -> Vec<SealedDigest> {
         let shared = self.shared();
@@ -411,9 +423,9 @@ impl Replica {
     }
 
     /// Damaged sealed segments that this node cannot repair itself, oldest first; see
-    /// [`Log::damage`]. Includes segments that are not known to be committed: this replica may
-    /// learn that only from the leader, and cannot follow the leader while an epoch start is
-    /// damaged. Does not wait for the disk.
+    /// [`Log::damage`]. Includes segments that are not known to be committed: this replica may only
+    /// be able to learn the commit LSN from the leader, and it cannot follow the leader while the
+    /// batch that starts an epoch is damaged. Does not wait for the disk.
     #[must_use]
     pub fn damaged_segments(&self) -> Vec<u64> {
         self.shared().scrub.damage().iter().map(|damage| damage.segment).collect()
@@ -438,8 +450,8 @@ impl Replica {
         newest.iter().map(|entry| epoch_boundary(shared, entry)).collect()
     }
 
-    /// Removes everything after a position and keeps it in a fork. Like [`Log::truncate`], but cuts
-    /// at the end of a batch, also if batches without records follow.
+    /// Removes everything after a position and keeps it in a fork. Unlike [`Log::truncate`], it
+    /// cuts at a byte position, so it can also remove batches that contain no records.
     ///
     /// # Errors
     /// As for [`Log::truncate`]; [`ChangeError::NoSuchPlace`] if no batch of this log ends there.

@@ -2,6 +2,13 @@
 //!
 //! While the log is open in this process, that information comes from memory. Otherwise it comes
 //! from the directory.
+//!
+//! Terms:
+//! - A *trim* removes the oldest records, whereas a *truncation* removes the newest ones, from an
+//!   LSN called the *cut*.
+//! - A *fork* is a file in which a truncation saves the records that it removes.
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
 
 use std::sync::{Arc, Weak};
 
@@ -64,7 +71,8 @@ impl LogEnd {
         let cut_lsn = match superblock.truncations.count.saturating_sub(known_truncations) {
             0 => None,
             1 => Some(superblock.truncations.last_lsn),
-            // The superblock has only the last cut, and an earlier one may be lower.
+            // The superblock stores only the last cut. An earlier cut may have been lower, so
+            // assume that everything was removed.
             _ => Some(Lsn::FIRST),
         };
         Ok(LogState {
@@ -85,13 +93,13 @@ impl LogEnd {
             Some(end_lsn) if end_lsn >= wanted_lsn => Ok(end_lsn),
             _ => self
                 .known_end
-                .find_written(&self.disk)
+                .scan_for_written_end(&self.disk)
                 .map_err(|error| error.into_failure("read", &self.disk.describe())),
         }
     }
 
-    /// The end of the records that the last `truncations` removed, the lowest at `cut_lsn`.
-    /// Their forks record it. `None` if a fork is missing or unreadable.
+    /// The end of the records that the last `truncations` truncations removed, as recorded in their
+    /// forks. `cut_lsn` is the lowest of their cuts. `None` if a fork is missing or unreadable.
     pub(super) fn removed_end_lsn(&self, cut_lsn: Lsn, truncations: u64) -> Option<Lsn> {
         let mut forks = ForkReader::list_on(&*self.disk).ok()?;
         forks.retain(|(lsn, _)| *lsn >= cut_lsn);

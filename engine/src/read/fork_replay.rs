@@ -1,4 +1,7 @@
 //! Undoes a truncation: appends the records of its fork to the log again.
+//!
+//! Terms:
+//! - A *fork* is a file in which a truncation saves the records that it removes.
 
 use crate::Log;
 use crate::format::batch;
@@ -6,19 +9,21 @@ use crate::format::version::Fault;
 use crate::segment::fork::{ForkError, ForkReader};
 
 impl ForkReader {
-    /// Appends the records to the log that they were removed from, if it ends where they began.
-    /// They get their LSNs, streams, producers and times again.
+    /// Appends the records of the fork to the log that they were removed from. The log must end
+    /// where the fork begins. The records keep their original LSNs, streams, producers and
+    /// timestamps.
     ///
     /// # Errors
     /// See [`ForkError`]. The log may have some of the records then.
     pub fn append_to(&mut self, log: &Log) -> Result<(), ForkError> {
         while let Some((header, bytes)) = self.next_batch()? {
             if header.kind != batch::Kind::Records {
-                // The epoch starts of the fork are skipped, because the log has its own epoch now.
+                // Batches that only mark the start of an epoch are skipped, because the log has its
+                // own epoch now.
                 continue;
             }
             if header.base_lsn > log.end_lsn() {
-                // Records before these were lost.
+                // Records before this batch are missing, so appending it would leave a gap.
                 return Err(self.refuse(header.length, Fault::Misplaced));
             }
             log.shared().append_again(&header, &bytes, header.end_lsn())?;

@@ -1,10 +1,16 @@
 //! Reads a log that another process may be writing, and changes nothing.
 //!
 //! A [`LogReader`] shows the state of the directory at one moment, and can be refreshed. If a
-//! writer is active, it shows the records that newer batches and the watermark prove durable.
-//! Otherwise it shows what recovery would keep. It syncs those records first, because a killed
-//! writer may not have done so. If that sync fails, it shows only the proven records, followed by
-//! an error.
+//! writer is active, it shows the records that are *proven* durable, either by the watermark or by
+//! the durable LSN in the header of a later batch. Otherwise it shows what recovery would keep. It
+//! syncs those records first, because a killed writer may not have done so. If that sync fails, it
+//! shows only the proven records, followed by an error.
+//!
+//! Terms:
+//! - The *watermark* is a small file in which the writer periodically stores how far the log is
+//!   durable and committed.
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
 //!
 //! Invariants
 //!  LOG-READER-1. A reader returns all records that were durable when it opened the log, or an
@@ -32,7 +38,7 @@ use crate::sync::plain::Mutex;
 use crate::{Lsn, LsnRange, Verdict};
 
 /// A value that is cheap to read, and changes soon after a writer has made records durable, has
-/// dropped records, or has ended.
+/// dropped records, or has exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct LogVersion {
     superblock_sequence: u64,
@@ -72,7 +78,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Whether records below `lsn` are written, but an active writer has not proven them durable.
-    fn awaits_proof(&self, lsn: Lsn) -> bool {
+    fn has_unproven_records(&self, lsn: Lsn) -> bool {
         self.writer_lives && self.end_lsn < lsn.min(self.written_lsn)
     }
 }
@@ -90,13 +96,15 @@ struct ObservedEnd {
 }
 
 impl KnownEnd {
-    fn note(&self, snapshot: &Snapshot) {
+    /// Stores the end of `snapshot`, unless a later end is already known.
+    fn advance_to(&self, snapshot: &Snapshot) {
         let truncations = snapshot.superblock.truncations.count;
         let mut newest = self.0.lock();
         *newest = (*newest).max(ObservedEnd { truncations, lsn: snapshot.end_lsn });
     }
 
-    /// The end, if it was seen after exactly this number of truncations.
+    /// The end of the log, if it was observed when the log had been truncated exactly `truncations`
+    /// times.
     pub(crate) fn after(&self, truncations: u64) -> Option<Lsn> {
         let newest = *self.0.lock();
         (newest.truncations == truncations).then_some(newest.lsn)
@@ -104,9 +112,9 @@ impl KnownEnd {
 
     /// Scans the log for the end of its batches. The writer may have acknowledged all of them,
     /// although it has not proven that to other processes yet.
-    pub(crate) fn find_written(&self, disk: &Arc<dyn Disk>) -> Result<Lsn, OpenError> {
+    pub(crate) fn scan_for_written_end(&self, disk: &Arc<dyn Disk>) -> Result<Lsn, OpenError> {
         let snapshot = take_snapshot(Arc::clone(disk))?;
-        self.note(&snapshot);
+        self.advance_to(&snapshot);
         Ok(snapshot.written_lsn)
     }
 }
@@ -123,7 +131,7 @@ impl LogReader {
     ///
     /// # Errors
     /// [`OpenError::NotFound`] if there is no log, [`OpenError::Superblock`] if its superblock is
-    /// damaged. Damage of records is no error here: the others can be read.
+    /// damaged. Damaged records are not an error here, because the other records can still be read.
     pub fn open(directory: impl AsRef<Path>) -> Result<LogReader, OpenError> {
         LogReader::open_on(Arc::new(open_existing(directory.as_ref())?))
     }
@@ -138,18 +146,18 @@ impl LogReader {
         // records yet.
         let written_lsn = snapshot.written_lsn;
         for _ in 0..ATTEMPTS_MAX {
-            if !snapshot.awaits_proof(written_lsn) {
+            if !snapshot.has_unproven_records(written_lsn) {
                 break;
             }
             std::thread::sleep(REFRESH_INTERVAL);
             snapshot = take_snapshot(Arc::clone(&disk))?;
         }
-        if snapshot.awaits_proof(written_lsn) {
+        if snapshot.has_unproven_records(written_lsn) {
             let error = io::Error::other("the writer of this log has not made them durable yet");
             snapshot.unproven = Some(IoFailure::new("read", "the newest records", error));
         }
         let known_end = Arc::new(KnownEnd::default());
-        known_end.note(&snapshot);
+        known_end.advance_to(&snapshot);
         Ok(LogReader { snapshot: Arc::new(snapshot), known_end })
     }
 
@@ -167,7 +175,7 @@ impl LogReader {
     /// As for [`LogReader::open`].
     pub fn refresh(&mut self) -> Result<(), OpenError> {
         self.snapshot = Arc::new(take_snapshot(Arc::clone(&self.snapshot.disk))?);
-        self.known_end.note(&self.snapshot);
+        self.known_end.advance_to(&self.snapshot);
         Ok(())
     }
 
@@ -242,6 +250,7 @@ impl LogReader {
 /// Reads the state, and marks unsealed segments as read, so that no writer reuses their files.
 /// Sealed ones are marked when they are read.
 fn observe_and_mark(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
+    // The last attempt follows the loop, and is accepted without marking.
     for _ in 1..ATTEMPTS_MAX {
         let state = observe(disk)?;
         let all_marked = state
@@ -294,7 +303,8 @@ fn take_snapshot(disk: Arc<dyn Disk>) -> Result<Snapshot, OpenError> {
 }
 
 /// Makes sure that the last records of a log without a writer are on the disk. On a file system
-/// that became read-only after errors, it is enough that they were read from the disk.
+/// that became read-only after errors, a sync fails. It is then enough that the records were read
+/// from the device and not from a cache.
 fn sync_last_records(found: &Examined) -> Result<(), IoFailure> {
     let mut written = found.segments.iter().filter_map(Segment::writer);
     match sync_tail(found) {

@@ -1,11 +1,11 @@
 //! Reads records.
 //!
-//! - `view`: the source of a reader, which is an open log or the snapshot of a directory.
+//! - `view`: what a reader reads from, which is an open log or the snapshot of a directory.
 //! - `records`: the iterator. `log_methods` has the methods of `Log` that create it.
 //! - `tail`: waits for new records. `task_reader` keeps disk I/O out of async tasks.
 //! - `log_reader`: a log that another process may be writing.
 //! - `truncation_plan`: what a truncation of such a log would do.
-//! - `fork_replay`: appends the records again that a truncation has removed.
+//! - `fork_replay`: undoes a truncation, by appending the removed records again.
 
 mod fork_replay;
 mod log_methods;

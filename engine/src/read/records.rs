@@ -1,7 +1,14 @@
 //! Iterates over the durable records of an open log or a [`LogReader`](crate::LogReader).
 //!
-//! Bounds: one batch, and the buffers of a cursor. For a task, also the batches that were read
-//! ahead.
+//! Terms:
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
+//! - A *run* is a tag in a batch that marks a range of its records: as the records of one stream,
+//!   as operations on streams, as one atomic append, or as the work of one producer.
+//! - A *trim* removes the oldest records, whereas a *truncation* removes the newest ones, from an
+//!   LSN called the *cut*.
+//!
+//! Bounds: memory for one batch, and for the buffers of the cursor that reads the segment. An async
+//! reader also holds the batches that were read ahead.
 
 mod read_ahead;
 
@@ -155,7 +162,7 @@ impl Records {
                 return Ok(None);
             }
             if let Some(batch) = &mut self.batch {
-                match batch.next_place() {
+                match batch.next_lsn_and_range() {
                     Ok(Some((lsn, _))) if lsn < self.next => continue,
                     Ok(Some((lsn, range))) => {
                         self.next = lsn.next();
@@ -204,7 +211,8 @@ impl Records {
         Ok(Some((header, bytes)))
     }
 
-    /// Enters the batch with the next record. Returns false if it is not durable yet.
+    /// Makes the batch that contains the next record the current one. Returns false if that record
+    /// is not durable yet.
     fn enter_batch(&mut self) -> Result<bool, ReadError> {
         loop {
             self.check_truncation()?;
@@ -228,8 +236,8 @@ impl Records {
         let lsn = self.next;
         self.end = lsn;
 
-        let range = self.view.range_now();
-        if let Some(cut_lsn) = self.view.truncated_since() {
+        let range = self.view.current_range();
+        if let Some(cut_lsn) = self.view.cut_since_snapshot() {
             return ReadError::Truncated { lsn: cut_lsn, next: lsn };
         }
         if lsn < range.start {
@@ -241,8 +249,8 @@ impl Records {
         error
     }
 
-    /// Continues after a truncation that removed nothing before the next record. Otherwise ends
-    /// with an error.
+    /// Handles truncations since the last check. The reader continues if all records that it has
+    /// returned are still in the log. Otherwise it ends with an error.
     fn check_truncation(&mut self) -> Result<(), ReadError> {
         let truncations = self.view.truncations();
         if truncations == self.truncations {
@@ -263,7 +271,8 @@ impl Records {
         self.cursor = None;
     }
 
-    /// The batch with the record `next`, if it was read ahead or is among the newest ones.
+    /// The batch with the record `next`, if it was read ahead or is in the cache of the newest
+    /// batches.
     fn take_from_memory(&mut self) -> Option<BatchRecords> {
         if let Some(batch) = self.ahead.pop_front() {
             return Some(batch);
@@ -350,7 +359,7 @@ impl Records {
         let lsn = self.next;
         match self.view.segments().get(number) {
             Some(segment) if segment.header.base_lsn <= lsn => {
-                Cursor::at_start(self.view.disk(), &segment, self.view.way())
+                Cursor::at_start(self.view.disk(), &segment, self.view.read_mode())
             }
             _ => Err(Corruption { segment: number, offset: 0, lsn, fault: Fault::Chain }.into()),
         }
@@ -361,7 +370,7 @@ impl Records {
         let bounds = self.view.range();
         let segment = self.view.segments().find(self.next);
         let segment = segment.ok_or(ReadError::OutOfRange { lsn: self.next, range: bounds })?;
-        let mode = self.view.way();
+        let mode = self.view.read_mode();
         if self.next == segment.header.base_lsn {
             Cursor::at_start(self.view.disk(), &segment, mode)
         } else {

@@ -1,9 +1,13 @@
-//! Waits for new records, in a thread or a task.
+//! Tails: readers that wait for new records at the end of the log, in a thread or an async task.
+//!
+//! Terms:
+//! - A log is *poisoned* after a failed write or sync, and acknowledges nothing until it is
+//!   reopened.
 //!
 //! Invariants
 //!  TAIL-1. A tail returns every durable record before it reports the end or the failure of the
 //!     log. Test: `a_tail_gets_the_last_record` in tests/regression.rs.
-//!  TAIL-2. A poisoned log does not look like a closed one.
+//!  TAIL-2. The tail of a poisoned log reports an error, and not a normal end.
 //!     Test: `a_tail_reports_a_failed_disk` in tests/awaited/failures.rs.
 //!  TAIL-3. In a log with threads, a poll never uses the disk. After [`READY_IN_A_ROW_MAX`] ready
 //!     polls, the tail yields. Tests: tests/awaited/reading.rs.
@@ -76,7 +80,7 @@ impl<R: Reader> Waiter<R> {
         }
         let polled = self.poll_next(context);
         self.ready_in_a_row = if polled.is_ready() { self.ready_in_a_row + 1 } else { 0 };
-        self.note_end(&polled);
+        self.update_has_ended(&polled);
         polled
     }
 
@@ -107,7 +111,7 @@ impl<R: Reader> Waiter<R> {
         let shared = Arc::clone(&self.shared);
         let next = shared.progress.wait(deadline, || {
             let result = self.try_read();
-            self.note_end(&result);
+            self.update_has_ended(&result);
             match result {
                 Poll::Ready(next) => Some(next),
                 Poll::Pending => None,
@@ -124,7 +128,7 @@ impl<R: Reader> Waiter<R> {
         if self.shared.progress.is_truncating() {
             return Poll::Pending;
         }
-        self.records.take_back()?;
+        self.records.wait_for_worker()?;
         match self.records.reader().read()? {
             Some(record) => Poll::Ready(Ok(Some(record))),
             None => self.wait_or_end(health),
@@ -145,13 +149,14 @@ impl<R: Reader> Waiter<R> {
         }
     }
 
-    fn note_end(&mut self, next: &Poll<Next<R>>) {
+    fn update_has_ended(&mut self, next: &Poll<Next<R>>) {
         if matches!(next, Poll::Ready(Ok(None) | Err(_))) {
             self.has_ended = true;
         }
     }
 
-    /// Fails in a forked child, where no thread would ever end a wait.
+    /// Fails in a child process after `fork()`. The log's threads do not exist there, so a waiter
+    /// would never be woken.
     fn check_process(&self) -> Result<(), ReadError> {
         self.shared.check_process().map_err(ReadError::Poisoned)
     }
@@ -186,7 +191,7 @@ impl Tail {
         self.0.has_ended()
     }
 
-    /// Waits for the next record. `None` if the log was closed, and after an error of reading.
+    /// Waits for the next record. `None` if the log was closed, and after a read error.
     ///
     /// # Errors
     /// As for [`Records::next_record`]. If the log has failed, every call after the last durable
@@ -213,7 +218,8 @@ impl Tail {
         poll_fn(|context| self.0.poll(context)).await
     }
 
-    /// Polls for the next record. The task is woken when it may be there. `None` follows an error.
+    /// Polls for the next record. The task is woken when a record may be available. After an error,
+    /// the result is `None`.
     pub fn poll_next(&mut self, context: &Context<'_>) -> Poll<Option<Result<Record, ReadError>>> {
         self.0.poll_item(context)
     }

@@ -48,7 +48,7 @@ pub(crate) trait Reader: Send + 'static {
     fn read_ahead(&mut self) -> Result<(), Self::Error>;
 }
 
-/// A reader that a task uses.
+/// Wraps a reader so that an async task can poll it.
 #[derive(Debug)]
 pub(crate) struct TaskReader<R: Reader> {
     /// `None` while the reader is lent to a worker.
@@ -57,7 +57,7 @@ pub(crate) struct TaskReader<R: Reader> {
     lent: Option<Lent<R>>,
 }
 
-/// A reader that a worker thread has.
+/// A reader that is currently lent to a worker thread.
 #[derive(Debug)]
 struct Lent<R: Reader> {
     /// The position of the reader. Reading ahead does not change it.
@@ -84,7 +84,8 @@ impl<R: Reader> TaskReader<R> {
         }
     }
 
-    /// The reader, after [`TaskReader::poll_next`] was ready or [`TaskReader::take_back`] returned.
+    /// The reader. Panics while it is lent, so call this only after [`TaskReader::poll_next`] was
+    /// ready or [`TaskReader::wait_for_worker`] returned.
     pub(crate) fn reader(&mut self) -> &mut R {
         self.reader.as_mut().expect("the reader is not lent")
     }
@@ -109,7 +110,7 @@ impl<R: Reader> TaskReader<R> {
     }
 
     /// Blocks until a worker has returned the reader, if one has it.
-    pub(crate) fn take_back(&mut self) -> Result<(), R::Error> {
+    pub(crate) fn wait_for_worker(&mut self) -> Result<(), R::Error> {
         let Some(lent) = &self.lent else { return Ok(()) };
         let returned = lent.work.wait();
         self.accept(returned)

@@ -1,5 +1,9 @@
 //! Predicts a truncation without performing it: its possible targets, where the log would end, and
 //! the disk space that its fork needs.
+//!
+//! Terms:
+//! - A *fork* is a file in which a truncation saves the records that it removes.
+//! - The *embedder* is the program that uses this crate.
 
 use super::log_reader::LogReader;
 use crate::segment::Segment;
@@ -29,8 +33,8 @@ impl LogReader {
             .map_err(|error| ReadError::Io(IoFailure::new("list", &disk.describe(), error)))
     }
 
-    /// Bytes that [`Log::truncate`](crate::Log::truncate) at `lsn` would copy to a fork: the
-    /// batches from the one with this record on.
+    /// Bytes that [`Log::truncate`](crate::Log::truncate) at `lsn` would copy to a fork: the batch
+    /// that contains this record, and all later batches.
     ///
     /// # Errors
     /// The segment with the record cannot be read.
@@ -40,8 +44,8 @@ impl LogReader {
     }
 
     /// Where the log would end after [`Log::truncate`](crate::Log::truncate) at `lsn`, and the
-    /// bytes that this would copy to a fork. It may end earlier, because a truncation does not
-    /// split an append to streams.
+    /// bytes that this would copy to a fork. The log may end before `lsn`, because a truncation
+    /// never splits an atomic append to streams.
     ///
     /// # Errors
     /// As for [`LogReader::fork_bytes`].
@@ -73,6 +77,7 @@ impl LogReader {
         lsn: Lsn,
     ) -> Result<PlannedCut, ReadError> {
         let disk = &*self.snapshot.disk;
+        // The index only speeds up the search, so an error in reading it is ignored.
         let index = self.snapshot.segments.index(segment, disk).ok().flatten();
         let mut cursor =
             Cursor::near(disk, segment, ReadMode::OtherProcess, index.as_deref(), lsn)?;

@@ -1,5 +1,13 @@
 //! A uniform view of a log for readers: either a log that this process has open, or the snapshot
 //! of a directory that another process may write. Also searches a view by time and by producer.
+//!
+//! Terms:
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
+//! - A *trim* removes the oldest records, whereas a *truncation* removes the newest ones, from an
+//!   LSN called the *cut*.
+//! - Records are *lost* if a repair has discarded them because they were damaged. Their LSNs remain
+//!   as a gap.
 
 use std::sync::Arc;
 
@@ -50,7 +58,7 @@ impl View {
         }
     }
 
-    pub(crate) fn way(&self) -> ReadMode {
+    pub(crate) fn read_mode(&self) -> ReadMode {
         match self {
             View::Live(_) => ReadMode::InProcess,
             View::Snapshot(_) => ReadMode::OtherProcess,
@@ -65,7 +73,8 @@ impl View {
         }
     }
 
-    /// Fails if records follow the end of the view that cannot be shown to be durable.
+    /// Fails if the view hides records after its end because their durability could not be
+    /// confirmed.
     pub(super) fn check_end(&self) -> Result<(), ReadError> {
         if let View::Snapshot(snapshot) = self
             && let Some(failure) = &snapshot.unproven
@@ -76,6 +85,7 @@ impl View {
     }
 
     pub(crate) fn first_lsn(&self) -> Lsn {
+        // A log without segments is empty.
         self.segments().first().map_or(self.end_lsn(), |segment| segment.header.base_lsn)
     }
 
@@ -107,8 +117,8 @@ impl View {
         }
     }
 
-    /// The LSN of a truncation by another process since this state was read.
-    pub(super) fn truncated_since(&self) -> Option<Lsn> {
+    /// The cut, if another process has truncated the log since this snapshot was taken.
+    pub(super) fn cut_since_snapshot(&self) -> Option<Lsn> {
         let View::Snapshot(snapshot) = self else { return None };
         let current = superblock_of(&*snapshot.disk).ok()?.truncations;
         (current.count > snapshot.superblock.truncations.count).then_some(current.last_lsn)
@@ -116,7 +126,7 @@ impl View {
 
     /// The records that still exist: another process may have dropped the oldest ones since this
     /// state was read.
-    pub(crate) fn range_now(&self) -> LsnRange {
+    pub(crate) fn current_range(&self) -> LsnRange {
         let mut range = self.range();
         if let View::Snapshot(snapshot) = self
             && let Ok(superblock) = superblock_of(&*snapshot.disk)
@@ -193,7 +203,7 @@ impl View {
         segment: &Arc<Segment>,
         producer_id: u128,
     ) -> Result<Option<u64>, ReadError> {
-        let mut cursor = Cursor::at_start(self.disk(), segment, self.way())?;
+        let mut cursor = Cursor::at_start(self.disk(), segment, self.read_mode())?;
         let extent = segment.extent();
         let mut next = None;
         while cursor.chain.offset < extent.end_offset {
@@ -232,10 +242,11 @@ impl View {
     }
 
     fn find_time_in(&self, segment: &Arc<Segment>, time_ms: u64) -> Result<Lsn, ReadError> {
-        let mut cursor = Cursor::at_start(self.disk(), segment, self.way())?;
+        let mut cursor = Cursor::at_start(self.disk(), segment, self.read_mode())?;
         let index = self.index(segment)?;
         if let Some(entry) = index.as_ref().and_then(|index| index.find_before_time(time_ms)) {
-            cursor = Cursor::near(self.disk(), segment, self.way(), index.as_deref(), entry.lsn)?;
+            cursor =
+                Cursor::near(self.disk(), segment, self.read_mode(), index.as_deref(), entry.lsn)?;
         }
         let extent = segment.extent();
         while cursor.chain.offset < extent.end_offset {

@@ -1,7 +1,18 @@
 //! Appends to the log of a replica: pieces that another replica wrote, markers for records that the
 //! other replica has lost, and starts of epochs.
 //!
-//! Waits for capacity and for segments. The writer in `wal` decides what is accepted.
+//! This module does the waiting, for buffer capacity and for new segments. The writer in `wal`
+//! decides which pieces are accepted.
+//!
+//! Terms:
+//! - A *piece* is a segment header or a sequence of batches, byte for byte as on the disk.
+//! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
+//!   (terms) from then on.
+//! - A *ticket* is a handle that completes when the submitted records are durable.
+//! - The *format level* records which features a log uses, so that older versions refuse to open
+//!   it.
+//! - Records are *lost* if a repair has discarded them because they were damaged. Their LSNs remain
+//!   as a gap.
 //!
 //! Threads: one thread appends pieces. Pieces from several threads do no harm, because those that
 //! do not continue the log are refused.
@@ -85,7 +96,8 @@ impl Replica {
             }
             state.check_open()?;
             if epoch != shared.epoch() || state.writer.has_pending() {
-                // Since the caller's check, another leader got the promise or has sent records.
+                // Since the caller's check, this replica has promised an epoch to another leader,
+                // or has received records from one.
                 return Err(AppendError::NotLeading);
             }
             if state.writer.begin_epoch(epoch, start, shared.now_ms(), &commit).is_ok() {
@@ -137,8 +149,8 @@ impl Replica {
 
     /// With `true`, [`OrderedAppender::try_submit_batch`] and
     /// [`OrderedAppender::try_submit_batch_as`] no longer start to write: the caller does, with
-    /// [`Replica::start_write`]. It can first send the records to other replicas, which then write
-    /// them at the same time. `false` ends this, and starts to write what is pending.
+    /// [`Replica::start_write`]. The caller can thus send the records to other replicas first, so
+    /// that all replicas write in parallel. `false` ends this, and starts to write what is pending.
     ///
     /// [`OrderedAppender::try_submit_batch`]: crate::OrderedAppender::try_submit_batch
     /// [`OrderedAppender::try_submit_batch_as`]: crate::OrderedAppender::try_submit_batch_as
@@ -205,7 +217,7 @@ impl Replica {
         let level = shared.level.load(Ordering::Acquire);
         let needed = pieces.iter().map(|piece| piece.level(level)).max();
         // From now on, versions that do not support these pieces must not open the log.
-        shared.raise_level(needed.unwrap_or(level)).map_err(not_appended)?;
+        shared.raise_level(needed.unwrap_or(level)).map_err(to_raw_error)?;
         Ok(pieces)
     }
 
@@ -253,7 +265,8 @@ impl Replica {
         }
     }
 
-    /// Locks the state if pieces of other replicas may be appended.
+    /// Locks the state for appending pieces. Waits while appends are paused, and fails if this
+    /// replica leads or the log is closed.
     fn lock_as_follower(&self) -> Result<StateGuard<'_>, RawError> {
         let mut state = self.shared().lock_state();
         loop {
@@ -313,7 +326,7 @@ fn segment_bytes_reaching(offset: u64, mut segment_bytes: u64, block_bytes: u32)
 }
 
 /// The error for pieces whose format level could not be stored in the superblock.
-fn not_appended(error: ChangeError) -> RawError {
+fn to_raw_error(error: ChangeError) -> RawError {
     RawError::Append(match error {
         ChangeError::Full(failure) => AppendError::Full(failure),
         ChangeError::Poisoned(failure) => AppendError::Poisoned(failure),

@@ -1,4 +1,12 @@
-//! Reads the directory of a replica while another process may have the log open, to copy it.
+//! Reads the directory of a replica in order to copy it. Another process may have the log open
+//! meanwhile.
+//!
+//! Terms:
+//! - The *watermark* is a small file in which the writer periodically stores how far the log is
+//!   durable and committed.
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
+//! - The *embedder* is the program that uses this crate.
 
 use std::path::Path;
 
@@ -54,7 +62,7 @@ impl DirectoryReader {
         &self.reader
     }
 
-    /// The ids of the log. The nonce is 0.
+    /// The ids of the log. The nonce, which identifies one open by a writer, is 0.
     #[must_use]
     pub fn identity(&self) -> Identity {
         Identity::of(&self.reader.snapshot().superblock, 0)
@@ -78,7 +86,7 @@ impl DirectoryReader {
         LogStart::of(&self.reader.snapshot().superblock)
     }
 
-    /// Reads the log after a position; `None` if the log does not contain it. Returns also records
+    /// Reads the log after a position; `None` if the log does not contain it. Also returns records
     /// that are not durable yet: compare with the end of [`records`](Self::records).
     ///
     /// # Errors
@@ -95,6 +103,8 @@ impl DirectoryReader {
         let snapshot = self.reader.snapshot();
         let disk = &*snapshot.disk;
         let log_id = snapshot.superblock.log_id;
-        Ok(newest(disk, Kind::State, &self.reader.checkpoints()?, log_id, &|| ()).0)
+        let lsns = self.reader.checkpoints()?;
+        let (checkpoint, _damaged) = newest(disk, Kind::State, &lsns, log_id, &|| ());
+        Ok(checkpoint)
     }
 }

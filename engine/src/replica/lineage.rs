@@ -1,7 +1,17 @@
 //! Starts a new lineage of a replicated log.
 //!
-//! A new lineage starts when one replica continues alone, because the others are lost for good, or
-//! when it continues without its newest records. An operator decides that.
+//! A new lineage starts when one replica continues alone, because the others are permanently lost,
+//! or when it continues without its newest records. An operator decides that.
+//!
+//! Terms:
+//! - A *lineage* is one history of a replicated log. Replicas of different lineages never exchange
+//!   records.
+//! - The *cell* is a small durable value that the application can store with the log.
+//! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
+//!   (terms) from then on.
+//! - A *fork* is a file in which a truncation saves the records that it removes.
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
 //!
 //! Crash: the directory has either the old lineage with all its records, or the new lineage.
 //! Tests: `a_new_lineage_survives_a_power_cut`, `a_power_cut_at_every_operation_of_a_rollback`.
@@ -28,9 +38,9 @@ pub struct NewLineage {
 
 impl Replica {
     /// Makes this replica the first one of a new lineage, with `cell` as its user cell, in one
-    /// durable change. Nothing counts as missing anymore ([`Replica::missing`]). A state of another
-    /// replica ([`Replica::state_lsn`]) that is ahead of this log is removed, because its records
-    /// are lost.
+    /// durable change. The record of data loss ([`Replica::missing`]) is cleared. If a checkpoint
+    /// from another replica ([`Replica::state_lsn`]) is ahead of this log, that checkpoint is
+    /// removed, because the records that it covers will never arrive.
     ///
     /// The open log keeps its old ids: close it and open it again.
     ///

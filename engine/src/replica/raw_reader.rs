@@ -1,17 +1,25 @@
-//! Reads the durable log from the disk, as verified pieces for another replica. Newer pieces come
-//! from the replication buffer instead.
+//! Reads the durable log from the disk, as verified pieces for another replica. The leader uses it
+//! for followers that lag. The newest pieces are sent from the in-memory replication buffer
+//! instead.
+//!
+//! Terms:
+//! - A *piece* is a segment header or a sequence of batches, byte for byte as on the disk.
+//! - A segment is *sealed* once it is complete and receives no more batches.
+//! - A *packed* segment is one whose file was replaced by a compressed file.
+//! - The *link* of a position is the checksum of the batch that precedes the position.
+//! - A *view* is the source that a reader reads from: the open log, or a snapshot of its directory.
 //!
 //! Invariants
 //!  RAW-READER-1. A reader starts only at a position that this log contains.
 //!     Test: `a_position_of_another_log_is_refused`.
 //!  RAW-READER-2. A reader returns only bytes that other replicas have too. It never returns a
-//!     segment header that was reconstructed.
+//!     segment header that recovery reconstructed in place of a damaged one.
 //!     Test: `a_damaged_header_is_fetched_from_another_replica` in tests/segment_repair/headers.rs.
 //!  RAW-READER-3. A reader is reused only in a sealed segment that is still part of the log, so
 //!     that it never returns data that was truncated or trimmed.
 //!     Test: `a_stream_notices_a_truncation` in the replication crate.
 //!
-//! Bounds: a cursor, the requested bytes, and one batch.
+//! Bounds: memory for one cursor, the requested bytes, and one more batch.
 
 use super::Replica;
 use crate::disk::Disk;
@@ -93,13 +101,15 @@ impl RawReader {
     /// A reader at a position; `None` if the log does not contain it.
     pub(crate) fn over(view: View, position: LogPosition) -> Result<Option<RawReader>, ReadError> {
         if position.segment == 0 {
+            // Segment 0 stands for the start of the log, which exists only until the first trim.
             let is_untrimmed = view.segments().first().is_none_or(|first| first.number() == 1);
             let is_start = position == LogPosition::START && is_untrimmed;
             return Ok(is_start.then_some(RawReader { view, position, current: None }));
         }
 
         let Some(segment) = view.segments().get(position.segment) else {
-            // Of the trimmed segments, the log still knows where the last one ended.
+            // The only valid position in a trimmed segment is the *front*: the end of the last
+            // segment that was trimmed.
             let front = match &view {
                 View::Live(shared) => shared.front(),
                 View::Snapshot(snapshot) => LogPosition::in_front_of(&snapshot.superblock),
@@ -207,7 +217,7 @@ impl RawReader {
         self.position.segment = number;
         self.position.offset = u64::from(segment.header.block_bytes);
         let disk = self.view.disk();
-        let mode = self.view.way();
+        let mode = self.view.read_mode();
         self.current =
             Some(OpenSegment::new(segment, |segment| Cursor::at_start(disk, segment, mode))?);
         Ok(Some(block))
@@ -309,7 +319,7 @@ fn open_at(
 ) -> Result<Option<(OpenSegment, LogPosition)>, ReadError> {
     let segments = view.segments();
     let disk = view.disk();
-    let mode = view.way();
+    let mode = view.read_mode();
     let header = &segment.header;
     let first_offset = u64::from(header.block_bytes);
     if !(first_offset..=segment.extent().end_offset).contains(&offset) {

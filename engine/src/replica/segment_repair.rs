@@ -1,26 +1,33 @@
 //! Repairs a damaged sealed segment with data of other replicas, while the log stays in use.
 //!
-//! Owns [`SegmentRepair`], which writes a new file for one segment: the batches that this replica
-//! still has, and batches of other replicas for the rest. It does not use the network: the caller
-//! fetches the range that [`SegmentRepair::wanted`] returns. `scrub` repairs what parity can
-//! rebuild, and `offline::repair` works on logs that no process has open.
+//! [`SegmentRepair`] writes a new file for one segment. It copies the intact local batches, and
+//! fills the gaps with batches from other replicas. It does not use the network: the caller fetches
+//! the range that [`SegmentRepair::wanted`] returns. `scrub` repairs what parity can rebuild, and
+//! `offline::repair` works on logs that no process has open.
+//!
+//! Terms:
+//! - A segment is *sealed* once it is complete and receives no more batches.
+//! - *Parity* is redundant data beside a sealed segment, from which damaged blocks can be rebuilt.
+//! - The *scrub* is the background task that verifies sealed segments.
 //!
 //! Invariants
 //!  SEGMENT-REPAIR-1. A batch from another replica is accepted only if it continues this log, by
 //!     log id, segment, offset, LSN, checksum, epoch and time.
 //!     Test: `batches_that_do_not_fit_are_refused`.
 //!  SEGMENT-REPAIR-2. The new file replaces the old one only if it holds what was sealed: the same
-//!     last batch, the same trailer and, if known, the same digest.
+//!     last batch, the same trailer (the summary at the end of the file) and, if known, the same
+//!     digest (the hash of the records).
 //!     Test: `batches_of_another_history_are_refused`.
 //!  SEGMENT-REPAIR-3. Before the replacement, the new file is synced and read back, and the old
-//!     file is copied, once for each segment. Tests: `a_power_cut_while_a_segment_is_repaired`,
-//!     `d11_a_lost_write_while_a_segment_is_repaired`.
+//!     file is backed up, unless the segment already has a backup. Tests:
+//!     `a_power_cut_while_a_segment_is_repaired`, `d11_a_lost_write_while_a_segment_is_repaired`.
 //!  SEGMENT-REPAIR-4. One segment is repaired at a time.
 //!     Test: `one_segment_is_repaired_at_a_time`.
 //!
-//! Bounds: one window, a rewriter, and what the caller passes. On the disk, one copy of the old
-//! file for each segment. The local file is read at the pace of the scrub.
-//! Crash: leaves the old or the new file, and a temporary file that the next open removes.
+//! Bounds: memory for one read buffer, one write buffer, and the bytes that the caller supplies. On
+//! the disk, one copy of the old file for each segment. The local file is read at the pace of the
+//! scrub.
+//! Crash: a crash leaves the old or the new file, and a temporary file that the next open removes.
 //! Threads: the thread of the caller. Reads and appends continue.
 
 use std::sync::atomic::Ordering;
@@ -48,8 +55,8 @@ use crate::wal::scan::LogPosition;
 /// After a read error, the file is read again in pieces of this size.
 const RETRY_READ_BYTES: usize = 512;
 
-/// Why a segment was not repaired, or data not accepted. The log stays usable, and its file is
-/// unchanged.
+/// Why a segment could not be repaired, or why supplied data was rejected. The log stays usable,
+/// and its file is unchanged.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SegmentRepairError {
@@ -136,7 +143,7 @@ impl SegmentRepair {
 
         let created = SegmentRepair::new(shared, segment);
         if created.is_err() {
-            // There is no repair whose drop would clear the flag.
+            // Dropping a `SegmentRepair` normally clears the flag, but none was created.
             shared.scrub.is_splicing.store(false, Ordering::SeqCst);
         }
         let mut repair = created?;
@@ -218,7 +225,8 @@ impl SegmentRepair {
         let mut expected = self.segment.header.clone();
         expected.epoch = header.epoch;
         expected.time_ms = header.time_ms;
-        // This field is reconstructed from the previous segment, which the first one lacks.
+        // `prev_end_offset` is reconstructed from the previous segment. The first segment has no
+        // predecessor, so any value is accepted there.
         if self.shared.segments.first().is_none_or(|first| first.number() == expected.segment) {
             expected.prev_end_offset = header.prev_end_offset;
         }
@@ -248,7 +256,8 @@ impl SegmentRepair {
         Ok(())
     }
 
-    /// Copies local batches as long as they are valid, and then notes which range is missing.
+    /// Copies local batches as long as they are valid, and then stores the next missing range in
+    /// `wanted`.
     fn copy_local(&mut self) -> Result<(), SegmentRepairError> {
         self.wanted = None;
         if self.header.is_none() {
@@ -272,7 +281,11 @@ impl SegmentRepair {
     /// The next batch from the local file. `None` if it is unreadable, invalid or past
     /// `end_offset`.
     fn next_local_batch(&mut self, end_offset: u64) -> Option<(BatchHeader, Vec<u8>)> {
-        let (header, bytes) = self.local.as_mut()?.next_batch(&self.rewriter.chain).ok()?.ok()?;
+        let local = self.local.as_mut()?;
+        let Ok(Ok((header, bytes))) = local.next_batch(&self.rewriter.chain) else {
+            // A read error and an invalid batch both mean that another replica must supply it.
+            return None;
+        };
         (header.end_offset() <= end_offset).then(|| (header, bytes.to_vec()))
     }
 
@@ -280,7 +293,11 @@ impl SegmentRepair {
     fn next_local_header_offset(&mut self, end_offset: u64) -> Option<u64> {
         let chain = &self.rewriter.chain;
         let start = chain.offset + u64::from(chain.block_bytes);
-        Some(self.local.as_mut()?.recognize(chain, start, end_offset).ok()??.offset)
+        let local = self.local.as_mut()?;
+        let Ok(Some(header)) = local.recognize(chain, start, end_offset) else {
+            return None;
+        };
+        Some(header.offset)
     }
 
     /// Appends a batch to the new file.
@@ -297,7 +314,7 @@ impl SegmentRepair {
     /// Call this if no other replica has the wanted range: the local data before it may be wrong.
     /// The next repair of the segment fetches everything from other replicas.
     pub fn ignore_local_copy(self) {
-        self.shared.note_wrong_content(&self.segment);
+        self.shared.mark_digest_mismatch(&self.segment);
     }
 
     #[doc(hidden)]
@@ -332,7 +349,7 @@ impl SegmentRepair {
             None
         };
         if let Some(fault) = fault {
-            self.shared.note_wrong_content(&self.segment);
+            self.shared.mark_digest_mismatch(&self.segment);
             return Err(SegmentRepairError::Refused(fault));
         }
 
@@ -470,7 +487,7 @@ impl LogShared {
     }
 
     /// Records that the local batches are valid, but not those that were sealed.
-    fn note_wrong_content(&self, segment: &Arc<Segment>) {
+    fn mark_digest_mismatch(&self, segment: &Arc<Segment>) {
         self.note_damage(segment, segment.damage(0, Fault::Digest));
     }
 }

@@ -1,21 +1,30 @@
 //! Installs a snapshot: replaces the whole log with the log of another replica, starting at the
 //! first segment that the other replica keeps.
 //!
-//! Checks the conditions and changes the superblock. From then on the log ends before that segment,
-//! its only checkpoint is the one that came with the snapshot, and its old content is void.
-//! Recovery then removes that content, as after a truncation. The replication crate decides when to
-//! install a snapshot.
+//! The installation takes effect with a single write of the superblock. From then on the log ends
+//! before that segment, its only checkpoint is the one that came with the snapshot, and its old
+//! content is invalid. Recovery then removes that content, as after a truncation. The replication
+//! crate decides when to install a snapshot.
+//!
+//! Terms:
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
+//! - A *fork* is a file in which a truncation saves the records that it removes.
+//! - A *promise* corresponds to a vote in Raft: the replica rejects leaders of earlier epochs
+//!   (terms) from then on.
 //!
 //! Invariants, tested by `a_refused_snapshot_changes_nothing` in tests/snapshot_install.rs
 //!  SNAPSHOT-1. A snapshot is refused if the log contains its position, or has committed records
 //!     after that position.
 //!  SNAPSHOT-2. Records that the other log may not have are copied to a fork before any change.
-//!  SNAPSHOT-3. A checkpoint from another replica gets its file name after all its bytes are
-//!     durable. It is used only after the superblock refers to it, because its LSN would otherwise
-//!     be evidence of records that this log lacks.
+//!  SNAPSHOT-3. A *transfer*, which is a checkpoint received from another replica, is renamed into
+//!     place only after all its bytes are durable. It is used only after the superblock refers to
+//!     it, because recovery would otherwise conclude from its LSN that this log has lost durable
+//!     records.
 //!
 //! Threads: as for a truncation.
-//! Crash: leaves the new log, or the old log and perhaps a transfer that the next open removes.
+//! Crash: a crash leaves the new log, or the old log and perhaps a transfer that the next open
+//! removes.
 //! Test: `a_power_cut_at_every_operation_of_an_installation`.
 
 use std::io::{self, Write};
@@ -101,7 +110,7 @@ impl Replica {
         self.shared().lock_maintenance().superblock.current().beginning.state_lsn
     }
 
-    /// Receives a checkpoint of another replica. It becomes one of this log's with
+    /// Receives a checkpoint of another replica. It becomes a checkpoint of this log with
     /// [`Replica::install_snapshot`]. The next transfer or the next open discards it.
     ///
     /// # Errors
@@ -112,8 +121,8 @@ impl Replica {
 
     /// Replaces this log by the trimmed log of another replica: it becomes empty and starts at
     /// `beginning`. Its records from `kept_lsn` on are first copied to a fork; the other log must
-    /// have those before. `state_lsn` is the LSN of the transfer that was finished before; 0 for
-    /// none.
+    /// contain the records before `kept_lsn`. `state_lsn` is the LSN of the checkpoint that was
+    /// received with [`Replica::take_transfer`], or 0 if there is none.
     ///
     /// # Errors
     /// Nothing was changed, except after [`ChangeError::Poisoned`]. [`ChangeError::Committed`] if
@@ -232,7 +241,7 @@ fn restart_log(superblock: &mut Superblock, beginning: &LogStart, epoch: Epoch, 
 }
 
 /// Writes the content of a checkpoint of another replica. If this is dropped before `finish`, the
-/// checkpoint does not count, and the next transfer or the next open removes its file.
+/// checkpoint is ignored, and the next transfer or the next open removes its file.
 #[derive(Debug)]
 pub struct TransferWriter {
     shared: Arc<LogShared>,
@@ -244,11 +253,11 @@ impl TransferWriter {
     pub(crate) fn new(shared: &Arc<LogShared>, lsn: Lsn) -> Result<TransferWriter, ChangeError> {
         shared.check_poison()?;
         let header = shared.checkpoint_header(Kind::State, lsn);
-        remove_transfers(&*shared.disk).map_err(|error| not_taken(lsn, error))?;
+        remove_transfers(&*shared.disk).map_err(|error| transfer_write_error(lsn, error))?;
         let file = shared
             .disk
             .create(&temporary_name(lsn), to_u64(HEADER_BYTES))
-            .map_err(|error| not_taken(lsn, error))?;
+            .map_err(|error| transfer_write_error(lsn, error))?;
         let writer = PieceWriter::new(file, &header);
         Ok(TransferWriter { shared: Arc::clone(shared), header, writer })
     }
@@ -263,9 +272,9 @@ impl TransferWriter {
         let TransferWriter { shared, mut header, writer } = self;
         let disk = &*shared.disk;
         let lsn = header.lsn;
-        writer.finish(&mut header).map_err(|error| not_taken(lsn, error))?;
+        writer.finish(&mut header).map_err(|error| transfer_write_error(lsn, error))?;
         disk.rename(&temporary_name(lsn), &transfer_name(lsn))
-            .map_err(|error| not_taken(lsn, error))?;
+            .map_err(|error| transfer_write_error(lsn, error))?;
         shared
             .sync_directory()
             .map_err(|error| shared.poisoned_by(IoFailure::new("sync", &disk.describe(), error)))
@@ -286,6 +295,6 @@ fn temporary_name(lsn: Lsn) -> String {
     format!("{}{TEMPORARY_SUFFIX}", transfer_name(lsn))
 }
 
-fn not_taken(lsn: Lsn, error: io::Error) -> ChangeError {
+fn transfer_write_error(lsn: Lsn, error: io::Error) -> ChangeError {
     ChangeError::NotTaken(IoFailure::new("write", &transfer_name(lsn), error))
 }

@@ -1,4 +1,5 @@
-//! [`Records`] for tasks: finds the next batch in memory, or reads batches ahead in a worker.
+//! Async support for [`Records`]: finds the next batch in memory, or reads batches ahead in a
+//! worker thread.
 //!
 //! Batches that were read ahead count as unread: a truncation discards them, and an error in them
 //! is reported only when the reader gets there.
@@ -45,6 +46,7 @@ impl Reader for Records {
         };
         if !is_same_log {
             self.forget_read_ahead();
+            // Let the worker handle the truncation, because that may block.
             return Ok(NextRecord::OnDisk);
         }
         match batch {
