@@ -1,5 +1,16 @@
 //! The settings and limits of a log, with their defaults and the checks between them. The name of
 //! each size or time contains its unit.
+//!
+//! Terms:
+//! - A segment is *sealed* once it is complete and receives no more batches.
+//! - The *scrub* is the background task that verifies sealed segments.
+//! - *Parity* is redundant data beside a sealed segment, from which damaged blocks can be rebuilt.
+//! - A *fork* is a file in which a truncation saves the records that it removes.
+//! - A *lineage* is one history of a replicated log. Replicas of different lineages never exchange
+//!   records.
+//! - A log is *poisoned* after a failed write or sync, and acknowledges nothing until it is
+//!   reopened.
+//! - The *embedder* is the program that uses this crate.
 
 use crate::disk::{BackendChoice, DurableWrite};
 use crate::format::batch::{HEADER_BYTES, LENGTH_MAX, RECORD_PREFIX_BYTES};
@@ -27,9 +38,9 @@ pub struct Config {
     /// Records are gathered into a batch until it has this many bytes. A larger record makes a
     /// larger batch. Default: 1 MiB.
     pub batch_bytes_max: usize,
-    /// Most bytes in flight, that is accepted but not durable yet; appends wait beyond it. At least
-    /// 256 KiB more than the largest batch. An open after a crash searches twice as many bytes
-    /// after the end of the log. Default: 17 MiB.
+    /// The maximum number of bytes in flight, which means accepted but not yet durable. Appends
+    /// wait while this limit is reached. At least 256 KiB more than the largest batch. An open
+    /// after a crash searches twice as many bytes after the end of the log. Default: 17 MiB.
     pub inflight_bytes_max: usize,
     /// Memory for the newest durable batches, which readers at the tail get without I/O. Default: 8
     /// MiB.
@@ -43,19 +54,20 @@ pub struct Config {
     /// error, and nothing more is acknowledged. A thread inside the system call itself still waits
     /// for it. 0: wait forever. Default: 30 seconds.
     pub stall_deadline_ms: u32,
-    /// Write a parity file beside each sealed segment, off the write path. It takes 3.3 % of the
+    /// Write a parity file beside each sealed segment, off the write path. It adds 3.3 % of the
     /// segment's length, and can rebuild any 32 damaged blocks of 4 KiB in each 4 MiB. Default:
     /// true.
     pub parity: bool,
-    /// Most bytes that the scrub, which also writes parity, reads in a second. While records are
-    /// appended it reads a 32nd of that, and more if many sealed segments wait for parity or for
-    /// being packed. 0 turns the scrub and parity off. Default: 64 MiB.
+    /// The maximum read rate of the scrub, the background task that verifies segments and writes
+    /// parity. While records are being appended, the scrub reads at 1/32 of this rate, or faster if
+    /// many sealed segments are waiting for parity or compression. 0 turns the scrub and parity
+    /// off. Default: 64 MiB.
     pub scrub_bytes_per_second: u64,
     /// Time between two scrubs of all sealed segments, and between the open and the first one.
     /// Default: one day.
     pub scrub_interval_seconds: u64,
-    /// Most bytes of batches that a truncation may remove. They are first copied to a file beside
-    /// the log. Default: 1 GiB.
+    /// The maximum size of the batches that a truncation may remove. The batches are first copied
+    /// to a file beside the log. Default: 1 GiB.
     pub fork_bytes_max: u64,
     /// Space that is reserved on the disk, so that a truncation of up to this many bytes works on a
     /// full disk. 0: none. Default: 16 MiB.
@@ -63,27 +75,28 @@ pub struct Config {
     /// Number of the embedder's checkpoints to keep, at least 2: if the newest one is damaged, the
     /// one before it is used. Default: 2.
     pub checkpoints_kept: usize,
-    /// Trim nothing, by retention either, before there are two checkpoints; one is enough if the
-    /// first record is gone already. For states that cannot be rebuilt without the first record if
-    /// the only checkpoint is damaged. A [`StateLog`](crate::StateLog) sets this. Default: false.
+    /// Block all trims, including those by retention, until there are two checkpoints. One
+    /// checkpoint is enough if the first record is already gone. Use this for states that cannot be
+    /// rebuilt without the first record if the only checkpoint is damaged. A
+    /// [`StateLog`](crate::StateLog) sets this. Default: false.
     pub trim_needs_checkpoint: bool,
-    /// Retention drops nothing before the first
+    /// Retention drops nothing until the first call of
     /// [`Replica::retain_from`](crate::replica::Replica::retain_from). Default: false.
     pub awaits_retain_from: bool,
-    /// Drop the oldest segments while the log is larger than this, at least 1. Those that the
-    /// oldest checkpoint kept needs stay, and so does the newest segment. Default: `None`, keep
-    /// everything.
+    /// Drop the oldest segments while the log is larger than this. The value must be at least 1.
+    /// The newest segment is never dropped, nor are the segments needed by the oldest retained
+    /// checkpoint. Default: `None`, keep everything.
     pub retain_bytes: Option<u64>,
-    /// Drop segments whose last record is older than this, at least 1, also while nothing is
-    /// appended. The newest segment stays, and so do those that the oldest checkpoint kept needs.
-    /// The age follows the wall clock, but grows at most twice as fast as time passes while the log
-    /// is open. A clock that jumps ahead drops nothing more than an hour early. Default: `None`,
-    /// keep everything.
+    /// Drop segments whose last record is older than this, even while nothing is appended. The
+    /// value must be at least 1. The newest segment is never dropped, nor are the segments needed
+    /// by the oldest retained checkpoint. The age follows the wall clock, but grows at most twice
+    /// as fast as time passes while the log is open. A clock that jumps ahead drops nothing more
+    /// than an hour early. Default: `None`, keep everything.
     pub retain_seconds: Option<u64>,
     /// In a log with [`streams`](crate::streams), drop the oldest segments if all their records
     /// belong to streams and were deleted, expired or trimmed at least this long ago. Until then, a
     /// truncation brings them back. A trim, the settings `retain_*` and a full disk do not wait for
-    /// it. Default: `None`, drop none for this reason.
+    /// this period. Default: `None`, drop none for this reason.
     pub undo_seconds: Option<u64>,
     /// Write zeros to a new segment before it is used, so that a durable append changes no metadata
     /// of the file system. Turn it off to fill a log with existing data in half the time. Default:
@@ -106,12 +119,12 @@ pub struct Config {
     /// The open then starts no epoch, and the log accepts records only after one was started.
     /// Default: false.
     pub is_replica: bool,
-    /// Open a replica although durable records are damaged or missing, without them and everything
-    /// after them. They stay in the directory under another name, and
+    /// Open a replica even if durable records are damaged or missing. The log then ends before the
+    /// first such record. The discarded records stay in the directory under another name, and
     /// [`Replica::missing`](crate::replica::Replica::missing) reports the loss. Blocks at the end
     /// of the log that cannot be read for 10 seconds count as damaged. Only for embedders that
-    /// fetch the records from another replica, and do not count this replica until then. Default:
-    /// false.
+    /// fetch the records from another replica, and do not count this replica toward a quorum until
+    /// then. Default: false.
     pub gives_up_damage: bool,
     /// No other replica has the records of this one, so a missing segment file is damage, as in a
     /// log that is not replicated. By default such a replica opens without a segment that the
@@ -119,7 +132,7 @@ pub struct Config {
     pub is_only_copy: bool,
     /// The driver for concurrent writes. Default: io_uring if the kernel allows it.
     pub backend: BackendChoice,
-    /// How writes become durable. `None` measures both ways when the log is opened and takes the
+    /// How writes become durable. `None` measures both ways when the log is opened and uses the
     /// faster one. On file systems that are not known to sync a write that requests it, every write
     /// is followed by a sync. Default: `None`.
     pub durable_write: Option<DurableWrite>,

@@ -1,5 +1,13 @@
 //! One error type for each kind of operation. Each variant says what the caller should do next. Bad
 //! bytes from disks and users become errors, never panics.
+//!
+//! Terms:
+//! - The *superblock* is the file with the log's durable metadata, such as its ids and its first
+//!   LSN.
+//! - The *cell* is a small durable value that the application can store with the log.
+//! - The *watermark* is a small file in which the writer periodically stores how far the log is
+//!   durable and committed.
+//! - A *fork* is a file in which a truncation saves the records that it removes.
 
 use std::error::Error;
 use std::fmt;
@@ -14,8 +22,9 @@ use crate::{Lsn, LsnRange};
 
 /// An operation on a file or directory failed.
 ///
-/// The message is complete, as that of every error of this crate: it includes the system's error.
-/// `source()` returns that error as an [`io::Error`], for programs that need its kind or number.
+/// Like every error of this crate, it has a self-contained message, which includes the system's
+/// error. `source()` returns that error as an [`io::Error`], for programs that need its kind or
+/// number.
 #[derive(Clone, Debug)]
 pub struct IoFailure {
     /// The operation.
@@ -34,7 +43,7 @@ impl fmt::Display for IoFailure {
 
 impl Error for IoFailure {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
-        // Not the `Arc`, which no caller would downcast to.
+        // Return the inner error and not the `Arc`, so that callers can downcast to `io::Error`.
         Some(&*self.source)
     }
 }
@@ -119,11 +128,11 @@ pub enum OpenError {
     NotALog {
         /// The directory.
         directory: String,
-        /// One of the names in it.
+        /// One of the files in the directory.
         found: String,
     },
-    /// A name of the log belongs to something that is no regular file. Check it and remove it by
-    /// hand.
+    /// One of the log's file names refers to something that is not a regular file. Check that entry
+    /// and remove it by hand.
     #[error("{0}: not a regular file; remove it by hand if it is not wanted")]
     NotAFile(String),
     /// A newer version wrote the file. Use that version.
@@ -134,9 +143,9 @@ pub enum OpenError {
         /// Its format version.
         version: u16,
     },
-    /// Both copies of the superblock are damaged or missing, so that the promises of this log are
-    /// unknown. Nothing was changed. Repair the directory. Do not restore an older copy of the
-    /// file: it would bring back older promises.
+    /// Both copies of the superblock are damaged or missing, so it is unknown which epochs this log
+    /// has promised to leaders. Nothing was changed. Repair the directory. Do not restore an older
+    /// copy of the file: it would bring back older promises.
     #[error(
         "{file}: the superblock cannot be used ({fault}); nothing was changed; repair the directory, do not restore an older copy of this file"
     )]
@@ -217,8 +226,8 @@ pub enum AppendError {
     },
     /// The batch has no records. Nothing was written.
     Empty,
-    /// The log itself uses this number. Nothing was written. Choose another one, for example a
-    /// random one.
+    /// The log reserves this producer id for itself. Nothing was written. Choose another one, for
+    /// example a random one.
     ReservedProducer {
         /// The number.
         producer_id: u128,
@@ -351,7 +360,7 @@ pub enum ChangeError {
         /// The limit.
         bytes_max: usize,
     },
-    /// A newer checkpoint exists. Take one of a later state.
+    /// A newer checkpoint exists. Take the checkpoint at a later LSN.
     #[error("LSN {lsn} is before the newest checkpoint, at {newest_lsn}")]
     Outdated {
         /// The requested LSN.
@@ -391,8 +400,8 @@ pub enum ChangeError {
         /// The limit.
         bytes_max: u64,
     },
-    /// Records from this LSN on are committed: a quorum of replicas has them. Removing them is
-    /// wrong; check which node leads.
+    /// Records from this LSN on are committed: a quorum of replicas has them, so they must not be
+    /// removed. Check which node leads.
     #[error("records from LSN {lsn} on are committed, up to {commit_lsn}")]
     Committed {
         /// The requested LSN.
@@ -434,7 +443,7 @@ fn outside_of_log(lsn: Lsn, durable_lsn: Lsn) -> String {
     }
 }
 
-/// The error for a directory that could not be opened, and is not created.
+/// The error for a directory that could not be opened, when the caller does not want to create it.
 pub(crate) fn not_found(directory: &Path, error: io::Error) -> OpenError {
     let name = directory.display().to_string();
     if error.kind() == io::ErrorKind::NotFound {
@@ -540,8 +549,8 @@ pub struct RecoveryReport {
     pub segments_scanned: u64,
     /// Number of batches read in them.
     pub batches_scanned: u64,
-    /// The driver that writes for tickets: `io_uring` or `blocking`. Consider logging it in your
-    /// application.
+    /// The I/O backend for submitted (non-blocking) appends: `io_uring` or `blocking`. Consider
+    /// logging it in your application.
     pub backend: &'static str,
     /// Why the driver is not io_uring. Empty if it is, or if `blocking` was configured.
     pub backend_reason: String,

@@ -5,11 +5,12 @@
 //! - A record survives a power cut at any instruction once its append has returned.
 //! - Opening a log yields exactly a prefix of what was appended: every acknowledged record,
 //!   possibly some others, never a gap, a reordering or a duplicate.
-//! - A torn write is distinguished from damage by evidence. An unacknowledged torn tail is cut off.
-//!   Damage to durable records is reported, never cut away.
-//! - Sealed segments have parity: damaged blocks are rebuilt while they are read, and repaired in
-//!   the background. Reading records that cannot be rebuilt is an error, until you
-//!   [`repair`](offline::repair) the log.
+//! - Recovery distinguishes a torn write from corruption, because the log records how far it was
+//!   durable. An unacknowledged torn tail is cut off. Damage to durable records is reported, never
+//!   cut away.
+//! - Sealed (complete) segments are protected by parity data: damaged blocks are rebuilt while they
+//!   are read, and repaired in the background. Reading records that cannot be rebuilt is an error,
+//!   until you [`repair`](offline::repair) the log.
 //! - After a failed write or sync nothing more is acknowledged. Reads continue.
 //! - Memory is bounded by [`Config`], at most 64 MiB by default.
 //! - No content of the disk causes a panic.
@@ -57,9 +58,9 @@
 //!
 //! # Features
 //!
-//! - `uring` (default): writes for tickets through io_uring if the kernel allows it. Otherwise the
-//!   blocking driver keeps the same guarantees. [`Stats::backend`](answers::Stats::backend) names
-//!   the driver in use.
+//! - `uring` (default): writes submitted records through io_uring if the kernel allows it.
+//!   Otherwise the blocking driver keeps the same guarantees.
+//!   [`Stats::backend`](answers::Stats::backend) names the driver in use.
 //! - `openraft-0-10`, `openraft`: module `raft_log`, the log storage of a Raft node built on
 //!   openraft 0.10 or 0.9.
 //! - `sim`: module `sim`, a simulated disk whose power can be cut at any operation, for testing
@@ -123,7 +124,7 @@ pub use state_log::{CheckpointPolicy, StateLog, StateLogOptions, StateMachine};
 #[doc(inline)]
 pub use streams::StreamLog;
 
-/// The errors of the engine. The documentation of each variant has the next step.
+/// The errors of the engine. The documentation of each variant explains what to do next.
 pub mod errors {
     pub use crate::config::ConfigError;
     pub use crate::consumer::ConsumerError;

@@ -1,4 +1,13 @@
 //! Counters of an open log, for an embedder's own metrics.
+//!
+//! Terms:
+//! - A segment is *sealed* once it is complete and receives no more batches.
+//! - The *scrub* is the background task that verifies sealed segments.
+//! - *Parity* is redundant data beside a sealed segment, from which damaged blocks can be rebuilt.
+//! - A *packed* segment is one whose file was replaced by a compressed file.
+//! - A log is *poisoned* after a failed write or sync, and acknowledges nothing until it is
+//!   reopened.
+//! - The *embedder* is the program that uses this crate.
 
 use crate::sync::plain::Mutex;
 use crate::{Epoch, Lsn};
@@ -18,7 +27,7 @@ pub struct Stats {
     pub end_lsn: Lsn,
     /// The epoch of this open; for a replica, the latest promised one.
     pub epoch: Epoch,
-    /// The log has failed, and accepts no more records. [`Log::health`](crate::Log::health) has
+    /// The log has failed, and accepts no more records. [`Log::health`](crate::Log::health) returns
     /// the reason.
     pub is_poisoned: bool,
     /// Durable batches.
@@ -39,7 +48,7 @@ pub struct Stats {
     pub segments_recycled: u64,
     /// Sealed segments that got a digest and, if configured, parity since the log was opened.
     pub segments_protected: u64,
-    /// Sealed segments that wait for digest or parity.
+    /// Sealed segments whose digest (hash) or parity has not been computed yet.
     pub segments_unprotected: u64,
     /// Bytes read by the scrub.
     pub scrubbed_bytes: u64,
@@ -80,7 +89,7 @@ pub struct Archive {
     pub bytes: u64,
     /// Bytes of the plain files that the packed ones replace.
     pub plain_bytes: u64,
-    /// Segments that wait for being packed, or would if packing were on.
+    /// Segments that are waiting to be packed, or would be if packing were on.
     pub waiting: u64,
     /// The estimated disk space that packing the waiting segments would free. `None` until a sample
     /// was compressed.

@@ -155,7 +155,7 @@ fn a_purge_frees_segments<S: Store>() {
     ok(store.append(vec![((4, 1001), String::new())]));
 }
 
-/// J4 of `raft_log::journal`: the snapshot may not be installed yet.
+/// JOURNAL-4 of `raft_log::journal`: the snapshot may not be installed yet.
 fn a_purge_alone_does_not_outlive_a_crash<S: Store>() {
     let disk = SimDisk::new(1);
     let mut store = S::open_on(&disk).expect("an empty disk");

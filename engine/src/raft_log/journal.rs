@@ -1,25 +1,31 @@
 //! A Raft log, stored as records of a [`Log`].
 //!
-//! Entries and states are opaque bytes here, and `log` encodes them. `record` has the layout of the
-//! records, and `memory` what is known about them without reading the disk.
+//! Entries and states are opaque bytes here, and the `log` module encodes them. `record` defines
+//! the layout of the records, and `memory` holds the in-memory index and cache.
 //!
 //! Replaying the records in order gives the Raft log. The replay may start at any record, provided
 //! that no live entry and no newest state is before it. A purge is written with the next record.
-//! Once that record is durable, the next append, purge or open trims the log. It trims up to that
-//! state or the oldest remaining entry, whichever comes first.
+//! Once that record is durable, the next append, purge or open trims the log. The trim stops at the
+//! record with the purge or at the oldest remaining entry, whichever comes first.
+//!
+//! Terms:
+//! - The *state* is the Raft metadata besides the entries: the vote, and the committed and purged
+//!   log ids.
+//! - A *ticket* is a handle that completes when the submitted records are durable.
+//! - The *cell* is a small durable value that the application can store with the log.
 //!
 //! Invariants
 //!  JOURNAL-1. The indexes of the entries have no gaps. Checked in `Memory::add_entry`, also at
 //!     open.
 //!  JOURNAL-2. Acknowledged entries survive a power cut, and the result is always the state after
 //!     some number of writes. Test: `a_power_cut_keeps_a_prefix_of_the_writes`.
-//!  JOURNAL-3. Entries that are not durable yet can be read. Asserted in `Memory::limit_recent`.
+//!  JOURNAL-3. Entries that are not durable yet can be read. Asserted in `Memory::evict_recent`.
 //!  JOURNAL-4. A purge alone does not remove entries from the disk, because openraft 0.9 purges the
 //!     entries that a snapshot of another node covers before it installs that snapshot.
 //!     Test: `a_purge_alone_does_not_outlive_a_crash` in tests/raft_log.rs.
 //!
-//! Threads: calls of tasks never block. They wait for capacity without the lock, and the log's
-//! workers read and trim for them.
+//! Threads: the async methods never block their thread. They release the lock while they wait for
+//! capacity, and hand disk reads and trims to the log's worker threads.
 
 use std::future::poll_fn;
 use std::ops::Range;
@@ -48,7 +54,7 @@ pub(super) struct EncodedEntry {
 /// The entries and the state of a Raft node, as bytes.
 pub(super) struct Journal {
     log: Log,
-    /// All records are written through this, so that none follows a record that the log refused.
+    /// All records go through this appender, so that no record is written after one that failed.
     appender: OrderedAppender,
     record_bytes_max: usize,
     batch_bytes_max: usize,
@@ -79,7 +85,8 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Retries a write until the log has capacity for it. The attempt returns `None` if it has not.
+    /// Retries a write until the log has capacity for it. `attempt` returns `None` if there is no
+    /// capacity yet.
     async fn write(
         &self,
         mut attempt: impl FnMut(&mut Memory) -> Result<Option<Ticket>, RaftLogError>,
@@ -147,7 +154,8 @@ impl Journal {
         Ok(last_ticket)
     }
 
-    /// Appends one batch of entries, from the index `first` on. `None` without capacity.
+    /// Appends one batch of entries, starting at the index `first`. Returns `None` if the log has
+    /// no capacity.
     fn try_append(
         &self,
         memory: &mut Memory,
@@ -162,7 +170,7 @@ impl Journal {
             let lsn = ticket.lsns_if_durable().start.plus(offset);
             assert!(memory.add_entry(first + offset, lsn, record.clone()), "JOURNAL-1");
         }
-        memory.limit_recent(self.log.durable_lsn());
+        memory.evict_recent(self.log.durable_lsn());
         Ok(Some(ticket))
     }
 
@@ -182,7 +190,8 @@ impl Journal {
         Ok(records)
     }
 
-    /// How many records fit into one batch; at least one.
+    /// How many records fit into one batch. The result is at least 1, because a record that exceeds
+    /// the batch limit gets a batch of its own.
     fn batch_len(&self, records: &[Vec<u8>]) -> usize {
         let mut bytes = 0;
         for (index, record) in records.iter().enumerate() {
@@ -236,19 +245,20 @@ impl Journal {
     /// Trims records that the durable state does not need.
     async fn trim(&self) -> Result<(), RaftLogError> {
         if let Some(lsn) = self.take_due_trim() {
-            self.in_worker(move |log| log.trim_for(lsn, DropReason::Trim)).await?;
+            self.run_in_worker(move |log| log.trim_for(lsn, DropReason::Trim)).await?;
         }
         Ok(())
     }
 
-    /// The LSN up to which the caller trims the log, if that has moved.
+    /// The LSN up to which the caller should trim the log. `None` if that LSN has not advanced
+    /// since the last call.
     fn take_due_trim(&self) -> Option<Lsn> {
         let mut memory = self.memory.lock();
         memory.take_due_trim(self.log.durable_lsn())
     }
 
     /// Runs blocking work in a worker thread of the log.
-    async fn in_worker<T: Send + 'static>(
+    async fn run_in_worker<T: Send + 'static>(
         &self,
         work: impl FnOnce(Arc<LogShared>) -> T + Send + 'static,
     ) -> T {
@@ -273,7 +283,7 @@ impl Journal {
             let Some(&first_lsn) = lsns.first() else { return Ok(entries_in_memory) };
 
             let count_on_disk = lsns.len();
-            let mut entries = match self.in_worker(move |log| read_entries(log, &lsns)).await {
+            let mut entries = match self.run_in_worker(move |log| read_entries(log, &lsns)).await {
                 // The entries were purged and trimmed before the worker got to them.
                 Err(ReadError::OutOfRange { .. }) if self.memory.lock().is_purged(first_lsn) => {
                     continue;

@@ -1,13 +1,16 @@
 //! The log of a Raft node, for all versions of openraft: opens it, and stores typed values in its
 //! [`Journal`].
 //!
-//! `v0_9` and `v0_10` implement the traits of openraft with it. They differ in types and in what a
-//! restart needs.
+//! `v0_9` and `v0_10` implement the traits of openraft on top of this module. The two versions
+//! differ in their types, and in how a vote is reported after a restart.
 //!
 //! Entries that are not in memory are read by a worker thread of the log. `save_committed` and
 //! `purge` are written with the next record, so a restart may return older values.
 //!
 //! The application chooses how values are encoded. A log must be read with the codec that wrote it.
+//!
+//! Terms:
+//! - A *ticket* is a handle that completes when the submitted records are durable.
 
 use std::fmt::Debug;
 use std::io;
@@ -185,6 +188,7 @@ where
     /// Removes the entries up to and including `index`, which is the index of the log id `id`.
     pub(super) async fn purge(&self, index: u64, id: I) -> Result<(), RaftLogError> {
         let state = K::encode(&State { purged: Some(id), ..self.state()? })?;
+        // The journal expects the first index to keep.
         self.shared.journal.purge(state, index + 1).await
     }
 

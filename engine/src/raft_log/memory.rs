@@ -1,4 +1,9 @@
-//! What a journal keeps in memory: the LSN of each entry, the newest entries, and the state.
+//! The in-memory part of the journal, which stores a Raft log as records of a [`Log`]: the LSN of
+//! each entry, the newest entries, and the state.
+//!
+//! Terms:
+//! - The *state* is the Raft metadata besides the entries: the vote, and the committed and purged
+//!   log ids.
 //!
 //! Bounds: 8 bytes for each entry that is not purged. The newest entries take
 //! [`RECENT_BYTES_MAX`], or more while they are not durable.
@@ -13,15 +18,16 @@ use crate::{Log, Lsn};
 
 /// Bytes of the newest entries that are kept in memory.
 const RECENT_BYTES_MAX: usize = 4 << 20;
-/// A read stops after the entry with which it has this many bytes.
+/// A read stops as soon as it has collected at least this many bytes.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
-/// One read takes at most this many entries from the disk.
+/// One read fetches at most this many entries from the disk.
 const DISK_ENTRIES_MAX: usize = 4096;
 
 /// The Raft log that the records so far describe, including those that are not durable yet.
 #[derive(Default)]
 pub(super) struct Memory {
-    /// The index of the first entry. Without entries, the next index if something was purged.
+    /// The index of the first entry. If all entries were purged, the index that the next entry must
+    /// have.
     first: u64,
     /// The LSN of each entry, from `first` on.
     lsns: VecDeque<Lsn>,
@@ -44,7 +50,7 @@ pub(super) struct Memory {
     is_after_trim: bool,
 }
 
-/// The start of a range of entries.
+/// Where to find the first entries of a requested range.
 pub(super) struct Lookup {
     /// The LSNs of the first entries, which must be read from the disk.
     pub(super) lsns_on_disk: Vec<Lsn>,
@@ -63,7 +69,7 @@ impl Memory {
             if !memory.replay(record.lsn, record.bytes()) {
                 return Err(RaftLogError::Record { lsn: record.lsn });
             }
-            memory.limit_recent(durable_lsn);
+            memory.evict_recent(durable_lsn);
         }
         memory.is_after_trim = false;
 
@@ -163,7 +169,7 @@ impl Memory {
         self.purged_to = to.max(self.purged_to);
     }
 
-    /// Notes that the state is in the log at `lsn`, before the next entry.
+    /// Records that the state is in the log at `lsn`, before the next entry.
     pub(super) fn handle_state_written(&mut self, lsn: Lsn) {
         self.is_dirty = false;
         self.saved_lsn = lsn;
@@ -179,7 +185,7 @@ impl Memory {
 
     /// Limits the entries in memory to `RECENT_BYTES_MAX`. Entries that are not durable stay. The
     /// last one stays too, because openraft often requests the end of the log.
-    pub(super) fn limit_recent(&mut self, durable_lsn: Lsn) {
+    pub(super) fn evict_recent(&mut self, durable_lsn: Lsn) {
         while self.recent_bytes > RECENT_BYTES_MAX && self.recent.len() > 1 {
             let oldest = self.lsns[self.lsns.len() - self.recent.len()];
             if oldest >= durable_lsn {

@@ -89,7 +89,7 @@
 //! # Guarantees
 //!
 //! - *A vote is durable before `save_vote` returns, and entries are durable before their callback
-//!   is called.* Each waits for its ticket.
+//!   is called.* Both wait until the log has synced the record.
 //! - *Writes are serialized.* Votes, entries, truncations and purges are records of one log, in the
 //!   order of the calls. If the log fails or refuses a write, for example because the disk is full,
 //!   all later ones fail until it is opened again. So the log never has an entry without an earlier
@@ -116,7 +116,7 @@
 //! An entry is one record. Its encoded length must be a little less than
 //! [`Config::record_bytes_max`](crate::Config::record_bytes_max). openraft has no limit, and stops
 //! a node whose storage refuses an entry. So check the length of client requests before you call
-//! `client_write`. [`Json`] encodes a byte of a `Vec<u8>` as up to four.
+//! `client_write`. [`Json`] encodes a byte of a `Vec<u8>` as up to four bytes.
 
 mod codec;
 mod error;

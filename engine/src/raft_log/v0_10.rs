@@ -90,6 +90,7 @@ impl<C: RaftTypeConfig, K: Codec> RaftLogStorage<C> for RaftLog<C, K> {
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
+        // `truncate` expects the first index to remove.
         let index = last.map_or(0, |id| id.index + 1);
         typed(self).truncate(index).await.map_err(io::Error::other)
     }

@@ -2,6 +2,12 @@
 //!
 //! `SimDisk` decides what can survive a cut. The [`Scenario`] decides what must be true afterwards.
 //!
+//! Terms:
+//! - A *cut* is a simulated power failure at one disk operation.
+//! - An *outcome* of a cut is one choice of which unsynced writes survive.
+//! - *Evidence* is what the scenario had acknowledged before the cut. The check compares the
+//!   recovered disk with it.
+//!
 //! Invariants
 //!  EXPLORER-1. The same settings and code check the same states and report the same first failure,
 //!     with any number of threads. Test: `the_number_of_threads_changes_no_result`.
@@ -95,7 +101,7 @@ impl Explorer {
         self
     }
 
-    /// Stops after the seed with which this many distinct states were reached.
+    /// Stops at the end of the first seed after which this many distinct states have been checked.
     #[must_use]
     pub fn states_wanted(mut self, states: u64) -> Explorer {
         self.states_wanted = states;
@@ -212,13 +218,14 @@ impl Explorer {
         Err(self.failure(&seed.to_string(), message))
     }
 
-    /// Checks all cuts of one seed. The workers take the cuts in order from a shared counter.
+    /// Checks all cuts of one seed. The workers draw the cuts in order from a shared counter.
     fn explore_seed<S: Scenario>(
         &self,
         scenario: &S,
         dry_run: &SeedReport,
     ) -> Result<Tally, Failure> {
         let seed = dry_run.seed;
+        // Operations are numbered from 1.
         let first_cut = 1 + pseudo_random(seed, 0, 0) % self.cut_every;
         // The cuts at the stride are always followed by one after the last operation.
         let last_cut = dry_run.operations + 1;
@@ -226,6 +233,7 @@ impl Explorer {
 
         let next = AtomicU64::new(0);
         let failed: Mutex<Option<FailedCut>> = Mutex::new(None);
+        // The operation of the earliest failed cut so far, which workers can read without the lock.
         let failed_at = AtomicU64::new(u64::MAX);
         let work = || {
             let mut tally = Tally::default();
@@ -322,8 +330,8 @@ impl<S: Scenario> SeedRunner<'_, S> {
         self.check_second_cuts(&mut cut, tally)
     }
 
-    /// Checks the possible outcomes of a cut in order, up to the limit. Returns whether those were
-    /// all.
+    /// Checks the possible outcomes of a cut in order, up to the limit. Returns true if every
+    /// possible outcome was checked.
     fn check_enumerated(
         &self,
         cut: &mut CutRun<S::Evidence>,

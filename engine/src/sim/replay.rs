@@ -4,6 +4,10 @@
 //! during recovery. A cut is the number of an operation, counted from 1. A second cut counts from
 //! the first operation of the recovery. An outcome is the number of a random outcome or, after an
 //! `x`, its number in the enumeration of all outcomes.
+//!
+//! Terms:
+//! - A *cut* is a simulated power failure at one disk operation.
+//! - An *outcome* of a cut is one choice of which unsynced writes survive.
 
 use std::fmt;
 use std::str::FromStr;
@@ -33,7 +37,8 @@ pub(super) struct Replay {
     pub(super) second: Option<Cut>,
 }
 
-/// Outcomes 0 and 1 lose and keep everything. Those from this number on are really random.
+/// Outcome 0 loses all unsynced writes, and outcome 1 keeps them all. The outcomes from this number
+/// on are random.
 pub(super) const FIRST_SEEDED_OUTCOME: u64 = 2;
 
 /// The outcome with this number: first the two extremes, then random ones.
@@ -47,6 +52,7 @@ pub(super) fn random_cut(seed: u64, operation: u64, number: u64) -> PowerCut {
 
 /// Hashes a seed, the number of an operation and a salt into a pseudo-random number.
 pub(super) fn pseudo_random(seed: u64, operation: u64, salt: u64) -> u64 {
+    // A multiply-xorshift hash, in the style of SplitMix64.
     let mut state = 0;
     for number in [seed, operation, salt] {
         state = (state ^ number).wrapping_add(0x9e37_79b9_7f4a_7c15);

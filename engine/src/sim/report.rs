@@ -1,4 +1,8 @@
 //! What an exploration returns: its report, or the failure that it has found.
+//!
+//! Terms:
+//! - A *cut* is a simulated power failure at one disk operation.
+//! - An *outcome* of a cut is one choice of which unsynced writes survive.
 
 use std::fmt;
 
@@ -25,14 +29,14 @@ pub struct Report {
     /// States after the cuts, one for each outcome. If outcomes of a cut are equal, each is counted
     /// but only one is checked.
     pub states: u64,
-    /// Number of distinct states by names and content. States of different seeds nearly always
-    /// differ, because their ids and records do.
+    /// Number of distinct states, compared by file names and file contents. States of different
+    /// seeds nearly always differ, because their ids and records do.
     pub distinct_states: u64,
     /// Cuts of which every possible outcome was checked. Only with
     /// [`Explorer::every_outcome`](super::Explorer::every_outcome).
     pub cuts_exhausted: u64,
-    /// Cuts with more outcomes than the limit. The first ones up to the limit were checked, and
-    /// random ones.
+    /// Cuts with more outcomes than the limit. For these cuts, the outcomes were enumerated up to
+    /// the limit, and random outcomes were checked in addition.
     pub cuts_over_bound: u64,
 }
 
@@ -58,7 +62,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// A broken promise, or a scenario that cannot be explored.
+/// A failed check, or a scenario that cannot be explored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     /// What went wrong: the message of the check or of a panic, or why the scenario cannot be

@@ -6,8 +6,8 @@ use super::SimDisk;
 ///
 /// A panic in any method counts as a failure, so assertions can be used.
 pub trait Scenario: Sync {
-    /// What the code promised before the cut: for example the acknowledged records, and those that
-    /// may also exist.
+    /// What the code guaranteed to its callers before the power cut: for example the acknowledged
+    /// records, and those that may also exist.
     type Evidence;
 
     /// Does the work on an empty disk until it is finished or the disk returns an error. After the

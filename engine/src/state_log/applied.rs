@@ -1,8 +1,12 @@
-//! The state of a [`StateLog`](super::StateLog): applies records to it, and saves it. The parent
-//! module lists the invariants.
+//! The state of a [`StateLog`](super::StateLog): the application's state machine. This module
+//! applies durable records to the state, and saves the state in checkpoints. The parent module
+//! lists the invariants.
 //!
-//! Threads: appenders, tasks that wait for tickets, and the checkpoint thread. Only the one that
-//! has the *turn* applies records or saves the state.
+//! Terms:
+//! - A *ticket* is a handle that completes when the submitted records are durable.
+//!
+//! Threads: appenders, tasks that wait for tickets, and the checkpoint thread. The *turn* is a
+//! lock: only its holder applies records or saves the state.
 //! Lock order: `schedule`, `turn`, `applied`, `task_reader`.
 
 use std::borrow::Cow;
@@ -38,8 +42,8 @@ pub(super) struct Shared<S> {
     pub(super) log: Log,
     /// Whether a checkpoint drops the segments that it makes unnecessary.
     trims: bool,
-    /// Held while records are applied or the state is saved. Appenders wait here and not for
-    /// `applied`, because a thread that waits to write `applied` blocks readers.
+    /// Held while records are applied or the state is saved. Appenders queue on this lock and not
+    /// on `applied`, because a writer that waits for that `RwLock` would block all readers.
     turn: Mutex<()>,
     /// Tasks that wait for the turn.
     tasks: Mutex<Vec<Waker>>,
@@ -65,7 +69,7 @@ pub(super) struct Shared<S> {
 
 /// The permission to apply records or to save the state. Dropping it wakes the waiting tasks.
 struct Turn<'a> {
-    /// An option only so that `drop` can unlock before it wakes the tasks.
+    /// This is an `Option` only so that `drop` can unlock before it wakes the tasks.
     guard: Option<MutexGuard<'a, ()>>,
     tasks: &'a Mutex<Vec<Waker>>,
 }
@@ -119,7 +123,7 @@ impl<S> Shared<S> {
         self.is_in_save.load(Ordering::SeqCst)
     }
 
-    /// Makes the checkpoint thread take the checkpoint that is due, and end.
+    /// Tells the checkpoint thread to take a last checkpoint if one is due, and then to exit.
     pub(super) fn begin_closing(&self) {
         self.closing_since_ms.store(self.elapsed_ms(), Ordering::SeqCst);
         self.signal.raise();
@@ -176,9 +180,12 @@ impl<S: StateMachine> Shared<S> {
         }
 
         // The records after the checkpoint count toward the next one, with their bytes and with the
-        // age of the oldest. Otherwise a series of short-lived processes would never take one.
+        // age of the oldest. Otherwise a series of short-lived processes would never take a
+        // checkpoint.
         let now_ms = log.shared().now_ms();
         let age_ms = log.read(next).map_or(0, |record| now_ms.saturating_sub(record.time_ms));
+        // Backdate the last checkpoint by that age. This wraps if the age exceeds the monotonic
+        // clock, which is harmless because the schedule subtracts with wrapping too.
         let taken_ms = log.shared().disk.elapsed_ms().wrapping_sub(age_ms);
         let every_ms = policy.every_seconds.map(|seconds| seconds.saturating_mul(1000));
 
@@ -214,7 +221,7 @@ impl<S: StateMachine> Shared<S> {
 
     /// Applies durable records, at least up to `end`.
     pub(super) fn catch_up(&self, end: Lsn) -> Result<(), StateError> {
-        self.catch_up_in(&self.take_turn(), end)
+        self.catch_up_locked(&self.take_turn(), end)
     }
 
     /// Like `catch_up`, for a task, which is woken if another thread has the turn, or if a
@@ -225,7 +232,7 @@ impl<S: StateMachine> Shared<S> {
         context: &Context<'_>,
     ) -> Poll<Result<(), StateError>> {
         if let Some(turn) = self.try_take_turn() {
-            return self.poll_applied_in(&turn, end, context);
+            return self.poll_applied_locked(&turn, end, context);
         }
 
         let mut tasks = self.tasks.lock();
@@ -234,15 +241,16 @@ impl<S: StateMachine> Shared<S> {
         }
         drop(tasks);
 
-        // The turn may have ended before the task was in the list.
+        // Try again: the turn may have been released before the waker was registered, and then
+        // nothing would wake this task.
         match self.try_take_turn() {
-            Some(turn) => self.poll_applied_in(&turn, end, context),
+            Some(turn) => self.poll_applied_locked(&turn, end, context),
             None => Poll::Pending,
         }
     }
 
     /// Applies up to [`READY_IN_A_ROW_MAX`] records that are in memory.
-    fn poll_applied_in(
+    fn poll_applied_locked(
         &self,
         _turn: &Turn<'_>,
         end: Lsn,
@@ -257,7 +265,8 @@ impl<S: StateMachine> Shared<S> {
         let mut saved_reader = self.task_reader.lock();
         let mut records = match saved_reader.take() {
             Some(records) if records.position() == self.applied_lsn().get() => records,
-            // A thread may have applied records since.
+            // There is no saved reader, or it is stale because another thread has applied records
+            // since.
             _ => TaskReader::new(self.log.iter(self.applied_lsn()..)?),
         };
 
@@ -294,7 +303,7 @@ impl<S: StateMachine> Shared<S> {
     fn apply(&self, applied: &mut Applied<S>, record: &RecordRef<'_>) -> Result<(), StateError> {
         assert_eq!(record.lsn, self.applied_lsn(), "records come in LSN order, each once");
         // Set first, and cleared after `apply`. If `apply` panics, it is unknown how much of the
-        // record the state has.
+        // record was applied.
         applied.apply_error = Some("the state machine panicked".into());
         if let Err(error) = applied.state.apply(record) {
             applied.apply_error = Some(error.to_string().into());
@@ -306,7 +315,7 @@ impl<S: StateMachine> Shared<S> {
     }
 
     /// Applies all durable records in the calling thread, unless the state has reached `end`.
-    fn catch_up_in(&self, _turn: &Turn<'_>, end: Lsn) -> Result<(), StateError> {
+    fn catch_up_locked(&self, _turn: &Turn<'_>, end: Lsn) -> Result<(), StateError> {
         let mut applied = self.applied.write();
         self.check(&applied)?;
         if self.applied_lsn() >= end {
@@ -362,8 +371,8 @@ impl<S: StateMachine> Shared<S> {
         let lsn = self.applied_lsn();
         let bytes = self.applied_bytes.load(Ordering::Relaxed);
 
-        // The state follows from the records, so an existing checkpoint at this LSN is the same
-        // one.
+        // The state is a function of the records, so an existing checkpoint at this LSN has the
+        // same content and need not be written again.
         let mut locks = Some((turn, applied));
         self.log.checkpoint_unless_taken(lsn, |out| {
             // Release the locks as soon as the state is saved, before the sync.
@@ -373,8 +382,8 @@ impl<S: StateMachine> Shared<S> {
         drop(locks);
         let now_ms = self.elapsed_ms();
         schedule.note(bytes, now_ms, now_ms, true);
-        // The trim stops at the oldest checkpoint kept. Its error does not fail the checkpoint:
-        // the next one trims again, and a failed disk refuses the next append.
+        // The trim stops at the oldest retained checkpoint. An error is ignored: the next
+        // checkpoint trims again, and if the disk has failed, the next append reports that.
         if self.trims {
             let _ = self.log.trim(lsn);
         }
@@ -394,7 +403,8 @@ impl<S: StateMachine> Shared<S> {
         result.unwrap_or_else(|_| Err(io::Error::other("the state machine panicked")))
     }
 
-    /// The loop of the checkpoint thread. When the log is closed, it checks once more and ends.
+    /// The loop of the checkpoint thread. When the log is closed, it checks once more whether a
+    /// checkpoint is due, and exits.
     pub(super) fn run_checkpoints(&self) {
         loop {
             let is_closing = self.closing_since_ms.load(Ordering::SeqCst) != NOT_CLOSING;
@@ -404,6 +414,8 @@ impl<S: StateMachine> Shared<S> {
             if is_closing {
                 return;
             }
+            // Sleep until woken or timed out, then clear the signal. Both cases lead to the same
+            // check.
             self.signal.wait_timeout(POLL_INTERVAL);
             self.signal.take();
         }

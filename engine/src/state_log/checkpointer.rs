@@ -1,4 +1,8 @@
 //! Starts and stops the thread that takes the checkpoints of a [`StateLog`](super::StateLog).
+//!
+//! Terms:
+//! - A log is *poisoned* after a failed write or sync, and acknowledges nothing until it is
+//!   reopened.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,18 +47,20 @@ impl<S> Checkpointer<S> {
         self.is_detached.load(Ordering::SeqCst)
     }
 
-    /// Waits until the thread has taken the checkpoint that is due, and has ended.
+    /// Waits until the thread has taken the checkpoint that is due, and has exited.
     pub(super) fn stop(&self) {
         let log = self.shared.log.shared();
         if !log.process.is_current() {
-            // A forked child does not have the thread, so it must not use or drop the handle.
+            // The thread does not exist in a child process after `fork()`, so the child must
+            // neither join nor drop the handle.
             if let Some(mut handle) = self.thread.try_lock() {
                 std::mem::forget(handle.take());
             }
             return;
         }
 
-        // The lock is held to the end, so that another clone that is closed waits too.
+        // The lock is held to the end, so that a concurrent close of another clone also waits for
+        // the thread.
         let mut slot = self.thread.lock();
         let Some(handle) = slot.take() else {
             return;
@@ -67,7 +73,8 @@ impl<S> Checkpointer<S> {
             return;
         }
 
-        // If the disk does not respond, the log is poisoned and reports that itself.
+        // The error is ignored: if the disk does not respond, the log is poisoned and reports the
+        // failure itself.
         let _ = log.join_in_time(handle, requested_ms, || {
             let should_detach = self.shared.is_close_overdue() && self.shared.is_in_save();
             self.is_detached.store(should_detach, Ordering::SeqCst);

@@ -7,7 +7,7 @@ use crate::error::{AppendError, ChangeError, OpenError, ReadError};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StateError {
-    /// The log does not open.
+    /// The log could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The append failed; see [`AppendError`] for whether the record may be in the log.
@@ -33,7 +33,7 @@ pub enum StateError {
     },
     /// There is no checkpoint, and the log no longer has its first record: a state without the
     /// earlier records would be wrong. Restore the directory from a copy. If a state that begins at
-    /// `first_lsn` is good enough, save an empty one there with
+    /// `first_lsn` is good enough, save an empty state at that LSN with
     /// [`Log::checkpoint`](crate::Log::checkpoint).
     #[error("there is no checkpoint, and the log begins at LSN {first_lsn}: restore the directory")]
     NoCheckpoint {

@@ -9,9 +9,9 @@
 //!     Asserted in `applied`.
 //!  STATE-2. A checkpoint at LSN n covers exactly the records below n, because nothing is applied
 //!     while it is saved. Test: `a_checkpoint_is_at_an_exact_lsn`.
-//!  STATE-3. No state lacks the first records of its log. They are kept until a checkpoint covers
-//!     them. If both are gone, the log does not open. Tests:
-//!     `retention_keeps_records_without_a_checkpoint`,
+//!  STATE-3. The state always reflects the log from its first record on. Records are kept until a
+//!     checkpoint covers them. If both the records and the checkpoint are gone, the open fails.
+//!     Tests: `retention_keeps_records_without_a_checkpoint`,
 //!     `a_state_does_not_open_without_its_first_records`.
 //!  STATE-4. After a record that was not fully applied, nothing more is applied or saved.
 //!     Test: `a_panic_in_apply_stops_the_state`.
@@ -84,10 +84,11 @@ pub struct StateReport {
 /// A log with the state that its records produce, such as a map or an index.
 ///
 /// Appending a record makes it durable and applies it to the [`StateMachine`]. Opening restores the
-/// newest checkpoint and applies the records after it. Clones are cheap and are the same log.
+/// newest checkpoint and applies the records after it. Clones are cheap and share the same log.
 ///
 /// **Each checkpoint drops the records that it covers**, also those that readers in other processes
-/// have not read. A reader that holds its position by a name keeps them: see [`Log::consumer`].
+/// have not read. To keep records for a reader, register it as a named consumer: see
+/// [`Log::consumer`].
 ///
 /// ```
 /// use std::io::{self, Read, Write};
@@ -301,7 +302,8 @@ impl<S: StateMachine + 'static> StateLog<S> {
         self.checkpointer.stop();
         let log = self.shared.log.clone();
         if self.checkpointer.is_detached() {
-            // The checkpoint thread still uses the directory. The log is released when that ends.
+            // The checkpoint thread still uses the directory. The log is released when that thread
+            // exits.
             log.shared().sync_at_close()?;
             log.shared().lock_state().closed = true;
             return Ok(());

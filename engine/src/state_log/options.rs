@@ -11,11 +11,11 @@ use crate::disk::Disk;
 /// only.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointPolicy {
-    /// Take one when this many bytes of batches were appended since the last one, also by earlier
-    /// processes. `None`: never for this reason. Default: 256 MiB.
+    /// Take a checkpoint when this many bytes of batches were appended since the last checkpoint,
+    /// by this process or earlier ones. `None`: never for this reason. Default: 256 MiB.
     pub every_bytes: Option<u64>,
-    /// Take one when the last one is this many seconds old and records were appended since.
-    /// Default: `None`.
+    /// Take a checkpoint when the last one is this many seconds old and records were appended
+    /// since. Default: `None`.
     pub every_seconds: Option<u64>,
     /// Drop the segments before the oldest checkpoint kept. Set this to false if other processes
     /// read the log without a [`Consumer`](crate::Consumer): they may not have read the dropped

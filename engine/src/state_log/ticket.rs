@@ -1,4 +1,4 @@
-//! The ticket for an append to a [`StateLog`](super::StateLog).
+//! The ticket (completion handle) for an append to a [`StateLog`](super::StateLog).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -8,7 +8,8 @@ use super::applied::Shared;
 use super::{StateError, StateMachine};
 use crate::{Lsn, LsnRange, Ticket};
 
-/// Records that are not yet durable and applied to the state of a [`StateLog`](crate::StateLog).
+/// A handle for submitted records that are not yet durable and applied to the state of a
+/// [`StateLog`](crate::StateLog).
 ///
 /// Wait with [`StateTicket::wait`], or `.await` it in any runtime. The records are durable and
 /// applied afterwards. The ticket keeps the log open.
