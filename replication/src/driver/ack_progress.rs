@@ -1,5 +1,12 @@
 //! How far the log is durable and committed. Appends wait for this progress until they reach their
 //! acknowledgement level.
+//!
+//! Terms
+//!
+//! - A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority)
+//!   or `all`.
+//! - A follower is *in service* unless it has lagged without progress for a configured time.
+//! - An *epoch* is what Raft calls a term.
 
 use std::sync::Arc;
 
@@ -18,7 +25,7 @@ pub(crate) struct AckProgress {
     pub(crate) durable_lsn: Lsn,
     /// Records below this LSN are durable on a commit quorum.
     pub(crate) commit_lsn: Lsn,
-    /// On a follower: the leader's `commit_lsn`. `None` until the follower hears from a leader.
+    /// On a follower: the leader's `commit_lsn`. `None` until a leader has reported one.
     pub(crate) leader_commit_lsn: Option<Lsn>,
     /// Records below this LSN are committed, and durable on every replica in service.
     pub(crate) all_lsn: Lsn,
@@ -30,11 +37,11 @@ pub(crate) struct AckProgress {
     /// Whether `quorum` and `all` are acknowledged at `local`, because too few followers keep up
     /// and the configuration allows it.
     pub(crate) degraded: bool,
-    /// Whether this node alone counts although its operator configured others, so that no record is
-    /// on a quorum.
+    /// Whether this node is still the only voter although its operator has configured more nodes.
+    /// Until they join, no record is considered to be on a quorum.
     pub(crate) awaits_members: bool,
-    /// On the leader: for each voting replica that has reported its log, the LSN below which it has
-    /// all records. Includes this node.
+    /// On the leader: for each voter that has reported its log, the LSN below which that voter
+    /// stores all records. Includes this node.
     pub(crate) replicas: Arc<[(NodeId, Lsn)]>,
     /// Whether a record of this epoch is committed. Before that, the leader does not know which
     /// replicas have the records that earlier leaders committed.
@@ -51,9 +58,10 @@ impl AckProgress {
             && self.durable_lsn >= end
     }
 
-    /// Whether no other node can have committed newer records before `requested_ms`. Then
-    /// `commit_lsn` is current enough for a linearizable read. That holds if a quorum has responded
-    /// to a heartbeat that was sent after the request, or if the leader still holds its lease.
+    /// Whether `commit_lsn` is current enough for a linearizable read that was requested at
+    /// `requested_ms`: no other node can have committed newer records by then. That holds if a
+    /// quorum has acknowledged a heartbeat that was sent after the request, or if the leader still
+    /// holds its lease.
     pub(crate) fn is_confirmed(&self, requested_ms: u64, now_ms: u64, lease_ms: u64) -> bool {
         let Some(confirmed_ms) = self.confirmed_ms else { return false };
         confirmed_ms >= requested_ms || now_ms < confirmed_ms + lease_ms

@@ -1,6 +1,7 @@
 //! The repair thread: reads and repairs segments for `protocol::anti_entropy`, so that neither the
-//! event loop nor the reads for followers wait for that work. It reports the results as events, and
-//! ends with the event loop.
+//! event loop nor the reads for followers wait for that work. The thread reports its results as
+//! events, and exits when the event loop ends. A damaged segment is repaired with byte *ranges*
+//! from peers, which send each range in several *parts*.
 //!
 //! Limits: one segment in repair, and one cached range that peers fetch in parts. After a crash,
 //! the engine discards an unfinished repair.
@@ -28,7 +29,7 @@ struct CachedRange {
     bytes: Vec<u8>,
 }
 
-/// Runs the jobs of the anti-entropy, one after the other.
+/// Runs the anti-entropy jobs, one at a time.
 #[derive(Debug, Default)]
 pub(crate) struct RepairWorker {
     repair: Option<SegmentRepair>,
@@ -36,7 +37,7 @@ pub(crate) struct RepairWorker {
 }
 
 impl RepairWorker {
-    /// Runs a job. `None` if it has no result.
+    /// Runs a job, and returns the event that reports its result. `None` for [`Job::GiveUp`].
     pub(crate) fn run(&mut self, storage: &Storage, job: Job) -> Option<Event> {
         let step = match job {
             Job::Open(segment) => self.open(storage, segment),
@@ -58,6 +59,7 @@ impl RepairWorker {
         Some(Event::RepairAdvanced(step))
     }
 
+    /// Starts the repair of a segment.
     fn open(&mut self, storage: &Storage, segment: u64) -> RepairStep {
         let Ok(repair) = storage.replica().repair_segment(segment) else {
             return RepairStep::Failed;
@@ -67,6 +69,7 @@ impl RepairWorker {
         step
     }
 
+    /// Replaces the damaged segment with the repaired one.
     fn finish(&mut self) -> RepairStep {
         let Some(repair) = self.repair.take() else { return RepairStep::Failed };
         match repair.finish() {
@@ -75,10 +78,12 @@ impl RepairWorker {
         }
     }
 
+    /// Passes fetched bytes to the repair, which verifies them.
     fn supply(&mut self, bytes: &[u8]) -> RepairStep {
         let Some(repair) = &mut self.repair else { return RepairStep::Failed };
         let supplied = repair.supply(bytes);
         match (supplied, repair.wanted()) {
+            // If no range is missing any more, it does not matter whether these bytes were valid.
             (Ok(()) | Err(SegmentRepairError::Refused(_)), None) => RepairStep::Complete,
             (Ok(()), Some(wanted)) => RepairStep::Wants(wanted),
             (Err(SegmentRepairError::Refused(_)), Some(wanted)) => RepairStep::Refused(wanted),
@@ -133,6 +138,7 @@ pub(super) fn spawn_repair(
         let mut worker = RepairWorker::default();
         for job in jobs {
             let Some(outcome) = worker.run(&storage, job) else { continue };
+            // Delay the report of a failure, so that retries do not overload a failing disk.
             if matches!(outcome, Event::RepairAdvanced(RepairStep::Failed)) {
                 std::thread::sleep(RETRY_PAUSE);
             }

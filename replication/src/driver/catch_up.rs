@@ -1,7 +1,14 @@
 //! The thread that reads the log for replicas that catch up, looks up positions, and stores the
-//! cluster state. It reports the results as events, and ends with the event loop.
+//! cluster state (the members and what is known about them). The thread reports its results as
+//! events, and exits when the event loop ends.
 //!
-//! Reads of segments wait as `throttle` demands; other lookups run at once. If no other read waits
+//! Terms
+//!
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *lookup* is a request to the driver for disk work that changes no records.
+//! - The *superblock* is the log's small metadata file.
+//!
+//! `throttle` limits the rate of segment reads; other lookups run at once. If no other read waits
 //! and the throttle allows it, the thread reads the next piece of a flow ahead, so that disk and
 //! network work at the same time.
 //!
@@ -48,8 +55,9 @@ struct CatchUp {
     started: Instant,
     /// The next read does not start before this time, in microseconds since `started`.
     not_before_us: u64,
+    /// Whether the throttle imposed a pause after the last read.
     is_throttled: bool,
-    /// Changes of the superblock that found the disk full.
+    /// Writes to the superblock that failed because the disk was full, and will be retried.
     postponed: VecDeque<Lookup>,
     /// When to retry the postponed changes.
     retry_at: Instant,
@@ -128,6 +136,7 @@ impl CatchUp {
         u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
+    /// Runs a lookup that is not throttled, and reports its result.
     fn look_up(&mut self, lookup: Lookup) -> Result<(), LoopEnded> {
         match &lookup {
             // An older state that waits for free space must not replace this one later.
@@ -147,7 +156,8 @@ impl CatchUp {
         }
     }
 
-    /// Retries a change of the superblock when there may be free space. Reads continue meanwhile.
+    /// Schedules the retry of a write to the superblock, after [`FULL_PAUSE`]. Reads continue
+    /// meanwhile.
     fn postpone(&mut self, lookup: Lookup) -> Result<(), LoopEnded> {
         self.postponed.push_back(lookup);
         self.retry_at = Instant::now() + FULL_PAUSE;
@@ -158,7 +168,7 @@ impl CatchUp {
     /// segments.
     fn read_next(&mut self) -> Result<(), LoopEnded> {
         let Some(mut request) = self.reads.pop_front() else {
-            self.storage.forget_readers();
+            self.storage.close_readers();
             return Ok(());
         };
         if self.is_throttled {
@@ -191,7 +201,8 @@ impl CatchUp {
 
     fn report(&self, event: Event) -> Result<(), LoopEnded> {
         if matches!(event, Event::ReadFailed { .. } | Event::CheckpointFound { offer: None, .. }) {
-            // The node retries at once. The pause keeps these retries from loading a failing disk.
+            // The node retries at once. The pause keeps these retries from overloading a failing
+            // disk.
             std::thread::sleep(RETRY_PAUSE);
         }
         self.events.send(event).map_err(|_| LoopEnded)

@@ -1,13 +1,21 @@
-//! The encoding of the members and their history in the user cell of the superblock.
+//! The encoding of the members and their history in the superblock's *cell*, a small area for data
+//! of the engine's user. A member's *history* is what other nodes know about its directory. It
+//! reveals when that directory is restored from an older copy.
 //!
-//! Format: magic (4 bytes), then the members as in messages. For each member, in the same order,
-//! follows what its directory had: start counter (8), nonce (16), promised epoch (8), the last
-//! epoch in which it acknowledged records (8), and the position up to which it did (segment 8,
-//! offset 8). Numbers are little-endian. A member without history has zeros. The superblock has a
-//! checksum, so the cell has none.
+//! Terms
 //!
-//! The old format is read and never written. It has its own magic and a count (4). For each member
-//! follow node (8), incarnation (16; 0 if the directory has lost data), and its history.
+//! - The *superblock* is the log's small metadata file.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//!
+//! Format: magic (4 bytes), then the members as in messages. The history of each member follows, in
+//! the same order: start counter (8), nonce (16), promised epoch (8), the last epoch in which it
+//! acknowledged records (8), and the position of that acknowledgement (segment 8, offset 8).
+//! Numbers are little-endian. A member without history has zeros. The superblock has a checksum, so
+//! the cell has none.
+//!
+//! The old format is read and never written. It has its own magic and a count (4). Each member then
+//! consists of its node (8), its incarnation (16; 0 if the directory has lost data), and its
+//! history.
 //!
 //! Invariant CELL-1: encoding and decoding are inverse. Test: `an_encoded_state_decodes_to_itself`.
 //!
@@ -36,7 +44,8 @@ pub(crate) fn encode(state: &ClusterState) -> Vec<u8> {
     cell
 }
 
-/// Decodes a cell. An empty cell is the default state; `None` if the cell contains something else.
+/// Decodes a cell. An empty cell decodes to the default state. `None` if the cell is not a valid
+/// cluster state.
 pub(crate) fn decode(cell: &[u8]) -> Option<ClusterState> {
     if cell.is_empty() { Some(ClusterState::default()) } else { decode_cell(cell).ok() }
 }
@@ -64,7 +73,7 @@ fn decode_old(mut decoder: Decoder<'_>) -> Result<ClusterState, Malformed> {
         return Err(Malformed::Short);
     }
     let mut members = Members::default();
-    let mut shown = BTreeMap::new();
+    let mut histories = BTreeMap::new();
     for _ in 0..count {
         let (node, incarnation) = decoder.take()?;
         if incarnation == 0 {
@@ -73,9 +82,9 @@ fn decode_old(mut decoder: Decoder<'_>) -> Result<ClusterState, Malformed> {
         if members.directories.insert(node, incarnation).is_some() {
             return Err(Malformed::Field);
         }
-        insert_history(&mut shown, node, decoder.take()?);
+        insert_history(&mut histories, node, decoder.take()?);
     }
-    Ok(ClusterState { members, histories: shown })
+    Ok(ClusterState { members, histories })
 }
 
 /// Adds a member's history, unless it has only the zeros that stand for no history.

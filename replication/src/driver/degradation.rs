@@ -1,4 +1,8 @@
-//! Decides when a leader stops waiting for a quorum, and acknowledges records at `local`.
+//! Decides when a leader stops waiting for a quorum, and acknowledges records at `local`. This
+//! optional *degraded* mode keeps appends available while followers are down or slow.
+//!
+//! A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority) or
+//! `all`.
 //!
 //! Times are milliseconds of the event loop's clock.
 
@@ -30,8 +34,9 @@ impl Degradation {
         self.target_lsn.is_some()
     }
 
-    /// Starts or ends the degraded mode, by the progress of the leader's log.
+    /// Enters or leaves the degraded mode, depending on the progress of commits.
     pub(super) fn update(&mut self, commit_lsn: Lsn, durable_lsn: Lsn, now_ms: u64) {
+        // If nothing was waiting at the last update, the wait starts only now.
         if commit_lsn > self.commit_lsn || self.was_all_committed {
             self.progress_ms = now_ms;
         }
@@ -43,6 +48,7 @@ impl Degradation {
         let is_stalled = now_ms.saturating_sub(self.progress_ms) >= after_ms;
         match self.target_lsn {
             Some(target_lsn) if commit_lsn >= target_lsn => self.target_lsn = None,
+            // The quorum has stalled again, so it must also catch up with the records since then.
             Some(_) if is_stalled => self.target_lsn = Some(durable_lsn),
             None if is_stalled && !is_all_committed => self.target_lsn = Some(durable_lsn),
             // While the quorum catches up, new records do not extend its target.
@@ -50,7 +56,7 @@ impl Degradation {
         }
     }
 
-    /// Does not count a time in which the process was suspended.
+    /// Excludes `gap_ms`, during which the process was suspended, from the time without a commit.
     pub(super) fn skip(&mut self, gap_ms: u64) {
         self.progress_ms += gap_ms;
     }

@@ -1,7 +1,11 @@
-//! The thread that runs the operations on the log in their order, and reports their results as
-//! events. It ends with the event loop, or after an operation has failed.
+//! The thread that runs the operations on the log in order, and reports their results as events.
+//! The thread exits when the event loop ends, or after an operation has failed. An operation that
+//! the log only *refuses*, for example because the disk is full, is not a failure.
 //!
-//! Limit: one append combines at most `GATHER_BYTES` and one more piece.
+//! The *superblock* is the log's small metadata file.
+//!
+//! Limit: one append combines at most `GATHER_BYTES` plus one piece (the content of one message
+//! from the leader).
 
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
@@ -16,7 +20,7 @@ use crate::protocol::action::Operation;
 /// Waiting pieces of a leader's log are combined into one write up to this size.
 const GATHER_BYTES: usize = 1 << 20;
 
-/// Pause after a failed operation, so that retries do not load the disk.
+/// Pause after a failed operation, so that retries do not overload the disk.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Starts the disk thread.
@@ -44,7 +48,7 @@ fn run_operations(
         let (operation, next) = gather(first, || operations.try_recv().ok());
         leftover = next;
 
-        let result = run_until_stored(storage, operation, events);
+        let result = run_with_retries(storage, operation, events);
         let has_failed = result.is_err();
         if result.as_ref().is_ok_and(Done::is_refusal) {
             std::thread::sleep(RETRY_PAUSE);
@@ -57,11 +61,12 @@ fn run_operations(
 
 /// Runs an operation. If the superblock cannot be changed because the disk is full, retries the
 /// operation until there is free space or the loop has ended.
-fn run_until_stored(
+fn run_with_retries(
     storage: &Storage,
     operation: Operation,
     events: &UnboundedSender<Event>,
 ) -> Result<Done, StorageError> {
+    // Only these two operations are retried here. The node handles a refusal of the others.
     if !matches!(operation, Operation::Promise(_) | Operation::Refilled) {
         return storage.run(operation);
     }
@@ -75,8 +80,9 @@ fn run_until_stored(
     }
 }
 
-/// Combines an append with those that arrived during the last write. `next` takes the next waiting
-/// operation. Returns the operation to run, and the one that follows if that was taken too.
+/// Combines an append with the appends that were queued during the last write. `next` removes the
+/// next operation from the queue. Returns the operation to run now, and the following operation if
+/// that one was removed from the queue but could not be combined.
 pub(crate) fn gather(
     first: Operation,
     mut next: impl FnMut() -> Option<Operation>,

@@ -1,4 +1,13 @@
-//! The events that the event loop receives, and the link by which it sends to a peer.
+//! The events that the event loop receives, and the link through which it sends messages to a peer.
+//!
+//! Terms
+//!
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A leader marks its epoch as *active* in the register once it has committed a batch.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! - A *lookup* is a request to the driver for disk work that changes no records.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
@@ -29,7 +38,7 @@ pub(crate) enum Event {
     Connected {
         /// The peer.
         peer: NodeId,
-        /// Number of the connection, from 1 on.
+        /// Number of the connection, starting at 1.
         number: u64,
         /// Sends to the peer.
         link: Box<dyn Link>,
@@ -121,8 +130,8 @@ pub(crate) enum Event {
         /// The response.
         result: ActivationResult,
     },
-    /// An operator wants this node to lead. The response is the epoch, or the reason why it does
-    /// not lead.
+    /// An operator wants this node to lead. The response is the epoch, or the reason why the node
+    /// did not become leader.
     Promote(oneshot::Sender<Result<Epoch, String>>),
     /// A client reports what it knows of the log's lineages. The response is
     /// what this node knows.
@@ -132,8 +141,8 @@ pub(crate) enum Event {
     LeaderCommitted { leader: NodeId, epoch: Epoch, commit_lsn: Lsn },
     /// An operator wants to change the members.
     ChangeMembers(MembershipChange),
-    /// This node is about to stop. If it leads, it hands over to another node. The response
-    /// comes when another node leads, or none can.
+    /// This node is about to stop. If it leads, it hands over to another node. The loop drops the
+    /// sender when another node leads, or when no successor is to be expected.
     HandOver(oneshot::Sender<()>),
     /// Ends the loop.
     Stop,
@@ -141,7 +150,8 @@ pub(crate) enum Event {
 
 impl Event {
     /// Whether the event only reports that records were appended, written or acknowledged, or that
-    /// a node is alive.
+    /// a node is alive. Such events are frequent, so they do not cause an immediate update of the
+    /// status.
     pub(super) fn is_progress(&self) -> bool {
         match self {
             Event::LogChanged

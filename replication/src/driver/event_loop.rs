@@ -1,9 +1,9 @@
 //! Runs the `NodeLoop` of a server: feeds it the events of the connections and threads, and the
 //! time.
 //!
-//! The loop is a task of the runtime that also serves the connections, so a message needs no other
-//! thread on its way to the log and back, except for the disk. The loop never waits for the disk.
-//! Its three threads do: `disk_thread`, `catch_up` and `anti_entropy`.
+//! The loop is a task of the runtime that also serves the connections, so a message and its
+//! response cross no thread boundary, except for disk I/O. The loop never blocks on the disk. It
+//! leaves that to three threads: `disk_thread`, `catch_up` and `anti_entropy`.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use super::setup::Setup;
 use super::storage::StorageError;
 use crate::protocol::lineages::Lineages;
 
-/// Maximum number of events between two publications.
+/// Maximum number of events that the loop handles before it publishes its progress again.
 const EVENTS_MAX: usize = 64;
 
 /// Starts a node: its threads, and its event loop as a task of this runtime. The task returns the
@@ -47,13 +47,14 @@ pub(crate) fn start(
     spawn_catch_up(Arc::clone(&setup.storage), directory, catch_up_requests, events.clone())?;
     spawn_repair(Arc::clone(&setup.storage), repair_requests, events.clone())?;
     let register = StoreClient::of(&setup, &events);
-    // The standard library draws random keys for hash tables.
+    // Each `RandomState` has different, randomly seeded keys, so hashing a constant yields a random
+    // number.
     let random = Box::new(|| RandomState::new().hash_one(0));
     let clock = Clock::start();
     let lease_ms = setup.settings.lease_ms;
     let outputs = Outputs { operations, lookups, jobs, events, register, random, notices: None };
     let node_loop = NodeLoop::new(setup, outputs, clock.now_ms());
-    let handle = node_loop.handle_for(clock, lease_ms);
+    let handle = node_loop.create_handle(clock, lease_ms);
     Ok((handle, tokio::spawn(run(node_loop, lineages, inbox, clock))))
 }
 
@@ -68,8 +69,8 @@ async fn run(
     loop {
         let wait_ms = node_loop.poll_timeout().saturating_sub(clock.now_ms());
         if node_loop.take_appended() {
-            // The tasks of the connections first send the records: a follower's acknowledgement
-            // takes longer than this node's own write.
+            // Yield before the local write starts, so that the connection tasks send the new
+            // records first: a follower's acknowledgement takes longer than this node's own write.
             if node_loop.has_peers() {
                 tokio::task::yield_now().await;
             }

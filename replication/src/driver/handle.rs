@@ -1,4 +1,6 @@
 //! The handle of a running event loop: sends events to the loop, and reads what the loop publishes.
+//!
+//! An *epoch* is what Raft calls a term.
 
 use std::sync::Arc;
 
@@ -27,14 +29,16 @@ pub(crate) struct Handle {
     pub(super) lease_ms: u64,
 }
 
-// A panic under the lock leaves the data intact.
+// The status is only replaced as a whole or cloned under its lock, so a panic cannot leave it
+// inconsistent.
 impl std::panic::UnwindSafe for Handle {}
 impl std::panic::RefUnwindSafe for Handle {}
 
 impl Handle {
     /// Sends an event to the loop. Does nothing if the loop has ended.
     pub(crate) fn send(&self, event: Event) {
-        // Receivers of `Handle::ack_progress` notice the end of the loop.
+        // The send fails only if the loop has ended. Callers detect that through
+        // `Handle::ack_progress`, which is then closed.
         let _ = self.events.send(event);
     }
 
@@ -43,8 +47,9 @@ impl Handle {
         self.log_wakeup.wake();
     }
 
-    /// Changes whenever appends may have become durable or failed. The receiver can then check them
-    /// without another thread. Closed when the loop has ended.
+    /// A counter that changes whenever appends may have become durable or failed. An async task can
+    /// wait for it and then poll its appends, instead of blocking a thread on them. Closed when the
+    /// loop has ended.
     pub(crate) fn append_checks(&self) -> watch::Receiver<u64> {
         self.append_checks.clone()
     }

@@ -1,5 +1,12 @@
 //! Explains why no node leads, and what an operator can do.
 //!
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - Without a register, elections are *manual*: an operator promotes a node to leader.
+//!
 //! Every message that reports a missing leader uses this text. It names the nodes that are needed,
 //! and the next step.
 
@@ -9,14 +16,14 @@ use crate::protocol::node_id::NodeId;
 use crate::protocol::quorum::{commit_quorum, vote_quorum};
 
 impl NodeStatus {
-    /// The members that are not connected to this node, `own`.
+    /// The members that are not connected to this node, whose number is `own`.
     pub(crate) fn absent(&self, own: NodeId) -> Vec<NodeId> {
         let members = self.members.iter().copied();
         members.filter(|node| *node != own && !self.connected.contains(node)).collect()
     }
 
-    /// Why this node, `own`, knows no leader, and the next step. `unreachable` has the
-    /// configured nodes without a connection.
+    /// Explains why this node, whose number is `own`, knows no leader, and what to do next.
+    /// `unreachable` lists the configured nodes without a connection.
     pub(crate) fn leaderless_because(&self, own: NodeId, unreachable: &[NodeId]) -> String {
         if let Some(conflict) = self.conflict {
             return conflict.to_string();
@@ -28,7 +35,7 @@ impl NodeStatus {
             );
         }
         let absent = self.absent(own);
-        if let Some(explanation) = self.older_copies(&absent) {
+        if let Some(explanation) = self.explain_older_copies(&absent) {
             return explanation;
         }
 
@@ -73,15 +80,16 @@ impl NodeStatus {
     /// How many members must be connected, so that one of them can lead.
     fn members_needed(&self) -> usize {
         match self.members.len() {
-            // One of two replicas needs no other vote.
+            // In a cluster of two, one vote elects a leader.
             2 => 1,
             members if self.is_manual => vote_quorum(members),
             members => commit_quorum(members),
         }
     }
 
-    /// The explanation if too many directories were restored from older copies.
-    fn older_copies(&self, absent: &[NodeId]) -> Option<String> {
+    /// Explains that too many directories were restored from older copies. `None` if enough voters
+    /// remain.
+    fn explain_older_copies(&self, absent: &[NodeId]) -> Option<String> {
         let members = self.members.len();
         if members <= 2 || self.directories.len() >= commit_quorum(members) {
             return None;
@@ -105,7 +113,7 @@ impl NodeStatus {
 }
 
 /// Why a campaign has failed, for events and for the operator who requested the promotion. `absent`
-/// has the members that are not connected.
+/// lists the members that are not connected.
 pub(super) fn explain_failed_campaign(reason: Reason, absent: &[NodeId]) -> String {
     match reason {
         Reason::TooFewPromises if absent.is_empty() => {

@@ -1,11 +1,16 @@
 //! The file in which a node keeps what it knows of its log's lineages. Only logs with several
 //! lineages have one.
 //!
+//! Terms
+//!
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! - The *superblock* is the log's small metadata file.
+//!
 //! Format: magic (4 bytes), the lineages as in messages, and the CRC-32 of all that. The superblock
 //! is too small for this content.
 //!
-//! A crash leaves the old file or the new one. A lost or damaged file costs nothing while a peer or
-//! client knows its content.
+//! A crash leaves the old file or the new one. A lost or damaged file is harmless as long as a peer
+//! or a client knows its content.
 
 use std::fs::File;
 use std::io;
@@ -16,11 +21,12 @@ use crate::layout::{Decoder, put};
 use crate::protocol::lineages::Lineages;
 
 const NAME: &str = "lineages";
-/// The engine removes such files when it opens the log.
+/// The engine removes leftover temporary files when it opens the log.
 const TEMPORARY_NAME: &str = "lineages.tmp";
 const MAGIC: u32 = u32::from_le_bytes(*b"CLln");
 
-/// Reads the file of a log's directory. The result is empty if there is none, or if it is damaged.
+/// Reads the lineage file in a log's directory. The result is empty if the file is missing,
+/// unreadable or damaged.
 pub(crate) fn load(directory: &Path) -> Lineages {
     let bytes = std::fs::read(directory.join(NAME)).unwrap_or_default();
     decode(&bytes).unwrap_or_default()
@@ -41,7 +47,7 @@ fn decode(bytes: &[u8]) -> Option<Lineages> {
 /// Replaces the file, and makes it durable.
 ///
 /// # Errors
-/// The file system has failed. The old file is still there then.
+/// The file system has failed. The directory then contains either the old file or the new one.
 pub(crate) fn save(directory: &Path, lineages: &Lineages) -> io::Result<()> {
     let mut content = MAGIC.to_le_bytes().to_vec();
     put(lineages, &mut content);

@@ -1,4 +1,5 @@
-//! Wakes the event loop when the log has changed. Many changes cause one event.
+//! Wakes the event loop when the log has changed. Changes are coalesced: at most one event is
+//! pending at a time.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,8 +16,8 @@ use super::storage::Storage;
 pub(crate) struct LogWakeup {
     /// Whether an event was sent that the loop has not handled yet.
     is_pending: Arc<AtomicBool>,
-    /// Whether changes of the log wake the loop. Off while only operations change the log, because
-    /// their results wake the loop already.
+    /// Whether changes of the log wake the loop. Off on a follower: there only the disk thread
+    /// changes the log, and its results already wake the loop.
     is_listening: Arc<AtomicBool>,
     events: UnboundedSender<Event>,
 }
@@ -28,13 +29,14 @@ impl LogWakeup {
 
     pub(crate) fn wake(&self) {
         if !self.is_pending.swap(true, Ordering::AcqRel) {
-            // Receivers of `Handle::ack_progress` notice the end of the loop.
+            // The send fails only if the loop has ended. Callers detect that through
+            // `Handle::ack_progress`, which is then closed.
             let _ = self.events.send(Event::LogChanged);
         }
     }
 
-    /// Lets changes of the log wake the loop. A failure of the log wakes the loop even while it is
-    /// not listening.
+    /// Registers a callback with the log, through which its changes wake the loop. A failure of the
+    /// log wakes the loop even while it is not listening.
     pub(super) fn listen(&self, storage: &Storage) {
         let wakeup = self.clone();
         storage.replica().notify(Box::new(move |event| {

@@ -1,5 +1,10 @@
 //! Runs a [`Lookup`] on the log, and turns its result into an event. The catch-up thread and the
 //! simulator share this code.
+//!
+//! Terms
+//!
+//! - A *lookup* is a request to the driver for disk work that changes no records.
+//! - A *checkpoint* is a snapshot of the state that the log's records produce.
 
 use super::event::Event;
 use super::snapshot_sender::SnapshotSender;
@@ -7,7 +12,8 @@ use super::storage::Storage;
 use crate::protocol::action::{Lookup, ReadRequest};
 
 impl Lookup {
-    /// The result if the log cannot be read. `None` for lookups that report a failure otherwise.
+    /// The event that reports a read error for this lookup. `None` for lookups that report their
+    /// failures in another way.
     pub(crate) fn failed(&self) -> Option<Event> {
         match *self {
             Lookup::Read(ReadRequest { peer, flow: number, .. })

@@ -5,8 +5,8 @@
 //!   runs it with a `clock`. In tests, the simulated cluster in `sim` runs it.
 //! - A server creates the loop from a `setup`, and controls it through a `handle`. The loop's
 //!   inputs are in `event`.
-//! - `storage` is the log. Three threads wait for it: `disk_thread` changes the log, `catch_up`
-//!   reads it for replicas that catch up, and `anti_entropy` repairs segments.
+//! - `storage` is the log. Three threads do its blocking I/O: `disk_thread` changes the log,
+//!   `catch_up` reads it for replicas that catch up, and `anti_entropy` repairs segments.
 //! - `register_client` sends the requests of `protocol::failover` to the register that grants
 //!   epochs.
 //! - `cluster_state` and `lineage_file` encode what a node stores beside its log.

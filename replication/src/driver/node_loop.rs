@@ -1,6 +1,16 @@
 //! The event loop of a node, without its I/O: passes events to the state machines, and their
 //! actions to the log, the peers and the threads of the node.
 //!
+//! Terms
+//!
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *lookup* is a request to the driver for disk work that changes no records.
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//!
 //! The server (`event_loop`) and the simulated cluster (`sim`) run this same code, so the simulator
 //! tests the order in which events are handled, the log is summarized, and appends are
 //! acknowledged. It needs no runtime, thread or socket: time and random numbers are passed in,
@@ -13,10 +23,11 @@
 //! - LOOP-2. Events of a replaced connection are ignored. They are recognized by the connection's
 //!   number.
 //!
-//! Limits: the windows of the node bound the data in flight to a peer, and those of the sender the
-//! data from a peer. Times are milliseconds since the node started.
+//! Limits: the node's send window bounds the data in flight to a peer, and the peer's window bounds
+//! the data from that peer. Times are milliseconds since the node started.
 
 mod election;
+mod outputs;
 mod publish;
 mod refusal_pause;
 mod refuse;
@@ -24,14 +35,12 @@ mod repair;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::errors::AppendError;
 use cairnlog_engine::replica::LogPosition;
 use parking_lot::Mutex;
-use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 
 use self::refusal_pause::RefusalPause;
@@ -41,15 +50,14 @@ use super::event::{Event, Link};
 use super::handle::Handle;
 use super::log_wakeup::LogWakeup;
 use super::node_status::NodeStatus;
-use super::register_client::RegisterClient;
 use super::setup::Setup;
 use super::status_source::StatusSource;
 use super::storage::reading::MemoryRead;
 use super::storage::{Done, Piece, Storage, StorageError};
 use super::watcher::Watcher;
 use crate::events::queue::EventSink;
-use crate::protocol::action::{Action, Lookup, Notice, Operation, ReadRequest, SentPiece};
-use crate::protocol::anti_entropy::{AntiEntropy, Job};
+use crate::protocol::action::{Action, Lookup, Operation, ReadRequest, SentPiece};
+use crate::protocol::anti_entropy::AntiEntropy;
 use crate::protocol::bootstrap;
 use crate::protocol::divergence::Summary;
 use crate::protocol::failover::Failover;
@@ -61,30 +69,14 @@ use crate::protocol::node_id::NodeId;
 use crate::protocol::rollback_detection::ClusterState;
 use crate::protocol::segment_offset::SegmentOffset;
 
+pub(crate) use self::outputs::Outputs;
+
 /// Maximum time between two checks of the node and its log.
 const CHECK_MS: u64 = 100;
 
-/// Maximum size of a message with batches. A single larger batch gets its own message. Longer
-/// messages take the leader more memory, and make a follower catch up no faster.
+/// Maximum size of a message with batches. A single larger batch gets its own message. Larger
+/// messages would use more of the leader's memory, without speeding up a follower.
 const PIECE_BYTES_MAX: u64 = 1 << 20;
-
-/// Where the loop sends its requests. Their results come back as [`Event`]s.
-pub(crate) struct Outputs {
-    /// The operations on the log, which must run in the order of this queue.
-    pub(crate) operations: Sender<Operation>,
-    /// The requests for the catch-up thread.
-    pub(crate) lookups: Sender<Lookup>,
-    /// The requests for the repair thread.
-    pub(crate) jobs: Sender<Job>,
-    /// Receives [`Event::LogChanged`] when the log has changed.
-    pub(crate) events: UnboundedSender<Event>,
-    /// `None`: an operator chooses the leader.
-    pub(crate) register: Option<Box<dyn RegisterClient>>,
-    /// Returns random numbers.
-    pub(crate) random: Box<dyn FnMut() -> u64 + Send>,
-    /// Receives what the node reports, for tests.
-    pub(crate) notices: Option<Sender<Notice>>,
-}
 
 /// The present connection to a peer.
 struct Connection {
@@ -122,8 +114,8 @@ pub(crate) struct NodeLoop {
     status_source: StatusSource,
     /// When the status is published next; 0 for at once.
     status_due_ms: u64,
-    /// Something has changed since the status was published.
-    is_status_late: bool,
+    /// Whether the published status may be stale, and must be published at `status_due_ms`.
+    is_status_stale: bool,
     watcher: Watcher,
     refusal_pause: RefusalPause,
     event_sink: Arc<EventSink>,
@@ -131,9 +123,9 @@ pub(crate) struct NodeLoop {
     retain_for_followers_bytes: u64,
     /// The first LSN of the log as it was last sent to the followers.
     announced_first_lsn: Lsn,
-    /// Waits for the outcome of an operator's promotion of this node.
+    /// Responds to an operator who waits for the outcome of this node's promotion.
     promotion: Option<oneshot::Sender<Result<Epoch, String>>>,
-    /// Waits until another node leads, because this one is about to stop.
+    /// Dropped to tell a waiting shutdown that leadership was transferred, or will not be.
     stop: Option<oneshot::Sender<()>>,
     failover: Failover,
     /// The first members of the cluster are being stored.
@@ -175,7 +167,7 @@ impl NodeLoop {
             status: Arc::new(Mutex::new(status)),
             status_source,
             status_due_ms: 0,
-            is_status_late: false,
+            is_status_stale: false,
             watcher,
             refusal_pause: RefusalPause::default(),
             event_sink: setup.event_sink,
@@ -190,7 +182,7 @@ impl NodeLoop {
     }
 
     /// The handle of this loop.
-    pub(super) fn handle_for(&self, clock: Clock, lease_ms: u64) -> Handle {
+    pub(super) fn create_handle(&self, clock: Clock, lease_ms: u64) -> Handle {
         Handle {
             events: self.outputs.events.clone(),
             log_wakeup: self.log_wakeup.clone(),
@@ -205,11 +197,13 @@ impl NodeLoop {
 
     /// Starts the node. `stored` is the content of its lineage file.
     pub(crate) fn begin(&mut self, stored: &Lineages) -> Result<(), StorageError> {
+        // The loop starts each write itself, after it has sent the records to the followers.
         self.storage.replica().defer_writes(true);
         self.node.set_configured(&self.configured);
         self.node.handle_lineages(stored);
         if self.node.lineages.has_given_up() && self.node.lineages != *stored {
-            // Retention may delete the epochs that show the given-up lineages.
+            // Only old epochs of the log show these abandoned lineages, and retention may delete
+            // them.
             self.look_up(Lookup::SaveLineages(self.node.lineages.clone()))?;
         }
         self.try_bootstrap()?;
@@ -227,7 +221,7 @@ impl NodeLoop {
         if let Some(node_ms) = self.node.poll_timeout() {
             due_ms = due_ms.min(node_ms);
         }
-        if self.is_status_late {
+        if self.is_status_stale {
             due_ms = due_ms.min(self.status_due_ms);
         }
         due_ms
@@ -341,7 +335,7 @@ impl NodeLoop {
 
     /// Registers a connection, which replaces an earlier one to the same peer.
     fn handle_connected(&mut self, peer: NodeId, connection: Connection) {
-        self.note_acked();
+        self.update_follower_progress();
         self.summary = self.storage.summary();
         if let Some(replaced) = self.links.insert(peer, connection) {
             replaced.link.close();
@@ -352,16 +346,16 @@ impl NodeLoop {
     }
 
     fn handle_disconnected(&mut self, peer: NodeId) {
-        self.note_acked();
+        self.update_follower_progress();
         self.links.remove(&peer);
         self.summary = self.storage.summary();
         self.node.handle_disconnected(peer, &self.summary);
         self.anti_entropy.handle_disconnected(self.now_ms, peer);
     }
 
-    /// Records the followers' progress, which the node forgets when a connection ends.
-    fn note_acked(&mut self) {
-        self.status_source.note_acked(&self.node, self.durable, self.now_ms);
+    /// Saves the followers' progress for the status, before the node forgets it with a connection.
+    fn update_follower_progress(&mut self) {
+        self.status_source.update_follower_progress(&self.node, self.durable, self.now_ms);
     }
 
     fn send(&self, to: NodeId, message: Message) {
@@ -386,13 +380,13 @@ impl NodeLoop {
             // A node without free space cannot lead.
             return Ok(());
         }
-        self.failover.note_message(now_ms, &message);
+        self.failover.measure_lateness(now_ms, &message);
         if message.is_for_failover() {
             self.failover.handle_message(now_ms, peer, &message, &self.node);
             return Ok(());
         }
         match &message {
-            // An older summary is enough for these messages.
+            // These messages are frequent, and their handlers need no up-to-date summary.
             Message::Batches { .. }
             | Message::Ack { .. }
             | Message::RequestChunk { .. }
@@ -457,7 +451,7 @@ impl NodeLoop {
             }
             // Use the current position. The one in the result may be older than what the node
             // already knows.
-            Done::Durable(_) => self.note_durable(),
+            Done::Durable(_) => self.report_durable_end(),
             Done::Refused => self.node.handle_append_failed(),
             Done::Began(promise, durable) => {
                 self.durable = durable;
@@ -493,7 +487,7 @@ impl NodeLoop {
         self.node.handle_sent(peer, flow, Some(sent));
     }
 
-    /// Runs the actions of the node, and the tasks of the anti-entropy.
+    /// Runs the pending actions of the node, and the pending anti-entropy tasks.
     fn run_actions(&mut self) -> Result<(), StorageError> {
         while let Some(action) = self.node.poll_action() {
             match action {
@@ -519,8 +513,8 @@ impl NodeLoop {
     /// loop from now on.
     fn submit(&self, operation: Operation) -> Result<(), StorageError> {
         match operation {
-            // A follower needs no wakeups, unless records that it appended as leader are still
-            // being written.
+            // The results of its appends wake a follower. It needs no other wakeups, unless records
+            // that it appended as leader are still being written.
             Operation::Append(_) if self.log_wakeup.is_listening() => {
                 let log = self.storage.replica().log();
                 self.log_wakeup.set_listening(log.durable_lsn() != log.end_lsn());
@@ -548,7 +542,7 @@ impl NodeLoop {
         Ok(())
     }
 
-    /// The log has grown, has become durable, or has failed.
+    /// Handles a log that has grown, has become durable, or has failed.
     fn handle_log_change(&mut self) -> Result<(), StorageError> {
         // Rearm first, so that later changes send another event.
         self.log_wakeup.rearm();
@@ -557,7 +551,7 @@ impl NodeLoop {
         // Send new records to the peers before this node writes them.
         self.storage.replica().place_if_idle();
         self.node.handle_log_growth();
-        self.note_durable();
+        self.report_durable_end();
 
         let log = self.storage.replica().log();
         self.has_appended = log.durable_lsn() != log.end_lsn();
@@ -566,7 +560,7 @@ impl NodeLoop {
     }
 
     /// Passes the end of the durable log to the node, if that end has moved.
-    fn note_durable(&mut self) {
+    fn report_durable_end(&mut self) {
         let durable = self.storage.replica().durable_place();
         if durable != self.durable {
             self.durable = durable;

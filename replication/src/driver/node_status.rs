@@ -1,5 +1,16 @@
 //! The status of the node and its followers, as the event loop publishes it. `status_source`
 //! computes it.
+//!
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch to one
+//!   node.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! - A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority)
+//!   or `all`.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -24,11 +35,11 @@ pub struct FollowerStatus {
     pub node_id: u64,
     /// Its address for clients; empty if the leader does not know it.
     pub address: String,
-    /// It has all records below this LSN on disk.
+    /// All records below this LSN are on the follower's disk.
     pub durable_lsn: u64,
     /// Bytes of the log that it does not have on disk yet.
     pub behind_bytes: u64,
-    /// Milliseconds since it had the whole log.
+    /// Milliseconds since the follower was last fully caught up.
     pub behind_ms: u64,
     /// Whether [`Ack::All`](crate::Ack::All) waits for it.
     pub in_service: bool,
@@ -39,12 +50,12 @@ pub struct FollowerStatus {
     pub retained: bool,
 }
 
-/// What the last requests to the register of epochs have shown.
+/// The state of the register, according to the last requests to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RegisterState {
     /// Why the register does not respond, if it does not.
     pub(crate) failure: Option<String>,
-    /// The members of the register's newest set, if this node is not one of them.
+    /// The newest members according to the register, if they exclude this node. Otherwise empty.
     pub(crate) newest: Vec<NodeId>,
 }
 
@@ -59,7 +70,7 @@ pub(crate) struct NodeStatus {
     pub(crate) leader: Option<NodeId>,
     /// The highest epoch that this node has promised.
     pub(crate) epoch: Epoch,
-    /// The node that has the promise; 0 for none.
+    /// The node to which `epoch` is promised; 0 for none.
     pub(crate) promised_to: u64,
     /// Time since the last heartbeat of the leader. `None`: never.
     pub(crate) heard_ms: Option<u64>,
@@ -70,9 +81,9 @@ pub(crate) struct NodeStatus {
     pub(crate) degraded: bool,
     /// Whether the node leads, and has committed a record of its epoch.
     pub(crate) has_committed: bool,
-    /// Whether the node leads alone, without the other one of two replicas.
+    /// Whether the node leads alone, without its partner in a cluster of two.
     pub(crate) is_alone: bool,
-    /// The configured nodes that do not count yet, while this leader is the only member.
+    /// The configured nodes that are not voters yet, while this leader is the only member.
     pub(crate) awaited: Vec<NodeId>,
     /// The connected nodes.
     pub(crate) connected: Vec<NodeId>,
@@ -82,17 +93,18 @@ pub(crate) struct NodeStatus {
     pub(crate) is_made: bool,
     /// The members of the cluster.
     pub(crate) members: Vec<NodeId>,
-    /// The members, this node or connected ones, whose directory is new or has lost records. They
-    /// cannot vote.
+    /// The members that cannot vote because their directory is new or has lost records. Only this
+    /// node and connected peers are listed.
     pub(crate) lacking: Vec<NodeId>,
-    /// The directories that count, by node.
+    /// The id of each voter's directory.
     pub(crate) directories: BTreeMap<NodeId, u128>,
     /// Sealed segments whose digests differ between replicas.
     pub(crate) mismatches: Vec<Mismatch>,
-    /// Records below this LSN were durable in this directory, and some of them are lost.
+    /// Set after data loss: records below this LSN were durable in this directory, and some of them
+    /// are lost.
     pub(crate) missing_lsn: Option<Lsn>,
-    /// Records below this LSN were committed when this process first had a leader, and some of them
-    /// are still missing here.
+    /// Set during the first catch-up after a start: the `commit_lsn` that a leader first reported
+    /// to this process, until this log reaches it.
     pub(crate) lacks_lsn: Option<Lsn>,
     /// Why this node has stopped, if another lineage continues its log.
     pub(crate) conflict: Option<Conflict>,

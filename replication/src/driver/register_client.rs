@@ -1,6 +1,14 @@
 //! Sends requests to the register that the nodes share, and reports when the register stops or
 //! resumes responding.
 //!
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A leader marks its epoch as *active* in the register once it has committed a batch.
+//! - A *promise* is a vote stored on disk: it binds an epoch to one leader, and fences off all
+//!   earlier epochs.
+//!
 //! Limits: one pending request of each kind, with a time limit. Times are milliseconds of the
 //! loop's clock.
 
@@ -32,13 +40,14 @@ const CHECK_MS: u64 = 10_000;
 const CHECK_AGAIN_MS: u64 = 2000;
 
 /// After this many failures in a row, an event reports that the register does not respond. A
-/// register that the nodes keep themselves may fail briefly while it elects its own leader.
+/// register that the nodes host themselves may fail briefly while it elects its own leader.
 const FAILURES_REPORTED: u32 = 3;
 
 /// A client of the register that grants epochs. Never blocks: results arrive as events.
 pub(crate) trait RegisterClient: Send {
-    /// Observes the current state of the node. Returns whether the register is kept on this node,
-    /// so that another node should lead.
+    /// Reports changes of the node's role and members to the register's store, and starts a
+    /// periodic check if one is due. Returns whether this node hosts the register, in which case
+    /// another node should lead the log.
     fn note_node(&mut self, node: &Node, now_ms: u64) -> bool;
 
     /// Requests an epoch. Result: [`Event::EpochResponse`].
@@ -47,9 +56,9 @@ pub(crate) trait RegisterClient: Send {
     /// Marks an epoch as active. Result: [`Event::Activated`].
     fn activate(&self, epoch: Epoch, limit: Duration);
 
-    /// What the last requests have shown, and the milliseconds that the last activation of an epoch
-    /// took. That time is `None` before the first activation, and while the register does not
-    /// respond.
+    /// The state of the register according to the last requests, and the milliseconds that the last
+    /// activation of an epoch took. That time is `None` before the first activation, and while the
+    /// register does not respond.
     fn state(&self) -> (RegisterState, Option<u64>);
 }
 
@@ -107,6 +116,7 @@ impl RegisterHealth {
             }
             Err(StoreError(reason)) => {
                 self.state.lock().failure = Some(reason.clone());
+                // `fetch_add` returns the previous count.
                 if self.failures.fetch_add(1, Ordering::Relaxed) + 1 == FAILURES_REPORTED {
                     let event = events::Event::new(EventKind::RegisterSilent);
                     self.event_sink.emit(event.text("reason", reason));
@@ -178,8 +188,9 @@ impl StoreClient {
                     Vec::new()
                 };
             }
-            // The register may be lost or restored from a backup. So the leader marks its epoch as
-            // active again. It requests a new epoch if the register no longer knows this one.
+            // The register may have been lost, or restored from a backup. Reporting an unknown
+            // result makes the leader activate its epoch again, and request a new epoch if the
+            // register no longer knows this one. The send fails only if the loop has ended.
             if checked.is_err()
                 && let Some(epoch) = led
             {
@@ -237,6 +248,7 @@ impl RegisterClient for StoreClient {
                 let ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
                 health.activation_ms.store(ms, Ordering::Relaxed);
             }
+            // The send fails only if the loop has ended.
             let _ = events.send(Event::Activated { epoch, result });
         });
     }

@@ -12,7 +12,7 @@ use crate::protocol::node_id::NodeId;
 
 /// The parameters of [`start`](super::event_loop::start).
 pub(crate) struct Setup {
-    /// The settings of the protocol. Their members are those stored in the superblock.
+    /// The settings of the protocol. Their members are those stored in the log's metadata.
     pub(crate) settings: Settings,
     /// The log of the node.
     pub(crate) storage: Arc<Storage>,
@@ -25,9 +25,11 @@ pub(crate) struct Setup {
     /// While this node leads, up to this many bytes of trimmable segments are kept for replicas
     /// that need them.
     pub(crate) retain_for_followers_bytes: u64,
-    /// A replica without progress for this time is out of service.
+    /// A replica that lags without progress for this time is out of service: appends at level `all`
+    /// no longer wait for it.
     pub(crate) out_of_service_ms: u64,
-    /// If records wait for a quorum for this time, they are acknowledged at `local`. `None`: never.
+    /// If records wait for a quorum for this time, they are acknowledged as soon as they are on the
+    /// leader's disk (level `local`). `None`: never.
     pub(crate) degrade_after_ms: Option<u64>,
     /// Round-trip time to the farthest node.
     pub(crate) round_trip_ms: u64,

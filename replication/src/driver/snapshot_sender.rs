@@ -1,4 +1,9 @@
-//! Reads checkpoints for replicas that install them.
+//! Reads checkpoints for replicas that need records which this log has already trimmed.
+//!
+//! Terms
+//!
+//! - A *checkpoint* is a snapshot of the state that the log's records produce.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
 //!
 //! Each peer has its own open checkpoint, which stays readable when a newer checkpoint replaces it
 //! on disk. Chunks are read in order; a peer that needs an earlier chunk starts again.
@@ -63,6 +68,7 @@ impl SnapshotSender {
         let limit = u64::try_from(bytes_max).unwrap_or(u64::MAX);
         let read = (&mut open.reader).take(limit).read_to_end(&mut bytes);
         open.offset += bytes.len() as u64;
+        // Close the checkpoint after its last chunk, or after an error.
         if open.offset == open.reader.content_bytes() || read.is_err() {
             self.open.remove(&peer);
         }

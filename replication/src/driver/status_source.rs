@@ -1,6 +1,13 @@
 //! Tracks the progress of a leader's followers, and derives from the state of the node what the
 //! event loop publishes: [`AckProgress`] and [`NodeStatus`].
 //!
+//! Terms
+//!
+//! - A client chooses an acknowledgement level: `local` (the leader's disk), `quorum` (a majority)
+//!   or `all`.
+//! - A follower is *in service* unless it has lagged without progress for a configured time.
+//! - A replica *counts* if it is a voter: quorums include its votes and acknowledgements.
+//!
 //! Times are milliseconds of the event loop's clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,7 +46,7 @@ pub(super) struct StatusSource {
     degradation: Degradation,
     /// The configured nodes that do not count, if this leader is the only member.
     pub(super) awaited: BTreeSet<NodeId>,
-    /// The `commit_lsn` of the first leader that this process had.
+    /// The first `commit_lsn` that a leader reported to this process.
     first_commit_lsn: Option<Lsn>,
     /// `first_commit_lsn`, until all records below it are durable here.
     lacks_lsn: Option<Lsn>,
@@ -54,7 +61,7 @@ struct Progress {
     held_lsn: Option<Lsn>,
     /// Time of the last progress, or when there was nothing left to acknowledge.
     progress_ms: u64,
-    /// When the member last had the whole log.
+    /// When the member was last fully caught up.
     complete_ms: u64,
     /// Whether the leader still has the records that the member needs next.
     retained: bool,
@@ -72,7 +79,7 @@ impl Progress {
     }
 
     /// Records an acknowledgement. `durable` is the end of the leader's durable log.
-    fn note_acked(&mut self, acked: LogPosition, durable: LogPosition, now_ms: u64) {
+    fn record_ack(&mut self, acked: LogPosition, durable: LogPosition, now_ms: u64) {
         let is_complete = SegmentOffset::of(&acked) >= SegmentOffset::of(&durable);
         if is_complete {
             self.complete_ms = now_ms;
@@ -106,7 +113,12 @@ impl StatusSource {
     /// Updates the progress of the followers. Must be called before the node forgets a peer,
     /// because the peer keeps the records that it acknowledged. `durable` is the end of this node's
     /// durable log.
-    pub(super) fn note_acked(&mut self, node: &Node, durable: LogPosition, now_ms: u64) {
+    pub(super) fn update_follower_progress(
+        &mut self,
+        node: &Node,
+        durable: LogPosition,
+        now_ms: u64,
+    ) {
         if node.led_epoch() != self.led {
             self.progress.clear();
             self.led = node.led_epoch();
@@ -116,7 +128,8 @@ impl StatusSource {
         }
         self.skip_suspension(now_ms);
 
-        // A member that never connected has the same time limit as one that stopped.
+        // Track members that have never connected too, so that they go out of service after the
+        // same time as members that stop.
         for member in node.members().filter(|member| *member != node.own()) {
             self.progress.entry(member).or_insert_with(|| Progress::new(now_ms));
         }
@@ -129,12 +142,13 @@ impl StatusSource {
             if !counts {
                 progress.held_lsn = None;
             } else if let Some(acked) = peer.acked {
-                progress.note_acked(acked, durable, now_ms);
+                progress.record_ack(acked, durable, now_ms);
             }
         }
     }
 
-    /// While this process was suspended, no follower could make progress: that time does not count.
+    /// If this process was suspended since the last update, excludes that time from all stalls,
+    /// because no follower could make progress meanwhile.
     fn skip_suspension(&mut self, now_ms: u64) {
         let gap_ms = now_ms.saturating_sub(self.updated_ms);
         self.updated_ms = now_ms;
@@ -151,7 +165,8 @@ impl StatusSource {
         self.degradation.is_degraded() || !self.awaited.is_empty()
     }
 
-    /// How far the log is durable and committed.
+    /// Updates the followers' progress and the degraded mode. Returns how far the log is durable
+    /// and committed.
     pub(super) fn ack_progress(
         &mut self,
         node: &Node,
@@ -159,8 +174,9 @@ impl StatusSource {
         commit_lsn: Lsn,
         now_ms: u64,
     ) -> AckProgress {
-        self.note_acked(node, durable, now_ms);
+        self.update_follower_progress(node, durable, now_ms);
         let durable_lsn = durable.lsn;
+        // Only the first reported value is kept.
         self.first_commit_lsn = self.first_commit_lsn.or(node.leader_commit_lsn);
         self.lacks_lsn = self.first_commit_lsn.filter(|lsn| *lsn > durable_lsn);
 
@@ -207,17 +223,24 @@ impl StatusSource {
 
     /// Updates which followers can still get the records that they need. `first_segment` is the
     /// first segment of the log, and `front` the position where the log starts.
-    pub(super) fn note_retained(&mut self, node: &Node, first_segment: u64, front: SegmentOffset) {
+    pub(super) fn update_retained(
+        &mut self,
+        node: &Node,
+        first_segment: u64,
+        front: SegmentOffset,
+    ) {
         for (peer, progress) in &mut self.progress {
             progress.retained = match node.needed_by(*peer) {
-                // A follower with an empty log is at segment 0, and needs segment 1.
+                // A follower with an empty log is at segment 0, and needs segment 1. A follower at
+                // `front` needs only the records after that position, which the log still has.
                 Some(needed) => needed.segment.max(1) >= first_segment || needed == front,
                 None => true,
             };
         }
     }
 
-    /// The status of the node, whose log ends at `end`. The caller adds what other parts know.
+    /// The status of the node, whose log ends at `end`. The caller fills in the fields about the
+    /// register, mismatches, elections and refusals.
     pub(super) fn status(&self, node: &Node, now_ms: u64, end: LogPosition) -> NodeStatus {
         let peers = node.peers();
         let connected: Vec<NodeId> = peers.iter().map(|peer| peer.node).collect();

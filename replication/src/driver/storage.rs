@@ -1,7 +1,18 @@
 //! The log of a node, as the event loop and its threads share it: the engine's replica, a copy of
 //! the superblock's content, and what the log has refused or discarded since the last report.
 //!
-//! `operations` changes the log, and `reading` reads it for peers.
+//! Terms
+//!
+//! - The *superblock* is the log's small metadata file.
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - A *fork file* preserves the records that a truncation removes.
+//! - A *checkpoint* is a snapshot of the state that the log's records produce.
+//!
+//! The log *refuses* an operation that it cannot carry out now, for example on a full disk, and
+//! remains usable. `operations` changes the log, and `reading` reads it for peers.
 
 mod operations;
 pub(crate) mod reading;
@@ -61,7 +72,7 @@ pub(crate) enum Done {
     NotBegun,
     /// The cluster state is stored.
     StateSaved,
-    /// The log has all its records again.
+    /// The mark of data loss is cleared, because the lost records were fetched again.
     Refilled,
 }
 
@@ -131,10 +142,11 @@ pub(crate) struct Storage {
     pub(crate) sent_checkpoints: Mutex<VecDeque<SentCheckpoint>>,
     /// Copy of the superblock's content, so that readers don't wait for the disk.
     metadata: Mutex<Metadata>,
-    /// The open segment of each peer's flow, so that sequential reads need no lookup.
+    /// The open segment of each peer's flow, so that sequential reads need not find their position
+    /// again. A flow is the transfer of the log to one peer.
     readers: Mutex<BTreeMap<NodeId, Reader>>,
     /// Discarded records that were not reported yet, newest first.
-    given_up: Mutex<VecDeque<Discarded>>,
+    discarded: Mutex<VecDeque<Discarded>>,
     /// Why the log refused records, until [`Storage::take_refused`] fetches it.
     refused: Mutex<Option<String>>,
     /// Each caller in [`Storage::wait_for_room`] holds a clone, so the count shows waiting callers.
@@ -150,7 +162,7 @@ pub(crate) struct Storage {
 struct Metadata {
     promised: Promise,
     missing: Option<Missing>,
-    /// `None` if the superblock's cell contains something else.
+    /// `None` if the superblock's area for user data contains no valid cluster state.
     cluster_state: Option<ClusterState>,
 }
 
@@ -169,7 +181,7 @@ impl Storage {
             sent_checkpoints: Mutex::default(),
             metadata,
             readers: Mutex::default(),
-            given_up: Mutex::default(),
+            discarded: Mutex::default(),
             refused: Mutex::default(),
             waiting: Arc::default(),
             backup_segment: AtomicU64::new(u64::MAX),
@@ -182,7 +194,8 @@ impl Storage {
         self.backup_segment.load(Ordering::Relaxed)
     }
 
-    /// Notes which segment the backup needs next. Retention waits for it.
+    /// Sets the segment that the backup needs next. Retention keeps that segment and all later
+    /// ones.
     pub(crate) fn set_backup_segment(&self, segment: u64) {
         self.backup_segment.store(segment, Ordering::Relaxed);
     }
@@ -192,7 +205,7 @@ impl Storage {
         self.is_shared.load(Ordering::Relaxed)
     }
 
-    /// Records that the process has other logs, which need their part of the disk and the network.
+    /// Records that the process has other logs, which share the disk and the network with this log.
     pub(crate) fn share(&self) {
         self.is_shared.store(true, Ordering::Relaxed);
     }
@@ -211,7 +224,7 @@ impl Storage {
     }
 
     /// Whether a caller waits in [`Storage::wait_for_room`].
-    pub(crate) fn is_waited_for(&self) -> bool {
+    pub(crate) fn are_appends_blocked(&self) -> bool {
         Arc::strong_count(&self.waiting) > 1
     }
 
@@ -228,8 +241,8 @@ impl Storage {
         self.refused.lock().take()
     }
 
-    fn note_discarded(&self, truncated: Truncated, state_lsn: Option<Lsn>) {
-        let mut discarded = self.given_up.lock();
+    fn record_discarded(&self, truncated: Truncated, state_lsn: Option<Lsn>) {
+        let mut discarded = self.discarded.lock();
         discarded.truncate(DISCARDED_MAX - 1);
         discarded.push_front(Discarded {
             lsns: truncated.given_up,
@@ -240,7 +253,7 @@ impl Storage {
 
     /// The records discarded since the last call, oldest first.
     pub(crate) fn take_discarded(&self) -> Vec<Discarded> {
-        let discarded = std::mem::take(&mut *self.given_up.lock());
+        let discarded = std::mem::take(&mut *self.discarded.lock());
         discarded.into_iter().rev().collect()
     }
 
@@ -290,8 +303,8 @@ impl Storage {
         Summary { epochs: self.replica.epochs(usize::MAX), ..summary }
     }
 
-    /// The stored cluster state; the default before the cluster exists. `None` if the superblock's
-    /// cell contains something else.
+    /// The stored cluster state; the default before the cluster exists. `None` if the superblock
+    /// contains other data in its place.
     pub(crate) fn cluster_state(&self) -> Option<ClusterState> {
         self.metadata.lock().cluster_state.clone()
     }
@@ -335,12 +348,12 @@ impl Storage {
     /// # Errors
     /// The disk failed. The last records may be lost.
     pub(crate) fn close(self) -> Result<(), AppendError> {
-        self.forget_readers();
+        self.close_readers();
         self.replica.close()
     }
 }
 
-/// Whether the log accepts no more appends until it is reopened.
+/// Whether the error is permanent: the log accepts no more appends until it is reopened.
 pub(crate) fn is_final(error: &AppendError) -> bool {
     matches!(error, AppendError::Poisoned(_) | AppendError::Closed)
 }

@@ -1,8 +1,8 @@
 //! Limits how fast the log is read for replicas that catch up, so that appends keep their rate.
 //!
-//! These reads and the appends compete for disk, network and processor. Without appends there is no
-//! limit, unless other logs share the machine. Otherwise a replica that catches up gets twice the
-//! rate of the appends, so that it does catch up, and at least 32 MiB/s.
+//! These reads and the appends compete for disk, network and processor. Reads are unlimited while
+//! there are no appends and the process has no other logs. Otherwise they are limited to twice the
+//! append rate, so that the replica gains on the leader, but never to less than 32 MiB/s.
 //!
 //! Invariant THROTTLE-1: appends keep their rate while a replica catches up, and the replica does
 //! catch up. Test: `appends_keep_their_rate_during_a_catch_up`.
@@ -34,14 +34,15 @@ struct Sample {
 pub(super) struct CatchUpThrottle {
     /// The sample of the last read.
     last_sample: Option<Sample>,
-    /// Whether other logs may have appends.
+    /// Whether the process has other logs. Their appends are not measured, so reads are then
+    /// throttled even while this log is idle.
     pub(super) is_shared: bool,
 }
 
 impl CatchUpThrottle {
-    /// Returns the pause before the next read. It is 0 without appends to any log, and if the
-    /// append rate is unknown. `read_bytes` were read from `began_us` until now, and
-    /// `appended_bytes` is the total since the start.
+    /// Records a read of `read_bytes` that lasted from `began_us` to `now_us`, and returns the
+    /// pause before the next read. `appended_bytes` is the total that was ever appended. The pause
+    /// is 0 if reads are unlimited, or the append rate is unknown.
     pub(super) fn pause_us(
         &mut self,
         began_us: u64,

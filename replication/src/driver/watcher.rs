@@ -1,6 +1,15 @@
-//! Turns changes of the node and its log into events for operators. It has no I/O and no clock:
-//! `handle_*` gets the current state, and [`Watcher::poll_report`] returns the events. Replication
-//! does not depend on it.
+//! Turns changes of the node and its log into events for operators. The watcher has no I/O and no
+//! clock: the `handle_*` methods receive the current state, and [`Watcher::poll_report`] returns
+//! the events. Replication does not depend on the watcher. A *refusal* means that the log could not
+//! store records, usually because the disk is full.
+//!
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *handover* is a transfer of leadership.
+//! - *Parity* is local redundancy from which the log repairs small damage without a peer.
+//! - A follower is *in service* unless it has lagged without progress for a configured time.
 //!
 //! Invariants
 //!
@@ -38,7 +47,7 @@ const HANDS_OVER_AGAIN_MS: u64 = 600_000;
 const STALLED_MS: u64 = 5000;
 /// After this time without a leader, and at most once in this time, the reason is reported.
 const LEADERLESS_MS: u64 = 10_000;
-/// If there is free space, a refusal counts for this time.
+/// Once there is free space again, a refusal is forgotten this long after it happened.
 const REFUSED_MS: u64 = 3000;
 /// Interval between checks for damaged segments.
 const DAMAGE_CHECK_MS: u64 = 1000;
@@ -58,7 +67,7 @@ pub(super) enum Report {
 #[derive(Clone, Copy, Debug)]
 struct FollowedLeader {
     node: NodeId,
-    /// When the leader was last heard, or else when this node began to follow it.
+    /// When the leader's last heartbeat arrived, or else when this node began to follow it.
     contact_ms: u64,
     /// Whether the leader was reported as lost.
     is_lost: bool,
@@ -89,7 +98,7 @@ pub(super) struct Watcher {
     handed_over_ms: Option<u64>,
     /// Whether the election timeouts are extended.
     is_backed_off: bool,
-    /// Since when no node leads, or when that was last reported.
+    /// The start of the period without a leader, or the time of the last report about that period.
     leaderless_ms: u64,
     /// The last reported reason why no node leads.
     leaderless_because: String,
@@ -98,7 +107,9 @@ pub(super) struct Watcher {
     election_failure: Option<String>,
     /// Whether each peer is connected.
     links: BTreeMap<NodeId, Flap>,
+    /// Whether appends are acknowledged on fewer nodes than requested.
     degraded: Flap,
+    /// Whether the log refuses records.
     refusing: Flap,
     /// Why the log refused records. `None` as soon as a record becomes durable again, or there is
     /// free space.
@@ -183,7 +194,7 @@ impl Watcher {
                 Event::new(EventKind::Follows).node(leader).epoch(epoch)
             }
             Notice::DidNotLead(epoch, reason) => {
-                let reason = self.text_of(reason);
+                let reason = self.explain_failure(reason);
                 self.election_failure = Some(reason.clone());
                 Event::new(EventKind::PromotionFailed).epoch(epoch).text("reason", reason)
             }
@@ -258,15 +269,14 @@ impl Watcher {
     /// A segment was repaired with data of a peer.
     pub(super) fn handle_repaired(&mut self, segment: u64) {
         if !self.damaged.remove(&segment) {
-            // It was repaired before the next check for damage.
+            // The repair was faster than the periodic check, so the damage was not reported yet.
             self.emit(Event::new(EventKind::SegmentDamaged).number("segment", segment));
         }
         self.emit(Event::new(EventKind::SegmentMended).number("segment", segment));
     }
 
-    /// Whether [`Watcher::handle_damaged`] is due. If so, it is due again only after the check
-    /// interval.
-    pub(super) fn is_damage_check_due(&mut self, now_ms: u64) -> bool {
+    /// Returns whether [`Watcher::handle_damaged`] is due and, if so, schedules the next check.
+    pub(super) fn poll_damage_check(&mut self, now_ms: u64) -> bool {
         let is_due = now_ms >= self.damage_check_ms;
         if is_due {
             self.damage_check_ms = now_ms.saturating_add(DAMAGE_CHECK_MS);
@@ -274,8 +284,8 @@ impl Watcher {
         is_due
     }
 
-    /// Reports new damage. Gets the segments that parity cannot repair, and the number of blocks
-    /// that parity has repaired since the log was opened.
+    /// Reports new damage. `segments` are those that parity cannot repair, and `repaired_blocks` is
+    /// the number of blocks that parity has repaired since the log was opened.
     pub(super) fn handle_damaged(&mut self, segments: &[u64], repaired_blocks: u64) {
         // Forget segments that were trimmed or are intact again, so that new damage is reported.
         self.damaged.retain(|segment| segments.contains(segment));
@@ -297,8 +307,9 @@ impl Watcher {
         self.refused_ms = now_ms;
     }
 
-    /// The log has free space. It may get no records while the node is not ready, so a refusal is
-    /// forgotten after [`REFUSED_MS`] even without progress.
+    /// Handles free space in the log. A node that reports itself as not ready may receive no
+    /// appends that would show its recovery, so a refusal is forgotten after [`REFUSED_MS`] even
+    /// without progress.
     pub(super) fn handle_free_space(&mut self, now_ms: u64) {
         if now_ms >= self.refused_ms + REFUSED_MS {
             self.refused = None;
@@ -310,7 +321,8 @@ impl Watcher {
         self.refused.as_deref()
     }
 
-    /// Reports when the disk stalls or resumes, by the durable end and the end of the log.
+    /// Reports when the disk stalls or resumes: it stalls if `durable` stops advancing towards
+    /// `end`, the end of the appended records. Any progress also clears the reason for a refusal.
     pub(super) fn handle_log(&mut self, durable: LogPosition, end: LogPosition, now_ms: u64) {
         if durable != self.durable {
             self.refused = None;
@@ -387,7 +399,8 @@ impl Watcher {
         let is_new = self.role != status.role;
         self.role = status.role;
         match status.role {
-            // Before the cluster exists, every node is a learner.
+            // Before the cluster exists, every node is a learner, which is not worth an event.
+            // Remember another role, so that a node that remains a learner afterwards is reported.
             RoleKind::Learner if !status.is_made => self.role = RoleKind::Follower,
             RoleKind::Learner if is_new => self.emit(Event::new(EventKind::Learns)),
             RoleKind::Candidate if is_new => {
@@ -420,7 +433,7 @@ impl Watcher {
     }
 
     /// Why this node did not become the leader.
-    pub(super) fn text_of(&self, reason: Reason) -> String {
+    pub(super) fn explain_failure(&self, reason: Reason) -> String {
         explain_failed_campaign(reason, &self.absent)
     }
 
@@ -429,18 +442,18 @@ impl Watcher {
         self.election_failure.as_deref()
     }
 
-    /// Reports a lost leader, and when it is heard again. A new leader may not have sent a
+    /// Reports a lost leader, and the return of its heartbeats. A new leader may not have sent a
     /// heartbeat yet, so its silence counts from when the node began to follow it.
     fn check_leader(&mut self, status: &NodeStatus, now_ms: u64) {
         if status.role == RoleKind::Leader {
-            self.note_led(now_ms);
+            self.record_leader_seen(now_ms);
         } else if let Some(age_ms) = status.heard_ms {
-            self.note_led(now_ms.saturating_sub(age_ms));
+            self.record_leader_seen(now_ms.saturating_sub(age_ms));
         }
 
         let Some(mut leader) = self.leader else { return };
         if status.leader != Some(leader.node) {
-            // A new promise, or that this node leads, has its own event.
+            // This node has made a new promise, or leads now. Both have events of their own.
             self.leader = None;
             return;
         }
@@ -465,7 +478,7 @@ impl Watcher {
     }
 
     /// Records that some node was the leader at this time.
-    fn note_led(&mut self, at_ms: u64) {
+    fn record_leader_seen(&mut self, at_ms: u64) {
         if self.led_ms.is_none_or(|led_ms| led_ms < at_ms) {
             self.led_ms = Some(at_ms);
         }
@@ -500,6 +513,7 @@ impl Watcher {
         }
     }
 
+    /// Counts and logs the event of a flapping state, as far as `report` allows (WATCHER-1).
     fn emit_flap(&mut self, event: Event, report: FlapReport) {
         if report.has_changed {
             self.reports.push_back(Report::Count(event.kind));

@@ -1,6 +1,17 @@
 //! What a node requests from its driver, and the events that it reports.
 //!
-//! The driver carries out actions in their order and reports their results to the node.
+//! Terms
+//!
+//! - The *driver* is the event loop that does the I/O for the protocol's state machines.
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! - A *fork file* preserves the records that a truncation removes.
+//!
+//! The driver carries out actions in order, and reports their results to the node.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
@@ -23,7 +34,7 @@ pub enum Action {
         /// The message.
         message: Message,
     },
-    /// Changes the log. Operations run in their order.
+    /// Changes the log. Operations run in the order of their actions.
     Run(Operation),
     /// Reads the log, or stores the cluster state or the lineages.
     LookUp(Lookup),
@@ -38,8 +49,8 @@ pub enum Action {
 /// An operation on the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// Makes a promise durable, and everything that was appended before it. Result:
-    /// [`Node::handle_promised`](super::node::Node::handle_promised).
+    /// Makes a promise durable, together with all records that were appended before the promise.
+    /// Result: [`Node::handle_promised`](super::node::Node::handle_promised).
     Promise(Promise),
     /// Truncates the log at a position. Result:
     /// [`Node::handle_truncated`](super::node::Node::handle_truncated).
@@ -73,8 +84,8 @@ pub enum Operation {
     /// [`Node::handle_began`](super::node::Node::handle_began) or
     /// [`Node::handle_not_begun`](super::node::Node::handle_not_begun).
     Begin(Promise),
-    /// Records on disk that the log has all its records again. Result:
-    /// [`Node::handle_refilled`](super::node::Node::handle_refilled).
+    /// Clears the mark of data loss on disk, because the replica has fetched the lost records
+    /// again. Result: [`Node::handle_refilled`](super::node::Node::handle_refilled).
     Refilled,
 }
 
@@ -122,10 +133,10 @@ pub enum Lookup {
     /// Looks up where this log starts, and its newest checkpoint. Result:
     /// [`Node::handle_checkpoint_found`](super::node::Node::handle_checkpoint_found).
     Checkpoint {
-        /// The replica that needs them.
+        /// The replica that needs the checkpoint.
         peer: NodeId,
-        /// Number of the lookup, returned with its result. [`Lookup::Chunk`] names the checkpoint
-        /// by it.
+        /// Number of the lookup, returned with its result. [`Lookup::Chunk`] refers to the
+        /// checkpoint by this number.
         number: u64,
     },
     /// Reads a chunk of the checkpoint that was found. Result:
@@ -175,7 +186,7 @@ pub enum Notice {
     DidNotLead(Epoch, Reason),
     /// A peer needs records that this log has trimmed, and there is no checkpoint to install yet.
     TooFarBehind(NodeId),
-    /// A peer's directory is an older copy of itself, so it no longer counts.
+    /// A peer's data directory was restored from an older copy, so the peer is no longer a voter.
     RolledBack(NodeId),
     /// A peer violated the protocol.
     Misbehaves(NodeId),

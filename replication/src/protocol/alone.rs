@@ -1,9 +1,16 @@
 //! Lets one of two replicas continue alone while the other replica is unavailable.
 //!
-//! This needs a register (see `register`), because both replicas could try. The leader requests an
-//! epoch in which only its own directory counts, and the register grants it to one of the two. The
-//! other replica cannot lead before it has every record again. Without a register, two replicas
-//! wait for each other, or for an operator.
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//!
+//! This mode needs a register, because both replicas could try to continue. The leader requests an
+//! epoch in which it is the only voter, and the register grants such an epoch to only one of the
+//! two. The other replica cannot lead until it has caught up. Without a register, two replicas wait
+//! for each other, or for an operator.
 //!
 //! Invariants
 //!
@@ -25,7 +32,7 @@ use super::node_id::NodeId;
 /// may be slower than the network.
 const STALL_FACTOR: u64 = 5;
 
-/// The other one of two replicas.
+/// The second replica in a cluster of two, also called the partner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherReplica {
     /// The number of the other replica's node.
@@ -35,7 +42,7 @@ pub struct OtherReplica {
 }
 
 impl Node {
-    /// Whether this node leads alone, without the other one of two replicas.
+    /// Whether this node leads alone, without its partner.
     pub(crate) fn is_alone(&self) -> bool {
         self.settings.partner.is_some() && self.set().len() == 1 && self.leads()
     }
@@ -49,7 +56,7 @@ impl Node {
     }
 
     /// When this leader should continue alone; [`u64::MAX`] if never.
-    pub(crate) fn alone_from_ms(&self) -> u64 {
+    pub(crate) fn continue_alone_at_ms(&self) -> u64 {
         let Role::Leader(leader) = &self.role else { return u64::MAX };
         let Some(partner) = self.settings.partner else { return u64::MAX };
         if !self.may_continue_alone(leader) {
@@ -69,7 +76,8 @@ impl Node {
     pub(crate) fn own_directory(&self) -> BTreeMap<NodeId, u128> {
         let node = self.settings.node;
         let incarnation = self.settings.leader.incarnation;
-        // The name in the present set also counts the readmissions of the directory.
+        // Prefer the name from the current set: it is the incarnation plus a counter of how often
+        // the directory was readmitted after a rollback, and that counter must not be reset.
         let name = match self.settings.members.directories.get(&node) {
             Some(name) if is_same_directory(*name, incarnation) => *name,
             _ => incarnation,

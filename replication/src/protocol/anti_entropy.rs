@@ -2,6 +2,8 @@
 //! and serves the ranges that peers request. `repair` fetches the damaged parts of this replica.
 //! Replication and elections never wait for this work.
 //!
+//! A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
+//!
 //! The caller gets its tasks from [`AntiEntropy::poll_task`], and reports the results through
 //! `handle_*`. The log verifies all fetched bytes.
 //!
@@ -15,8 +17,8 @@
 //!   `only_peers_with_the_same_log`.
 //! - DIGEST-3. At most one range is read for each peer at a time. Of the peer's further requests,
 //!   only the last one is kept. Test: `one_range_at_a_time`.
-//! - DIGEST-4. A mismatch names a node only if more than half of the members have the same digest
-//!   and that node has another one. Test: `a_majority_identifies_the_differing_node`.
+//! - DIGEST-4. A node is blamed for a mismatch only if more than half of the members have the same
+//!   digest, and the digest of that node differs. Test: `a_majority_identifies_the_differing_node`.
 //!
 //! Times are milliseconds of a monotonic clock.
 
@@ -34,11 +36,12 @@ use super::view::Voters;
 
 /// Maximum number of digests in a message.
 pub(crate) const DIGESTS_MAX: usize = 128;
-/// Maximum bytes of a range in a message. Larger messages would delay those that clients wait for.
+/// Maximum bytes of a range in a message. Larger messages would delay replication, for which
+/// clients wait.
 pub(crate) const PART_BYTES_MAX: usize = 32 << 10;
 /// Maximum size of a range of several batches.
 pub(crate) const RANGE_BYTES: usize = 256 << 10;
-/// Maximum size of any range: the largest batch, and [`RANGE_BYTES`].
+/// Maximum size of any range: the largest batch (32 MiB) plus [`RANGE_BYTES`].
 pub(crate) const RANGE_BYTES_MAX: u64 = (32 << 20) + RANGE_BYTES as u64;
 /// Maximum number of peers whose digests are compared.
 const PEERS_MAX: usize = 64;
@@ -47,7 +50,8 @@ const CHECK_MS: u64 = 1000;
 /// Maximum number of mismatches that are remembered.
 const DISPUTES_MAX: usize = 64;
 
-/// A task for the caller. Jobs must finish in their order, other tasks at any time.
+/// A task for the caller. Jobs must finish in the order in which they were issued. Other tasks may
+/// finish in any order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::large_enum_variant, reason = "nearly all of them are messages")]
 pub(crate) enum RepairTask {
@@ -59,10 +63,10 @@ pub(crate) enum RepairTask {
     /// `first_segment`. Result: [`AntiEntropy::handle_compared`].
     Compare { peer: NodeId, first_segment: u64, digests: Vec<SealedDigest> },
     /// Looks up which segments are damaged. Result: [`AntiEntropy::handle_damaged`].
-    LookForDamage,
+    FindDamage,
     /// Reads or repairs a segment.
     RunJob(Job),
-    /// Reports a new mismatch, or that another node differs in a known mismatch.
+    /// Reports a new mismatch, or a known mismatch for which the blamed node has changed.
     Mismatched(Mismatch),
 }
 
@@ -148,7 +152,7 @@ struct Dispute {
 struct PeerProgress {
     /// The next segment to compare.
     next: u64,
-    /// When to request it; `None` while a request is in flight.
+    /// When to request the digests from `next` on; `None` while a request is in flight.
     due_ms: Option<u64>,
 }
 
@@ -163,7 +167,8 @@ pub(crate) struct AntiEntropy {
     /// The mismatches, by segment.
     disputes: BTreeMap<u64, Dispute>,
     repair: PeerRepair,
-    /// Peers for which a range is being read, each with the request that waits for that read.
+    /// The peers for which a range is being read. The value is the peer's next request, if one
+    /// arrived during the read.
     range_reads: BTreeMap<NodeId, Option<RangeRequest>>,
     tasks: VecDeque<RepairTask>,
 }
@@ -203,7 +208,7 @@ impl AntiEntropy {
     pub(crate) fn handle_disconnected(&mut self, now_ms: u64, peer: NodeId) {
         if self.peers.remove(&peer).is_some() {
             self.range_reads.remove(&peer);
-            self.replace_peer(now_ms, peer);
+            self.redirect_request(now_ms, peer);
         }
     }
 
@@ -272,7 +277,8 @@ impl AntiEntropy {
             next_segment = next_segment.max(peer_digest.segment.saturating_add(1));
         }
 
-        // The digests may instead be the response to a request about a mismatch.
+        // Advance only if these digests respond to the periodic request. `compare` also requests
+        // digests, out of order, when it finds a mismatch.
         if let Some(progress) = self.peers.get_mut(&peer)
             && progress.due_ms.is_none()
             && progress.next == first_segment
@@ -283,7 +289,7 @@ impl AntiEntropy {
         self.report_mismatches();
     }
 
-    /// Reports each mismatch that is new, or in which another node differs than in the last report.
+    /// Reports each mismatch that is new, or whose blamed node has changed since the last report.
     fn report_mismatches(&mut self) {
         for (&segment, dispute) in &mut self.disputes {
             let mismatch = Mismatch { segment, node: dispute.minority(self.own, &self.voters) };
@@ -294,7 +300,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Compares the digests of one segment. If they differ, requests those of the other peers.
+    /// Compares the digests of one segment. If they differ, requests the other peers' digests of
+    /// that segment, to find a majority.
     fn compare(&mut self, peer: NodeId, peer_digest: &SealedDigest, own_digest: &SealedDigest) {
         let segment = own_digest.segment;
         let own = Content::of(own_digest);

@@ -1,13 +1,21 @@
 //! Creates a cluster, or adds a node with an empty directory to one. The driver chooses ids and
 //! creates directories.
 //!
+//! Terms
+//!
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//!
 //! A cluster is created only when all configured nodes are connected, have the same list of nodes,
 //! and have no log. The node with the lowest number chooses the id of the log, and each node
 //! creates its directory. A node stores the directories as members when it has seen all of them.
 //! Directories that appear later are not members.
 //!
-//! One of the nodes may have a log with records already, which no server has opened before. That
-//! node is then the only member, and adds the others when they have these records (see `growth`).
+//! One of the nodes may already have a log with records, provided that no server has opened that
+//! log before. That node is then the only member, and adds the others when they have these records
+//! (see `growth`).
 //!
 //! Invariants
 //!
@@ -25,7 +33,7 @@ use super::members::Members;
 use super::message::Message;
 use super::node_id::NodeId;
 
-/// What a node without a log does next.
+/// What a node without a log does next. To *found* a cluster is to create it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Choose the id of the log, send [`Message::Found`] to the others, and create the log.
@@ -46,7 +54,7 @@ pub(crate) enum Step {
 pub(crate) struct Bootstrap {
     own: NodeId,
     configured: BTreeSet<NodeId>,
-    /// Connected peers that have the same list and no log either.
+    /// Connected peers that are configured with the same nodes, and have no log either.
     empty: BTreeSet<NodeId>,
 }
 
@@ -117,6 +125,7 @@ pub(crate) fn members(
         directories.insert(*node, summary.incarnation);
     }
 
+    // A peer that has records chooses the members itself. This node learns them from its summary.
     if peers.values().any(|summary| summary.end != LogPosition::START) {
         return None;
     }

@@ -79,7 +79,7 @@ pub(super) fn new_node(number: u64, mine: &Summary, members: &[(u64, u128)]) -> 
 pub(super) fn new_leader(before: &Summary, mine: &Summary) -> Node {
     let promised = mine.promised;
     let mut node = new_node(1, before, &[(1, LEADERS)]);
-    node.note_epoch(Epoch::new(promised.epoch.get() - 1));
+    node.raise_max_known_epoch(Epoch::new(promised.epoch.get() - 1));
     node.campaign(0);
     node.handle_promised(promised, &Summary { promised, ..before.clone() });
     node.handle_began(0, promised, mine);

@@ -1,6 +1,15 @@
 //! Recovers a replica that has lost durable records, for example by disk damage.
 //!
-//! Until it has the records again, the replica makes promises, so that older leaders stay fenced.
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A replica *counts* if it is a voter: quorums include its votes and acknowledgements.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//!
+//! Until it has fetched the records again, the replica still makes promises, so that older leaders
+//! stay fenced.
 //! But it does not campaign, and its votes and acknowledgements do not count. Its summary reports
 //! the loss to the other nodes.
 //!
@@ -13,9 +22,9 @@
 //!
 //! - LOSS-1. A replica with data loss does not count. Tests: `data_loss_*`. `Node::begin` asserts
 //!   that such a replica starts no epoch.
-//! - LOSS-2. The replica counts again only when it has, on disk, all committed records that it
-//!   acknowledged. Tests: `data_loss_ends_with_all_acknowledged_records`, and
-//!   `no_promise_is_broken` in `tests/cluster.rs`.
+//! - LOSS-2. The replica counts again only when all committed records that it acknowledged are back
+//!   on its disk. Tests: `data_loss_ends_with_all_acknowledged_records`, and `no_promise_is_broken`
+//!   in `tests/cluster.rs`.
 
 use cairnlog_engine::replica::Missing;
 
@@ -28,18 +37,19 @@ use super::segment_offset::SegmentOffset;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DataLoss {
     missing: Missing,
-    /// Whether the end of the data loss is being written to disk.
+    /// Whether the replica has recovered, and the mark of data loss is being cleared on disk.
     is_ending: bool,
 }
 
 impl DataLoss {
+    /// The data loss that this replica's summary reports, if any.
     pub(super) fn of(own_summary: &Summary) -> Option<DataLoss> {
         own_summary.missing.map(|missing| DataLoss { missing, is_ending: false })
     }
 }
 
 impl Node {
-    /// What this replica has lost, until it has recovered.
+    /// The records that this replica has lost. `None` if it has lost none, or has recovered.
     #[must_use]
     pub fn missing(&self) -> Option<Missing> {
         self.data_loss.map(|data_loss| data_loss.missing)

@@ -1,8 +1,8 @@
 //! Estimates how late the messages of live nodes are, so that timeouts can back off on a starved
 //! machine or a congested network. No I/O and no clock.
 //!
-//! Only a message that arrives counts. A dead or partitioned node sends none, so it causes no
-//! backoff, and its successor is elected as fast as ever.
+//! Only messages that arrive are measured. A dead or partitioned node sends none, so it causes no
+//! backoff, and the election of its successor is not delayed.
 //!
 //! Invariants
 //!
@@ -15,7 +15,7 @@
 
 use std::collections::VecDeque;
 
-/// The greatest estimate. It bounds the time of a failover after a period of stalls.
+/// Upper limit of the estimate. It bounds the duration of a failover after a period of stalls.
 const DELAY_MS_MAX: u64 = 2000;
 /// A stall is forgotten after this time.
 const WINDOW_MS: u64 = 30_000;
@@ -44,6 +44,7 @@ impl Delays {
     pub(crate) fn note_late(&mut self, since_ms: u64, now_ms: u64) {
         let delay_ms = now_ms.saturating_sub(since_ms);
         match self.stalls.back_mut() {
+            // The wait began before the last stall ended, so that same stall delayed this message.
             Some(stall) if since_ms < stall.ended_ms => {
                 stall.delay_ms = stall.delay_ms.max(delay_ms);
             }
@@ -63,7 +64,8 @@ impl Delays {
         }
     }
 
-    /// The delay to expect: that of the second longest stall.
+    /// The delay to expect. It is the delay of the second longest stall, so that a single stall
+    /// causes no backoff (DELAYS-1).
     pub(crate) fn estimate_ms(&self) -> u64 {
         self.estimate_ms
     }

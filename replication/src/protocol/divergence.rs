@@ -1,5 +1,13 @@
 //! Finds the position where two logs diverge, from the summaries of their replicas.
 //!
+//! Terms
+//!
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - An *epoch* is what Raft calls a term.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//!
 //! All batches of an epoch come from one process of one leader. So within an epoch, one log is a
 //! prefix of the other. The logs diverge in the last epoch that both contain, where the shorter one
 //! ends. The checksum at that position confirms that the bytes before it are equal.
@@ -36,7 +44,7 @@ layout! {
     pub struct Summary {
         /// The id of the log.
         pub log_id: u128,
-        /// The id of the cluster's history.
+        /// The id of the log's lineage.
         pub lineage_id: u128,
         /// The id of the directory.
         pub incarnation: u128,
@@ -44,7 +52,7 @@ layout! {
         pub start_counter: u64,
         /// The id of the process.
         pub nonce: u128,
-        /// The greatest promise.
+        /// The newest promise: the replica's stored vote, which binds an epoch to one leader.
         pub promised: Promise,
         /// The end of the durable log.
         pub end: LogPosition,
@@ -52,11 +60,13 @@ layout! {
         pub first_lsn: Lsn,
         /// The `commit_lsn` that the replica knows.
         pub commit_lsn: Lsn,
-        /// Durable records that the replica has lost. It does not count until it has them again.
+        /// Durable records that the replica has lost. The replica is not a voter until it has
+        /// fetched them again.
         pub missing: Option<Missing> as OrZeros,
         /// The newest epochs of the log, oldest first.
         pub epochs: Vec<EpochBoundary> as Newest<EPOCHS_MAX>,
-        /// The newest set that the replica knows. The node fills this in when it sends the summary.
+        /// The newest membership that the replica knows. The node fills this in when it sends the
+        /// summary.
         pub members: Members,
         /// What the replica knows of the members' directories. The node fills this in when it sends
         /// the summary.
@@ -102,8 +112,9 @@ impl Summary {
 
 /// The last position that two logs have in common.
 ///
-/// `None` if the logs are different, or diverged before the oldest epoch in a summary. Logs whose
-/// summaries go back to the start share at least the start, and so does an empty log.
+/// `None` if the logs are different, or diverged before the oldest epoch in a summary. The result
+/// is at least the start of the log if both summaries list all their epochs, or if either log is
+/// empty.
 pub(crate) fn common_position(left: &Summary, right: &Summary) -> Option<SegmentOffset> {
     if left.log_id != right.log_id {
         return None;
@@ -130,9 +141,10 @@ pub(crate) fn common_position(left: &Summary, right: &Summary) -> Option<Segment
 /// A replica that lacks at most this many bytes catches up quickly enough to campaign.
 const CLOSE_BYTES: u64 = 1 << 20;
 
-/// Whether the log that ends at `own` lacks so many records of the log that ends at `other` that
-/// fetching them takes long.
-pub(super) fn lags_far(own: &LogPosition, other: &LogPosition) -> bool {
+/// Whether the log that ends at `own` lags so far behind the log that ends at `other` that catching
+/// up may take long. Across epochs or segments the distance is unknown, so any lag is treated as
+/// far.
+pub(super) fn is_far_behind(own: &LogPosition, other: &LogPosition) -> bool {
     if own.epoch != other.epoch {
         return own.epoch < other.epoch;
     }

@@ -1,5 +1,15 @@
 //! What a candidate does: it promises itself an epoch, collects votes, fetches the records that it
-//! lacks, and starts the epoch. `failover` or an operator decides when it campaigns.
+//! lacks, and starts the epoch. The `failover` module or an operator decides when a node campaigns.
+//!
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
+//!   the members.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
 //!
 //! Invariant ELECTION-1: an epoch starts only after two conditions hold. A vote quorum of each set
 //! that may have committed records has promised the epoch. And this log contains, on disk, every
@@ -12,7 +22,7 @@ use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LogPosition, Promise};
 
 use super::action::{Action, Notice, Operation, Reason};
-use super::divergence::{Summary, common_position, lags_far};
+use super::divergence::{Summary, common_position, is_far_behind};
 use super::lease::LeaderLease;
 use super::members::{Members, Sets};
 use super::message::Message;
@@ -42,7 +52,7 @@ pub(super) struct Vote {
     pub(super) leader_lease: Option<LeaderLease>,
 }
 
-/// The end of the lease of a leader that has voted, and so has given up its lease.
+/// The end of the lease of a leader that has voted. By voting, a leader gives up its lease.
 const LEASE_RELEASED: u64 = 0;
 
 /// The state of a campaign.
@@ -60,7 +70,7 @@ pub(super) struct Candidate {
     deadline_ms: u64,
     /// When to retry the vote requests. A voter does not respond while it writes another promise.
     retry_ms: u64,
-    /// Whether there was progress since `deadline_ms` was set.
+    /// Whether a vote or fetched data has arrived since `deadline_ms` was set.
     has_progress: bool,
 }
 
@@ -92,11 +102,12 @@ impl Candidate {
         self.leases.values().max().copied().unwrap_or(LEASE_RELEASED)
     }
 
-    /// Records the lease that a voter reports, and that the voter itself holds no lease any more.
-    /// The end of the lease is a time of this node's clock.
-    fn note_lease(&mut self, voter: NodeId, reported: Option<LeaderLease>) {
+    /// Records the earlier leader's lease that a voter reports, and marks the voter's own lease as
+    /// released. `reported.lease_ms` must be the end of the lease on this node's clock.
+    fn record_lease(&mut self, voter: NodeId, reported: Option<LeaderLease>) {
         if let Some(LeaderLease { leader, lease_ms }) = reported {
             let end_ms = self.leases.entry(leader).or_insert(lease_ms);
+            // If that leader has voted already, an older report must not revive its lease.
             if *end_ms != LEASE_RELEASED {
                 *end_ms = lease_ms.max(*end_ms);
             }
@@ -117,7 +128,7 @@ impl Candidate {
     }
 
     /// Records progress, so that the candidate does not time out.
-    pub(super) fn note_progress(&mut self) {
+    pub(super) fn record_progress(&mut self) {
         self.has_progress = true;
     }
 }
@@ -133,7 +144,7 @@ impl Node {
 
     /// Campaigns for this epoch with these sets, also as the leader of an earlier epoch. Does
     /// nothing if the node is a candidate, lacks data, or does not count in the new set. The epoch
-    /// must be later than all that the node knows.
+    /// must be later than every epoch that the node knows.
     pub(crate) fn campaign_for(&mut self, now_ms: u64, epoch: Epoch, mut sets: Sets) {
         let may_campaign = !matches!(self.role, Role::Candidate(_))
             && self.data_loss.is_none()
@@ -151,16 +162,18 @@ impl Node {
             self.handle_new_members(&previous);
         }
 
-        self.note_epoch(epoch);
+        self.raise_max_known_epoch(epoch);
         self.start_campaign(now_ms, epoch, sets);
     }
 
-    /// Campaigns as a leader to replace a member's directory, if one can be replaced. This is for
-    /// clusters without a register. The old set votes, and the new one counts when the epoch
-    /// starts. Only then does this log have all that any quorum of the old set had. Returns whether
-    /// the node campaigns.
-    pub(crate) fn campaign_with_replaced(&mut self, now_ms: u64) -> bool {
-        let Some((node, directory)) = self.replaced_directory(now_ms) else { return false };
+    /// If a member has returned with a new data directory that has caught up, starts a campaign for
+    /// an epoch in which the new directory is a voter. Returns whether a campaign started. Only
+    /// leaders without a register (the service that grants epochs) use this.
+    ///
+    /// The old set votes. The new set takes effect only when the epoch starts, because only then is
+    /// this log known to contain every record that a quorum of the old set had.
+    pub(crate) fn campaign_to_admit_directory(&mut self, now_ms: u64) -> bool {
+        let Some((node, directory)) = self.directory_to_admit(now_ms) else { return false };
 
         let epoch = self.next_epoch();
         let previous = self.settings.members.clone();
@@ -169,12 +182,12 @@ impl Node {
         let mut members = Members { since: epoch, directories, ..Members::default() };
         members.adopt_losses(&previous);
 
-        self.note_epoch(epoch);
+        self.raise_max_known_epoch(epoch);
         self.start_campaign(now_ms, epoch, Sets { members, earlier: vec![previous] });
         true
     }
 
-    /// The first epoch after all that this node knows.
+    /// The successor of the highest epoch that this node knows.
     pub(super) fn next_epoch(&self) -> Epoch {
         self.max_known_epoch.max(self.promised().epoch).next()
     }
@@ -194,7 +207,7 @@ impl Node {
             retry_ms: now_ms + self.settings.heartbeat_interval_ms,
             has_progress: false,
         };
-        candidate.note_lease(self.settings.node, self.leader_lease);
+        candidate.record_lease(self.settings.node, self.leader_lease);
         self.role = Role::Candidate(candidate);
     }
 
@@ -228,7 +241,7 @@ impl Node {
     ///
     /// The candidate may have truncated records since its own vote. They were not committed: the
     /// most complete log of a vote quorum lacked them.
-    pub(super) fn fetch_elsewhere(&mut self, disconnected: NodeId, own_summary: &Summary) {
+    pub(super) fn forget_voter(&mut self, disconnected: NodeId, own_summary: &Summary) {
         let own = self.settings.node;
         let Role::Candidate(candidate) = &mut self.role else { return };
         candidate.votes.remove(&disconnected);
@@ -266,27 +279,28 @@ impl Node {
             return;
         }
 
-        // The vote has the remaining time of the lease. The voter measured that time before it sent
-        // the vote, so the lease ends no later than computed here.
+        // The vote carries the remaining time of the lease. The voter measured that time before it
+        // sent the vote, so the lease ends no later than computed here.
         let lease = leader_lease.map(|remaining| LeaderLease {
             leader: remaining.leader,
             lease_ms: now_ms.saturating_add(remaining.lease_ms),
         });
-        candidate.note_lease(from, lease);
+        candidate.record_lease(from, lease);
 
-        // The old leader may vote last. Its last records may be acknowledged at `local`, so they
-        // stay in the log if there are few.
+        // The old leader's vote may arrive after the quorum is complete. That leader may have
+        // acknowledged its last records to clients after storing them only on its own disk (level
+        // `local`). If there are only a few such records, fetch them instead of discarding them.
         let is_useful_late_vote =
-            candidate.step == Step::Waiting && !lags_far(&own_summary.end, &summary.end);
+            candidate.step == Step::Waiting && !is_far_behind(&own_summary.end, &summary.end);
         if candidate.step == Step::Collecting || is_useful_late_vote {
             candidate.votes.insert(from, summary);
-            candidate.note_progress();
+            candidate.record_progress();
             self.fetch_or_begin(own_summary);
         }
     }
 
     /// With enough votes, fetches from the voter with the most complete log. Starts the epoch if no
-    /// voter has more than this replica.
+    /// voter's log is more complete than this one.
     fn fetch_or_begin(&mut self, own_summary: &Summary) {
         let Role::Candidate(candidate) = &mut self.role else { return };
         if !candidate.is_elected() {
@@ -315,10 +329,11 @@ impl Node {
         self.send(voter, Message::Fetch { promised, from });
     }
 
-    /// Fetched records are durable up to `durable`; the log ends at `end_of_log`.
+    /// Handles progress of a candidate's fetch, and starts the epoch if the fetch is complete. The
+    /// fetched records are durable up to `durable`, and this log ends at `end_of_log`.
     pub(super) fn handle_fetched(&mut self, durable: LogPosition, end_of_log: LogPosition) {
         let Role::Candidate(candidate) = &mut self.role else { return };
-        candidate.note_progress();
+        candidate.record_progress();
         if matches!(candidate.step, Step::Fetching { end, .. } if end == durable) {
             if end_of_log != durable {
                 // The peer sent more records than it had when it voted.
@@ -366,8 +381,8 @@ impl Node {
         }
     }
 
-    /// Ends the campaign, if there is one, without success. In any case, this node is then a
-    /// follower without a leader.
+    /// Aborts the campaign, if there is one. Whatever its role was, this node becomes a follower
+    /// without a leader.
     pub(super) fn abort_campaign(&mut self, reason: Reason) {
         if let Role::Candidate(candidate) = &self.role {
             let epoch = candidate.promise.epoch;
@@ -381,7 +396,7 @@ impl Node {
     /// Does what is due at `now_ms`: stores the members' history, sends heartbeats, or advances the
     /// campaign.
     pub fn handle_timeout(&mut self, now_ms: u64) {
-        self.store_when_due(now_ms);
+        self.save_history_if_due(now_ms);
         match &self.role {
             Role::Leader(leader) if leader.is_campaign_due(now_ms) => {
                 let sets = Sets::of(self.settings.members.clone());

@@ -1,25 +1,37 @@
 //! Decides when a replica campaigns without an operator, and for which epoch.
 //!
-//! A replica that misses the leader checks whether the others miss it too (PreVote). If enough
-//! agree, it requests the next epoch from the register, and campaigns for it. A leader steps down
-//! when no quorum responds to its heartbeats. It requests a new epoch to change the members.
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A leader marks its epoch as *active* in the register once it has committed a batch.
+//! - A *promise* is a vote stored on disk: it binds an epoch to one leader, and fences off all
+//!   earlier epochs.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
+//!   the members.
+//!
+//! A replica whose election timeout has expired checks whether the others have timed out too
+//! (PreVote). If enough agree, it requests the next epoch from the register, and campaigns for it.
+//! A leader steps down when no quorum responds to its heartbeats. To change the members, a leader
+//! requests a new epoch.
 //!
 //! `election` collects the votes, `coordination` stores the register, `handover` replaces a leader
 //! whose disk is full or slow, and `timeouts` decides how long each step may take.
 //!
 //! Invariants
 //!
-//! - FAILOVER-1. A follower campaigns on its own only if a vote quorum, itself included, misses the
-//!   leader or will miss it within one heartbeat. So a replica that lost only its own connection
-//!   does not disturb the others. Enough members for a commit quorum must be connected: neither
-//!   half of four replicas campaigns. Tests: `an_isolated_node_does_not_campaign`,
+//! - FAILOVER-1. A follower campaigns on its own only if a vote quorum, itself included, has timed
+//!   out or will time out within one heartbeat interval. So a replica that lost only its own
+//!   connection does not disturb the others. Enough members for a commit quorum must be connected:
+//!   neither half of four replicas campaigns. Tests: `an_isolated_node_does_not_campaign`,
 //!   `half_of_four_do_not_campaign`.
-//! - FAILOVER-2. It campaigns only for an epoch that the register granted to it. Test:
+//! - FAILOVER-2. A node campaigns only for an epoch that the register granted to it. Test:
 //!   `only_a_granted_epoch_is_used`.
 //! - FAILOVER-3. A replica that pauses after a failed attempt still agrees to the attempts of
 //!   others. Test: `a_pausing_node_agrees_to_others`.
 //! - FAILOVER-4. A node that was promised an epoch gets time to become leader. If it fails, the
-//!   next one gets more time. Test: `a_candidate_gets_time_to_lead`.
+//!   next candidate gets more time. Test: `a_candidate_gets_time_to_lead`.
 //! - FAILOVER-5. The members change only while the leader's epoch is active in the register.
 //!   Exception: one of two replicas continues alone (`alone`). Test:
 //!   `a_replaced_directory_becomes_a_member`.
@@ -31,7 +43,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::Promise;
 
-use super::divergence::lags_far;
+use super::divergence::is_far_behind;
 use super::handover::Handover;
 use super::manual_election::ManualElection;
 use super::members::Sets;
@@ -45,17 +57,17 @@ mod leading;
 
 pub use super::grant::{ActivationResult, EpochGrant, EpochRequest};
 
-/// How many heartbeats a replica waits if another one has more records. That one may miss the
-/// leader one heartbeat later, and then needs time for its own PreVote round.
+/// For how many heartbeat intervals a replica defers to a peer that has more records. That peer may
+/// time out one interval later, and then needs time for its own PreVote round.
 const LAGGING_HEARTBEATS: u64 = 3;
 /// Pause before the next attempt to mark an epoch as active.
 pub(super) const ACTIVATE_AGAIN_MS: u64 = 1000;
 /// Pause before the next change of members, and after an epoch became active.
 pub(super) const CHANGE_AGAIN_MS: u64 = 1000;
-/// Pauses after failed attempts are random, and last up to 2^`FAILURES_MAX` heartbeats.
+/// Pauses after failed attempts are random, and last up to 2^`FAILURES_MAX` heartbeat intervals.
 const FAILURES_MAX: u32 = 4;
 /// After each promise that produced no leader, the next node gets twice the time, up to
-/// 2^`PROMISES_MAX` times. Promises and epoch starts may be slow because disks are.
+/// 2^`PROMISES_MAX` times. A slow disk delays both the promises and the start of the epoch.
 const PROMISES_MAX: u32 = 4;
 
 /// A task for the driver.
@@ -73,7 +85,7 @@ pub(crate) enum ElectionTask {
     },
     /// Calls [`Node::campaign_for`].
     Campaign(Epoch, Sets),
-    /// Calls [`Node::step_down`].
+    /// Calls [`Node::stop_leading`].
     StepDown,
     /// Marks this epoch as active in the register. Result: [`Failover::handle_activated`].
     Activate(Epoch),
@@ -81,9 +93,9 @@ pub(crate) enum ElectionTask {
 
 /// Whether a request for an epoch defers to other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Insistence {
+pub(super) enum CampaignMode {
     /// The node only replaces a missing leader. It yields to a node that got a later epoch, and to
-    /// a leader that it hears meanwhile.
+    /// a leader whose heartbeat arrives meanwhile.
     IfLeaderless,
     /// The node campaigns in any case: it leads already, or an operator or the leader chose it.
     Forced,
@@ -92,14 +104,14 @@ pub(super) enum Insistence {
 /// The steps of an attempt to lead, in their order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Step {
-    /// A leader is known, or it is too early to miss one.
+    /// No attempt is in progress.
     #[default]
     Idle,
     /// Collects the responses to the PreVote request with this number.
     PreVoting {
         number: u64,
         until_ms: u64,
-        /// The replicas that miss the leader, this one included.
+        /// The replicas that have timed out, this one included.
         consents: BTreeSet<NodeId>,
         /// Whether one of these replicas has many more records than this one.
         is_lagging: bool,
@@ -107,7 +119,7 @@ enum Step {
     /// Enough replicas agree, but one of them has more records and may go first.
     Waiting { until_ms: u64 },
     /// Waits for the register's response to the request with this number.
-    AcquiringEpoch { number: u64, until_ms: u64, insistence: Insistence },
+    AcquiringEpoch { number: u64, until_ms: u64, mode: CampaignMode },
     /// The node campaigns for this epoch, or is about to.
     Campaigning(Epoch),
 }
@@ -119,14 +131,15 @@ pub(crate) struct Failover {
     /// epoch exclusive.
     pub(crate) manual: Option<ManualElection>,
     pub(crate) handover: Handover,
-    /// Whether another node should lead if possible, and this one waits one heartbeat longer. The
-    /// node that keeps the register should not also lead the log, because both would fail together.
+    /// Whether this node waits one heartbeat interval longer before it campaigns, so that another
+    /// node probably wins. Set on the node that hosts the register: if that node also led the log,
+    /// both would fail together.
     pub(crate) yields: bool,
     /// The time between two heartbeats.
     interval_ms: u64,
     timeouts: Timeouts,
     step: Step,
-    /// The leader is not missed before this time.
+    /// The election timeout does not expire before this time.
     quiet_until_ms: u64,
     /// The next attempt does not start before this time. Until then, the node still agrees to the
     /// attempts of others.
@@ -135,7 +148,7 @@ pub(crate) struct Failover {
     promised: Promise,
     /// The number of promises in a row that produced no leader.
     failed_promises: u32,
-    /// The greatest epoch that the register has granted to another node, as far as this node knows.
+    /// The highest epoch that the register has granted to another node, as far as this node knows.
     max_granted: Epoch,
     /// The number of the last request to the peers or the register.
     last_number: u64,
@@ -184,8 +197,8 @@ impl Failover {
 
     /// Measures whether a message from a peer is late. Call it for each message, before the node
     /// handles the message.
-    pub(crate) fn note_message(&mut self, now_ms: u64, message: &Message) {
-        self.timeouts.note_message(message, now_ms);
+    pub(crate) fn measure_lateness(&mut self, now_ms: u64, message: &Message) {
+        self.timeouts.measure_lateness(message, now_ms);
     }
 
     /// The next task for the driver.
@@ -200,27 +213,29 @@ impl Failover {
         }
         match &self.step {
             Step::Idle if node.leads() => self.leader_due_ms(node),
-            Step::Idle if node.role() == RoleKind::Follower => self.prevote_from_ms(node),
+            Step::Idle if node.role() == RoleKind::Follower => self.prevote_at_ms(node),
             Step::Idle | Step::Campaigning(_) => u64::MAX,
             Step::PreVoting { until_ms, .. } | Step::Waiting { until_ms } => *until_ms,
-            Step::AcquiringEpoch { until_ms, .. } => (*until_ms).min(self.quorum_until_ms(node)),
+            Step::AcquiringEpoch { until_ms, .. } => (*until_ms).min(self.step_down_at_ms(node)),
         }
     }
 
-    /// When this node starts to miss the leader.
-    fn missed_from_ms(&self, node: &Node) -> u64 {
+    /// When the election timeout expires: at the end of the leader's lease plus the backoff, but
+    /// not before `quiet_until_ms`.
+    fn election_timeout_at_ms(&self, node: &Node) -> u64 {
         let Some(lease) = node.leader_lease else { return self.quiet_until_ms };
         self.quiet_until_ms.max(lease.lease_ms + self.timeouts.backoff_ms())
     }
 
-    /// When this node starts a PreVote round. It may agree to the attempts of others before.
-    fn prevote_from_ms(&self, node: &Node) -> u64 {
+    /// When this node starts a PreVote round. It may agree to the attempts of others earlier than
+    /// that.
+    fn prevote_at_ms(&self, node: &Node) -> u64 {
         let yields_ms = if self.yields { self.interval_ms } else { 0 };
-        (self.missed_from_ms(node) + yields_ms).max(self.next_attempt_ms)
+        (self.election_timeout_at_ms(node) + yields_ms).max(self.next_attempt_ms)
     }
 
-    fn misses_leader(&self, now_ms: u64, node: &Node) -> bool {
-        node.role() == RoleKind::Follower && now_ms >= self.missed_from_ms(node)
+    fn has_timed_out(&self, now_ms: u64, node: &Node) -> bool {
+        node.role() == RoleKind::Follower && now_ms >= self.election_timeout_at_ms(node)
     }
 
     /// Whether the node waits for an epoch, or campaigns for one.
@@ -248,25 +263,28 @@ impl Failover {
         self.advance_step(now_ms, random, node);
     }
 
-    /// Gives the receiver of a new promise the time to become leader (FAILOVER-4).
+    /// If this node has made a new promise, gives the promised node time to become leader
+    /// (FAILOVER-4).
     fn observe_promise(&mut self, now_ms: u64, node: &Node) {
         if self.promised == node.promised() {
             return;
         }
         let is_first = self.promised == Promise::default();
         self.promised = node.promised();
-        self.stay_quiet(now_ms, self.failed_promises);
+        self.postpone_timeout(now_ms, self.failed_promises);
+        // The new promise is treated as failed until `observe_leader` sees a leader. The first
+        // promise that this process observes may date from before its start, and is not counted.
         self.failed_promises =
             if is_first { 0 } else { (self.failed_promises + 1).min(PROMISES_MAX) };
     }
 
-    /// Misses no leader for the time that another node needs to become leader.
-    fn stay_quiet(&mut self, now_ms: u64, failed_promises: u32) {
+    /// Postpones the election timeout for as long as another node needs to become leader.
+    fn postpone_timeout(&mut self, now_ms: u64, failed_promises: u32) {
         let until_ms = now_ms + self.timeouts.lead_time_ms(failed_promises);
         self.quiet_until_ms = self.quiet_until_ms.max(until_ms);
     }
 
-    /// Ends the backoff of failed attempts and promises when a node leads.
+    /// Resets the backoff after failed attempts and failed promises, once some node leads.
     fn observe_leader(&mut self, now_ms: u64, node: &Node) {
         if node.leader().is_some() {
             self.failures = 0;
@@ -276,14 +294,14 @@ impl Failover {
         }
 
         if node.settled_promise().is_some()
-            && let Some((epoch, leader)) = node.led()
+            && let Some((epoch, leader)) = node.epoch_and_leader()
             && epoch >= self.max_granted
             && let Some(lease) = node.leader_lease
             && lease.leader == Some(leader)
             && lease.lease_ms > now_ms
         {
-            // The node that got the promise leads. From now on, followers miss it as soon as its
-            // lease ends.
+            // The node that got the promise leads. From now on, this node times out as soon as that
+            // leader's lease ends.
             self.quiet_until_ms = self.quiet_until_ms.min(now_ms);
             self.failed_promises = 0;
         }
@@ -292,30 +310,33 @@ impl Failover {
     /// Starts, continues or ends an attempt, if the node or the time requires that.
     fn advance_step(&mut self, now_ms: u64, random: impl FnOnce() -> u64, node: &Node) {
         match &self.step {
-            Step::Idle | Step::AcquiringEpoch { .. } if now_ms >= self.quorum_until_ms(node) => {
+            // This node leads, and no quorum has responded to its heartbeats for too long.
+            Step::Idle | Step::AcquiringEpoch { .. } if now_ms >= self.step_down_at_ms(node) => {
                 self.next_attempt_ms = now_ms + self.timeouts.lead_time_ms(0);
                 self.step = Step::Idle;
                 self.tasks.push_back(ElectionTask::StepDown);
             }
             Step::Idle if node.leads() => self.check_leader(now_ms, node),
             Step::Idle
-                if self.misses_leader(now_ms, node) && now_ms >= self.prevote_from_ms(node) =>
+                if self.has_timed_out(now_ms, node) && now_ms >= self.prevote_at_ms(node) =>
             {
                 self.request_prevotes(now_ms, node);
             }
-            Step::PreVoting { .. } | Step::Waiting { .. } if !self.misses_leader(now_ms, node) => {
+            // The timeout no longer applies, for example because a heartbeat has arrived.
+            Step::PreVoting { .. } | Step::Waiting { .. } if !self.has_timed_out(now_ms, node) => {
                 self.step = Step::Idle;
             }
             Step::PreVoting { until_ms, .. } if now_ms >= *until_ms => {
                 self.back_off(now_ms, random());
             }
             Step::Waiting { until_ms } if now_ms >= *until_ms => {
-                self.acquire_epoch(now_ms, node, Insistence::IfLeaderless, None);
+                self.acquire_epoch(now_ms, node, CampaignMode::IfLeaderless, None);
             }
             Step::AcquiringEpoch { until_ms, .. } if now_ms >= *until_ms => {
-                self.timeouts.note_register_timeout();
+                self.timeouts.double_register_timeout();
                 self.back_off(now_ms, random());
             }
+            // The campaign has ended: the node has won (this arm), or has lost (the next arm).
             Step::Campaigning(epoch) if node.led_epoch() == Some(*epoch) => self.step = Step::Idle,
             Step::Campaigning(_) if node.role() != RoleKind::Candidate => {
                 self.back_off(now_ms, random());
@@ -328,9 +349,9 @@ impl Failover {
         self.timeouts.expire(now_ms);
         match &node.role {
             Role::Leader(leader) => {
-                self.timeouts.note_leading(leader.promise.epoch, leader.heard_ms());
+                self.timeouts.record_leadership(leader.promise.epoch, leader.heard_ms());
             }
-            Role::Follower { leader: Some(_) } if !self.misses_leader(now_ms, node) => {
+            Role::Follower { leader: Some(_) } if !self.has_timed_out(now_ms, node) => {
                 self.timeouts.reset_register_timeout();
             }
             Role::Follower { .. } | Role::Candidate(_) => {}
@@ -344,14 +365,15 @@ impl Failover {
 
     fn request_prevotes(&mut self, now_ms: u64, node: &Node) {
         if let Some(directories) = node.restored_directories() {
-            // No other node can lead, so a PreVote round is not needed.
-            self.acquire_epoch(now_ms, node, Insistence::IfLeaderless, Some(directories));
+            // Too many members were restored from older copies. No other node can lead, so a
+            // PreVote round is not needed.
+            self.acquire_epoch(now_ms, node, CampaignMode::IfLeaderless, Some(directories));
             return;
         }
         let number = self.next_number();
         let consents = BTreeSet::from([node.own()]);
         let until_ms = now_ms + self.timeouts.prevote_ms();
-        self.timeouts.note_prevote_sent(number, now_ms);
+        self.timeouts.record_prevote_sent(number, now_ms);
         self.step = Step::PreVoting { number, until_ms, consents, is_lagging: false };
         for peer in node.peers().into_iter().filter(PeerView::is_voter) {
             self.tasks.push_back(ElectionTask::Send(peer.node, Message::PreVote { number }));
@@ -359,17 +381,17 @@ impl Failover {
         self.count_prevotes(now_ms, node);
     }
 
-    /// Requests an epoch if enough replicas miss the leader. If one of them has many more records,
+    /// Requests an epoch if enough replicas have timed out. If one of them has many more records,
     /// this node waits first.
     fn count_prevotes(&mut self, now_ms: u64, node: &Node) {
         let Step::PreVoting { consents, is_lagging, .. } = &self.step else { return };
-        if !node.is_working_quorum(consents.len()) {
+        if !node.can_elect_and_commit(consents.len()) {
             return;
         }
         if *is_lagging {
             self.step = Step::Waiting { until_ms: now_ms + LAGGING_HEARTBEATS * self.interval_ms };
         } else {
-            self.acquire_epoch(now_ms, node, Insistence::IfLeaderless, None);
+            self.acquire_epoch(now_ms, node, CampaignMode::IfLeaderless, None);
         }
     }
 
@@ -379,7 +401,7 @@ impl Failover {
         &mut self,
         now_ms: u64,
         node: &Node,
-        insistence: Insistence,
+        mode: CampaignMode,
         wanted: Option<BTreeMap<NodeId, u128>>,
     ) {
         if self.manual.is_some() {
@@ -390,11 +412,11 @@ impl Failover {
 
         let number = self.next_number();
         let until_ms = now_ms + self.timeouts.register_ms();
-        self.step = Step::AcquiringEpoch { number, until_ms, insistence };
+        self.step = Step::AcquiringEpoch { number, until_ms, mode };
 
         let request = EpochRequest {
             above: node.max_known_epoch.max(node.promised().epoch).max(self.max_granted),
-            insists: insistence == Insistence::Forced,
+            insists: mode == CampaignMode::Forced,
             members: node.settings.members.clone(),
             wanted,
         };
@@ -407,8 +429,8 @@ impl Failover {
         let pause_ms = self.interval_ms * (1 + random % (1 << self.failures));
         self.next_attempt_ms = now_ms + pause_ms;
         self.step = Step::Idle;
-        // The register may have granted an epoch without the node learning of it. The next request
-        // to mark its epoch as active shows that.
+        // The register may have granted an epoch without the node learning of it. A leader finds
+        // out by activating its own epoch again, which fails if a later epoch exists.
         self.activation_requested = Epoch::NONE;
     }
 
@@ -417,11 +439,12 @@ impl Failover {
     /// count, or already waits for an epoch.
     pub(crate) fn campaign(&mut self, now_ms: u64, node: &Node) {
         if !self.is_acquiring_epoch() && node.role() == RoleKind::Follower {
-            self.acquire_epoch(now_ms, node, Insistence::Forced, None);
+            self.acquire_epoch(now_ms, node, CampaignMode::Forced, None);
         }
     }
 
-    /// This node is about to stop. If it leads, it hands over to another replica.
+    /// Prepares an orderly shutdown: if this node leads, it transfers leadership to another
+    /// replica.
     pub(crate) fn prepare_stop(&mut self, now_ms: u64, node: &Node) {
         if self.manual.is_none() {
             let lead_time_ms = self.timeouts.handover_ms();
@@ -442,9 +465,10 @@ impl Failover {
         }
         match *message {
             Message::PreVote { number } => {
-                // The last heartbeat of a dead leader may have reached only some replicas. They
-                // agree nevertheless, because they look one heartbeat ahead.
-                let misses = self.misses_leader(now_ms + self.interval_ms, node);
+                // The last heartbeat of a dead leader may have reached only some replicas. These
+                // replicas time out one interval later than the sender, so a replica also agrees if
+                // it will time out within one interval.
+                let misses = self.has_timed_out(now_ms + self.interval_ms, node);
                 let response = Message::PreVoteAnswer { number, misses, end: node.durable };
                 self.tasks.push_back(ElectionTask::Send(from, response));
             }
@@ -454,7 +478,7 @@ impl Failover {
                     && node.counts(from)
                 {
                     consents.insert(from);
-                    *is_lagging |= lags_far(&node.durable, &end);
+                    *is_lagging |= is_far_behind(&node.durable, &end);
                     self.count_prevotes(now_ms, node);
                 }
             }
@@ -475,27 +499,27 @@ impl Failover {
         grant: EpochGrant,
         node: &Node,
     ) {
-        let Step::AcquiringEpoch { number, until_ms, insistence } = self.step else { return };
+        let Step::AcquiringEpoch { number, until_ms, mode } = self.step else { return };
         if number != response_number {
             return;
         }
 
-        let is_needed = insistence == Insistence::Forced || self.misses_leader(now_ms, node);
+        let is_needed = mode == CampaignMode::Forced || self.has_timed_out(now_ms, node);
         match grant {
             EpochGrant::Yours(epoch, sets) if is_needed => {
                 self.step = Step::Campaigning(epoch);
                 self.tasks.push_back(ElectionTask::Campaign(epoch, sets));
             }
-            // A leader was heard in the meantime, so the epoch stays unused.
+            // A leader's heartbeat has arrived in the meantime, so the epoch stays unused.
             EpochGrant::Yours(..) => self.step = Step::Idle,
             EpochGrant::Anothers(epoch) => {
                 self.max_granted = self.max_granted.max(epoch);
-                self.stay_quiet(now_ms, 0);
+                self.postpone_timeout(now_ms, 0);
                 self.step = Step::Idle;
             }
             EpochGrant::Nothing => {
                 if now_ms >= until_ms {
-                    self.timeouts.note_register_timeout();
+                    self.timeouts.double_register_timeout();
                 }
                 self.back_off(now_ms, random);
             }

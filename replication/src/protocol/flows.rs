@@ -1,9 +1,19 @@
 //! Starts and drives the replication flows that this node sends: as a leader to every peer, or as a
 //! voter to the candidate that fetches from it. `outbound` has the state of one flow.
 //!
+//! Terms
+//!
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *lookup* is a request to the driver for disk work that changes no records.
+//! - The *driver* is the event loop that does the I/O for the protocol's state machines.
+//!
 //! A flow starts in three steps. The driver looks up the position where both logs diverge, the node
 //! offers the flow from there, and the peer reports that its log now ends there. Then the node
-//! requests one read after the other, as far as the window allows.
+//! requests one read after another, as long as the unacknowledged bytes fit in the send window.
 
 use cairnlog_engine::replica::{LogPosition, Promise};
 
@@ -41,8 +51,9 @@ impl Node {
         let Role::Leader(Leader { promise, .. }) = self.role else { return };
         let Some(state) = self.peers.get_mut(&peer) else { return };
         let Some(summary) = &state.summary else { return };
-        // The peer has records of this epoch that are not durable here yet. They may count as
-        // acknowledged, so the peer must keep them. The flow starts when this log has them too.
+        // The peer has records of this epoch that are not durable here yet. This leader may already
+        // have counted them towards a commit, so the flow must not make the peer truncate them. It
+        // starts when they are durable here too.
         state.is_delayed = summary.end.epoch == promise.epoch
             && SegmentOffset::of(&summary.end) > SegmentOffset::of(&own_summary.end);
         if state.is_delayed {
@@ -57,7 +68,7 @@ impl Node {
         }
     }
 
-    /// Starts the flows that waited for this log.
+    /// Retries the flows that [`Node::start_flow`] delayed until more of this log is durable.
     pub(super) fn start_delayed_flows(&mut self, own_summary: &Summary) {
         let delayed: Vec<NodeId> =
             self.peers.iter().filter(|(_, peer)| peer.is_delayed).map(|(node, _)| *node).collect();
@@ -82,8 +93,8 @@ impl Node {
         state.outbound = Some(outbound);
     }
 
-    /// A peer has refused a flow. Both nodes exchange summaries. If this node leads, a new flow
-    /// starts then.
+    /// Handles a peer's rejection of a flow by exchanging summaries with the peer. If this node
+    /// leads, it starts a new flow when the peer's summary arrives.
     pub(super) fn handle_unready(&mut self, from: NodeId, flow: u64, own_summary: &Summary) {
         if self.current_outbound(from, flow).is_none() {
             return;
@@ -140,8 +151,8 @@ impl Node {
         number
     }
 
-    /// Ends the lookup with this number. `None` for an older one: the log may have been truncated
-    /// since.
+    /// Removes and returns the pending lookup if it has this number. `None` if the number is stale:
+    /// the log may have been truncated since that lookup, so its result must be ignored.
     pub(super) fn take_lookup(&mut self, peer: NodeId, number: u64) -> Option<FlowLookup> {
         let state = self.peers.get_mut(&peer)?;
         let pending = state.lookup.take_if(|pending| pending.number == number)?;
@@ -159,6 +170,7 @@ impl Node {
                 return;
             }
         };
+        // Drop the flow if this node has promised another epoch during the lookup.
         if lookup.promised != self.durable_promise() {
             return;
         }
@@ -168,10 +180,11 @@ impl Node {
         self.send(peer, Message::StartFlow { flow, promised: lookup.promised, at });
     }
 
+    /// Starts to send a flow, because the peer's log now ends where the flow starts.
     pub(super) fn handle_ready(&mut self, from: NodeId, flow: u64) {
         let Some(outbound) = self.current_outbound(from, flow) else { return };
         outbound.handle_ready();
-        self.read_for(from);
+        self.request_next_read(from);
         self.advance_commit();
     }
 
@@ -180,13 +193,13 @@ impl Node {
         for peer in self.peer_ids() {
             if let Some(outbound) = self.outbound(peer) {
                 outbound.handle_log_growth();
-                self.read_for(peer);
+                self.request_next_read(peer);
             }
         }
     }
 
     /// Requests the next read for a peer's flow, if the window has capacity.
-    pub(super) fn read_for(&mut self, peer: NodeId) {
+    pub(super) fn request_next_read(&mut self, peer: NodeId) {
         let commit_lsn = self.commit_lsn;
         let Some(outbound) = self.outbound(peer) else { return };
         let flow = outbound.flow();
@@ -200,9 +213,10 @@ impl Node {
     pub fn handle_sent(&mut self, peer: NodeId, flow: u64, sent: Option<SentPiece>) {
         let Some(outbound) = self.current_outbound(peer, flow) else { return };
         outbound.handle_sent(sent);
-        self.read_for(peer);
+        self.request_next_read(peer);
     }
 
+    /// Handles a peer's report that the flow is durable up to `durable`.
     pub(super) fn handle_ack(&mut self, from: NodeId, flow: u64, durable: LogPosition) {
         let Some(outbound) = self.current_outbound(from, flow) else { return };
         if !outbound.handle_ack(durable) {
@@ -213,9 +227,9 @@ impl Node {
             && self.counts(from)
         {
             let epoch = leader.promise.epoch;
-            self.note_acked(from, epoch, SegmentOffset::of(&durable));
+            self.record_ack(from, epoch, SegmentOffset::of(&durable));
         }
-        self.read_for(from);
+        self.request_next_read(from);
         self.advance_commit();
     }
 

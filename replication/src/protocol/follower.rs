@@ -1,7 +1,16 @@
 //! What a follower does: it accepts the leader's replication flow and heartbeats. A candidate
 //! receives the records that it lacks in the same way. `inbound` has the state of the flow.
 //!
-//! This file enforces NODE-1 and NODE-2 for flows and heartbeats.
+//! Terms
+//!
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//!
+//! This file ensures that the node accepts nothing from an epoch before its promise (NODE-1), and
+//! records only from the promised leader or, as a candidate, from a voter (NODE-2).
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
@@ -16,8 +25,9 @@ use super::node_id::NodeId;
 use super::segment_offset::SegmentOffset;
 
 impl Node {
-    /// A peer offers a flow. The node accepts it from the leader that it promised to, or from the
-    /// replica that it fetches from as a candidate. A leader of a later epoch gets a promise first.
+    /// A peer offers a flow. The node accepts it from the leader that its promise names, or from
+    /// the replica that it fetches from as a candidate. A leader of a later epoch gets a promise
+    /// first.
     pub(super) fn handle_flow_offer(
         &mut self,
         from: NodeId,
@@ -31,8 +41,8 @@ impl Node {
         if self.durable.epoch == promised.epoch
             && SegmentOffset::of(&at) < SegmentOffset::of(&self.durable)
         {
-            // This leader may count the acknowledged records after the position, so they must
-            // stay.
+            // This node may have acknowledged the records after `at` to this same leader, which may
+            // count them towards a commit. They must not be truncated.
             self.send(from, Message::Unready { flow });
             return;
         }
@@ -74,8 +84,8 @@ impl Node {
     /// Result of [`Operation::Truncate`] or [`Operation::InstallSnapshot`]. If the operation is
     /// complete, the log now ends where the flow starts.
     ///
-    /// `number` is that of the operation, not of the flow. The flows of two senders may have the
-    /// same number, so a late result could match the wrong flow.
+    /// `number` identifies the operation, not the flow. The flows of two senders may have the
+    /// same number, so with flow numbers a late result could match the wrong flow.
     pub fn handle_truncated(&mut self, number: u64, outcome: Outcome) {
         let Some(inbound) = &mut self.inbound else { return };
         if !inbound.awaits_truncation(number) {
@@ -180,8 +190,8 @@ impl Node {
         }
     }
 
-    /// The leader of an epoch has committed everything below this LSN. The node learns that from a
-    /// response of the leader, and so need not wait for the next heartbeat.
+    /// Adopts a `commit_lsn` that the leader of `epoch` has reported in a response to a request, so
+    /// that this node need not wait for the next heartbeat.
     pub(crate) fn handle_committed(&mut self, leader: NodeId, epoch: Epoch, commit_lsn: Lsn) {
         if self.promised().epoch == epoch {
             self.adopt_commit_lsn(leader, commit_lsn);
@@ -194,6 +204,7 @@ impl Node {
         if promised.leader.node != from.get() {
             return;
         }
+        // Keep the highest reported value. `None` orders before any `Some`.
         self.leader_commit_lsn = self.leader_commit_lsn.max(Some(commit_lsn));
         let Some(inbound) = &mut self.inbound else { return };
         if inbound.sender() == from
@@ -213,8 +224,8 @@ impl Node {
         }
     }
 
-    /// Sends a peer the promise that prevents its request. The node sends nothing while that
-    /// promise is being written, and the peer retries.
+    /// Rejects a peer's request by sending the newer promise that forbids the request. The node
+    /// sends nothing while that promise is being written, and the peer retries.
     fn fence(&mut self, peer: NodeId) {
         if let Some(promised) = self.settled_promise() {
             self.send(peer, Message::Fenced(promised));

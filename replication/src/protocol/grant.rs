@@ -1,5 +1,13 @@
 //! The requests that a node sends to the register of epochs, and the register's responses.
 //! `failover` sends them, and `register` decides on them.
+//!
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A leader marks its epoch as *active* in the register once it has committed a batch.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +19,7 @@ use super::node_id::NodeId;
 /// A request for an epoch from the register.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EpochRequest {
-    /// The greatest epoch that the node knows. The granted epoch is greater.
+    /// The highest epoch that the node knows. The granted epoch will be above this one.
     pub above: Epoch,
     /// Whether to request an epoch even if the register has granted a later one to another node.
     pub insists: bool,
@@ -26,7 +34,8 @@ pub struct EpochRequest {
 pub enum EpochGrant {
     /// The epoch is granted. These sets must vote.
     Yours(Epoch, Sets),
-    /// The register has granted this epoch to another node.
+    /// The request is denied: another node got a later epoch, or the requester is not a member. The
+    /// value is the register's current epoch.
     Anothers(Epoch),
     /// No response in time, or an error. The epoch may have been granted nevertheless.
     Nothing,

@@ -1,18 +1,25 @@
 //! Turns a server that ran alone into a cluster, when its operator configures other nodes.
 //!
-//! The set of such a server has one member, so one disk would be a quorum. When every configured
-//! node has the whole log, all of them become members in one change. Until then the leader reports
-//! the nodes that it waits for, and claims no quorum. Exception: an operator who continued a
-//! cluster with one survivor (`promote --force`) wants one disk to be a quorum.
+//! Terms
 //!
-//! A cluster keeps at least three members when an operator removes one. So a removed node never
-//! returns this way, and neither does a standby of a cluster.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//!
+//! The set of such a server has one member, so one disk would be a quorum. When every configured
+//! node has caught up, all of them become members in one change. Until then the leader reports the
+//! nodes that it waits for, and does not report records as stored on a quorum. Exception: an
+//! operator who continued a cluster with one survivor (`promote --force`) wants one disk to be a
+//! quorum.
+//!
+//! A cluster keeps at least three members when an operator removes one. So a leader never becomes
+//! the sole member by removals, and this module never adds a removed node or a standby (a
+//! non-voting copy) to a cluster.
 //!
 //! Invariants
 //!
 //! - GROWTH-1. Only the sole member adds nodes by itself, and only those that its operator
 //!   configured. Test: `only_a_sole_member_adds_the_configured_nodes`.
-//! - GROWTH-2. All configured nodes are added at once, when each has the whole log. Test:
+//! - GROWTH-2. All configured nodes are added at once, when each has caught up. Test:
 //!   `configured_nodes_become_members_together`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,7 +43,7 @@ impl Node {
     }
 
     /// The directories of all configured nodes, if this leader should make them members.
-    pub(super) fn grown_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
+    pub(super) fn directories_after_growth(&self) -> Option<BTreeMap<NodeId, u128>> {
         let awaited = self.awaited_members();
         if awaited.is_empty() {
             return None;

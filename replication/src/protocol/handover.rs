@@ -1,18 +1,19 @@
-//! Decides when a leader hands over: its disk is full or slow, or it is about to stop. Part of
-//! `failover`.
+//! Decides when a leader transfers leadership (a *handover*): its disk is full or slow, or it is
+//! about to stop. Part of `failover`. The log *refuses* records when it cannot store them, usually
+//! because the disk is full.
 //!
-//! Heartbeats need no disk, so followers do not miss a leader with such a disk. The leader sends a
-//! handover request to another replica, and leads until that replica does.
+//! Heartbeats need no disk, so followers never time out on a leader whose disk is full or slow. The
+//! leader sends a handover request to another replica, and leads until that replica does.
 //!
 //! Invariants
 //!
 //! - HANDOVER-1. The leader chooses only replicas that have all records which are committed, or
-//!   durable on its own disk. If it is about to stop, the successor may lack a few that are not
-//!   committed: it gets them from this leader. Test: `a_full_leader_asks_a_complete_replica`.
-//! - HANDOVER-2. Leadership does not circulate when all disks are full or slow. A node declines for
-//!   30 s after its own disk was full, or after it sent a handover request. Test:
+//!   durable on its own disk. If it is about to stop, the successor may lack a few uncommitted
+//!   records, which it fetches from this leader. Test: `a_full_leader_asks_a_complete_replica`.
+//! - HANDOVER-2. Leadership does not circulate when all disks are full or slow. A node declines
+//!   handovers for 30 s after its own disk was full, or after it sent a handover request. Test:
 //!   `a_full_replica_declines`.
-//! - HANDOVER-3. A disk that is slow only now and then may lead. Test:
+//! - HANDOVER-3. A leader whose disk is only occasionally slow keeps leading. Test:
 //!   `a_slow_disk_of_a_leader_is_detected`.
 //! - HANDOVER-4. A slow disk still counts as slow while it creates a segment, although no other
 //!   replica gets records then. Test: `a_slow_disk_stays_slow_while_it_creates_a_segment`.
@@ -27,7 +28,7 @@ use cairnlog_engine::Lsn;
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::LogPosition;
 
-use super::divergence::lags_far;
+use super::divergence::is_far_behind;
 use super::node::Node;
 use super::node_id::NodeId;
 use super::quorum::commit_quorum;
@@ -37,14 +38,14 @@ use super::view::PeerView;
 pub(super) const LAG_MS: u64 = 200;
 /// The leader hands over when its disk has been slow for this time.
 pub(super) const SLOW_MS_MAX: u64 = 3000;
-/// Measurements older than this do not matter.
+/// Measurements older than this are discarded.
 const MEASUREMENT_AGE_MS_MAX: u64 = 1000;
 /// The leader hands over when its log has refused records for this time.
 pub(super) const REFUSAL_MS_MAX: u64 = 1000;
 /// A refusal older than this does not show that the disk is still full.
 pub(super) const REFUSED_MS: u64 = 3000;
-/// Time between two handover requests. They go to the suitable replicas in turn. By then, the
-/// previous one has an epoch or will not get one.
+/// Time between two handover requests. The requests go to the suitable replicas in turn. After this
+/// time, the replica that got the previous request has either obtained an epoch or failed.
 pub(super) const REQUEST_INTERVAL_MS: u64 = 3000;
 /// A node declines handovers for this time after its disk was full, or after it sent a handover
 /// request.
@@ -52,7 +53,7 @@ pub(super) const DECLINES_MS: u64 = 30_000;
 /// A leader that is about to stop sends at most this many handover requests.
 const STOP_REQUESTS: u64 = 4;
 
-/// A log that refuses records, and has stored none since it began to.
+/// A period in which the log refuses records, and stores none.
 #[derive(Clone, Copy, Debug)]
 struct RefusingLog {
     durable: LogPosition,
@@ -88,22 +89,24 @@ struct Sample {
 struct Lag {
     /// The epoch to which the measurements belong.
     epoch: Epoch,
-    /// A `commit_lsn` that this disk has not reached yet.
+    /// A `commit_lsn` that this disk has not reached yet, so the followers were faster.
     pending_commit: Option<Sample>,
     slow: Option<Slow>,
     /// With two replicas: the end of the durable records, while this disk makes no progress.
     stuck: Option<Sample>,
-    /// Whether appenders wait until the log accepts records again.
-    is_waited_for: bool,
+    /// Whether appends are blocked until the log accepts records again.
+    are_appends_blocked: bool,
     /// The time of the last measurement.
     measured_ms: u64,
 }
 
 impl Lag {
-    /// Returns since when this disk has stored nothing although the other replica has more records.
-    /// With two replicas, each commit needs both disks, whichever node leads. So a handover from a
-    /// disk that is only slow would not help.
-    fn measure_one_of_two(&mut self, now_ms: u64, durable_lsn: Lsn, acked_lsn: Lsn) -> Option<u64> {
+    /// Measures the disk in a cluster of two. If the other replica has more records, returns the
+    /// time since which this disk has stored nothing.
+    ///
+    /// Only a stuck disk is detected. With two replicas, each commit needs both disks, whichever
+    /// node leads, so a handover from a disk that is merely slow would not help.
+    fn measure_stuck_disk(&mut self, now_ms: u64, durable_lsn: Lsn, acked_lsn: Lsn) -> Option<u64> {
         let was_paused = now_ms >= self.measured_ms + MEASUREMENT_AGE_MS_MAX;
         self.measured_ms = now_ms;
         if durable_lsn >= acked_lsn {
@@ -119,7 +122,7 @@ impl Lag {
         Some(stuck.at_ms)
     }
 
-    /// Updates the measurement. Returns since when the disk is slow, if it is slow now.
+    /// Updates the measurement. If the disk is slow now, returns the start of the slow period.
     fn measure(&mut self, now_ms: u64, durable_lsn: Lsn, commit_lsn: Lsn) -> Option<u64> {
         // After a gap the old values say nothing about the disk: the process may have been paused.
         if now_ms >= self.measured_ms + MEASUREMENT_AGE_MS_MAX {
@@ -156,7 +159,7 @@ impl Lag {
         };
         // While this node creates a segment, no replica gets records, so its disk cannot fall
         // behind. A slow disk remains slow meanwhile (HANDOVER-4).
-        let creates_segment = self.is_waited_for && slow.durable_lsn == durable_lsn;
+        let creates_segment = self.are_appends_blocked && slow.durable_lsn == durable_lsn;
         if overdue_commit.is_some() || creates_segment { Some(slow.since_ms) } else { None }
     }
 }
@@ -170,7 +173,7 @@ pub(crate) struct Handover {
     lag: Lag,
     /// The next handover request is not sent before this time.
     next_request_ms: u64,
-    /// The number of handover requests so far, by which the successors take turns.
+    /// The number of handover requests so far. It selects the successors in round-robin order.
     requests: usize,
     stop: Option<Stop>,
 }
@@ -186,7 +189,7 @@ struct Stop {
 
 impl Handover {
     /// The log refused records because the disk is full.
-    pub(crate) fn note_refused(&mut self, now_ms: u64, node: &Node) {
+    pub(crate) fn record_refusal(&mut self, now_ms: u64, node: &Node) {
         let durable = node.durable;
         let since_ms = match self.refusing {
             Some(refusing) if refusing.continues(durable, now_ms) => refusing.since_ms,
@@ -197,8 +200,8 @@ impl Handover {
     }
 
     /// Sets whether appenders wait until the log accepts records again.
-    pub(crate) fn note_waited_for(&mut self, is_waited_for: bool) {
-        self.lag.is_waited_for = is_waited_for;
+    pub(crate) fn set_appends_blocked(&mut self, are_appends_blocked: bool) {
+        self.lag.are_appends_blocked = are_appends_blocked;
     }
 
     /// Whether this node accepts a handover.
@@ -224,13 +227,15 @@ impl Handover {
 
         let set_size = node.set().len();
         let may_continue_alone = set_size == 2 && node.settings.partner.is_some();
+        // The successor must be able to commit without this node (HANDOVER-5).
         let needed = if may_continue_alone { 1 } else { commit_quorum(set_size) };
         node.connected_voters() >= needed
     }
 
-    /// The replica to which the leader should send a handover request now.
+    /// Measures the disk, and returns the replica that should get a handover request now, if any.
+    /// The request is recorded as sent.
     pub(super) fn successor(&mut self, now_ms: u64, node: &Node) -> Option<NodeId> {
-        let is_slow = self.is_slow(now_ms, node);
+        let is_slow = self.measure_slowness(now_ms, node);
         let is_full = self.is_full(now_ms, node);
         let stop = if self.awaits_successor(now_ms, node) { self.stop } else { None };
         let hands_over = is_slow || is_full || stop.is_some();
@@ -243,7 +248,7 @@ impl Handover {
             let Some(acked) = peer.acked else { return false };
             let has_enough = match stop {
                 // The successor fetches the few remaining records from this leader.
-                Some(_) => acked.lsn >= node.commit_lsn && !lags_far(&acked, &node.durable),
+                Some(_) => acked.lsn >= node.commit_lsn && !is_far_behind(&acked, &node.durable),
                 None => acked.lsn >= node.durable.lsn.max(node.commit_lsn),
             };
             peer.is_voter() && has_enough
@@ -268,7 +273,7 @@ impl Handover {
     }
 
     /// Measures the leader's disk. Returns whether it has been slow for [`SLOW_MS_MAX`].
-    fn is_slow(&mut self, now_ms: u64, node: &Node) -> bool {
+    fn measure_slowness(&mut self, now_ms: u64, node: &Node) -> bool {
         let epoch = node.led_epoch().unwrap_or(Epoch::NONE);
         if self.lag.epoch != epoch {
             self.lag = Lag { epoch, ..Lag::default() };
@@ -276,7 +281,7 @@ impl Handover {
         let since_ms = if node.settings.members.len() > 2 {
             self.lag.measure(now_ms, node.durable.lsn, node.commit_lsn)
         } else {
-            self.lag.measure_one_of_two(now_ms, node.durable.lsn, acked_lsn(node))
+            self.lag.measure_stuck_disk(now_ms, node.durable.lsn, acked_lsn(node))
         };
         since_ms.is_some_and(|since_ms| now_ms >= since_ms + SLOW_MS_MAX)
     }
@@ -290,7 +295,7 @@ impl Handover {
     }
 }
 
-/// The end of the records on the other disks that count.
+/// The highest LSN that a connected voter has acknowledged.
 fn acked_lsn(node: &Node) -> Lsn {
     let peers = node.peers().into_iter().filter(PeerView::is_voter);
     peers.filter_map(|peer| peer.acked).map(|acked| acked.lsn).max().unwrap_or(Lsn::NONE)

@@ -1,10 +1,17 @@
 //! The receiving end of a replication flow. It tracks positions; the log itself checks the bytes.
 //!
+//! Terms
+//!
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *checkpoint* is a snapshot of the state that the log's records produce.
+//!
 //! Invariants
 //!
 //! - INBOUND-1. A piece is accepted only if it continues the previous one. Test:
 //!   `only_continuous_pieces_are_accepted`.
-//! - INBOUND-2. An acknowledgement names the end of a received piece, and everything before that
+//! - INBOUND-2. An acknowledgement carries the end of a received piece, and everything before that
 //!   position is durable. Test: `only_continuous_pieces_are_accepted`.
 //!
 //! The sender's window limits the bytes that are received and not durable yet.
@@ -18,12 +25,13 @@ use super::node_id::NodeId;
 use super::segment_offset::SegmentOffset;
 use super::snapshot_install::IncomingCheckpoint;
 
-/// The phases of a flow, in their order.
+/// The phases of a flow, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReceivePhase {
     /// Receives the checkpoint that replaces the log. Most flows have none, and skip this phase.
     Checkpoint,
-    /// Waits until the operation with this number has made the log end where the flow starts.
+    /// Waits until the operation with this number has truncated or replaced the log, so that the
+    /// log ends where the flow starts.
     Truncating(u64),
     /// Receives pieces of the log.
     Receiving,

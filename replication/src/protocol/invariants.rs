@@ -1,6 +1,13 @@
 //! Assertions that several handlers share. A broken invariant stops the node before the action
 //! reaches the disk or a peer.
 //!
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//!
 //! Each assertion here and elsewhere in `protocol` follows from the node's own code, whatever
 //! messages arrive and in whatever order. Input that violates the protocol is ignored or reported,
 //! and never asserted on.
@@ -51,7 +58,7 @@ impl Node {
     }
 
     /// Asserts what must hold while the node campaigns or starts to lead. Data loss is known from
-    /// the start of the node, and a conflict of lineages ends a campaign at once.
+    /// the start of the node, and a conflict between lineages ends a campaign at once.
     pub(super) fn assert_may_lead(&self) {
         assert!(self.data_loss.is_none(), "LOSS-1: a replica with data loss does not lead");
         assert!(self.lineage_conflict().is_none(), "LINEAGE-1: a stopped lineage has no leader");

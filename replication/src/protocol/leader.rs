@@ -1,6 +1,15 @@
 //! What a leader does: it sends heartbeats, commits what a quorum has on disk, and keeps the
 //! segments that replicas still need. `flows` sends its log, and `reconfiguration` changes the
 //! members.
+//!
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::replica::{LogPosition, Promise};
@@ -10,8 +19,9 @@ use super::divergence::Summary;
 use super::lease::Rounds;
 use super::members::{Members, MembershipChange};
 use super::message::Message;
-use super::node::{Node, Peer, Role};
+use super::node::{Node, Role};
 use super::node_id::NodeId;
+use super::peer::Peer;
 use super::quorum::commit_position;
 use super::segment_offset::SegmentOffset;
 
@@ -31,7 +41,8 @@ pub(super) struct Leader {
     last_commit_lsn: Lsn,
     /// The `commit_lsn` at the heartbeat before the last one.
     earlier_commit_lsn: Lsn,
-    /// Since when records wait and none are committed. Updated with each heartbeat.
+    /// The time since which `commit_lsn` has not advanced although uncommitted records exist.
+    /// `None` while commits make progress. Updated with each heartbeat.
     stalled_since_ms: Option<u64>,
     /// The number of the next heartbeat.
     sequence: u64,
@@ -59,8 +70,8 @@ impl Leader {
         }
     }
 
-    /// When the last heartbeat was sent to which a quorum responded, or else the start of the
-    /// epoch.
+    /// The send time of the last heartbeat that a quorum acknowledged. Before the first such
+    /// heartbeat: the start of the epoch.
     pub(super) fn heard_ms(&self) -> u64 {
         self.rounds.confirmed_ms().unwrap_or(self.began_ms)
     }
@@ -75,7 +86,7 @@ impl Leader {
         self.earlier_commit_lsn
     }
 
-    /// Since when records wait and none are committed.
+    /// The time since which commits have been stalled, if they are.
     pub(super) fn stalled_since_ms(&self) -> Option<u64> {
         self.stalled_since_ms
     }
@@ -131,8 +142,8 @@ impl Node {
         self.peers.get(&node)?.acked()
     }
 
-    /// The position from which a replica still needs this leader's log. It follows from the
-    /// replica's acknowledgements in this epoch, also on an earlier connection. `None` if the
+    /// The position from which a replica still needs this leader's log. This is the replica's last
+    /// acknowledgement in this epoch, even if it arrived on an earlier connection. `None` if the
     /// replica has acknowledged nothing, or this node does not lead.
     pub(crate) fn needed_by(&self, node: NodeId) -> Option<SegmentOffset> {
         let Role::Leader(leader) = &self.role else { return None };
@@ -184,6 +195,7 @@ impl Node {
         if let Role::Leader(leader) = &mut self.role {
             leader.has_committed = true;
         }
+        // A new leader may know a higher `commit_lsn` than its followers have acknowledged so far.
         self.commit(committed.lsn.max(self.commit_lsn));
     }
 
@@ -213,8 +225,8 @@ impl Node {
         }
 
         self.act(Action::Notice(Notice::Leads(promise.epoch)));
-        // The peers' summaries show where their flows must start.
 
+        // The peers' summaries show where their flows must start.
         for peer in self.peer_ids() {
             self.exchange_summaries(peer, own_summary);
         }
@@ -230,7 +242,7 @@ impl Node {
         let promised = leader.promise;
         let sequence = leader.sequence;
         leader.sequence += 1;
-        leader.rounds.note_sent(sequence, now_ms);
+        leader.rounds.record_sent(sequence, now_ms);
         leader.heartbeat_ms = now_ms + self.settings.heartbeat_interval_ms;
 
         for peer in self.peer_ids() {

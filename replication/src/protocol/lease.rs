@@ -1,13 +1,20 @@
 //! Leases: how long a leader knows that no other node leads.
 //!
-//! A lease starts when the leader sends a heartbeat to which a commit quorum responds, the
-//! leader included.
-//! A replica that votes reports how long the last known leader may still hold a lease. The
-//! candidate starts its epoch only after that time, or when the old leader has voted too.
+//! Terms
+//!
+//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
+//!   the members.
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//!
+//! A lease starts at the send time of a heartbeat that a commit quorum, the leader included,
+//! acknowledges. A replica that votes reports how long the last known leader may still hold a
+//! lease. The candidate starts its epoch only after that time, or when the old leader has voted
+//! too.
 //!
 //! This works because a commit quorum and a vote quorum share a replica: the old leader, or a
 //! replica that received the heartbeat. A restart erases the memory of heartbeats, so a restarted
-//! replica assumes that it heard a leader just now.
+//! replica assumes that it has just received a heartbeat.
 //!
 //! Invariant LEASE-1: while a leader holds a lease, no other node starts an epoch. This requires
 //! that clock speeds differ by less than one part in [`DRIFT`]. Simulated clusters and the tests of
@@ -24,8 +31,8 @@ use super::node::{Node, Role};
 use super::node_id::NodeId;
 use super::quorum::commit_quorum;
 
-/// A leader steps down when no quorum has responded to its heartbeats for this many leases. A
-/// leader that may continue without the other one of two replicas waits twice as long.
+/// A leader steps down when no quorum has responded to its heartbeats for this many leases. In a
+/// cluster of two, a leader that may continue without its partner waits twice as long.
 const LEASES_WITHOUT_QUORUM: u64 = 4;
 /// Other nodes wait longer than a lease by one part in `DRIFT`, because clock speeds differ.
 pub const DRIFT: u64 = 8;
@@ -37,12 +44,12 @@ const ROUNDS_MAX: usize = 64;
 pub struct LeaderLease {
     /// The leader; `None` if it is unknown after a restart.
     pub leader: Option<NodeId>,
-    /// The latest end of its lease, by the clock of the node that stores this. In messages: the
-    /// remaining time.
+    /// The time at which the lease ends at the latest, on this node's clock. In a message, this is
+    /// instead the remaining duration, because the clocks of nodes are unrelated.
     pub lease_ms: u64,
 }
 
-/// The heartbeats of a leader, and their responses.
+/// A heartbeat that a leader has sent.
 #[derive(Clone, Copy, Debug)]
 struct SentHeartbeat {
     sequence: u64,
@@ -56,17 +63,17 @@ pub(super) struct Rounds {
     responses: BTreeMap<NodeId, u64>,
     /// Heartbeats without a quorum of responses, oldest first.
     unconfirmed: VecDeque<SentHeartbeat>,
-    /// When the last heartbeat was sent to which a quorum responded.
+    /// The send time of the last heartbeat that a quorum acknowledged.
     confirmed_ms: Option<u64>,
 }
 
 impl Rounds {
-    /// When the last heartbeat was sent to which a quorum responded.
+    /// The send time of the last heartbeat that a quorum acknowledged.
     pub(super) fn confirmed_ms(&self) -> Option<u64> {
         self.confirmed_ms
     }
 
-    pub(super) fn note_sent(&mut self, sequence: u64, now_ms: u64) {
+    pub(super) fn record_sent(&mut self, sequence: u64, now_ms: u64) {
         // With long round trips the queue is full before the first response arrives. So a full
         // queue keeps its oldest heartbeats, to which the next responses belong.
         if self.unconfirmed.len() < ROUNDS_MAX {
@@ -75,7 +82,7 @@ impl Rounds {
     }
 
     /// Handles a response. `needed` is the size of a commit quorum without the leader.
-    fn note_response(&mut self, node: NodeId, sequence: u64, needed: usize) {
+    fn record_response(&mut self, node: NodeId, sequence: u64, needed: usize) {
         let last = self.responses.entry(node).or_default();
         *last = sequence.max(*last);
         if needed == 0 || self.responses.len() < needed {
@@ -84,6 +91,7 @@ impl Rounds {
 
         let mut sequences: Vec<u64> = self.responses.values().copied().collect();
         sequences.sort_unstable();
+        // At least `needed` members have acknowledged this heartbeat or a later one.
         let confirmed_sequence = sequences[sequences.len() - needed];
         while let Some(heartbeat) = self.unconfirmed.front().copied()
             && heartbeat.sequence <= confirmed_sequence
@@ -95,7 +103,7 @@ impl Rounds {
 }
 
 impl Node {
-    /// When the last heartbeat was sent to which a commit quorum responded. No other node led at
+    /// The send time of the last heartbeat that a commit quorum acknowledged. No other node led at
     /// that time. A leader that needs no other replica returns `now_ms`. `None` if this node does
     /// not lead, no batch of its epoch is committed, or no quorum has responded yet.
     pub(crate) fn confirmed_ms(&self, now_ms: u64) -> Option<u64> {
@@ -111,7 +119,7 @@ impl Node {
 
     /// When this leader steps down because no quorum responds. [`u64::MAX`] if it does not lead, or
     /// needs no other replica.
-    pub(crate) fn quorum_until_ms(&self) -> u64 {
+    pub(crate) fn step_down_at_ms(&self) -> u64 {
         let Role::Leader(leader) = &self.role else { return u64::MAX };
         if commit_quorum(leader.members.len()) == 1 {
             return u64::MAX;
@@ -132,40 +140,43 @@ impl Node {
 
     /// Handles the response to a heartbeat.
     pub(super) fn handle_heard(&mut self, from: NodeId, epoch: Epoch, sequence: u64) {
+        // The leader itself is one member of the quorum.
         let needed = commit_quorum(self.set().len()).saturating_sub(1);
         let counts = self.counts(from);
         let Role::Leader(leader) = &mut self.role else { return };
         if counts && epoch == leader.promise.epoch {
-            leader.rounds.note_response(from, sequence, needed);
+            leader.rounds.record_response(from, sequence, needed);
         }
     }
 
     /// How long the other nodes respect a lease.
-    fn guard_ms(&self) -> u64 {
+    fn lease_with_drift_ms(&self) -> u64 {
         self.settings.lease_ms + self.settings.lease_ms.div_ceil(DRIFT)
     }
 
-    /// Notes a heartbeat from the leader. The lease started when the heartbeat was sent, so it ends
-    /// no later than the noted time.
-    pub(super) fn note_leader(&mut self, leader: NodeId, now_ms: u64) {
-        let lease_ms = now_ms + self.guard_ms();
+    /// Extends the leader's lease after a heartbeat. The lease started when the heartbeat was sent,
+    /// so measuring from its arrival errs on the safe side.
+    pub(super) fn extend_leader_lease(&mut self, leader: NodeId, now_ms: u64) {
+        let lease_ms = now_ms + self.lease_with_drift_ms();
         self.leader_lease = Some(LeaderLease { leader: Some(leader), lease_ms });
     }
 
-    /// Assumes that a leader was heard just before the start. Exceptions: this replica has promised
-    /// nothing, or the cluster has only one member. If the promised epoch has started in this log,
-    /// its leader is the only one possible: all earlier leases had ended by then.
+    /// Assumes that a heartbeat arrived just before this process started. Exceptions: this replica
+    /// has promised nothing, or the cluster has only one member. If the promised epoch has started
+    /// in this log, only its leader can hold a lease: all earlier leases had ended when the epoch
+    /// started.
     pub(super) fn assume_recent_leader(&mut self, own_summary: &Summary, now_ms: u64) {
         if own_summary.promised.epoch == Epoch::NONE || self.settings.members.len() == 1 {
             return;
         }
         let has_begun = own_summary.end.epoch == own_summary.promised.epoch;
         let leader = if has_begun { NodeId::new(own_summary.promised.leader.node) } else { None };
-        self.leader_lease = Some(LeaderLease { leader, lease_ms: now_ms + self.guard_ms() });
+        self.leader_lease =
+            Some(LeaderLease { leader, lease_ms: now_ms + self.lease_with_drift_ms() });
     }
 
     /// The last known leader, and how long it may still hold a lease. `None` if that time is over.
-    pub(super) fn lease_left(&self, now_ms: u64) -> Option<LeaderLease> {
+    pub(super) fn remaining_lease(&self, now_ms: u64) -> Option<LeaderLease> {
         let lease = self.leader_lease?;
         let remaining_ms = lease.lease_ms.saturating_sub(now_ms);
         (remaining_ms > 0).then_some(LeaderLease { leader: lease.leader, lease_ms: remaining_ms })

@@ -1,22 +1,31 @@
-//! The lineages of one log, and which of them operators have given up.
+//! The lineages of one log, and which of them operators have *given up*, that is, abandoned for
+//! good.
+//!
+//! Terms
+//!
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
 //!
 //! After the loss of most nodes, or for a rollback, an operator continues a log in a new lineage
-//! (`crate::lineage`), and gives up all others that its directory knows. The nodes of a given-up
-//! lineage may return together and have a quorum. They stop as soon as one of them learns of the
-//! new lineage, from any node or client that knows it.
+//! (`crate::lineage`), and gives up all other lineages that the surviving data directory knows. The
+//! nodes of a given-up lineage may return together and have a quorum. They stop as soon as one of
+//! them learns of the new lineage, from any node or client.
 //!
-//! If two directories were continued without knowing of each other, no lineage is the right one.
-//! All nodes of both stop, until an operator has one of them join the other.
+//! If operators continued two data directories independently, their lineages are *disputed*:
+//! neither is the right one. The nodes of both stop, until an operator makes one cluster join the
+//! other.
 //!
 //! Invariants
 //!
 //! - LINEAGE-1. A node in a given-up or disputed lineage neither leads, votes nor acknowledges.
 //!   Test: `a_leader_stops_when_its_lineage_was_given_up`.
-//! - LINEAGE-2. Only a claim with a common history stops a node: it names the node's own lineage,
-//!   or both sides gave up the same one. Test: `a_claim_without_a_common_history_is_ignored`.
-//! - LINEAGE-3. A directory whose superblock was rebuilt by a repair has a lineage of its own, and
-//!   stops no node. Test: `a_new_superblock_gives_up_no_lineage`.
-//! - LINEAGE-4. Knowledge only grows, and its order does not matter. Test:
+//! - LINEAGE-2. A report stops a node only if it shows a common history: the report lists the
+//!   node's own lineage, or both sides gave up the same lineage. Test:
+//!   `a_claim_without_a_common_history_is_ignored`.
+//! - LINEAGE-3. A directory whose superblock (its metadata file) was rebuilt by a repair has a
+//!   lineage of its own, and stops no node. Test: `a_new_superblock_gives_up_no_lineage`.
+//! - LINEAGE-4. Merging reports only adds knowledge, and their order does not matter. Test:
 //!   `knowledge_merges_in_any_order`.
 //!
 //! Bounds: [`LINEAGES_MAX`] lineages.
@@ -49,15 +58,15 @@ layout! {
     }
 }
 
-/// A digest of a lineage in at most eight digits, for positions that readers keep. It is never 0,
-/// which stands for an unknown lineage.
+/// A digest of a lineage in at most eight digits, for use in the read positions that clients store.
+/// It is never 0, which stands for an unknown lineage.
 pub(crate) fn lineage_digest(lineage_id: u128) -> u32 {
     1 + u32::try_from(lineage_id % 99_999_999).expect("eight digits")
 }
 
-/// Where a log with these epochs left the earlier lineage that has this digest: below the returned
-/// LSN, both lineages have the same records. If the log does not know the lineage, it shares at
-/// most the records that are older than all its epochs.
+/// The LSN at which a log with these epochs diverged from the earlier lineage with this digest.
+/// Below that LSN, both lineages have the same records. If no epoch belongs to that lineage, the
+/// two share at most the records that are older than all its epochs.
 pub(crate) fn end_of_common(epochs: &[EpochEntry], digest: u32) -> Lsn {
     let last_of_lineage =
         epochs.iter().rposition(|entry| lineage_digest(entry.start.lineage_id) == digest);
@@ -97,14 +106,14 @@ impl fmt::Display for Conflict {
 }
 
 impl Lineages {
-    /// What the summary of a replica shows: its log contains the epochs of earlier lineages.
+    /// The lineages that the epochs in a replica's summary reveal; see [`Lineages::of_log`].
     pub(crate) fn of(summary: &Summary) -> Lineages {
         Lineages::of_log(summary.log_id, summary.lineage_id, &summary.epochs)
     }
 
-    /// What a log shows that belongs to the lineage `own` and has these epochs. If no leader of
-    /// that lineage wrote to the log, it shows nothing of others: a repair may have given the
-    /// directory a new lineage.
+    /// The lineages that a log with these epochs reveals. `own` is its current lineage, and the
+    /// lineages of all other epochs were given up. If no epoch belongs to `own`, nothing is given
+    /// up, because a repair and not an operator may have assigned `own` (LINEAGE-3).
     pub(crate) fn of_log(log_id: u128, own: u128, epochs: &[EpochBoundary]) -> Lineages {
         let mut lineages = Lineages { log_id, known: [(own, false)].into() };
         if epochs.iter().any(|boundary| boundary.start.lineage_id == own) {
@@ -114,8 +123,9 @@ impl Lineages {
         lineages
     }
 
-    /// Notes that the lineages of these epochs were given up.
+    /// Marks the lineages of these epochs as given up.
     pub(crate) fn give_up_epochs(&mut self, epochs: &[EpochBoundary]) {
+        // Newest first, so that the oldest lineages are left out if there are too many.
         for boundary in epochs.iter().rev() {
             self.give_up(boundary.start.lineage_id);
         }
@@ -145,8 +155,8 @@ impl Lineages {
         }
     }
 
-    /// An operator continues the log in the lineage `new`, and gives up all others. `stored` is
-    /// what the directory knows of them.
+    /// Adds the lineage `new`, in which an operator continues the log, and gives up all others,
+    /// including those in `stored`, the content of the directory's lineage file.
     pub(crate) fn continue_in(&mut self, new: u128, stored: &Lineages) {
         if stored.log_id == self.log_id {
             for lineage_id in stored.known.keys() {
@@ -169,7 +179,7 @@ impl Lineages {
         self.known.get(&lineage_id) == Some(&true)
     }
 
-    /// Why the lineage `own` must not continue, if so.
+    /// Why the lineage `own` must not continue. `None` if it may continue.
     pub(crate) fn conflict(&self, own: u128) -> Option<Conflict> {
         if self.is_given_up(own) {
             return Some(Conflict::GivenUp);
@@ -233,7 +243,7 @@ impl Node {
             self.abort_campaign(Reason::Lineage);
         } else {
             // The node sent no summaries during the conflict, so the peers need a new one.
-            self.announce();
+            self.save_and_broadcast_members();
         }
     }
 
@@ -261,8 +271,8 @@ impl Node {
     }
 
     /// Whether the node should handle a message. It ignores peers with another log or lineage
-    /// (NODE-4), and heartbeats before the peer's first summary. This function itself merges what
-    /// any connected peer reports of lineages.
+    /// (NODE-4), and heartbeats before the peer's first summary. As a side effect, merges the
+    /// lineages that the message reports, even if the peer has another lineage.
     pub(super) fn admit_message(
         &mut self,
         from: NodeId,

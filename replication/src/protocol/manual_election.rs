@@ -1,18 +1,26 @@
-//! Decides when a node campaigns by itself if an operator chooses the leader (`manual`).
+//! In manual mode, an operator chooses the leader by promoting a node. This module decides when a
+//! node campaigns by itself nevertheless.
+//!
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
+//!   the members.
 //!
 //! - The node that the operator chose last campaigns after a restart, unless another node was
 //!   promised a later epoch.
 //! - In a cluster that never had a leader, the first node campaigns.
 //! - A leader that lost its epoch to a node that then failed to lead campaigns again. It waits
-//!   longer if it promised that epoch too.
+//!   longer if it has voted for that other node.
 //! - A node whose promotion failed does not campaign by itself, because the operator was told that
 //!   it does not lead.
 //!
 //! Invariants
 //!
-//! - MANUAL-1. A node campaigns by itself only if it is connected to a vote quorum, and no other
-//!   node that may still become leader has its promise. Tests: `the_last_chosen_node_campaigns`,
-//!   `a_deposed_leader_campaigns_if_no_other_leads`.
+//! - MANUAL-1. A node campaigns by itself only if it is connected to a vote quorum, and has not
+//!   promised its vote to another node that may still become leader. Tests:
+//!   `the_last_chosen_node_campaigns`, `a_deposed_leader_campaigns_if_no_other_leads`.
 //! - MANUAL-2. A promotion that was reported as failed does not happen later. Test:
 //!   `a_refused_promotion_does_not_happen_later`.
 //!
@@ -39,7 +47,8 @@ pub(crate) struct ManualElection {
     was_refused: bool,
     /// When this node stopped leading, if it has not followed another leader since.
     deposed_ms: Option<u64>,
-    /// Since when this node is connected to enough replicas to lead, and none of them leads.
+    /// The time since which this node has been connected to enough replicas to lead, without any
+    /// leader.
     leaderless_ms: Option<u64>,
 }
 
@@ -60,7 +69,7 @@ impl ManualElection {
         }
     }
 
-    /// A campaign has failed whose outcome an operator waited for (MANUAL-2).
+    /// Records that an operator's promotion of this node has failed (MANUAL-2).
     pub(crate) fn handle_failed_promotion(&mut self) {
         self.was_refused = true;
     }
@@ -97,8 +106,8 @@ fn is_chosen(node: &Node) -> bool {
     let voters = 1 + node.connected_voters();
     let is_first = node.members().next() == Some(node.own());
     if set_size == 1 && is_first {
-        // This is the only member. If another node has its promise, that node is no longer a
-        // member.
+        // This is the only member. If its promise names another node, that node is no longer a
+        // member, and can be ignored.
         return true;
     }
 

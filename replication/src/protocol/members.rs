@@ -1,5 +1,13 @@
-//! The set of replicas whose votes and acknowledgements count: one directory for each node, from
-//! some epoch on.
+//! The membership of a cluster. A *set* is one version of it: one directory for each node, valid
+//! from some epoch on. A member *counts* (is a voter) unless its directory is *lost*, that is, was
+//! restored from an older copy.
+//!
+//! Terms
+//!
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - An *epoch* is what Raft calls a term.
+//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
+//!   the members.
 //!
 //! Invariants
 //!
@@ -8,8 +16,9 @@
 //! - MEMBERS-2. A directory that has lost promises or records does not count before a later set
 //!   readmits it. Tests: `a_lost_directory_does_not_count`, `a_readmitted_directory_counts`.
 //!
-//! A set names a directory by its incarnation. The highest 8 bits also count how often the
-//! directory was readmitted. So nodes can tell whether a loss was before or after that.
+//! The *name* of a directory in a set is its incarnation, plus a counter in the highest 8 bits that
+//! grows each time a lost directory is readmitted. So a stale report of a loss, which uses the old
+//! name, does not affect a readmitted directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +33,8 @@ pub use super::quorum::{commit_quorum, vote_quorum};
 #[doc(hidden)]
 pub use self::MembershipChange as Wish;
 
-/// Maximum number of nodes in a cluster. A node cannot store more members beside its log.
+/// Maximum number of nodes in a cluster. The limit comes from the size of the log's metadata, in
+/// which a node stores the members.
 pub const MEMBERS_MAX: usize = 12;
 /// Members that must remain after a removal. Two would be too few: they have no majority without
 /// each other.
@@ -36,18 +46,19 @@ const READMITTED: u128 = 1 << 120;
 /// Whether this name in a set is that of the directory.
 #[must_use]
 pub fn is_same_directory(name: u128, incarnation: u128) -> bool {
-    // Both values may differ only in the count of readmissions, which is in the highest bits.
+    // The XOR is a multiple of `READMITTED` exactly if the lower 120 bits are equal. The bits above
+    // them hold the count of readmissions.
     (name ^ incarnation).is_multiple_of(READMITTED)
 }
 
 /// A set of replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Members {
-    /// The epoch for which the set was named; [`Epoch::NONE`] for the first set of a cluster.
+    /// The epoch in which the set took effect; [`Epoch::NONE`] for the first set of a cluster.
     pub since: Epoch,
     /// The name of each node's directory. Empty before the cluster is created.
     pub directories: BTreeMap<NodeId, u128>,
-    /// Nodes whose directory is an older copy of itself, so it does not count.
+    /// Nodes that do not count, because their directory was restored from an older copy.
     pub lost: BTreeSet<NodeId>,
 }
 
@@ -71,7 +82,8 @@ impl Members {
     }
 
     /// Whether the node can be removed. At least `MEMBERS_MIN` members must remain, so that any one
-    /// of them may fail. The directory must not be in `lost`, because that would be forgotten.
+    /// of them may fail. A node in `lost` cannot be removed, because the removal would erase the
+    /// record of its loss.
     #[must_use]
     pub fn can_spare(&self, node: NodeId) -> bool {
         let is_intact = self.directories.contains_key(&node) && !self.lost.contains(&node);
@@ -84,13 +96,14 @@ impl Members {
         self.has(node, incarnation) && !self.lost.contains(&node)
     }
 
-    /// Whether this directory is in the set. It does not count if it has lost data.
+    /// Whether this directory is in the set, even if it is lost. See also [`Members::counts`].
     #[must_use]
     pub fn has(&self, node: NodeId, incarnation: u128) -> bool {
         self.directories.get(&node).is_some_and(|name| is_same_directory(*name, incarnation))
     }
 
-    /// The name of this directory in a later set in which it counts. `None` if it counts already.
+    /// The name under which a later set would admit this directory as a voter. `None` if it counts
+    /// already.
     pub(super) fn admitted(&self, node: NodeId, incarnation: u128) -> Option<u128> {
         match self.directories.get(&node) {
             Some(name) if is_same_directory(*name, incarnation) => {
@@ -108,7 +121,7 @@ impl Members {
             .map(|(node, name)| (*node, *name))
     }
 
-    /// Adopts the entries of `other.lost` that concern the same directories.
+    /// Marks as lost each directory that is lost in `other`, and has the same name in both sets.
     pub(crate) fn adopt_losses(&mut self, other: &Members) {
         for node in &other.lost {
             if let Some(name) = self.directories.get(node)
@@ -190,8 +203,8 @@ impl Stored {
 pub struct Sets {
     /// The set whose acknowledgements count in the epoch.
     pub members: Members,
-    /// The other sets from the last active epoch on. Each of them may have committed
-    /// records.
+    /// The other sets since the last epoch that is known to have committed a batch. Each of them
+    /// may have committed records.
     pub earlier: Vec<Members>,
 }
 
@@ -209,8 +222,8 @@ impl Sets {
     /// of a later set's first epoch, or of an epoch after it. The leader of that epoch had every
     /// record committed before.
     ///
-    /// If too many directories of a set have lost data, all of them must vote, these included. Then
-    /// no copy of the log is left out.
+    /// If too many directories of a set have lost data, all of its directories must vote, including
+    /// the lost ones. Then the most complete remaining copy of the log is among the voters.
     #[must_use]
     pub fn is_elected_by(&self, votes: &[(NodeId, u128, Epoch)]) -> bool {
         let newest_batch_epoch = votes.iter().map(|(_, _, epoch)| *epoch).max();
@@ -233,7 +246,7 @@ impl Sets {
         true
     }
 
-    /// Whether a later set than `set` had begun when a batch of this epoch was written.
+    /// Whether a set newer than `set` was already in effect in `batch_epoch`.
     fn is_superseded(&self, set: &Members, batch_epoch: Epoch) -> bool {
         self.iter().any(|later| later.since > set.since && later.since <= batch_epoch)
     }

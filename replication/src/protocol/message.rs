@@ -1,5 +1,17 @@
-//! Messages between nodes, with their numbers and fields on the network. `wire::frame` puts them
-//! into frames.
+//! Messages between nodes, with their type numbers and fields on the wire. Where Raft has an
+//! equivalent, the description starts with Raft's name. `wire::frame` puts them into frames.
+//!
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch to one
+//!   node.
+//! - A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
 //!
 //! A message may be sent only when the data named after "Durable before" is on disk.
 
@@ -81,14 +93,14 @@ layout! {
         3 => Vote {
             /// The greatest promise of the sender: the requested one, or the one that prevents it.
             promised: Promise,
-            /// The last leader that the sender heard, and for how many more milliseconds it may
-            /// hold a lease.
+            /// The last leader from which the sender received a heartbeat, and for how many more
+            /// milliseconds it may hold a lease.
             leader_lease: Option<LeaderLease> as Lease,
-            /// The sender's log. It accepts no more batches of earlier epochs.
+            /// The state of the sender's log, which accepts no more batches of earlier epochs.
             summary: Summary,
         },
         /// A candidate requests the records that it lacks, up to the end of the log that the
-        /// receiver voted with.
+        /// receiver reported in its vote.
         4 => Fetch {
             /// The promise that the receiver gave to this candidate.
             promised: Promise,
@@ -196,8 +208,9 @@ layout! {
             /// Number of the heartbeat.
             sequence: u64,
         },
-        /// Requests the receiver's summary again, because the last summary showed less than the
-        /// receiver had before. Reports of other nodes may have overtaken that summary.
+        /// Requests the receiver's summary again, because its last summary suggested that it has
+        /// lost data. That summary may merely have been stale, overtaken by newer reports from
+        /// other nodes.
         15 => Question {
             /// Number of the request.
             number: u64,
@@ -248,7 +261,7 @@ layout! {
             /// The bytes after those that the receiver already has.
             bytes: Vec<u8> as Rest<PART_BYTES_MAX>,
         },
-        /// PreVote: checks whether the receiver misses the leader too.
+        /// PreVote: checks whether the receiver's election timeout has expired too.
         /// [`Failover`](super::failover::Failover) handles
         /// this message and its response.
         24 => PreVote {
@@ -259,8 +272,8 @@ layout! {
         25 => PreVoteAnswer {
             /// Number of the request.
             number: u64,
-            /// Whether the sender misses the leader, or will miss it within one heartbeat. False
-            /// unless it is a follower whose vote counts.
+            /// Whether the sender's election timeout has expired, or will expire within one
+            /// heartbeat interval. Always false unless the sender is a voting follower.
             misses: bool,
             /// The durable end of the sender's log. A node with more records campaigns first.
             end: LogPosition,
@@ -277,7 +290,7 @@ layout! {
         /// disk is full or too slow.
         /// [`Failover`](super::failover::Failover) handles it.
         29 => HandOver,
-        /// A request between the voters that keep the register. `coordination::quorum` handles it
+        /// A request between the nodes that host the register. `coordination::quorum` handles it
         /// and its response.
         26 => ControlRequest {
             /// Number of the request.
@@ -301,7 +314,8 @@ layout! {
 }
 
 impl Message {
-    /// The promise by which the message may reveal a later epoch to the receiver.
+    /// The promise that the message carries, if any. The receiver may learn of a later epoch from
+    /// it.
     pub(super) fn promise_of_sender(&self) -> Option<Promise> {
         match self {
             Message::Hello { summary, .. } => Some(summary.promised),

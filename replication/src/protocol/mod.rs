@@ -34,6 +34,7 @@ pub mod message;
 pub mod node;
 pub mod node_id;
 mod outbound;
+mod peer;
 pub(crate) mod quorum;
 mod reconfiguration;
 pub mod register;

@@ -1,12 +1,24 @@
-//! The node: role, promises, and the dispatch of messages and results. What each role does is in
-//! `election`, `leader` and `follower`, and `flows` sends the log to peers. Inputs arrive through
+//! The node: role, promises, and the dispatch of messages and results. `election`, `leader` and
+//! `follower` implement the roles, and `flows` sends the log to peers. Inputs arrive through
 //! `handle_*`, actions leave through [`Node::poll_action`].
+//!
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//! - The *driver* is the event loop that does the I/O for the protocol's state machines.
 //!
 //! Invariants. Handlers assert them before the node writes or sends (see `invariants`). Simulated
 //! clusters check them (`no_promise_is_broken` in `tests/cluster.rs`), and so do the named tests.
 //!
 //! - NODE-1. The node sends a promise only after it is durable. From the moment when the promise is
-//!   requested, it accepts nothing of an earlier epoch. Tests:
+//!   requested, the node accepts nothing from an earlier epoch. Tests:
 //!   `a_vote_follows_a_durable_promise`, `nothing_of_an_earlier_epoch_is_accepted`.
 //! - NODE-2. The node accepts records only from the leader that its newest promise names or, as a
 //!   candidate, from one of its voters.
@@ -27,7 +39,6 @@ use super::alone::OtherReplica;
 use super::data_loss::DataLoss;
 use super::divergence::Summary;
 use super::election::{Candidate, Vote};
-use super::flows::PendingLookup;
 use super::inbound::Inbound;
 use super::leader::Leader;
 use super::lease::LeaderLease;
@@ -35,8 +46,8 @@ use super::lineages::Lineages;
 use super::members::Members;
 use super::message::Message;
 use super::node_id::NodeId;
-use super::outbound::Outbound;
-use super::rollback_detection::{MemberHistory, StoreSchedule, SuspectedRollback};
+use super::peer::Peer;
+use super::rollback_detection::{MemberHistory, StoreSchedule};
 use super::segment_offset::SegmentOffset;
 
 /// The parameters of a node.
@@ -46,7 +57,7 @@ pub struct Settings {
     pub node: NodeId,
     /// Identity of this start of the process. Promises name it.
     pub leader: LeaderId,
-    /// The replicas that count. All others are learners, also a member that returns with another
+    /// The voters. All other replicas are learners, including a member that returns with another
     /// directory.
     pub members: Members,
     /// What is known of the members' directories, as last stored.
@@ -58,7 +69,7 @@ pub struct Settings {
     /// How long a leader holds a lease after it sent a heartbeat to which a commit quorum
     /// responded.
     pub lease_ms: u64,
-    /// The other one of two replicas, if one may continue without the other.
+    /// In a cluster of two: the other replica, if either may continue without the other.
     pub partner: Option<OtherReplica>,
     /// A candidate gives up after a period of this length in which it made no progress.
     pub campaign_ms_max: u64,
@@ -90,42 +101,6 @@ struct PendingPromise {
     reason: PromiseReason,
 }
 
-/// The state of the present connection to a peer.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Peer {
-    /// The newest summary on this connection.
-    pub(super) summary: Option<Summary>,
-    /// The flow that this node sends to the peer.
-    pub(super) outbound: Option<Outbound>,
-    /// Whether the peer refused the previous flow.
-    pub(super) has_refused: bool,
-    /// Whether the peer has records of this leader's epoch that are not durable here yet, which
-    /// delays its flow.
-    pub(super) is_delayed: bool,
-    /// The flow whose start is being looked up.
-    pub(super) lookup: Option<PendingLookup>,
-    /// Set while the peer must confirm a summary that showed less than before.
-    pub(super) suspicion: Option<SuspectedRollback>,
-    /// Whether the peer has another log or lineage.
-    pub(super) is_foreign: bool,
-    /// The `commit_lsn` of this node when the peer connected.
-    pub(super) connected_lsn: Lsn,
-}
-
-impl Peer {
-    /// How much of this node's log the peer has on disk; `None` before its flow has started.
-    pub(super) fn acked(&self) -> Option<LogPosition> {
-        self.outbound.as_ref()?.acked()
-    }
-
-    /// The peer's summary, unless the peer has lost data or is suspected of a rollback.
-    pub(super) fn intact_summary(&self) -> Option<&Summary> {
-        let summary = self.summary.as_ref()?;
-        let is_intact = self.suspicion.is_none() && summary.missing.is_none();
-        is_intact.then_some(summary)
-    }
-}
-
 /// One replica of a log, as a state machine without I/O.
 ///
 /// Many handlers get `own_summary`: the summary of this replica's log, as the driver last read it.
@@ -140,6 +115,7 @@ pub struct Node {
     pub(super) inbound: Option<Inbound>,
     /// The newest durable promise.
     promised: Promise,
+    /// The promise that is being written, if any.
     promising: Option<PendingPromise>,
     /// The greatest epoch that any node has mentioned.
     pub(super) max_known_epoch: Epoch,
@@ -166,8 +142,8 @@ pub struct Node {
 
 impl Node {
     /// Creates a follower with the log and the promise of `own_summary`. It knows no leader yet,
-    /// but assumes that it heard one just now. Exceptions: it has promised nothing, or the cluster
-    /// has only one member.
+    /// but assumes that some leader still holds a lease, unless the node has promised nothing or is
+    /// the only member.
     #[must_use]
     pub fn new(mut settings: Settings, own_summary: &Summary, now_ms: u64) -> Node {
         let mut node = Node {
@@ -227,7 +203,7 @@ impl Node {
     }
 
     /// Whether the peer's directory counts in the newest set.
-    pub(super) fn is_member_with(&self, node: NodeId, summary: &Summary) -> bool {
+    pub(super) fn is_voting_directory(&self, node: NodeId, summary: &Summary) -> bool {
         self.settings.members.counts(node, summary.incarnation)
     }
 
@@ -280,7 +256,7 @@ impl Node {
         if self.inbound.as_ref().is_some_and(|inbound| inbound.sender() == peer) {
             self.inbound = None;
         }
-        self.fetch_elsewhere(peer, own_summary);
+        self.forget_voter(peer, own_summary);
     }
 
     /// Handles a message from a connected peer.
@@ -295,7 +271,7 @@ impl Node {
             return;
         }
         if let Some(promise) = message.promise_of_sender() {
-            self.note_epoch(promise.epoch);
+            self.raise_max_known_epoch(promise.epoch);
         }
 
         match message {
@@ -335,8 +311,8 @@ impl Node {
             Message::Ack { flow, durable } => self.handle_ack(from, flow, durable),
             Message::Heartbeat { promised, commit_lsn, sequence, acked } => {
                 if self.handle_heartbeat(from, promised, sequence) {
-                    self.note_leader(from, now_ms);
-                    self.note_acks_of_members(promised.epoch, &acked);
+                    self.extend_leader_lease(from, now_ms);
+                    self.record_acks_of_members(promised.epoch, &acked);
                 }
                 self.adopt_commit_lsn(from, commit_lsn);
             }
@@ -344,7 +320,9 @@ impl Node {
             Message::Question { number } => {
                 self.send(from, Message::Answer { number, summary: own_summary.clone() });
             }
-            Message::Answer { number, summary } => self.handle_answer(from, number, &summary),
+            Message::Answer { number, summary } => {
+                self.resolve_suspected_rollback(from, number, &summary)
+            }
             Message::Fenced(promised) => self.handle_fenced(now_ms, promised),
             // Ignored: this node already has a log, or another part handles the message.
             Message::Here { .. }
@@ -365,9 +343,9 @@ impl Node {
     }
 
     /// Records what the members have acknowledged, as the heartbeat of an epoch reports it.
-    fn note_acks_of_members(&mut self, epoch: Epoch, acked: &[(NodeId, SegmentOffset)]) {
+    fn record_acks_of_members(&mut self, epoch: Epoch, acked: &[(NodeId, SegmentOffset)]) {
         for &(member, end) in acked {
-            self.note_acked(member, epoch, end);
+            self.record_ack(member, epoch, end);
         }
         self.check_recovery();
     }
@@ -417,13 +395,14 @@ impl Node {
 
         if promise == self.promised {
             // The candidate has retried its request.
-            self.send_vote(from, own_summary, self.lease_left(now_ms));
+            self.send_vote(from, own_summary, self.remaining_lease(now_ms));
         } else if promise.epoch > self.promised().epoch {
             // From here on the node responds to no heartbeat of an earlier epoch.
-            let leader_lease = self.lease_left(now_ms);
+            let leader_lease = self.remaining_lease(now_ms);
             self.start_promise(promise, PromiseReason::Vote { candidate: from, leader_lease });
         } else if self.promising.is_none() {
-            // The response carries the promise that prevents the requested one.
+            // Reject the request: the response carries the promise that conflicts with the
+            // requested one.
             self.send_vote(from, own_summary, None);
         }
         // Otherwise a promise of this epoch or a later one is still being written. The candidate
@@ -503,9 +482,10 @@ impl Node {
             self.stop_leading();
             self.abort_campaign(Reason::Fenced(promised));
         } else if promised.epoch == own.epoch && promised != own {
-            // The peer cannot follow in this epoch, but in a later one. If the number of members is
-            // even, two nodes can lead the same epoch, but neither can commit. They wait for
-            // different times, so that one of them campaigns first.
+            // The peer has promised this epoch to another node, so it can follow this node only in
+            // a later epoch. If the number of members is even, two nodes can lead the same epoch,
+            // but neither can commit. They wait for different times, so that one of them campaigns
+            // first.
             let members = &self.settings.members.directories;
             let lower_nodes = members.range(..self.settings.node).count() as u64;
             let delay_ms = self.settings.heartbeat_interval_ms * (lower_nodes + 1);
@@ -530,10 +510,11 @@ impl Node {
         }
     }
 
-    pub(super) fn note_epoch(&mut self, epoch: Epoch) {
+    pub(super) fn raise_max_known_epoch(&mut self, epoch: Epoch) {
         self.max_known_epoch = self.max_known_epoch.max(epoch);
     }
 
+    /// Advances `commit_lsn` to `lsn`, which must not be lower.
     pub(super) fn commit(&mut self, lsn: Lsn) {
         assert!(lsn >= self.commit_lsn, "NODE-3: `commit_lsn` never decreases");
         if lsn > self.commit_lsn {
@@ -558,8 +539,8 @@ impl Node {
         self.send(peer, Message::Hello { summary: own_summary.clone(), wants_summary: true });
     }
 
-    /// Sends a message, if the peer is connected. A summary in the message gets the members and
-    /// their history.
+    /// Sends a message, if the peer is connected. If the message contains a summary, fills in the
+    /// current members and their histories.
     pub(super) fn send(&mut self, to: NodeId, mut message: Message) {
         self.assert_may_send(to, &message);
         if let Message::Hello { summary, .. }
@@ -578,6 +559,7 @@ impl Node {
         }
     }
 
+    /// Queues an action for the driver.
     pub(super) fn act(&mut self, action: Action) {
         self.actions.push_back(action);
     }

@@ -1,11 +1,13 @@
 //! The sending end of a replication flow: the pieces in flight to one replica, and what that
 //! replica has acknowledged.
 //!
+//! A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//!
 //! Invariants
 //!
 //! - OUTBOUND-1. At most `window_bytes` are in flight, plus one piece. `handle_sent` asserts it.
-//! - OUTBOUND-2. An acknowledgement counts only if it names the end of a sent piece, with the right
-//!   checksum. This proves that the other log is equal up to there. Test:
+//! - OUTBOUND-2. An acknowledgement counts only if it matches the end of a sent piece, including
+//!   the checksum. This proves that the other log is equal up to there. Test:
 //!   `only_sent_positions_are_acked`.
 
 use std::collections::VecDeque;
@@ -14,9 +16,9 @@ use cairnlog_engine::replica::LogPosition;
 
 use super::action::SentPiece;
 
-/// A replica that refused its last flow gets only this fraction of the window until it has stored
-/// some of it. A full disk refuses about ten flows each second, and a whole window would be
-/// wasted each time.
+/// After a replica has rejected a flow, the window of its next flow is divided by this number until
+/// the replica has stored some data. A replica with a full disk rejects about ten flows per second,
+/// and each would waste a whole window.
 const REFUSED_DIVISOR: u64 = 256;
 
 /// The progress of the reads for a flow.
@@ -39,6 +41,7 @@ pub(super) struct Outbound {
     flow: u64,
     /// Whether the receiver has truncated its log at the start of the flow.
     is_ready: bool,
+    /// The send window: the limit of unacknowledged bytes.
     window_bytes: u64,
     /// Whether the receiver refused its last flow, and has stored nothing since.
     has_refused: bool,
@@ -143,8 +146,8 @@ impl Outbound {
         };
     }
 
-    /// Handles an acknowledgement. Returns false if it names neither the last acknowledged position
-    /// nor the end of a piece in flight.
+    /// Handles an acknowledgement. Returns false if it matches neither the last acknowledged
+    /// position nor the end of a piece in flight.
     pub(super) fn handle_ack(&mut self, durable: LogPosition) -> bool {
         if durable == self.acked {
             return true;

@@ -1,5 +1,11 @@
 //! Sizes of quorums, and the commit rule.
 //!
+//! Terms
+//!
+//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
+//!   the members.
+//! - An *epoch* is what Raft calls a term.
+//!
 //! Invariant QUORUM-1: every commit quorum of a set shares a replica with every vote quorum, and
 //! with every other commit quorum. Test: `quorums_overlap`.
 
@@ -23,9 +29,9 @@ pub const fn vote_quorum(n: usize) -> usize {
 
 /// The position up to which the log is committed, or `None` if that cannot be decided yet.
 ///
-/// It is the farthest position that a commit quorum has on disk, if the batch before it belongs to
-/// the leader's own epoch. A later leader may still replace a batch of an earlier epoch, although a
-/// majority has it (Raft, section 5.4.2).
+/// The result is the highest position that a commit quorum has on disk, if the batch before it
+/// belongs to the leader's own epoch. A later leader may still replace a batch of an earlier epoch,
+/// although a majority has it (Raft, section 5.4.2).
 ///
 /// `durable` contains the acknowledged position of each replica in the set, the leader included.
 /// Replicas without an acknowledgement in this epoch have [`LogPosition::START`].

@@ -1,12 +1,22 @@
 //! Decides which change of the members a leader should make next. `failover` requests the epoch
 //! for the change from the register, and `election` campaigns for it.
+//!
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
+//!   the members.
 
 use std::collections::BTreeMap;
 
 use super::leader::Leader;
 use super::members::MembershipChange;
-use super::node::{Node, Peer, Role};
+use super::node::{Node, Role};
 use super::node_id::NodeId;
+use super::peer::Peer;
 use super::quorum::{commit_quorum, vote_quorum};
 
 impl Node {
@@ -21,8 +31,9 @@ impl Node {
     /// The directories of the next set, if the members should change. Each call proposes one
     /// change, for one of these reasons:
     ///
-    /// - A member returned with a new directory, or with an older copy of its own.
-    /// - This leader continued alone, and the other one of two replicas is back.
+    /// - A member returned with a new directory, or with a directory that was restored from an
+    ///   older copy.
+    /// - In a cluster of two, this leader continued alone, and its partner is back.
     /// - An operator adds or removes a node.
     /// - This leader ran alone until its operator configured other nodes.
     ///
@@ -30,11 +41,12 @@ impl Node {
     pub(crate) fn wanted_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let Role::Leader(leader) = &self.role else { return None };
         self.with_admitted_directory(leader)
-            .or_else(|| self.grown_directories())
+            .or_else(|| self.directories_after_growth())
             .or_else(|| self.without_removed_member(leader))
     }
 
-    /// The leader's set with the first directory that has caught up and should count, but does not.
+    /// The leader's set, extended by one directory that has caught up and should become a voter.
+    /// `None` if there is no such directory.
     fn with_admitted_directory(&self, leader: &Leader) -> Option<BTreeMap<NodeId, u128>> {
         let added_node = match leader.requested_change {
             Some(MembershipChange { node, counts: true }) => Some(node),
@@ -83,18 +95,18 @@ impl Node {
         has_quorum.then_some(directories)
     }
 
-    /// A member that returned with another directory, or with an older copy of its own, if that can
-    /// count in a new epoch. Conditions:
+    /// A member that returned with a new or restored directory, and the name under which that
+    /// directory can become a voter in a new epoch. Conditions:
     ///
-    /// - The directory has the start of this epoch, and all records that were committed before it
-    ///   connected.
+    /// - The directory contains the first batch of this epoch, and all records that were committed
+    ///   before it connected.
     /// - Enough members for an election are connected. If the leader needs other votes, a quorum
     ///   has responded to a recent heartbeat.
     /// - No newer set than that of this epoch is known.
     ///
-    /// Records committed since the directory connected are on a commit quorum without the old
-    /// directory.
-    pub(super) fn replaced_directory(&self, now_ms: u64) -> Option<(NodeId, u128)> {
+    /// The directory need not have the records that were committed after it connected: the old
+    /// directory did not help to commit those, so the other members already form their quorum.
+    pub(super) fn directory_to_admit(&self, now_ms: u64) -> Option<(NodeId, u128)> {
         let Role::Leader(leader) = &self.role else { return None };
         if !self.may_win_election(leader, now_ms)
             || self.settings.members.since > leader.members.since
@@ -116,7 +128,8 @@ impl Node {
         None
     }
 
-    /// Whether this leader can expect a vote quorum. Without one, it would step down in vain.
+    /// Whether this leader can expect a vote quorum. A campaign ends the current epoch, so a leader
+    /// without that quorum would step down for nothing.
     fn may_win_election(&self, leader: &Leader, now_ms: u64) -> bool {
         let needed = vote_quorum(leader.members.len());
         if needed == 1 {
@@ -132,8 +145,8 @@ impl Node {
     }
 
     /// The directory of a peer that has all records which were committed two heartbeats ago.
-    /// Requiring the newest ones would exclude every peer while clients append. Older ones are
-    /// enough, because the earlier sets vote too.
+    /// Requiring the latest commits would exclude every peer while clients append. The older
+    /// commits are enough, because the next election also needs a quorum of the earlier sets.
     pub(super) fn caught_up_directory(&self, node: NodeId) -> Option<u128> {
         let Role::Leader(leader) = &self.role else { return None };
         let peer = self.peers.get(&node)?;

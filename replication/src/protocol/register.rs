@@ -1,11 +1,20 @@
 //! The content of the register: which node leads which epoch, and the sets that must vote.
 //! `coordination` stores it.
 //!
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A leader marks its epoch as *active* in the register once it has committed a batch.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
+//!
 //! Invariants
 //!
 //! - REGISTER-1. Every set that may have committed records since the last active epoch must vote
 //!   for the next epoch. Test: `every_set_since_the_last_active_epoch_must_vote`.
-//! - REGISTER-2. Only a member of the newest set gets epochs or names another set. So of two
+//! - REGISTER-2. Only a member of the newest set can get an epoch or change the members. So of two
 //!   disconnected replicas, only one continues. Test: `a_removed_member_changes_nothing`.
 //! - REGISTER-3. An older copy of the register, or a wrong one, does not restore old members: the
 //!   newer set of the requesting node wins. Test: `a_newer_set_replaces_that_of_the_register`.
@@ -37,10 +46,11 @@ pub struct Register {
 }
 
 impl Register {
-    /// The new content when a process requests an epoch. The request is denied if the process is
-    /// not a member, or if the register has granted a later epoch than it knows. In the second
-    /// case, a process that insists still gets an epoch. Exception: it wants to change the members,
-    /// and another process got the later epoch.
+    /// The new content when a process requests an epoch. The request is denied in two cases:
+    ///
+    /// - The process is not a member of the newest set.
+    /// - The register has granted a later epoch than the process knows. `request.insists` overrides
+    ///   this, unless the request changes the members and the later epoch went to another process.
     ///
     /// # Errors
     /// The response for the requester if the register does not change.
@@ -70,7 +80,7 @@ impl Register {
         }
     }
 
-    /// The new content when the next epoch is granted.
+    /// The new content if the next epoch is granted, without the checks of [`Register::claimed`].
     pub(crate) fn taken(
         &self,
         lineage_id: u128,
@@ -82,6 +92,7 @@ impl Register {
         if sets.members.is_empty() {
             sets.members = request.members.clone();
         }
+        // The leader of an active epoch has every record that the earlier sets committed.
         if self.is_active {
             sets.earlier.clear();
         }

@@ -2,21 +2,30 @@
 //! forgotten promises and acknowledged records, so it no longer counts: its node becomes a learner.
 //! When it has all records again, a new set readmits it, like a new directory.
 //!
-//! Every node remembers what each member's directory had, and the nodes exchange these histories
-//! in their summaries. If a summary shows less, it may have been overtaken by newer reports of
-//! other nodes.
-//! So the node requests the summary again, ignores the member's acknowledgements and
-//! votes meanwhile, and decides by the response.
+//! Terms
+//!
+//! - A *directory* is a replica's data directory, identified by a random id, its *incarnation*.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//!
+//! Every node keeps a *history* of each member's directory: how often it was started, and what it
+//! has promised and acknowledged. The nodes exchange these histories in their summaries. A summary
+//! that shows less than the history may merely be stale, overtaken by newer reports from other
+//! nodes. So the node requests a fresh summary, ignores the member's acknowledgements and votes
+//! meanwhile, and decides when the response arrives.
 //!
 //! A replica may have fewer records than it acknowledged if it has promised a later epoch since:
 //! the leader of that epoch may have truncated its log.
 //!
-//! A rollback that no remaining node can recognize is one of the failures that a quorum survives. A
-//! second failure at the same time is too much for three replicas.
+//! A rollback that no remaining node can detect is equivalent to the failure of one replica. Three
+//! replicas survive that, but not a second failure at the same time.
 //!
-//! Too few members may be left that count, for example after all were restored. These continue
-//! together with the older copies. All directories must be connected and vote, so that the most
-//! complete log wins.
+//! If too few voters remain, for example because all directories were restored, the cluster
+//! continues with the restored copies. All directories must then be connected and vote, so that the
+//! most complete log wins.
 //!
 //! Invariants
 //!
@@ -29,8 +38,8 @@
 //! - ROLLBACK-3. Older copies vote only if all directories do, and if no member is known to have
 //!   acknowledged more than one of them has. Test: `k3_restored_members_continue_together`.
 //!
-//! A crash forgets what the node learned in the last [`STORE_INTERVAL_MS`], except starts of
-//! members.
+//! A crash forgets what the node learned in the last [`STORE_INTERVAL_MS`], except for restarts of
+//! members, which are stored at once.
 
 use std::collections::BTreeMap;
 
@@ -76,7 +85,8 @@ pub struct ClusterState {
 }
 
 impl MemberHistory {
-    /// Whether a directory with this summary has forgotten something.
+    /// Whether this history contains a start, a promise or acknowledged records that the summary
+    /// lacks.
     fn exceeds(&self, summary: &Summary) -> bool {
         let forgot_start = summary.start_counter < self.start_counter;
         // Two processes started from the same counter, so one of them used an older copy.
@@ -84,7 +94,8 @@ impl MemberHistory {
             && self.nonce != 0
             && summary.nonce != self.nonce;
         let forgot_promise = summary.promised.epoch < self.promised;
-        // A directory that reports its loss itself recovers as a follower.
+        // A replica that reports its own data loss was not rolled back: `data_loss` handles that
+        // case.
         let forgot_records = summary.missing.is_none()
             && summary.promised.epoch == self.acked_epoch
             && SegmentOffset::of(&summary.end) < self.acked;
@@ -105,10 +116,10 @@ impl MemberHistory {
             self.nonce = reported.nonce;
         }
         self.promised = self.promised.max(reported.promised);
-        self.note_acked(reported.acked_epoch, reported.acked);
+        self.record_ack(reported.acked_epoch, reported.acked);
     }
 
-    fn note_acked(&mut self, epoch: Epoch, end: SegmentOffset) {
+    fn record_ack(&mut self, epoch: Epoch, end: SegmentOffset) {
         self.promised = self.promised.max(epoch);
         if (epoch, end) > (self.acked_epoch, self.acked) {
             self.acked_epoch = epoch;
@@ -138,7 +149,7 @@ pub(super) struct SuspectedRollback {
     /// The number of the [`Message::Question`].
     number: u64,
     /// What was known of the peer's directory when the request was sent. The response is newer than
-    /// all of that.
+    /// this history, so it cannot be stale.
     history: MemberHistory,
 }
 
@@ -149,7 +160,7 @@ impl Node {
             return;
         }
         self.merge_members(&summary.members);
-        if !self.is_member_with(from, summary) {
+        if !self.is_voting_directory(from, summary) {
             return;
         }
         self.merge_history(summary);
@@ -157,20 +168,20 @@ impl Node {
         if history.exceeds(summary) {
             self.suspect_rollback(from, history);
         } else if !self.is_suspected(from) {
-            self.note_summary(from, summary);
+            self.update_history(from, summary);
         }
     }
 
-    fn note_summary(&mut self, node: NodeId, summary: &Summary) {
+    fn update_history(&mut self, node: NodeId, summary: &Summary) {
         let history = self.histories.entry(node).or_default();
         let previous = *history;
         history.update(summary);
         self.schedule_store(node, previous);
     }
 
-    /// Schedules storing the history of a member if it has changed. A start is stored at once.
-    /// Otherwise a copy of this directory might mistake an older copy of the member's directory
-    /// for the newest.
+    /// Schedules storing the history of a member if it has changed. A restart of the member is
+    /// stored at once. Otherwise a backup of this directory might lack the restart, and a node
+    /// restored from it would not detect a rollback of that member.
     fn schedule_store(&mut self, node: NodeId, previous: MemberHistory) {
         let history = self.histories.get(&node).copied().unwrap_or_default();
         self.store_schedule.changed |= previous != history;
@@ -193,13 +204,18 @@ impl Node {
         self.peers.get(&node).is_some_and(|peer| peer.suspicion.is_some())
     }
 
-    /// Decides on a suspected rollback, by the summary that the peer has sent again.
-    pub(super) fn handle_answer(&mut self, from: NodeId, number: u64, summary: &Summary) {
+    /// Confirms or clears a suspected rollback, using the fresh summary that the peer has sent.
+    pub(super) fn resolve_suspected_rollback(
+        &mut self,
+        from: NodeId,
+        number: u64,
+        summary: &Summary,
+    ) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let Some(suspicion) = peer.suspicion.take_if(|suspicion| suspicion.number == number) else {
             return;
         };
-        if !self.is_member_with(from, summary) {
+        if !self.is_voting_directory(from, summary) {
             return;
         }
 
@@ -207,14 +223,14 @@ impl Node {
             self.act(Action::Notice(Notice::RolledBack(from)));
             self.exclude(from);
             assert!(
-                !self.is_member_with(from, summary),
+                !self.is_voting_directory(from, summary),
                 "ROLLBACK-1: an older copy does not count"
             );
             return;
         }
 
         // The peer counts again, so its vote or its acknowledgements may be the missing ones.
-        self.note_summary(from, summary);
+        self.update_history(from, summary);
         match &self.role {
             Role::Candidate(candidate) if candidate.is_collecting_votes() => {
                 self.send(from, Message::RequestVote(candidate.promise));
@@ -224,20 +240,20 @@ impl Node {
     }
 
     /// A member has acknowledged records of an epoch's leader.
-    pub(super) fn note_acked(&mut self, node: NodeId, epoch: Epoch, end: SegmentOffset) {
+    pub(super) fn record_ack(&mut self, node: NodeId, epoch: Epoch, end: SegmentOffset) {
         // Reports from epochs before this set may concern other directories.
-        if !self.has_history(node) || epoch < self.settings.members.since {
+        if !self.tracks_history_of(node) || epoch < self.settings.members.since {
             return;
         }
         let history = self.histories.entry(node).or_default();
         let previous = *history;
-        history.note_acked(epoch, end);
+        history.record_ack(epoch, end);
         self.store_schedule.changed |= previous != *history;
     }
 
     /// Whether to remember the history of a node: it must be a member whose directory has lost
     /// nothing.
-    fn has_history(&self, node: NodeId) -> bool {
+    fn tracks_history_of(&self, node: NodeId) -> bool {
         let members = &self.settings.members;
         members.directories.contains_key(&node) && !members.lost.contains(&node)
     }
@@ -246,12 +262,13 @@ impl Node {
     fn merge_members(&mut self, reported: &Members) {
         let previous = self.settings.members.clone();
         if self.settings.members.merge(reported) {
-            self.note_epoch(reported.since);
+            self.raise_max_known_epoch(reported.since);
             self.handle_new_members(&previous);
         }
     }
 
-    /// Reacts to a new set of members.
+    /// Applies a change of `settings.members`: drops stale histories, steps down if this node no
+    /// longer counts, and stores and broadcasts the new set.
     pub(super) fn handle_new_members(&mut self, previous: &Members) {
         let current = self.settings.members.clone();
         // The history of a directory says nothing about its successor.
@@ -266,11 +283,11 @@ impl Node {
             self.stop_leading();
             self.abort_campaign(Reason::NoMember);
         }
-        self.announce();
+        self.save_and_broadcast_members();
     }
 
-    /// Sends a summary to all peers, after the members are stored.
-    pub(super) fn announce(&mut self) {
+    /// Stores the members, and schedules a summary to all peers for when the write has finished.
+    pub(super) fn save_and_broadcast_members(&mut self) {
         self.store_schedule.broadcast_due = true;
         self.save_cluster_state();
     }
@@ -281,7 +298,7 @@ impl Node {
             // The peer may know another directory of that node.
             let is_same_directory = self.settings.members.directories.get(&node)
                 == summary.members.directories.get(&node);
-            if node == self.settings.node || !is_same_directory || !self.has_history(node) {
+            if node == self.settings.node || !is_same_directory || !self.tracks_history_of(node) {
                 continue;
             }
 
@@ -297,7 +314,7 @@ impl Node {
     pub(super) fn restored_directories(&self) -> Option<BTreeMap<NodeId, u128>> {
         let members = &self.settings.members;
         let has_quorum = members.counting().count() >= commit_quorum(members.len());
-        // One of two replicas needs no other vote.
+        // In a cluster of two, one vote is enough to elect a leader.
         if has_quorum || members.len() == 2 || !self.is_member() {
             return None;
         }
@@ -348,7 +365,7 @@ impl Node {
         }
     }
 
-    pub(super) fn store_when_due(&mut self, now_ms: u64) {
+    pub(super) fn save_history_if_due(&mut self, now_ms: u64) {
         if self.store_due_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             self.store_schedule.last_ms = now_ms;
             self.save_cluster_state();
@@ -358,7 +375,11 @@ impl Node {
     /// When the history should be stored; `None` if it has not changed.
     pub(super) fn store_due_ms(&self) -> Option<u64> {
         let StoreSchedule { changed, is_urgent, last_ms, .. } = self.store_schedule;
-        changed.then_some(if is_urgent { last_ms } else { last_ms + STORE_INTERVAL_MS })
+        if !changed {
+            return None;
+        }
+        // `last_ms` is in the past, so an urgent write is due at once.
+        Some(if is_urgent { last_ms } else { last_ms + STORE_INTERVAL_MS })
     }
 }
 

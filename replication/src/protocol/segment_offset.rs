@@ -1,4 +1,4 @@
-//! A point in the log, named by its segment and offset alone.
+//! A point in the log, identified by its segment and offset alone.
 
 use cairnlog_engine::replica::LogPosition;
 
@@ -6,8 +6,8 @@ use crate::layout::layout;
 
 layout! {
     /// A segment, and an offset in it. All replicas have the same batch at the same offset, so
-    /// these values order the logs of one leader. Unlike a [`LogPosition`], the value says nothing
-    /// about the content of the log.
+    /// comparing these values shows which copy of one leader's log is longer. Unlike a
+    /// [`LogPosition`], the value says nothing about the content of the log.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
     pub struct SegmentOffset {
         /// The number of the segment.

@@ -1,9 +1,19 @@
 //! Installs a checkpoint on a replica that needs records which the sender has trimmed.
 //!
+//! Terms
+//!
+//! - A *checkpoint* is a snapshot of the state that the log's records produce.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//!
 //! A leader, or the voter from which a candidate fetches, offers the start of its log and its
-//! newest checkpoint. The receiver requests the checkpoint in chunks. Its old log and state stay
-//! until it has the whole checkpoint. Then its log starts at the offered position.
-//! `Replica::begin_anew` refuses to drop records that the sender's log contains.
+//! newest checkpoint. The receiver requests the checkpoint in chunks. It keeps its old log and
+//! state until the checkpoint is complete. Then its log *starts anew*: an empty log that begins at
+//! the offered position replaces the old one. `Replica::begin_anew` refuses to drop records that
+//! the sender's log contains.
 //!
 //! Invariants
 //!
@@ -59,7 +69,7 @@ layout! {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct IncomingCheckpoint {
     offer: Offer,
-    /// Where this log diverges from the sender's, if that is known.
+    /// The end of the prefix that this log shares with the sender's log, if that is known.
     kept: Option<SegmentOffset>,
     /// The offset after the last chunk that was given to the disk.
     offset: u64,
@@ -68,9 +78,8 @@ pub(super) struct IncomingCheckpoint {
 }
 
 impl Node {
-    /// Result of [`Lookup::Checkpoint`]. `offer` is `None` if the log still has its first
-    /// record, or there is no checkpoint yet. `own_summary` contains all epochs of the log, not
-    /// only the newest.
+    /// Result of [`Lookup::Checkpoint`]. `offer` is `None` if the log was never trimmed, or there
+    /// is no checkpoint yet. `own_summary` contains all epochs of the log, not only the newest.
     pub fn handle_checkpoint_found(
         &mut self,
         peer: NodeId,
@@ -85,7 +94,8 @@ impl Node {
             return;
         }
 
-        // The peer missed more epochs than a summary contains.
+        // If the peer only missed more epochs than a summary lists, the full list of epochs shows
+        // where the logs diverge, and the peer needs no checkpoint (SNAPSHOT-4).
         if let Some(at) = self.older_divergence(peer, &lookup, own_summary) {
             self.look_up_position(peer, FlowLookup { at, until: None, ..lookup });
             return;
@@ -107,7 +117,8 @@ impl Node {
         self.send(peer, Message::InstallSnapshot { flow: number, promised, offer });
     }
 
-    /// Where a peer's log diverges, if only the older epochs of this log show it.
+    /// Where a follower's log diverges, if the first comparison found no common position but the
+    /// full list of epochs in `own_summary` does.
     fn older_divergence(
         &self,
         peer: NodeId,
@@ -149,8 +160,8 @@ impl Node {
         if !self.accepts_flow(from, promised) {
             return;
         }
-        // The divergence follows only from a summary that the peer sent after it made the same
-        // promise.
+        // Use the sender's summary only if it carries the promise of this flow. The sender's log
+        // may have been truncated since an older summary.
         let sender_summary = match &self.role {
             Role::Candidate(candidate) => candidate.vote_of(from),
             _ => self.summary_of(from),
@@ -165,6 +176,7 @@ impl Node {
         if offer.state_bytes > 0 {
             self.send(from, Message::RequestChunk { flow, offset: 0 });
         } else {
+            // An empty checkpoint has no chunks to request, but must still be created on disk.
             self.write_chunk(Vec::new());
         }
     }
@@ -185,6 +197,7 @@ impl Node {
         }
     }
 
+    /// Passes the next chunk of the incoming checkpoint to the driver.
     fn write_chunk(&mut self, bytes: Vec<u8>) {
         let number = self.next_number();
         let Some(inbound) = &mut self.inbound else { return };
@@ -215,7 +228,7 @@ impl Node {
             return;
         }
         if let Role::Candidate(candidate) = &mut self.role {
-            candidate.note_progress();
+            candidate.record_progress();
         }
         if incoming.offset < incoming.offer.state_bytes {
             self.send(from, Message::RequestChunk { flow, offset: incoming.offset });

@@ -1,5 +1,13 @@
-//! The timeouts of `failover`. They follow from the configured heartbeat and round trip, and back
-//! off while heartbeats and responses arrive late.
+//! The timeouts of `failover`. They are derived from the configured heartbeat interval and
+//! round-trip time, and back off while heartbeats and responses arrive late.
+//!
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A *promise* is a vote stored on disk: it binds an epoch to one leader, and fences off all
+//!   earlier epochs.
+//! - A *handover* is a transfer of leadership.
 //!
 //! Only liveness depends on them. The length of a lease never changes.
 //!
@@ -19,8 +27,9 @@ use cairnlog_engine::answers::Epoch;
 use super::delays::Delays;
 use super::message::Message;
 
-/// How long to wait for the register at first: this time, or this many round trips.
+/// The minimum timeout of a request to the register.
 const REGISTER_MS_MIN: u64 = 2000;
+/// The timeout of a request to the register is also at least this many round trips.
 const REGISTER_ROUND_TRIPS: u64 = 10;
 /// The wait for the register doubles after each timeout, at most this many times.
 const REGISTER_DOUBLINGS_MAX: u32 = 3;
@@ -48,7 +57,7 @@ struct ReceivedHeartbeat {
 #[derive(Clone, Copy, Debug)]
 struct Leadership {
     epoch: Epoch,
-    /// When the last heartbeat was sent to which a quorum responded.
+    /// The send time of the last heartbeat that a quorum acknowledged.
     heard_ms: u64,
 }
 
@@ -82,7 +91,7 @@ impl Timeouts {
         self.delays.expire(now_ms);
     }
 
-    pub(super) fn note_prevote_sent(&mut self, number: u64, now_ms: u64) {
+    pub(super) fn record_prevote_sent(&mut self, number: u64, now_ms: u64) {
         if self.prevotes.len() == PREVOTES_KEPT {
             self.prevotes.pop_front();
         }
@@ -90,13 +99,14 @@ impl Timeouts {
     }
 
     /// This node leads `epoch`, and a quorum has responded to its heartbeat of `heard_ms`.
-    pub(super) fn note_leading(&mut self, epoch: Epoch, heard_ms: u64) {
+    pub(super) fn record_leadership(&mut self, epoch: Epoch, heard_ms: u64) {
         self.leadership = Some(Leadership { epoch, heard_ms });
     }
 
-    /// Measures whether a message is late by the timeouts without backoff. So the backoff lasts as
-    /// long as it is needed.
-    pub(super) fn note_message(&mut self, message: &Message, now_ms: u64) {
+    /// Records the delay of a message that is late. Lateness is judged by the timeouts without
+    /// backoff. Otherwise the backoff would hide the delays that caused it, and would expire while
+    /// it is still needed.
+    pub(super) fn measure_lateness(&mut self, message: &Message, now_ms: u64) {
         match message {
             Message::PreVoteAnswer { number, .. } => {
                 if let Some(prevote) = self.prevotes.iter().find(|sent| sent.number == *number)
@@ -107,13 +117,13 @@ impl Timeouts {
             }
             Message::Heartbeat { promised, sequence, .. } => {
                 let epoch = promised.epoch;
-                self.note_heartbeat(ReceivedHeartbeat {
+                self.measure_heartbeat_gap(ReceivedHeartbeat {
                     epoch,
                     sequence: *sequence,
                     received_ms: now_ms,
                 });
             }
-            // The response also counts if this node has stepped down meanwhile.
+            // A late response is recorded even if this node has stepped down meanwhile.
             Message::Heard { epoch, .. } => {
                 if let Some(led) = self.leadership.filter(|led| led.epoch == *epoch)
                     && now_ms > led.heard_ms + 2 * self.lease_ms + self.configured_round_trip_ms
@@ -125,7 +135,7 @@ impl Timeouts {
         }
     }
 
-    fn note_heartbeat(&mut self, heartbeat: ReceivedHeartbeat) {
+    fn measure_heartbeat_gap(&mut self, heartbeat: ReceivedHeartbeat) {
         let Some(previous) = self.heartbeat.replace(heartbeat) else { return };
         // TIMEOUTS-2: a gap in the sequence numbers is a loss, not a delay.
         let is_next = heartbeat.epoch == previous.epoch
@@ -135,7 +145,7 @@ impl Timeouts {
         }
     }
 
-    pub(super) fn note_register_timeout(&mut self) {
+    pub(super) fn double_register_timeout(&mut self) {
         self.register_timeouts = (self.register_timeouts + 1).min(REGISTER_DOUBLINGS_MAX);
     }
 
@@ -169,6 +179,7 @@ impl Timeouts {
     pub(super) fn lead_time_ms(&self, failed_promises: u32) -> u64 {
         let first_ms = self.lead_time_ms_for(self.round_trip_ms());
         let backed_off_ms = first_ms.saturating_mul(1 << failed_promises).min(BACKOFF_MS_MAX);
+        // The limit of the backoff must not shorten the time that a slow network needs anyway.
         backed_off_ms.max(self.lead_time_ms_for(self.configured_round_trip_ms))
     }
 
@@ -188,6 +199,7 @@ impl Timeouts {
     pub(super) fn register_ms(&self) -> u64 {
         let backed_off_ms =
             register_ms_for(self.round_trip_ms()).saturating_mul(1 << self.register_timeouts);
+        // The limit of the backoff must not shorten the time that a slow network needs anyway.
         backed_off_ms.min(BACKOFF_MS_MAX).max(register_ms_for(self.configured_round_trip_ms))
     }
 }

@@ -1,4 +1,14 @@
 //! Read access to the state of a node, for other modules.
+//!
+//! Terms
+//!
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
+//! - A *commit quorum* is a majority. A *vote quorum*, which elects a leader, is at least half of
+//!   the members.
+//! - A *summary* is a replica's report of its identity, its vote, and the epochs and end of its
+//!   log.
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +35,7 @@ pub enum RoleKind {
     Learner,
     /// It campaigns to lead.
     Candidate,
-    /// It votes on the leader and stores no log.
+    /// It takes part in choosing the leader, but stores no log.
     Witness,
 }
 
@@ -86,7 +96,8 @@ impl Node {
         }
     }
 
-    /// Whether [`Node::handle_durable`] needs a new summary.
+    /// Whether [`Node::handle_durable`] needs an up-to-date summary of this log. Otherwise the
+    /// caller may pass an older one.
     pub(crate) fn needs_summary(&self) -> bool {
         matches!(self.role, Role::Candidate(_)) || self.peers.values().any(|peer| peer.is_delayed)
     }
@@ -97,8 +108,9 @@ impl Node {
         matches!(self.role, Role::Leader(_))
     }
 
-    /// The first LSN of the leader's log, as the leader reported it last. A follower keeps what its
-    /// leader keeps. [`Lsn::NONE`] if that LSN is unknown, and [`Lsn::MAX`] on a leader.
+    /// The first LSN of the leader's log, as the leader reported it last. A follower uses it to
+    /// retain the same records as its leader. [`Lsn::NONE`] if that LSN is unknown, and
+    /// [`Lsn::MAX`] on a leader.
     pub(crate) fn first_lsn_of_leader(&self) -> Lsn {
         if self.leads() {
             return Lsn::MAX;
@@ -118,7 +130,7 @@ impl Node {
 
     /// The present leader and its epoch. `None` if no leader is known, or this node has promised a
     /// later epoch to another node.
-    pub(crate) fn led(&self) -> Option<(Epoch, NodeId)> {
+    pub(crate) fn epoch_and_leader(&self) -> Option<(Epoch, NodeId)> {
         let promised = self.promised();
         let leader = self.leader()?;
         (leader.get() == promised.leader.node).then_some((promised.epoch, leader))
@@ -159,10 +171,11 @@ impl Node {
         self.is_made() && count >= vote_quorum(self.settings.members.len())
     }
 
-    /// Whether this many votes elect a leader, and enough members are connected to commit records.
-    /// Members with data loss or a new directory are included, because a leader restores them. Of
-    /// two replicas, one may continue alone.
-    pub(crate) fn is_working_quorum(&self, count: usize) -> bool {
+    /// Whether `count` votes elect a leader, and enough members are connected for that leader to
+    /// commit records. Connected members with data loss or a new directory are included, because a
+    /// leader restores them. In a cluster of two the second condition does not apply, because one
+    /// replica may continue alone.
+    pub(crate) fn can_elect_and_commit(&self, count: usize) -> bool {
         let members = &self.settings.members;
         let connected = self.peers.keys().filter(|node| members.directories.contains_key(node));
         let may_commit = 1 + connected.count() >= commit_quorum(members.len());

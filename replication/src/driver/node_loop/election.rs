@@ -1,4 +1,12 @@
-//! What the loop does for elections: campaigns, and responds to operators who promote this node.
+//! Carries out the election tasks of `protocol::failover`, and responds to operators who promote
+//! this node.
+//!
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A *handover* is a transfer of leadership.
+//! - Without a register, elections are *manual*: an operator promotes a node to leader.
 
 use std::time::Duration;
 
@@ -12,7 +20,7 @@ use crate::protocol::message::Message;
 use crate::protocol::view::RoleKind;
 
 impl NodeLoop {
-    /// Campaigns or steps down, if it is time to.
+    /// Lets the failover check the node, and carries out the resulting tasks.
     pub(super) fn run_election(&mut self) {
         let now_ms = self.now_ms;
         if let Some(register) = &mut self.outputs.register {
@@ -26,7 +34,8 @@ impl NodeLoop {
         while let Some(task) = self.failover.poll_task() {
             match task {
                 ElectionTask::Send(to, message) => {
-                    // A handover before an orderly stop needs no attention of an operator.
+                    // Only a handover because of a full or slow disk is reported. One before an
+                    // orderly stop is expected.
                     if message == Message::HandOver && !is_stopping {
                         self.watcher.handle_handover(to, now_ms);
                     }
@@ -47,8 +56,9 @@ impl NodeLoop {
             }
         }
 
+        // Without a register, the leader itself starts the epoch that admits a member's new disk.
         if self.outputs.register.is_none() {
-            self.node.campaign_with_replaced(now_ms);
+            self.node.campaign_to_admit_directory(now_ms);
         }
     }
 
@@ -62,21 +72,22 @@ impl NodeLoop {
         }
     }
 
-    /// Campaigns for an operator who waits for the outcome.
+    /// Starts a campaign at an operator's request. `response` receives the outcome.
     pub(super) fn campaign(&mut self, response: oneshot::Sender<Result<Epoch, String>>) {
         self.promotion = Some(response);
         self.failover.campaign(self.now_ms, &self.node);
+        // Start a manual campaign now, so that the role below shows whether it has started.
         if self.failover.manual.is_some() && self.node.role() == RoleKind::Follower {
             self.run_election();
         }
         // While a campaign or a request to the register is in progress, the operator waits.
         if self.node.role() != RoleKind::Candidate && !self.failover.is_acquiring_epoch() {
             let led = self.node.led_epoch();
-            self.finish_promotion(led.ok_or_else(|| self.why_it_cannot_lead()));
+            self.finish_promotion(led.ok_or_else(|| self.explain_ineligibility()));
         }
     }
 
-    fn why_it_cannot_lead(&self) -> String {
+    fn explain_ineligibility(&self) -> String {
         if let Some(conflict) = self.node.lineage_conflict() {
             return conflict.to_string();
         }
@@ -88,6 +99,7 @@ impl NodeLoop {
         text.to_owned()
     }
 
+    /// Sends the outcome of a promotion to the operator who waits for it, if any.
     pub(super) fn finish_promotion(&mut self, response: Result<Epoch, String>) {
         if let Some(promotion) = self.promotion.take() {
             // The send fails only if the operator no longer waits.

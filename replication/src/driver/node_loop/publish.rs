@@ -1,4 +1,7 @@
-//! Publishes the progress and the status of the node, and emits its events.
+//! Publishes the progress and the status of the node, emits its events, and tells the log which
+//! records to retain. The *watcher* derives the events for operators from changes of the status.
+//!
+//! A *lineage* is one history of a log; an operator starts a new one to recover from a disaster.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +45,7 @@ impl NodeLoop {
         match notice {
             Notice::Leads(epoch) => self.finish_promotion(Ok(epoch)),
             Notice::DidNotLead(epoch, reason) => {
-                let reason = self.watcher.text_of(reason);
+                let reason = self.watcher.explain_failure(reason);
                 self.finish_promotion(Err(format!("epoch {epoch}: {reason}")));
             }
             _ => {}
@@ -51,28 +54,28 @@ impl NodeLoop {
         self.status_due_ms = 0;
     }
 
-    /// Publishes how far the log is durable and committed, for which appends wait. The status
-    /// follows if it is due.
+    /// Publishes how far the log is durable and committed, which acknowledges waiting appends. Also
+    /// publishes the status, if that is due.
     pub(super) fn publish(&mut self, now_ms: u64) {
         let is_due = now_ms >= self.status_due_ms;
-        self.is_status_late = !is_due;
+        self.is_status_stale = !is_due;
         if is_due {
             self.status_due_ms = now_ms + STATUS_INTERVAL_MS;
-            self.note_followers();
+            self.update_retention_and_followers();
         }
         let commit_lsn = self.node.commit_lsn();
         let progress =
             self.status_source.ack_progress(&self.node, self.durable, commit_lsn, now_ms);
         publish_if_changed(&self.ack_progress, progress);
-        publish_if_changed(&self.leaders, self.node.led());
+        publish_if_changed(&self.leaders, self.node.epoch_and_leader());
 
         if is_due {
             self.publish_status(now_ms);
         }
     }
 
-    /// Makes the log keep the records that the followers and the backup still need, up to this
-    /// size.
+    /// Makes the log retain the records that the followers and the backup still need, up to
+    /// `bytes_max`.
     pub(crate) fn retain(&mut self, bytes_max: u64) {
         self.retain_for_followers_bytes = bytes_max;
         let needed = self.node.needed_segment().min(self.storage.backup_segment());
@@ -80,22 +83,24 @@ impl NodeLoop {
         self.storage.replica().retain_dead_from(self.node.first_lsn_of_leader());
     }
 
-    /// Notes which records the followers and the backup still need, and which configured nodes do
-    /// not count.
-    fn note_followers(&mut self) {
+    /// Updates what the log retains for the followers and the backup, sends a new start of the log
+    /// to the followers, and records which configured nodes are not voters yet.
+    fn update_retention_and_followers(&mut self) {
         self.retain(self.retain_for_followers_bytes);
         let replica = self.storage.replica();
         let first_lsn = replica.log().first_lsn();
         if self.node.leads() && replica.log().has_streams() && first_lsn != self.announced_first_lsn
         {
-            // The followers drop dead records after their leader.
+            // A follower deletes dead records (those that no stream needs any more) only after its
+            // leader has, so it must learn where the leader's log starts now.
             self.announced_first_lsn = first_lsn;
             self.node.broadcast_summary(&self.storage.summary());
         }
         let front = SegmentOffset::of(&replica.front_place());
-        self.status_source.note_retained(&self.node, replica.first_segment(), front);
+        self.status_source.update_retained(&self.node, replica.first_segment(), front);
         let awaited = self.node.awaited_members();
-        // An operator who continued with one survivor wants its quorum to be one disk.
+        // If an operator forced this node to continue as the only survivor of a cluster, its own
+        // disk is the intended quorum, so it does not wait for the other configured nodes.
         let is_survivor = !awaited.is_empty() && self.node.lineages.has_given_up();
         self.status_source.awaited = if is_survivor { BTreeSet::new() } else { awaited };
     }
@@ -116,7 +121,8 @@ impl NodeLoop {
         status.election_failure = self.watcher.election_failure().map(str::to_owned);
         status.refused = self.watcher.refused().map(str::to_owned);
         self.watch(&status, end, now_ms);
-        // The status is published before the events, because the reader of an event may request it.
+        // The status is published before the events, so that a subscriber that reacts to an event
+        // sees a status that is at least as new.
         *self.status.lock() = status;
         while let Some(report) = self.watcher.poll_report() {
             match report {
@@ -133,7 +139,7 @@ impl NodeLoop {
             self.watcher.handle_discarded(&discarded);
         }
         self.watch_log(end, now_ms);
-        if self.watcher.is_damage_check_due(now_ms) {
+        if self.watcher.poll_damage_check(now_ms) {
             let replica = self.storage.replica();
             let units_mended = replica.log().stats().units_mended;
             self.watcher.handle_damaged(&replica.damaged_segments(), units_mended);

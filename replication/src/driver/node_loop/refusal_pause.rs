@@ -1,8 +1,11 @@
 //! Delays refusals of a leader's flow while this node's log cannot accept records, for example
 //! because its disk is full.
 //!
-//! The leader sends the same data again as soon as it learns of the refusal. Until then it sends
-//! no more than its window.
+//! A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//!
+//! A *refusal* is the message by which a follower rejects a flow. The leader resends the same data
+//! as soon as it receives one, so immediate refusals would cause a busy loop. While the refusal is
+//! held back, the leader sends no more than its send window.
 //!
 //! Invariants
 //!
@@ -19,8 +22,10 @@ use cairnlog_engine::replica::LogPosition;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
+/// The delay of the first repeated refusal.
 const PAUSE_MS_MIN: u64 = 100;
 
+/// The limit of the delay, which doubles with each further refusal.
 const PAUSE_MS_MAX: u64 = 60_000;
 
 /// A refusal, and the connection to which it belongs.
@@ -41,7 +46,7 @@ pub(super) enum FreeSpace {
 /// Holds back one refusal until it is due.
 #[derive(Debug, Default)]
 pub(super) struct RefusalPause {
-    /// The number of refusals since the first one at the same `durable`.
+    /// How often a refusal was repeated while the log stored nothing.
     repeats: u32,
     /// The end of the durable records at the last refusal.
     durable: Option<LogPosition>,
@@ -79,7 +84,7 @@ impl RefusalPause {
         self.waiting.is_some()
     }
 
-    /// The refusal to send now.
+    /// Removes and returns the waiting refusal, if it may be sent now.
     pub(super) fn poll(&mut self, now_ms: u64, free_space: FreeSpace) -> Option<Refusal> {
         let may_send = free_space == FreeSpace::Available || self.repeats == 0;
         if may_send && self.due_ms <= now_ms { self.waiting.take() } else { None }

@@ -1,4 +1,11 @@
-//! What the event loop does while the log refuses records, for example because the disk is full.
+//! What the event loop does while the log refuses records, for example because the disk is full: a
+//! leader starts a handover, and a follower delays its rejection of the leader's flow. The
+//! *watcher*, which reports events to operators, remembers the reason.
+//!
+//! Terms
+//!
+//! - A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//! - A *handover* is a transfer of leadership.
 
 use cairnlog_engine::replica::LogPosition;
 
@@ -8,13 +15,14 @@ use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
 impl NodeLoop {
-    /// Notes whether the log has refused records since the last call.
+    /// If the log has refused records since the last call, reports that to the handover logic and
+    /// to the watcher.
     pub(super) fn check_refused(&mut self, now_ms: u64) {
         let refused = self.storage.take_refused();
         if refused.is_some() {
-            self.failover.handover.note_refused(now_ms, &self.node);
+            self.failover.handover.record_refusal(now_ms, &self.node);
         }
-        self.failover.handover.note_waited_for(self.storage.is_waited_for());
+        self.failover.handover.set_appends_blocked(self.storage.are_appends_blocked());
         if let Some(reason) = refused {
             self.watcher.handle_refused(reason, now_ms);
         }
@@ -34,17 +42,19 @@ impl NodeLoop {
         }
     }
 
-    /// Passes the end of the log to the watcher, which treats progress as the end of a refusal.
+    /// Passes the end of the log to the watcher, which forgets the reason for a refusal when more
+    /// records become durable.
     ///
-    /// Records before the refused ones can become durable after the refusal. If the leader is
-    /// held back, it sends nothing that would be refused again, so the reason has to stay.
+    /// That can be premature: records before the refused ones may become durable after the refusal.
+    /// While this node delays its rejection of the flow, the leader sends nothing new, so no
+    /// further refusal would bring the reason back. In that case this function restores the reason.
     pub(super) fn watch_log(&mut self, end: LogPosition, now_ms: u64) {
-        let holds_back_leader = self.refusal_pause.waiting().is_some_and(|refusal| {
+        let is_delaying_leader = self.refusal_pause.waiting().is_some_and(|refusal| {
             self.node.leader() == Some(refusal.peer)
                 && self.is_current(refusal.peer, refusal.connection)
         });
         let kept_reason =
-            if holds_back_leader { self.watcher.refused().map(str::to_owned) } else { None };
+            if is_delaying_leader { self.watcher.refused().map(str::to_owned) } else { None };
 
         self.watcher.handle_log(self.durable, end, now_ms);
         if let Some(reason) = kept_reason
@@ -54,7 +64,8 @@ impl NodeLoop {
         }
     }
 
-    /// Checks whether a log that refused records can accept them now.
+    /// After a refusal, checks the free space of the log. Sends a delayed rejection that is due,
+    /// and notifies the watcher if there is space again.
     pub(super) fn check_free_space(&mut self, now_ms: u64) {
         if !self.refusal_pause.is_waiting() && self.watcher.refused().is_none() {
             return;

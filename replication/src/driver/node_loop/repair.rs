@@ -1,4 +1,7 @@
-//! Carries out the tasks of `protocol::anti_entropy` for the event loop.
+//! Carries out the tasks of `protocol::anti_entropy` for the event loop. That module compares
+//! sealed segments between replicas, and repairs damaged ones.
+//!
+//! A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
 
 use cairnlog_engine::replica::SealedDigest;
 
@@ -9,7 +12,7 @@ use crate::protocol::anti_entropy::{DIGESTS_MAX, OwnDigest, RepairTask};
 use crate::protocol::message::Message;
 
 impl NodeLoop {
-    /// Runs a task of the anti-entropy. Only jobs need the disk.
+    /// Runs an anti-entropy task. Jobs need disk I/O, so they go to the repair thread.
     pub(super) fn run_task(&mut self, task: RepairTask) -> Result<(), StorageError> {
         let now_ms = self.now_ms;
         let replica = self.storage.replica();
@@ -23,7 +26,7 @@ impl NodeLoop {
                 let compared = self.pair_with_own_digests(first_segment, digests);
                 self.anti_entropy.handle_compared(now_ms, peer, first_segment, &compared);
             }
-            RepairTask::LookForDamage => {
+            RepairTask::FindDamage => {
                 self.anti_entropy.handle_damaged(now_ms, &replica.damaged_segments());
             }
             RepairTask::RunJob(job) => self.outputs.jobs.send(job).map_err(|_| thread_ended())?,

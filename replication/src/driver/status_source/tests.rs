@@ -138,7 +138,7 @@ fn a_disconnected_follower_keeps_its_records() {
         let progress = snapshot.ack_progress(node, end, end.lsn, 0);
         progress.having(end.lsn).iter().map(|node| node.get()).collect::<Vec<_>>()
     };
-    snapshot.note_acked(&node, end, 0);
+    snapshot.update_follower_progress(&node, end, 0);
     let mine = summary(11, node.promised(), end);
     node.handle_disconnected(node_id(2), &mine);
     assert_eq!(having(&mut snapshot, &node), [1, 2]);
@@ -167,13 +167,13 @@ fn a_follower_that_needs_trimmed_records_is_reported() {
     let mut snapshot = StatusSource::new(SEGMENT_BYTES, OUT_OF_SERVICE_MS, None);
     snapshot.ack_progress(&node, end, theirs.lsn, 0);
     for (first_segment, retained) in [(0, true), (1, true), (2, false), (3, false)] {
-        snapshot.note_retained(&node, first_segment, (0, 0).into());
+        snapshot.update_retained(&node, first_segment, (0, 0).into());
         let status = snapshot.status(&node, 700, end);
         let retained_by_node = |f: &FollowerStatus| (f.node_id, f.retained);
         let retained_by_node: Vec<_> = status.followers.values().map(retained_by_node).collect();
         assert_eq!(retained_by_node, [(2, retained), (3, true)], "{first_segment}");
     }
-    snapshot.note_retained(&node, 2, (1, 4096).into());
+    snapshot.update_retained(&node, 2, (1, 4096).into());
     let status = snapshot.status(&node, 700, end);
     assert!(status.followers[&node_id(2)].retained, "it ends where the log begins");
 }

@@ -1,7 +1,16 @@
 //! Runs the operations of the node on its log.
 //!
-//! An operation returns when it is durable. Only the chunks of a checkpoint become durable
-//! together, with the last one. The disk thread runs the operations one after the other.
+//! Terms
+//!
+//! - A *promise* is a vote stored on disk: it binds an epoch (Raft's term) to one leader, and
+//!   fences off all earlier epochs.
+//! - A *checkpoint* is a snapshot of the state that the log's records produce.
+//! - A *fork file* preserves the records that a truncation removes.
+//!
+//! An operation returns when it is durable. The exception is the chunks of a checkpoint, which
+//! become durable together with the last chunk. The disk thread runs one operation at a time. An
+//! operation is *refused* if the log cannot carry it out but remains usable. Only failures that
+//! require reopening the log are errors.
 //!
 //! Invariant STORAGE-1: operations run in the order in which the node requested them, so everything
 //! appended before a promise is durable with the promise. Test: `no_promise_is_broken` in
@@ -35,16 +44,17 @@ impl Storage {
                 Err(_) => Ok(Done::NotBegun),
             },
             Operation::Truncate { number, at } => {
-                let outcome = self.truncate(at).or_else(|error| self.refusal_of(error))?;
+                let outcome = self.truncate(at).or_else(|error| self.refuse_unless_fatal(error))?;
                 Ok(Done::Truncated { number, outcome })
             }
             Operation::WriteChunk(chunk) => {
-                let outcome = self.write_chunk(&chunk).or_else(|error| self.refusal_of(error))?;
+                let outcome =
+                    self.write_chunk(&chunk).or_else(|error| self.refuse_unless_fatal(error))?;
                 Ok(Done::ChunkWritten { number: chunk.number, outcome })
             }
             Operation::InstallSnapshot { number, beginning, kept, state_lsn } => {
                 let installed = self.install_snapshot(&beginning, kept, state_lsn);
-                let outcome = installed.or_else(|error| self.refusal_of(error))?;
+                let outcome = installed.or_else(|error| self.refuse_unless_fatal(error))?;
                 Ok(Done::Truncated { number, outcome })
             }
             Operation::Append(bytes) => self.append(&bytes),
@@ -59,7 +69,7 @@ impl Storage {
 
     fn truncate(&self, at: LogPosition) -> Result<Outcome, ChangeError> {
         let truncated = self.replica.truncate_to(at)?;
-        self.note_discarded(truncated, None);
+        self.record_discarded(truncated, None);
         Ok(Outcome::Completed)
     }
 
@@ -143,9 +153,9 @@ impl Storage {
         Ok(Outcome::Completed)
     }
 
-    /// Installs the received checkpoint and starts the log anew. Records that the other log may
-    /// lack go to a fork file: those after the position where both logs diverge or, if that is
-    /// unknown, those above `commit_lsn`.
+    /// Installs the received checkpoint, and replaces the log with an empty one that starts at
+    /// `beginning`. Records that the other log may lack go to a fork file: those after the position
+    /// where both logs diverge or, if that is unknown, those above `commit_lsn`.
     fn install_snapshot(
         &self,
         beginning: &LogStart,
@@ -162,13 +172,13 @@ impl Storage {
         };
 
         let truncated = self.replica.install_snapshot(beginning, kept_lsn, state_lsn)?;
-        self.note_discarded(truncated, Some(state_lsn));
+        self.record_discarded(truncated, Some(state_lsn));
         Ok(Outcome::Completed)
     }
 
     /// Turns the error of a change into a refusal, unless the log must be reopened. If an operator
     /// must act, keeps the reason for [`Storage::take_refused`].
-    fn refusal_of(&self, error: ChangeError) -> Result<Outcome, StorageError> {
+    fn refuse_unless_fatal(&self, error: ChangeError) -> Result<Outcome, StorageError> {
         match error {
             ChangeError::Poisoned(_) | ChangeError::Closed => return Err(error.into()),
             // The log only lacks the requested position. The node compares both logs again.

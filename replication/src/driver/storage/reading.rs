@@ -1,5 +1,7 @@
 //! Reads the log for the replication flows to other nodes.
 //!
+//! A *flow* is the ordered transfer of the log to one peer, in *pieces* of one message each.
+//!
 //! Invariant READING-1: a flow reads the current log, even if the log was truncated since the
 //! flow's last read. Test: `a_stream_notices_a_truncation`.
 
@@ -70,7 +72,7 @@ impl Storage {
     /// of the log.
     ///
     /// The segment stays open, and keeps its disk space even if it is trimmed, until the flow
-    /// reads elsewhere or [`Storage::forget_readers`] is called.
+    /// reads elsewhere or [`Storage::close_readers`] is called.
     ///
     /// # Errors
     /// The log cannot be read, or the position was trimmed or truncated.
@@ -101,6 +103,7 @@ impl Storage {
             Some(ahead) => Some(ahead.piece),
             None => open.reader.next(bytes_max)?,
         };
+        // Keep the segment open for the next read, unless it has ended or was changed meanwhile.
         if piece.is_some() && open.reader.is_current() {
             self.readers().insert(peer, open);
         }
@@ -123,10 +126,11 @@ impl Storage {
     }
 
     /// Closes all open segments.
-    pub(crate) fn forget_readers(&self) {
+    pub(crate) fn close_readers(&self) {
         self.readers().clear();
     }
 
+    /// Locks the open readers.
     pub(in crate::driver) fn readers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Reader>> {
         self.readers.lock()
     }

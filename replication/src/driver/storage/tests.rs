@@ -121,7 +121,7 @@ fn a_stream_notices_a_truncation() {
     let after = read(1, at).bytes;
     assert_ne!(after, before, "it is read from the current log");
     assert_eq!(after, read(3, at).bytes);
-    storage.forget_readers();
+    storage.close_readers();
     assert_eq!(after, read(1, at).bytes);
 }
 

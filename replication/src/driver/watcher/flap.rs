@@ -1,4 +1,5 @@
-//! Limits how often a flapping state is logged (WATCHER-1).
+//! Limits how often a flapping state is logged, with a token bucket: a burst of lines is allowed at
+//! once, and then one line per interval.
 
 /// Maximum number of log lines at once about one state.
 pub(super) const BURST: u32 = 4;
@@ -41,6 +42,7 @@ impl Flap {
             self.changes += 1;
         }
 
+        // While the bucket is full, it earns no further lines, so the interval starts over.
         if self.lines_left == BURST {
             self.next_line_ms = now_ms.saturating_add(LOG_INTERVAL_MS);
         } else if now_ms >= self.next_line_ms {

@@ -278,8 +278,8 @@ fn discarded_records_are_reported_with_their_fork() {
 #[test]
 fn damage_is_reported_until_its_repair() {
     let mut watcher = watcher();
-    assert!(watcher.is_damage_check_due(0) && !watcher.is_damage_check_due(DAMAGE_CHECK_MS - 1));
-    assert!(watcher.is_damage_check_due(DAMAGE_CHECK_MS));
+    assert!(watcher.poll_damage_check(0) && !watcher.poll_damage_check(DAMAGE_CHECK_MS - 1));
+    assert!(watcher.poll_damage_check(DAMAGE_CHECK_MS));
     watcher.handle_damaged(&[3, 8], 0);
     watcher.handle_damaged(&[3, 8], 2);
     watcher.handle_repaired(3);

@@ -48,7 +48,7 @@ fn next(failover: &mut Failover, now_ms: u64, node: &Node) -> Option<ElectionTas
 fn one_of_two_continues_alone() {
     let both = [(1, LEADERS), (2, 12)];
     let (mut node, mine) = leader_of(&both, Some(2));
-    assert_eq!((node.alone_from_ms(), node.is_alone()), (BEGAN_MS + AFTER_MS, false));
+    assert_eq!((node.continue_alone_at_ms(), node.is_alone()), (BEGAN_MS + AFTER_MS, false));
     node.handle_message(BEGAN_MS, node_id(2), hello(12), &mine);
     node.handle_timeout(1200);
     let response = Message::Heard { epoch: Epoch::new(1), sequence: 1 };
@@ -61,11 +61,11 @@ fn one_of_two_continues_alone() {
     let task = next(&mut failover, alone_ms, &node);
     let Some(ElectionTask::AcquireEpoch { request: claim, .. }) = task else { panic!("{task:?}") };
     assert_eq!((claim.insists, claim.wanted), (true, Some([(node_id(1), LEADERS)].into())));
-    assert!(node.quorum_until_ms() > alone_ms + AFTER_MS, "there is time for a slow register");
+    assert!(node.step_down_at_ms() > alone_ms + AFTER_MS, "there is time for a slow register");
     // Without a register, or with another configured partner, the leader does not continue alone:
     // the missing replica would not return automatically.
     for partner in [None, Some(3)] {
-        assert_eq!(leader_of(&both, partner).0.alone_from_ms(), u64::MAX);
+        assert_eq!(leader_of(&both, partner).0.continue_alone_at_ms(), u64::MAX);
     }
 }
 
@@ -74,15 +74,15 @@ fn one_of_two_continues_alone() {
 fn a_replica_that_stores_nothing_is_left_out() {
     let (mut node, mine) = leader_of(&[(1, LEADERS), (2, 12)], Some(2));
     node.handle_message(BEGAN_MS, node_id(2), hello(12), &mine);
-    let mut alone_from_ms = Vec::new();
+    let mut continue_alone_at_ms = Vec::new();
     for (sequence, now_ms) in (1..).zip((BEGAN_MS..BEGAN_MS + 3000).step_by(50)) {
         node.handle_timeout(now_ms);
         let response = Message::Heard { epoch: Epoch::new(1), sequence };
         node.handle_message(now_ms, node_id(2), response, &mine);
-        alone_from_ms.push(node.alone_from_ms());
+        continue_alone_at_ms.push(node.continue_alone_at_ms());
     }
-    assert_eq!(alone_from_ms.first(), Some(&(BEGAN_MS + AFTER_MS)));
-    assert_eq!(alone_from_ms.last(), Some(&(BEGAN_MS + STALL_FACTOR * AFTER_MS)));
+    assert_eq!(continue_alone_at_ms.first(), Some(&(BEGAN_MS + AFTER_MS)));
+    assert_eq!(continue_alone_at_ms.last(), Some(&(BEGAN_MS + STALL_FACTOR * AFTER_MS)));
 }
 
 /// A leader that is alone commits faster than the other replica can acknowledge.

@@ -1,4 +1,10 @@
-//! Fetches damaged parts of sealed segments from the peers.
+//! Fetches damaged byte ranges of sealed segments from the peers. A peer sends a range in several
+//! parts.
+//!
+//! Terms
+//!
+//! - A *sealed* segment is complete and immutable, and its *digest* is a hash of its content.
+//! - *Parity* is local redundancy from which the log repairs small damage without a peer.
 //!
 //! The node sends its requests to the peers in turn, not only to the leader, because the leader's
 //! copy may be damaged too. The log verifies the fetched bytes.
@@ -35,7 +41,7 @@ const FAILED_MAX: usize = 1024;
 pub(crate) enum RepairStep {
     /// This range is missing.
     Wants(Wanted),
-    /// The last bytes were wrong. This range is missing.
+    /// The supplied bytes failed verification. This range is still missing.
     Refused(Wanted),
     /// Nothing is missing.
     Complete,
@@ -72,7 +78,8 @@ struct Repair {
     /// The range that the log needs next; `None` until the log has examined the segment.
     wanted: Option<Wanted>,
     phase: Phase,
-    /// Peers that lack the wanted range, have not responded, or have already sent it.
+    /// Peers that will not be asked for the wanted range again: they lack the range, timed out, or
+    /// have already sent it.
     tried: BTreeSet<NodeId>,
     /// Whether a peer in `tried` lacks the range, or sent wrong bytes.
     was_denied: bool,
@@ -96,6 +103,8 @@ impl PeerRepair {
         PeerRepair { search_ms, last_number: 0, current: None, failed: BTreeMap::new() }
     }
 
+    /// When the next search starts, or the request in flight times out. [`u64::MAX`] while the
+    /// repair thread works.
     pub(super) fn due_ms(&self) -> u64 {
         match &self.current {
             None => self.search_ms,
@@ -117,7 +126,7 @@ impl AntiEntropy {
             None if now_ms >= self.repair.search_ms => {
                 self.repair.search_ms = now_ms + SEARCH_MS;
                 if !self.peers.is_empty() {
-                    self.tasks.push_back(RepairTask::LookForDamage);
+                    self.tasks.push_back(RepairTask::FindDamage);
                 }
             }
             Some(Repair { phase: Phase::Request(request), tried, .. })
@@ -130,7 +139,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Result of [`RepairTask::LookForDamage`]: damaged segments that this node cannot repair from
+    /// Result of [`RepairTask::FindDamage`]: damaged segments that this node cannot repair from
     /// parity.
     pub(crate) fn handle_damaged(&mut self, now_ms: u64, segments: &[u64]) {
         let repair = &mut self.repair;
@@ -174,6 +183,7 @@ impl AntiEntropy {
             RepairStep::Complete => self.tasks.push_back(RepairTask::RunJob(Job::Finish)),
             RepairStep::Finished => {
                 self.repair.current = None;
+                // Search again at once, because more segments may be damaged.
                 self.repair.search_ms = now_ms;
             }
             RepairStep::Failed => self.fail(now_ms),
@@ -273,7 +283,7 @@ impl AntiEntropy {
     }
 
     /// Sends the request in flight to the next peer, if it went to the disconnected peer.
-    pub(super) fn replace_peer(&mut self, now_ms: u64, disconnected: NodeId) {
+    pub(super) fn redirect_request(&mut self, now_ms: u64, disconnected: NodeId) {
         if let Some(Repair { phase: Phase::Request(request), .. }) = &self.repair.current
             && request.peer == disconnected
         {

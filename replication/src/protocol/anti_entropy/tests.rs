@@ -145,7 +145,7 @@ fn parts_of_one_range() {
     anti_entropy.handle_step(7, RepairStep::Finished);
     assert!(anti_entropy.poll_timeout() <= 7, "other segments may be damaged");
     anti_entropy.handle_timeout(7);
-    assert!(tasks(&mut anti_entropy).contains(&RepairTask::LookForDamage));
+    assert!(tasks(&mut anti_entropy).contains(&RepairTask::FindDamage));
 }
 
 /// All peers are asked in turn, and none twice for the same range.

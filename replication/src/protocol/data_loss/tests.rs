@@ -116,7 +116,7 @@ fn data_loss_is_not_a_rollback() {
     let mine = summary(2, 1, place(1, 4096));
     for says_so in [true, false] {
         let mut second = new_node(2, &mine);
-        second.note_acked(node(3), Epoch::new(1), (1, 4096).into());
+        second.record_ack(node(3), Epoch::new(1), (1, 4096).into());
         let said = with_data_loss(1, place(1, 1024));
         let said = if says_so { said } else { Summary { missing: None, ..said } };
         second.handle_message(0, node(3), hello(&said), &mine);

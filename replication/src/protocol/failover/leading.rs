@@ -1,11 +1,19 @@
 //! What `failover` does while the node leads: it marks the epoch as active in the register, changes
-//! the members, hands over, and decides when the leader steps down.
+//! the members, transfers leadership (a handover), and decides when the leader steps down. In a
+//! cluster of two, it also decides when the leader continues *alone*, as the only voter.
+//!
+//! Terms
+//!
+//! - The *register* is a compare-and-set record that all nodes share. It grants each epoch (Raft's
+//!   term) to one node.
+//! - A leader marks its epoch as *active* in the register once it has committed a batch.
+//! - A *set* is one version of the membership. A replica *counts* if it is a voter in that set.
 
 use std::collections::BTreeMap;
 
 use cairnlog_engine::answers::Epoch;
 
-use super::{ACTIVATE_AGAIN_MS, CHANGE_AGAIN_MS, ElectionTask, Failover, Insistence, Step};
+use super::{ACTIVATE_AGAIN_MS, CHANGE_AGAIN_MS, CampaignMode, ElectionTask, Failover, Step};
 use crate::protocol::grant::ActivationResult;
 use crate::protocol::message::Message;
 use crate::protocol::node::Node;
@@ -14,7 +22,7 @@ use crate::protocol::node_id::NodeId;
 impl Failover {
     /// When this leader steps down, activates its epoch, or changes the members.
     pub(super) fn leader_due_ms(&self, node: &Node) -> u64 {
-        let mut due_ms = self.quorum_until_ms(node).min(self.alone_from_ms(node));
+        let mut due_ms = self.step_down_at_ms(node).min(self.continue_alone_at_ms(node));
         if self.inactive_epoch(node).is_some() {
             due_ms = due_ms.min(self.next_activation_ms);
         }
@@ -25,10 +33,11 @@ impl Failover {
     }
 
     /// When this leader steps down because no quorum responds.
-    pub(super) fn quorum_until_ms(&self, node: &Node) -> u64 {
-        // A heartbeat can wait for a stalled follower, and its response for the stalled leader.
+    pub(super) fn step_down_at_ms(&self, node: &Node) -> u64 {
+        // Allow for delays in both directions: a stalled follower reads the heartbeat late, and a
+        // stalled leader reads the response late.
         let delays_ms = self.timeouts.round_trip_ms().saturating_add(self.timeouts.backoff_ms());
-        node.quorum_until_ms().saturating_add(delays_ms)
+        node.step_down_at_ms().saturating_add(delays_ms)
     }
 
     /// Does what is due for a leader: a handover, the activation of its epoch, a change of members.
@@ -42,8 +51,8 @@ impl Failover {
             self.activation_requested = epoch;
             self.tasks.push_back(ElectionTask::Activate(epoch));
         }
-        if now_ms >= self.alone_from_ms(node) {
-            self.acquire_epoch(now_ms, node, Insistence::Forced, Some(node.own_directory()));
+        if now_ms >= self.continue_alone_at_ms(node) {
+            self.acquire_epoch(now_ms, node, CampaignMode::Forced, Some(node.own_directory()));
         } else if now_ms >= self.next_change_ms
             && let Some(wanted) = self.wanted_directories(node)
         {
@@ -53,17 +62,18 @@ impl Failover {
                 "FAILOVER-5: the members change only in an active epoch"
             );
             self.next_change_ms = now_ms + CHANGE_AGAIN_MS;
-            self.acquire_epoch(now_ms, node, Insistence::Forced, Some(wanted));
+            self.acquire_epoch(now_ms, node, CampaignMode::Forced, Some(wanted));
         }
     }
 
     /// When this leader requests an epoch in which it counts alone. Its present epoch need not be
     /// active, because an activation needs a commit by both replicas.
-    fn alone_from_ms(&self, node: &Node) -> u64 {
-        node.alone_from_ms().max(self.next_attempt_ms).max(self.quiet_until_ms)
+    fn continue_alone_at_ms(&self, node: &Node) -> u64 {
+        node.continue_alone_at_ms().max(self.next_attempt_ms).max(self.quiet_until_ms)
     }
 
-    /// The next set, if FAILOVER-5 allows a change.
+    /// The data directory of each member of the next set. `None` if no change is wanted, or the
+    /// epoch is not active yet (FAILOVER-5).
     fn wanted_directories(&self, node: &Node) -> Option<BTreeMap<NodeId, u128>> {
         if node.led_epoch() != Some(self.active_epoch) {
             return None;
@@ -71,7 +81,8 @@ impl Failover {
         node.wanted_directories()
     }
 
-    /// The epoch of this leader, if it should be marked as active: it has a committed batch.
+    /// The epoch of this leader, if that epoch has a committed batch and its activation has not
+    /// been requested yet.
     fn inactive_epoch(&self, node: &Node) -> Option<Epoch> {
         let epoch = node.led_epoch()?;
         let is_due = node.has_committed() && epoch != self.activation_requested;
@@ -99,14 +110,15 @@ impl Failover {
             }
             ActivationResult::Unknown => {
                 self.retry_activation(now_ms);
-                self.timeouts.note_register_timeout();
+                self.timeouts.double_register_timeout();
             }
             ActivationResult::Passed => {
                 self.retry_activation(now_ms);
+                // The owner of the later epoch has until the retry to depose this leader.
                 let is_second_time = self.superseded_epoch == epoch;
                 self.superseded_epoch = epoch;
                 if is_second_time && self.step == Step::Idle && node.led_epoch() == Some(epoch) {
-                    self.acquire_epoch(now_ms, node, Insistence::Forced, None);
+                    self.acquire_epoch(now_ms, node, CampaignMode::Forced, None);
                 }
             }
         }

@@ -361,7 +361,7 @@ fn a_lost_grant_is_discovered() {
     failover.check_node(1001, || 0, &node);
     assert_eq!(tasks(&mut failover), active);
     failover.handle_activated(1002, Epoch::new(1), ActivationResult::Noted, &node);
-    failover.acquire_epoch(2000, &node, Insistence::Forced, Some(node.own_directory()));
+    failover.acquire_epoch(2000, &node, CampaignMode::Forced, Some(node.own_directory()));
     let [ElectionTask::AcquireEpoch { number, .. }] = tasks(&mut failover)[..] else {
         panic!("it asks the register")
     };
@@ -420,7 +420,7 @@ fn a_replaced_directory_becomes_a_member() {
 
 /// Passes a message to both state machines, as the event loop does.
 fn receive(failover: &mut Failover, node: &mut Node, now_ms: u64, from: u64, message: Message) {
-    failover.note_message(now_ms, &message);
+    failover.measure_lateness(now_ms, &message);
     if message.is_for_failover() {
         failover.handle_message(now_ms, node_id(from), &message, node);
     } else {
@@ -492,7 +492,7 @@ fn a_leader_waits_longer_for_slow_followers() {
         node.handle_timeout(now_ms);
         if sequence > 18 {
             let response = Message::Heard { epoch: Epoch::new(1), sequence: sequence - 18 };
-            failover.note_message(now_ms, &response);
+            failover.measure_lateness(now_ms, &response);
             node.handle_message(now_ms, node_id(3), response, &mine);
         }
         failover.check_node(now_ms, || 0, &node);

@@ -28,23 +28,23 @@ fn a_full_leader_asks_a_complete_replica() {
     let mut node = leader_with_all(7);
     let mut handover = Handover::default();
     assert_eq!(handover.successor(2000, &node), None);
-    handover.note_refused(2000, &node);
-    handover.note_refused(2999, &node);
+    handover.record_refusal(2000, &node);
+    handover.record_refusal(2999, &node);
     assert_eq!(handover.successor(2999, &node), None, "the disk may have space soon");
-    handover.note_refused(3000, &node);
+    handover.record_refusal(3000, &node);
     assert_eq!(handover.successor(3000, &node), Some(node_id(2)));
-    handover.note_refused(5999, &node);
+    handover.record_refusal(5999, &node);
     assert_eq!(handover.successor(5999, &node), None, "it gets time to lead");
     assert_eq!(handover.successor(6000, &node), Some(node_id(3)), "node 2 does not lead");
     assert_eq!(handover.successor(5999 + REFUSED_MS, &node), None, "there were no refusals since");
     // There is still space for small records.
     let more = LogPosition { segment: 1, offset: 4608, ..end(1, 8) };
     let mine = Summary { promised: promise(1), end: more, ..Summary::empty(LEADERS) };
-    handover.note_refused(9000, &node);
+    handover.record_refusal(9000, &node);
     node.handle_durable(more, &mine);
     assert_eq!(handover.successor(9000, &node), None);
-    handover.note_refused(9000, &node);
-    handover.note_refused(10_000, &node);
+    handover.record_refusal(9000, &node);
+    handover.record_refusal(10_000, &node);
     assert_eq!(
         handover.successor(10_000, &node),
         None,
@@ -57,11 +57,11 @@ fn a_full_replica_declines() {
     let node = leader_with_all(7);
     let mut handover = Handover::default();
     assert!(handover.accepts(0));
-    handover.note_refused(500, &node);
+    handover.record_refusal(500, &node);
     assert!(!handover.accepts(499 + DECLINES_MS));
     assert!(handover.accepts(500 + DECLINES_MS));
-    handover.note_refused(40_000, &node);
-    handover.note_refused(41_000, &node);
+    handover.record_refusal(40_000, &node);
+    handover.record_refusal(41_000, &node);
     assert!(handover.successor(42_000, &node).is_some());
     assert!(!handover.accepts(41_999 + DECLINES_MS), "the old leader declines at first");
 }
@@ -107,7 +107,7 @@ fn a_stuck_disk_of_two_replicas_is_detected() {
     // With two replicas, a slow disk delays every commit, whichever node leads.
     let mut lag = Lag::default();
     for at in (2000..9000).step_by(50) {
-        let since_ms = lag.measure_one_of_two(at, Lsn::new(at / 1000), Lsn::new(99));
+        let since_ms = lag.measure_stuck_disk(at, Lsn::new(at / 1000), Lsn::new(99));
         assert!(since_ms.is_some_and(|since_ms| at < since_ms + 1000), "{at}");
     }
 }
@@ -169,17 +169,17 @@ fn a_slow_disk_stays_slow_while_it_creates_a_segment() {
     let durable = Lsn::new(6);
     let committed = Lsn::new(6);
     let mut lag = slow_until_1500();
-    lag.is_waited_for = true;
+    lag.are_appends_blocked = true;
     let slow = looks().filter(|at| lag.measure(*at, durable, committed) == Some(1000));
     assert_eq!(slow.count(), looks().count());
     // Appenders also wait when all disks are busy, even if each needs 300 ms.
     for step_ms in [50, 300] {
         let mut lag = slow_until_1500();
-        lag.is_waited_for = true;
+        lag.are_appends_blocked = true;
         let durable = |at: u64| Lsn::new(at / step_ms * step_ms);
         assert!(looks().all(|at| lag.measure(at, durable(at), durable(at)).is_none()), "{step_ms}");
     }
     // All disks may be equally slow.
-    let mut lag = Lag { is_waited_for: true, ..Lag::default() };
+    let mut lag = Lag { are_appends_blocked: true, ..Lag::default() };
     assert!(looks().all(|at| lag.measure(at, durable, committed).is_none()));
 }

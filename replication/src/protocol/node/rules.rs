@@ -114,7 +114,7 @@ fn a_restarted_node_uses_a_later_epoch() {
 fn candidate() -> (Node, Summary) {
     let mine = summary(1, Promise::default(), LogPosition::START);
     let mut first = first(&mine);
-    first.note_epoch(Epoch::new(3));
+    first.raise_max_known_epoch(Epoch::new(3));
     first.campaign(0);
     let mine = Summary { promised: promise(4, 1), ..mine };
     first.handle_promised(promise(4, 1), &mine);
