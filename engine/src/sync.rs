@@ -1,13 +1,13 @@
-//! The synchronization primitives of an open log: locks, atomics, threads, the clock of waits, and
-//! the futex.
+//! The synchronization primitives of an open log: locks, atomics, threads, the clock for timeouts,
+//! and the futex.
 //!
-//! A normal build takes locks from `parking_lot`, which have no lock poisoning, atomics and threads
-//! from `std`, and the kernel's futex. A test build with `--cfg shuttle` takes those of a model
-//! checker, which runs one thread at a time and picks the next one at each of these calls (see
-//! `log::interleavings`).
+//! A normal build uses locks from `parking_lot`, which have no lock poisoning, atomics and threads
+//! from `std`, and the kernel's futex. A test build with `--cfg shuttle` uses the replacements of a
+//! model checker, which runs one thread at a time and picks the next one at each of these calls
+//! (see `log::interleavings`).
 //!
-//! The model checker does not see the locks in [`plain`]. Use them only if no thread holds them
-//! across a call of the other primitives, as for the pool of buffers.
+//! The model checker does not see the locks in [`plain`]. Use such a lock only if no thread calls
+//! another of these primitives while holding it. The lock of the buffer pool is an example.
 //!
 //! Threads: any.
 
@@ -15,7 +15,7 @@
 #[path = "log/interleavings/model.rs"]
 mod model;
 
-/// Locks outside of the model.
+/// Real locks, even in a model-checking build.
 pub(crate) mod plain {
     pub(crate) use parking_lot::{Mutex, MutexGuard, RwLock};
 }
@@ -53,7 +53,7 @@ mod platform {
         thread.is_finished()
     }
 
-    /// A word at which threads of this process can wait.
+    /// An atomic `u32` that threads of this process can block on.
     #[derive(Debug, Default)]
     pub(crate) struct Futex(atomic::AtomicU32);
 
@@ -61,6 +61,7 @@ mod platform {
         /// Sleeps while the word is `expected`, and returns true after a time-out. It may also
         /// return early: check the word again.
         pub(crate) fn wait(&self, expected: u32, timeout: Option<Duration>) -> bool {
+            // A timeout too large for a `Timespec` means waiting without a timeout.
             let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
             let flags = futex::Flags::PRIVATE;
             let waited = futex::wait(&self.0, flags, expected, timeout.as_ref());

@@ -1,5 +1,5 @@
-//! Chooses between io_uring and blocking calls for durable writes, and has the queue that uses
-//! blocking calls.
+//! Chooses between io_uring and blocking calls for durable writes, and implements the queue that
+//! uses blocking calls.
 
 use std::io;
 use std::time::Duration;
@@ -29,6 +29,7 @@ pub enum Backend {
 }
 
 #[cfg(all(target_os = "linux", feature = "uring"))]
+/// Returns the backend, and the reason if io_uring was wanted but is unavailable.
 pub(super) fn choose_backend(choice: BackendChoice) -> io::Result<(Backend, String)> {
     if choice == BackendChoice::Blocking {
         return Ok((Backend::Blocking, String::new()));

@@ -1,15 +1,16 @@
 //! Memory for O_DIRECT that threads can read while its end is still being written.
 //!
-//! [`Aligned`] is one aligned buffer. [`Appendable`] is filled from front to back, and its finished
-//! parts are frozen into [`Shared`] slices. A [`Pool`] reuses buffers of one size and keeps at most
-//! `buffers_max` idle.
+//! [`Aligned`] is one aligned buffer. [`Appendable`] is filled from front to back. The part being
+//! filled is *open*. A finished part is *frozen*: it becomes an immutable [`Shared`] slice. A
+//! [`Pool`] reuses buffers of one size and keeps at most `buffers_max` idle.
 //!
 //! Invariants
 //!  MEMORY-1. A byte is either in the open part of one [`Appendable`], which alone accesses it, or
 //!      frozen and never written again. Test: `frozen_bytes_do_not_change`.
 //!  MEMORY-2. Every readable byte was written since the buffer was taken from the pool. Test:
 //!      `a_reused_buffer_shows_no_old_bytes`.
-//!  MEMORY-3. Every open part starts aligned if lengths are frozen in whole blocks.
+//!  MEMORY-3. If every frozen part is a whole number of blocks, every open part starts at a block
+//!      boundary.
 #![allow(unsafe_code)]
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
@@ -25,8 +26,8 @@ pub const ALIGNMENT: usize = 4096;
 
 /// An aligned allocation. It does not track which bytes are initialized or shared.
 struct Memory {
-    /// The allocation. It is longer than the buffer, because allocators lose space between large
-    /// aligned allocations.
+    /// The allocation. It is `ALIGNMENT` bytes longer than the buffer and is aligned by hand,
+    /// because allocators waste space between large aligned allocations.
     allocated: NonNull<u8>,
     /// The first aligned byte of the allocation, where the buffer begins.
     start: NonNull<u8>,
@@ -236,7 +237,7 @@ impl Appendable {
         range
     }
 
-    /// The open part, for changes in range.
+    /// The open part, for modifying it in place.
     pub fn open_mut(&mut self) -> &mut [u8] {
         // SAFETY: only this value refers to the open part (MEMORY-1), and `&mut self` is exclusive.
         unsafe { self.memory.memory().slice_mut(self.open.clone()) }

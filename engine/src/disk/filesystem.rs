@@ -1,5 +1,5 @@
 //! Differences between file systems: direct access, locks, copy-on-write, and which ones honour
-//! `RWF_DSYNC`. Also compares names with open files.
+//! `RWF_DSYNC`. Also checks whether a path still refers to an open file.
 #![allow(unsafe_code)]
 
 use std::fs::File;
@@ -19,20 +19,20 @@ const ZFS: u64 = 0x2fc1_2fc1;
 /// Three generations of SMB clients.
 const SMB: [u64; 3] = [0x517b, 0xff53_4d42, 0xfe53_4d42];
 
-/// File systems on which a write with `RWF_DSYNC` is on the medium when it returns. FUSE completes
-/// such a write from io_uring without a sync (`FUSE_ASYNC_DIO`), as btrfs did before Linux 6.1. 9p
-/// and virtiofs leave the flag to a server that may not know it, and overlayfs to the file system
+/// File systems on which a write with `RWF_DSYNC` is durable when it returns. FUSE completes such a
+/// write from io_uring without a sync (`FUSE_ASYNC_DIO`), as btrfs did before Linux 6.1. 9p and
+/// virtiofs leave the flag to a server that may not support it, and overlayfs to the file system
 /// below.
-const KEEP_DSYNC: [u64; 2] = [EXT4, XFS];
+const DSYNC_FILE_SYSTEMS: [u64; 2] = [EXT4, XFS];
 
 /// The magic number of the file system of a file.
-fn kind(file: &File) -> Option<u64> {
+fn file_system_magic(file: &File) -> Option<u64> {
     rustix::fs::fstatfs(file).ok().and_then(|found| u64::try_from(found.f_type).ok())
 }
 
 /// Whether the file system of a directory is known to honour `RWF_DSYNC`.
-pub(super) fn keeps_dsync(directory: &File) -> bool {
-    kind(directory).is_some_and(|kind| KEEP_DSYNC.contains(&kind))
+pub(super) fn supports_dsync(directory: &File) -> bool {
+    file_system_magic(directory).is_some_and(|magic| DSYNC_FILE_SYSTEMS.contains(&magic))
 }
 
 /// Fails if the locks of a file system also block reads and writes. On SMB, a reader's lock makes
@@ -41,11 +41,11 @@ pub(super) fn keeps_dsync(directory: &File) -> bool {
 /// # Errors
 /// [`Unsupported`](io::ErrorKind::Unsupported), with the reason.
 pub fn check_locks(directory: &File) -> io::Result<()> {
-    check_locks_of(kind(directory))
+    check_locks_of(file_system_magic(directory))
 }
 
-fn check_locks_of(kind: Option<u64>) -> io::Result<()> {
-    if !kind.is_some_and(|kind| SMB.contains(&kind)) {
+fn check_locks_of(magic: Option<u64>) -> io::Result<()> {
+    if !magic.is_some_and(|magic| SMB.contains(&magic)) {
         return Ok(());
     }
     let reason = "no log can be written on SMB (cifs): its locks let a reader block the writer; \
@@ -65,24 +65,27 @@ pub fn direct_block_bytes(file: &File) -> Option<usize> {
         Ok(found) if found.stx_mask & StatxFlags::DIOALIGN.bits() != 0 => {
             usable_block_bytes(found.stx_dio_offset_align, found.stx_dio_mem_align)
         }
-        _ => (kind(file) != Some(ZFS)).then_some(ALIGNMENT),
+        _ => (file_system_magic(file) != Some(ZFS)).then_some(ALIGNMENT),
     }
 }
 
-/// The alignment of offsets, if the engine's offsets and buffers meet both alignments of statx(2).
-/// They do not on a device with sectors of 16 KiB, or on ZFS with pages of 16 or 64 KiB.
+/// Returns `offset_alignment` if the engine's [`ALIGNMENT`] satisfies both alignments that statx(2)
+/// reports. That is not the case on a device with 16 KiB sectors, or on ZFS with 16 or 64 KiB
+/// pages.
 fn usable_block_bytes(offset_alignment: u32, memory_alignment: u32) -> Option<usize> {
     let block_bytes = usize::try_from(offset_alignment).ok()?;
     let memory_bytes = usize::try_from(memory_alignment).ok()?;
     ((1..=ALIGNMENT).contains(&block_bytes) && memory_bytes <= ALIGNMENT).then_some(block_bytes)
 }
 
-/// Sets or clears the `C` attribute of a new, empty file. Only btrfs supports it.
+/// Sets or clears the no-copy-on-write attribute (`chattr +C`) of a new, empty file. Only btrfs
+/// supports it.
 ///
-/// With copy-on-write, each write needs new space, which is slow, and a full disk refuses records
-/// in the middle of a segment. So the files are written in place, without the checksums of btrfs.
-/// But with several devices those checksums distinguish the current copy from an old one, after a
-/// power cut or when a device was missing.
+/// With copy-on-write, each write needs new space, which is slow, and can fail on a full disk even
+/// in a preallocated segment. So the files are written in place, without the checksums of btrfs.
+/// The exception is a file system on several devices, where copy-on-write stays enabled: only the
+/// checksums distinguish the current copy from a stale one after a power cut or when a device was
+/// missing.
 pub(super) fn choose_copy_on_write(file: &File) {
     if let Ok(flags) = rustix::fs::ioctl_getflags(file) {
         let flags = flags.difference(IFlags::NOCOW);
@@ -102,7 +105,7 @@ pub(super) fn may_read_old_copies(file: &File) -> bool {
 /// choose one.
 #[must_use]
 pub fn has_copies(file: &File) -> bool {
-    kind(file) == Some(BTRFS) && btrfs_devices(file).is_none_or(|devices| devices > 1)
+    file_system_magic(file) == Some(BTRFS) && btrfs_devices(file).is_none_or(|devices| devices > 1)
 }
 
 /// `btrfs_ioctl_fs_info_args` of linux/btrfs.h.
@@ -122,9 +125,9 @@ fn btrfs_devices(file: &File) -> Option<u64> {
     result.ok().map(|()| info.num_devices)
 }
 
-/// Whether the name that was looked up leads to this file or directory. An error other than a
-/// missing name proves nothing, so the result is then true.
-pub(super) fn is_named(found: rustix::io::Result<Stat>, file: &File) -> bool {
+/// Whether `found`, the result of a `stat` of a path, is the same file or directory as `file`. An
+/// error other than a missing name proves nothing, so the result is then true.
+pub(super) fn is_same_file(found: rustix::io::Result<Stat>, file: &File) -> bool {
     match (found, fstat(file)) {
         // A directory that is mounted elsewhere keeps that name after its removal, but has no
         // links.
@@ -151,12 +154,12 @@ mod tests {
 
     #[test]
     fn smb_is_refused() {
-        for kind in SMB {
-            let error = check_locks_of(Some(kind)).unwrap_err();
+        for magic in SMB {
+            let error = check_locks_of(Some(magic)).unwrap_err();
             assert!(error.to_string().contains("SMB"), "{error}");
         }
-        for kind in [None, Some(EXT4), Some(BTRFS)] {
-            check_locks_of(kind).unwrap();
+        for magic in [None, Some(EXT4), Some(BTRFS)] {
+            check_locks_of(magic).unwrap();
         }
     }
 }

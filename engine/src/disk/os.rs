@@ -6,8 +6,8 @@
 //! Invariants
 //!  OS-1. A file is synced only through the descriptor that wrote it, because a new descriptor does
 //!      not report the error of an older write.
-//!  OS-2. An error of a write or sync reaches the caller, except an interruption by a signal and a
-//!      refused `RWF_DSYNC`: then the call is retried. A short write is continued; a write of 0
+//!  OS-2. An error of a write or sync reaches the caller, except an interruption by a signal and an
+//!      unsupported `RWF_DSYNC`: then the call is retried. A short write is continued; a write of 0
 //!      bytes is an error.
 //!  OS-3. Symbolic links are not followed, and only regular files are opened. Test:
 //!      `links_are_refused`.
@@ -36,7 +36,7 @@ use rustix::fs::{AtFlags, Dir, FallocateFlags, FileType, Mode, OFlags, stat, sta
 use rustix::io::Errno;
 
 use super::backend::{Backend, BackendChoice, BlockingQueue, choose_backend, new_ring};
-use super::filesystem::{check_locks, choose_copy_on_write, is_named, keeps_dsync};
+use super::filesystem::{check_locks, choose_copy_on_write, is_same_file, supports_dsync};
 use super::running::running_ms;
 use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, Entry, EntryKind, WriteQueue};
 
@@ -45,7 +45,7 @@ use super::{ALIGNMENT, Access, Aligned, Disk, DiskFile, Entry, EntryKind, WriteQ
 pub const CONTROL_DIRECTORY: &str = "control";
 /// A subdirectory that the engine ignores, for the directories of further logs: `logs/2` and so on.
 pub const LOGS_DIRECTORY: &str = "logs";
-const NOT_LISTED: [&str; 4] = [".", "..", CONTROL_DIRECTORY, LOGS_DIRECTORY];
+const UNLISTED_DIRECTORIES: [&str; 4] = [".", "..", CONTROL_DIRECTORY, LOGS_DIRECTORY];
 const LOCK_NAME: &str = "lock";
 /// Rounds of the self-test: enough for a median that ignores one slow flush.
 const SELF_TEST_ROUNDS: usize = 5;
@@ -81,16 +81,18 @@ pub struct Probe {
 #[derive(Debug)]
 pub struct OsDisk {
     path: PathBuf,
-    /// The path as it was given, with its symbolic links: the next open uses it.
+    /// The path as it was given, with symbolic links unresolved. The next open will use this path,
+    /// so `is_in_place` checks it.
     given_path: PathBuf,
-    /// The root directory of the process. After a `chroot`, paths have another meaning.
+    /// The root directory of the process. After a `chroot`, `given_path` no longer refers to the
+    /// same directory.
     root: Option<FileId>,
     directory: File,
     probe: Probe,
     /// Whether the file system is known to honour `RWF_DSYNC`.
-    keeps_dsync: bool,
-    /// Whether blocking calls replace io_uring if a ring cannot be made.
-    may_block: bool,
+    supports_dsync: bool,
+    /// Whether to fall back to blocking calls if a ring cannot be created.
+    may_fall_back: bool,
     /// Why blocking calls are in use although the probe found io_uring.
     ring_failure: OnceLock<String>,
     /// True for `DurableWrite::WriteThenSync`. Shared with every open file.
@@ -116,17 +118,17 @@ impl OsDisk {
         let directory = File::from(rustix::io::retry_on_intr(open)?);
 
         let (backend, backend_reason) = choose_backend(choice)?;
-        let keeps_dsync = keeps_dsync(&directory);
+        let supports_dsync = supports_dsync(&directory);
         Ok(OsDisk {
             path,
             given_path,
             root,
             directory,
             probe: Probe { backend, backend_reason },
-            keeps_dsync,
-            may_block: choice != BackendChoice::Uring,
+            supports_dsync,
+            may_fall_back: choice != BackendChoice::Uring,
             ring_failure: OnceLock::new(),
-            write_then_sync: Arc::new(AtomicBool::new(!keeps_dsync)),
+            write_then_sync: Arc::new(AtomicBool::new(!supports_dsync)),
         })
     }
 
@@ -155,6 +157,7 @@ impl OsDisk {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
 
+        // The file exists now. Open a second descriptor for direct I/O.
         let flags = flags.difference(OFlags::CREATE | OFlags::EXCL);
         let direct = match self.open_at(name, flags | OFlags::DIRECT) {
             Ok(file) => Some(file),
@@ -166,16 +169,18 @@ impl OsDisk {
     }
 
     fn open_at(&self, name: &str, flags: OFlags) -> io::Result<File> {
+        // `NONBLOCK` keeps the call from hanging if the name is a FIFO.
         let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
         let mode = Mode::from_raw_mode(0o640);
         let open = || rustix::fs::openat(&self.directory, name, flags, mode);
         Ok(File::from(rustix::io::retry_on_intr(open)?))
     }
 
-    /// The queue of a new ring, or a blocking one if the ring could not be made.
+    /// Returns `ring`, or a blocking queue if the ring could not be created and falling back is
+    /// allowed.
     fn queue_of(&self, ring: io::Result<Box<dyn WriteQueue>>) -> io::Result<Box<dyn WriteQueue>> {
         match ring {
-            Err(error) if self.may_block => {
+            Err(error) if self.may_fall_back => {
                 let _ = self.ring_failure.set(format!("io_uring is not available: {error}"));
                 Ok(Box::new(BlockingQueue::default()))
             }
@@ -238,7 +243,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
     for path in missing.iter().rev() {
         match std::fs::create_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
-            // Perhaps the disk that the link leads to is not mounted.
+            // Perhaps the disk that the link points to is not mounted.
             Err(_) if path.is_symlink() => {
                 let text = format!("{} is a symbolic link that leads nowhere", path.display());
                 return Err(io::Error::new(io::ErrorKind::NotFound, text));
@@ -298,7 +303,7 @@ impl Disk for OsDisk {
                 other => other?,
             };
             let kind = match FileType::from_raw_mode(status.st_mode) {
-                FileType::Directory if NOT_LISTED.contains(&&*name) => continue,
+                FileType::Directory if UNLISTED_DIRECTORIES.contains(&&*name) => continue,
                 FileType::RegularFile => EntryKind::File(status.st_size.try_into().unwrap_or(0)),
                 _ => EntryKind::Other,
             };
@@ -372,13 +377,13 @@ impl Disk for OsDisk {
 
     fn is_in_place(&self) -> bool {
         // After a `chroot`, the path cannot be checked.
-        self.root != root_id() || is_named(stat(&self.given_path), &self.directory)
+        self.root != root_id() || is_same_file(stat(&self.given_path), &self.directory)
     }
 
     fn has_file(&self, name: &str, file: &dyn DiskFile) -> bool {
         let found = statat(&self.directory, name, AtFlags::SYMLINK_NOFOLLOW);
         let file = file.as_any().downcast_ref::<OsFile>();
-        file.is_none_or(|file| is_named(found, file.cached()))
+        file.is_none_or(|file| is_same_file(found, file.cached()))
     }
 
     fn write_queue(&self) -> io::Result<Box<dyn WriteQueue>> {
@@ -389,7 +394,7 @@ impl Disk for OsDisk {
     }
 
     fn self_test(&self, file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
-        if !self.keeps_dsync {
+        if !self.supports_dsync {
             return Ok(());
         }
 
@@ -411,10 +416,11 @@ impl Disk for OsDisk {
             then_sync_nanos[round] = measure(DurableWrite::WriteThenSync)?;
         }
 
-        // Two calls must be a quarter faster to win: on a ring they take 15 to 30 µs more, and a
-        // few writes differ by 10 %.
-        let two_calls_win = median(then_sync_nanos) * 4 < median(dsync_nanos) * 3;
-        self.write_then_sync.store(two_calls_win, Ordering::Relaxed);
+        // Write-then-sync must be at least 25% faster to be chosen. With io_uring its second
+        // request costs another 15 to 30 µs, and a measurement of so few writes varies by about
+        // 10%.
+        let is_write_then_sync_faster = median(then_sync_nanos) * 4 < median(dsync_nanos) * 3;
+        self.write_then_sync.store(is_write_then_sync_faster, Ordering::Relaxed);
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! Distinguishes a process from the children that it forks, without a system call.
 //!
-//! The C library calls a handler in each child of `fork`, which counts the forks. A child that is
-//! made by a raw `clone` system call is not noticed.
+//! A `pthread_atfork` handler increments a counter in each child of `fork`. A child that is created
+//! by a raw `clone` system call is not detected.
 #![allow(unsafe_code)]
 
 use std::ffi::c_int;

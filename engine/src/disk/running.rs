@@ -4,7 +4,8 @@
 //! otherwise seem not to have responded for the whole pause.
 //!
 //! Invariants
-//!  RUNNING-1. A pause counts for [`GAP_MS_MAX`] at most. Test: `a_pause_counts_for_at_most_10_s`.
+//!  RUNNING-1. A pause advances the clock by at most [`GAP_MS_MAX`]. Test:
+//!      `a_pause_counts_for_at_most_10_s`.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -16,14 +17,14 @@ use crate::sync::plain::Mutex;
 const GAP_MS_MAX: u64 = 10_000;
 
 #[derive(Debug, Default)]
-struct Running {
+struct RunningClock {
     last_call_ms: u64,
     paused_ms: u64,
 }
 
-impl Running {
-    /// The running time at the monotonic time `now_ms`.
-    fn at(&mut self, now_ms: u64) -> u64 {
+impl RunningClock {
+    /// Advances the clock to the monotonic time `now_ms`, and returns that time minus all pauses.
+    fn advance_to(&mut self, now_ms: u64) -> u64 {
         let gap_ms = now_ms.saturating_sub(self.last_call_ms);
         self.paused_ms += gap_ms.saturating_sub(GAP_MS_MAX);
         self.last_call_ms = self.last_call_ms.max(now_ms);
@@ -34,9 +35,10 @@ impl Running {
 /// Milliseconds since the first call. Of each gap between two calls, only the first 10 s count.
 pub(super) fn running_ms() -> u64 {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
-    static RUNNING: Mutex<Running> = Mutex::new(Running { last_call_ms: 0, paused_ms: 0 });
+    static RUNNING: Mutex<RunningClock> =
+        Mutex::new(RunningClock { last_call_ms: 0, paused_ms: 0 });
     let mut running = RUNNING.lock();
-    running.at(u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX))
+    running.advance_to(u64::try_from(START.elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]
@@ -45,9 +47,9 @@ mod tests {
 
     #[test]
     fn a_pause_counts_for_at_most_10_s() {
-        let mut running = Running::default();
+        let mut running = RunningClock::default();
         let at = [0, 7000, 7000, 14_000, 74_000, 74_001, 73_000, 80_000];
-        let ran = at.map(|now_ms| running.at(now_ms));
+        let ran = at.map(|now_ms| running.advance_to(now_ms));
         assert_eq!(ran, [0, 7000, 7000, 14_000, 24_000, 24_001, 24_001, 30_000]);
     }
 }

@@ -1,6 +1,6 @@
 //! The traits between the engine and a disk.
 //!
-//! Every implementation keeps these promises:
+//! Every implementation gives these guarantees:
 //!  - Bytes are durable after `write_durable_at`, after a completion without an error, or after
 //!    `sync`.
 //!  - Names are durable after `sync_directory`. `rename` replaces its target or does nothing.
@@ -8,6 +8,9 @@
 //!    implementation retries a call only if a signal interrupted it, or if the kernel refused a
 //!    flag of it. A short write is completed or becomes an error.
 //!  - Symbolic links are not followed, and only regular files are opened.
+//!
+//! A *name* is a directory entry. The *medium* is the persistent storage, as opposed to the page
+//! cache. An error is *final* if the operation must not be retried.
 
 use std::any::Any;
 use std::fmt;
@@ -99,7 +102,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     /// The error of renaming.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Adds a second name to a file. `other` must not exist. The default is
+    /// Creates the hard link `other` to a file. `other` must not exist. The default is
     /// [`Unsupported`](io::ErrorKind::Unsupported), as on some file systems; callers then copy the
     /// file.
     ///
@@ -109,13 +112,13 @@ pub trait Disk: fmt::Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Removes a name.
+    /// Unlinks a file.
     ///
     /// # Errors
     /// The error of unlinking.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes all changes of names so far durable.
+    /// Makes all earlier creations, renames and removals durable.
     ///
     /// # Errors
     /// An error is final, as for a sync of a file.
@@ -130,14 +133,14 @@ pub trait Disk: fmt::Debug + Send + Sync {
         Ok(())
     }
 
-    /// Whether the path of the directory still leads to it. False if the directory was removed,
+    /// Whether the path of the directory still refers to it. False if the directory was removed,
     /// moved or replaced, for example by a mount. True if the system cannot report that.
     fn is_in_place(&self) -> bool {
         true
     }
 
-    /// Whether a name in the directory still leads to this file, which this disk has opened under
-    /// it. True if the system cannot report that.
+    /// Whether `name` still refers to `file`, which was opened through this disk under that name.
+    /// True if the system cannot report that.
     fn has_file(&self, _name: &str, _file: &dyn DiskFile) -> bool {
         true
     }
@@ -194,8 +197,7 @@ pub trait Disk: fmt::Debug + Send + Sync {
     }
 }
 
-/// One open file. The default methods are those of a file that is only read, and that no other
-/// process shares.
+/// One open file. The default methods suit a read-only file that no other process shares.
 #[expect(clippy::len_without_is_empty, reason = "a file is not a collection")]
 pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The concrete type, for the write queue of the same disk.
@@ -214,9 +216,9 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The error of reading.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Reads from the medium, past the page cache if the file system supports that. `offset` and
-    /// the length of `bytes` are whole blocks. Returns fewer bytes than requested only at the end
-    /// of the file.
+    /// Reads from the medium, bypassing the page cache if the file system supports that. `offset`
+    /// and the length of `bytes` are whole blocks. Returns fewer bytes than requested only at the
+    /// end of the file.
     ///
     /// # Errors
     /// The error of reading.
@@ -233,8 +235,9 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         ALIGNMENT
     }
 
-    /// Whether a read may return an old copy of the file: the file system has several, and no
-    /// checksums that show which one is current. Open replaces such files.
+    /// Whether a read may return an old copy of the file: the file system mirrors it on several
+    /// devices, without checksums that show which copy is current. Opening the log replaces such
+    /// files.
     fn may_read_old_copies(&self) -> bool {
         false
     }
@@ -282,7 +285,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Ok(Mapping(bytes))
     }
 
-    /// Marks the file as in use by a reader of this process, until it is closed or unlocked.
+    /// Takes a shared lock, which keeps the file from being recycled as a new segment. The lock is
+    /// held until the file is closed or unlocked.
     ///
     /// # Errors
     /// `WouldBlock` if the file is being recycled, or another error of locking.
@@ -290,8 +294,9 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Takes the exclusive lock if no reader has marked the file and it has no second name. Returns
-    /// whether it was taken. Until [`DiskFile::unlock`], readers cannot mark the file.
+    /// Takes the exclusive lock if no reader holds a shared lock and the file has no other hard
+    /// link. Returns whether it was taken. Until [`DiskFile::unlock`], readers cannot lock the
+    /// file.
     ///
     /// # Errors
     /// The error of locking.
@@ -299,7 +304,8 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
         Ok(false)
     }
 
-    /// Takes the exclusive lock, also if the file has a second name. Returns whether it was taken.
+    /// Takes the exclusive lock, even if the file has another hard link. Returns whether it was
+    /// taken.
     ///
     /// # Errors
     /// The error of locking.
@@ -380,7 +386,7 @@ pub struct Completion {
 pub struct Mapping(Vec<u8>);
 
 impl Mapping {
-    /// Checks that a range is in memory, as all of the file is.
+    /// Only checks the bounds of `range`, because the whole file is already in memory.
     ///
     /// # Errors
     /// The range ends after the file.

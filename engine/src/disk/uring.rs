@@ -1,15 +1,15 @@
 //! The io_uring queue: one thread has several durable writes in flight.
 //!
-//! It does not link entries: a short write would break the chain, or let the sync run before the
-//! rest is written. It uses neither SQPOLL nor busy polling: a kernel worker finishes each sync,
-//! and a spinning thread would take its CPU.
+//! The queue does not link requests (`IOSQE_IO_LINK`): a short write would break the chain, or let
+//! the sync run before the rest is written. It uses neither SQPOLL nor busy polling: a kernel
+//! worker finishes each sync, and a spinning thread would take its CPU.
 //!
 //! Invariants
 //!  RING-1. `writes` keeps the bytes and the file of a write until its completion was read.
 //!  RING-2. Each completion's length and error is checked. After a short write the rest is
 //!      submitted.
 //!  RING-3. A sync is submitted only after the write it covers completed.
-//!  RING-4. A write that is in the ring completes once, even if the kernel did not take it at the
+//!  RING-4. A write that is in the ring completes once, even if the kernel did not accept it at the
 //!      first attempt. Test: `a_write_that_is_submitted_late_completes_once`.
 //!  RING-5. A queue exists only if its ring has completed a request. Test:
 //!      `blocking_calls_replace_a_ring_that_cannot_be_entered`.
@@ -35,7 +35,7 @@ const DEPTH: u32 = 4;
 /// Entries of the ring. It also holds the poll of the eventfd.
 const ENTRIES: u32 = 2 * DEPTH;
 /// The user data of the poll request for the eventfd.
-const WAKE: u64 = u64::MAX;
+const WAKE_USER_DATA: u64 = u64::MAX;
 /// Pause after the kernel had no resources for a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 /// Attempts to enter a new ring, which a signal or a lack of memory can interrupt.
@@ -66,15 +66,16 @@ struct InFlight {
 enum Progress {
     Durable,
     /// The rest of the bytes, the sync, or an interrupted request must be submitted.
-    NeedsStep,
+    NeedsRequest,
 }
 
 impl InFlight {
     /// Applies the result of a request: a number of bytes, or a negated error number.
     fn advance(&mut self, result: i32) -> io::Result<Progress> {
+        // The conversion fails exactly if the result is negative.
         let Ok(written) = usize::try_from(result) else {
             if -result == Errno::INTR.raw_os_error() {
-                return Ok(Progress::NeedsStep);
+                return Ok(Progress::NeedsRequest);
             }
             let error = io::Error::from_raw_os_error(-result);
             return Err(if self.syncing { final_sync_error(error) } else { error });
@@ -88,13 +89,13 @@ impl InFlight {
 
         self.written += written;
         if self.written < self.write.bytes.len() {
-            return Ok(Progress::NeedsStep);
+            return Ok(Progress::NeedsRequest);
         }
         if self.method == DurableWrite::Dsync {
             return Ok(Progress::Durable);
         }
         self.syncing = true;
-        Ok(Progress::NeedsStep)
+        Ok(Progress::NeedsRequest)
     }
 }
 
@@ -169,7 +170,7 @@ impl UringQueue {
     }
 
     /// Submits the next step of the write in `slot`: the rest of the bytes, or the sync.
-    fn push_step(&mut self, slot: usize) -> io::Result<()> {
+    fn push_next_request(&mut self, slot: usize) -> io::Result<()> {
         let user_data = u64::try_from(slot).expect("few slots");
         let in_flight = self.writes[slot].as_ref().expect("the slot is taken");
         let file = file_of(&in_flight.write)?;
@@ -195,7 +196,7 @@ impl UringQueue {
         let in_flight = self.writes[slot].as_mut().expect("a completion is for a taken slot");
         match in_flight.advance(result) {
             Ok(Progress::Durable) => self.finish(slot, Ok(())),
-            Ok(Progress::NeedsStep) => match self.push_step(slot) {
+            Ok(Progress::NeedsRequest) => match self.push_next_request(slot) {
                 Ok(()) => None,
                 Err(error) => self.finish(slot, Err(error)),
             },
@@ -216,14 +217,14 @@ impl UringQueue {
         }
         let events = u32::from(rustix::event::PollFlags::IN.bits());
         let poll = opcode::PollAdd::new(types::Fd(self.wake.0.as_raw_fd()), events);
-        self.push(&poll.build().user_data(WAKE))?;
+        self.push(&poll.build().user_data(WAKE_USER_DATA))?;
         self.wake_is_armed = true;
         Ok(())
     }
 
     fn clear_wake(&mut self) {
         self.wake_is_armed = false;
-        // The eventfd does not block, so an empty one is no problem.
+        // Reset the counter. The eventfd is non-blocking, so the read fails harmlessly if it is 0.
         let _ = rustix::io::read(&self.wake.0, &mut [0; 8]);
     }
 
@@ -240,16 +241,16 @@ impl UringQueue {
         check_wait(waited.map(drop))
     }
 
-    /// Passes new entries to the kernel. If it does not take them now, the next wait passes them
-    /// again, and returns the error if there still is one.
+    /// Passes new entries to the kernel. If the kernel does not accept them now, the next wait
+    /// passes them again, and returns the error if there still is one.
     fn submit_entries(&self) {
         let _ = self.ring.submit();
     }
 }
 
-/// Returns the error of a wait if the ring is broken. `EAGAIN` and `EBUSY` are not errors of the
-/// disk: the kernel is short of memory, or has completions that must be read first
-/// (io_uring_enter(2)).
+/// Filters the result of `io_uring_enter`, and returns an error only if the ring is broken.
+/// `EAGAIN` and `EBUSY` are not errors of the disk: the kernel is short of memory, or has
+/// completions that must be read first (io_uring_enter(2)).
 fn check_wait(waited: io::Result<()>) -> io::Result<()> {
     let Err(error) = waited else { return Ok(()) };
     match Errno::from_io_error(&error) {
@@ -274,7 +275,7 @@ impl WriteQueue for UringQueue {
         let slot = free.ok_or_else(|| io::Error::other("the write queue is full"))?;
 
         self.writes[slot] = Some(InFlight { write, method, written: 0, syncing: false });
-        if let Err(error) = self.push_step(slot) {
+        if let Err(error) = self.push_next_request(slot) {
             self.writes[slot] = None;
             return Err(error);
         }
@@ -298,7 +299,7 @@ impl WriteQueue for UringQueue {
         let reaped: Vec<(u64, i32)> =
             self.ring.completion().map(|entry| (entry.user_data(), entry.result())).collect();
         for (user_data, result) in reaped {
-            if user_data == WAKE {
+            if user_data == WAKE_USER_DATA {
                 self.clear_wake();
             } else {
                 let slot = usize::try_from(user_data).expect("few slots");

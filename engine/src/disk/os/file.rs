@@ -1,4 +1,5 @@
-//! An open file of the real disk. The invariants of `os` apply.
+//! An open file of the real disk. It has two descriptors: one for reads through the page cache, and
+//! one with `O_DIRECT` for writes and direct reads. The invariants of the parent module apply.
 
 use std::any::Any;
 use std::fs::{File, TryLockError};
@@ -24,7 +25,8 @@ pub(in crate::disk) struct OsFile {
     direct: Option<File>,
     direct_block_bytes: usize,
     may_read_old_copies: bool,
-    /// The method of durable writes, shared with the disk.
+    /// True for `DurableWrite::WriteThenSync`, false for `DurableWrite::Dsync`. Shared with the
+    /// disk.
     write_then_sync: Arc<AtomicBool>,
 }
 
@@ -38,7 +40,7 @@ impl OsFile {
         let block_bytes = direct.as_ref().and_then(direct_block_bytes);
         if block_bytes.is_none() {
             // An open with `O_DIRECT` also succeeds on some files that are then read through the
-            // page cache, or that refuse the engine's alignment.
+            // page cache, or that need a larger alignment than the engine uses.
             direct = None;
         }
         let may_read_old_copies = may_read_old_copies(&cached);
@@ -91,8 +93,9 @@ impl OsFile {
     }
 }
 
-/// After a failed sync any part of the bytes may be stored, even if the disk was full. Only a write
-/// that finds the disk full may be retried, so a sync must not report the same kind of error.
+/// Hides the disk-full kind of a sync error, so that callers treat the error as fatal. They retry a
+/// write that fails with a full disk, but a failed sync must never be retried: it is unknown which
+/// bytes were stored.
 pub(in crate::disk) fn final_sync_error(error: io::Error) -> io::Error {
     match error.kind() {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
@@ -188,7 +191,7 @@ impl DiskFile for OsFile {
 
     fn try_lock_exclusive(&self) -> io::Result<bool> {
         if self.cached.metadata()?.nlink() > 1 {
-            // The file has a second name, perhaps as a backup, so it must not be recycled.
+            // The file has another hard link, perhaps from a backup, so it must not be recycled.
             return Ok(false);
         }
         self.try_lock()

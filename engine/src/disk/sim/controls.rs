@@ -1,11 +1,17 @@
-//! The controls of a test: power, clocks, the content of files, and the faults that it injects.
+//! The methods with which a test controls a [`SimDisk`]: power, clocks, file contents and fault
+//! injection.
 //!
-//! These calls also work without power and through old handles. They are not counted as operations.
+//! These calls also work without power and through handles from before a restart. They are not
+//! counted as operations.
 //!
 //! Some faults return an error to the caller. Others report success, as a faulty device does. A
 //! fault occurs once, at the `nth` operation of its kind from now on (the next one is 1), or lasts
 //! until the test clears it. A restart clears all faults except unreadable and broken sectors, the
 //! limit of free space, `set_copy_on_write` and `set_direct_reads`.
+//!
+//! Terms
+//!  - The *medium* is the persistent storage, as opposed to the page cache.
+//!  - A *name* is a directory entry.
 //!
 //! Invariants, tested in `fault_tests`
 //!  INJECT-1. An operation that fails because the disk is full or read-only changes nothing. Tests:
@@ -25,7 +31,7 @@ use super::outcome::{Choices, Outcome};
 use super::random::{Digest, Random};
 use super::state::{OperationKind, Step, Target};
 
-/// What survives a power cut of the bytes and names that were not durable.
+/// Which of the unsynced bytes and names survive a power cut.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PowerCut {
     /// Nothing.
@@ -103,8 +109,8 @@ impl SimDisk {
 
     /// A copy for every possible outcome of a power cut now: each consistent subset of the pending
     /// changes of names, each version of each sector since it was durable, and each length in whole
-    /// sectors. Some outcomes can come more than once. There can be very many, so take only as many
-    /// as there is time for. The first outcome has lost everything that was not durable.
+    /// sectors. Some outcomes can occur more than once. There can be very many, so take only as
+    /// many as there is time for. The first outcome has lost everything that was not durable.
     pub fn every_outcome(&self) -> impl Iterator<Item = SimDisk> {
         let shared = Arc::clone(&self.shared);
         let mut next_choices = Some(Choices::default());

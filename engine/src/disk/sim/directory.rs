@@ -1,5 +1,9 @@
 //! The simulated disk as the engine sees it: the operations of the directory, the writer's lock,
 //! the clocks and the ids.
+//!
+//! Terms
+//!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
+//!  - A `Step` is the simulated outcome of an operation: success, or a fault.
 
 use std::any::Any;
 use std::fmt;
@@ -19,13 +23,13 @@ const NAME_BYTES_MAX: usize = 255;
 
 /// A handle to a simulated disk with one directory. A clone is another handle to the same disk.
 ///
-/// After a restart or a killed process, all other handles and the files opened before return errors
-/// for ever. Only the handle through which the test did it continues to work. So an engine from
+/// After a restart or a killed process, all previously opened files and all handles return errors
+/// forever, except the handle on which the test called the restart or kill. So an engine from
 /// before the cut cannot change the disk of its successor. Keep one handle in the test, and give
 /// each engine a clone.
 pub struct SimDisk {
     pub(super) shared: Arc<Shared>,
-    /// The number of restarts and killed processes for which this handle is valid.
+    /// The generation in which this handle is valid.
     generation: AtomicU64,
 }
 
@@ -59,14 +63,20 @@ impl SimDisk {
         Ok(state)
     }
 
-    fn file(&self, state: &mut State, inode: Arc<Inode>, access: Access) -> Arc<dyn DiskFile> {
+    fn new_handle(
+        &self,
+        state: &mut State,
+        inode: Arc<Inode>,
+        access: Access,
+    ) -> Arc<dyn DiskFile> {
         let shared = Arc::clone(&self.shared);
         let generation = self.generation();
         Arc::new(SimFile { shared, generation, inode, access, handle: state.next_number() })
     }
 
-    /// Changes these names. A change during which the power was cut is pending.
-    fn change(
+    /// Runs an operation that modifies the directory entries `names`. If the power is cut during
+    /// the operation, the change is still recorded as unsynced, so it may or may not survive.
+    fn change_entries(
         &self,
         kind: OperationKind,
         names: &[&str],
@@ -78,15 +88,15 @@ impl SimDisk {
 
         let (mut state, step) = self.begin(kind)?;
         for name in names {
-            state.trace.bytes(name.as_bytes());
+            state.trace.add_bytes(name.as_bytes());
         }
-        step.started()?;
+        step.check_takes_effect()?;
         let changed = change(&mut state.names);
         step.result().and(changed)
     }
 }
 
-/// Refuses a name that no file in a real directory can have.
+/// Rejects a name that no file in a real directory can have.
 fn check_name(name: &str) -> io::Result<()> {
     let is_special = ["", ".", ".."].contains(&name);
     if is_special || name.len() > NAME_BYTES_MAX || name.contains(['/', '\0']) {
@@ -112,7 +122,8 @@ impl fmt::Debug for SimDisk {
     }
 }
 
-/// The writer's lock. If a restart has released it, `State::lock` has another number.
+/// The writer's lock. `number` identifies this acquisition, so that dropping a lock from before a
+/// restart does not release a newer one.
 struct Lock {
     shared: Arc<Shared>,
     number: u64,
@@ -151,27 +162,27 @@ impl Disk for SimDisk {
     fn create(&self, name: &str, bytes: u64) -> io::Result<Arc<dyn DiskFile>> {
         check_name(name)?;
         let (mut state, mut step) = self.begin(OperationKind::Create)?;
-        state.trace.bytes(name.as_bytes());
-        state.trace.number(bytes);
+        state.trace.add_bytes(name.as_bytes());
+        state.trace.add_number(bytes);
 
         let exists = state.names.get(name).is_ok();
         if exists {
             step = step.fail_with(io::ErrorKind::AlreadyExists);
         }
-        let step = state.limit(step, bytes);
-        step.started()?;
+        let step = state.apply_space_limit(step, bytes);
+        step.check_takes_effect()?;
 
         let inode = Inode::zeros(bytes)?;
         if !exists {
             state.names.create(name, Arc::clone(&inode));
         }
         step.result()?;
-        Ok(self.file(&mut state, inode, Access::Write))
+        Ok(self.new_handle(&mut state, inode, Access::Write))
     }
 
     fn open(&self, name: &str, access: Access) -> io::Result<Arc<dyn DiskFile>> {
         let (mut state, mut step) = self.begin(OperationKind::Open)?;
-        state.trace.bytes(name.as_bytes());
+        state.trace.add_bytes(name.as_bytes());
         if state.read_only && access == Access::Write {
             step = step.fail_with(READ_ONLY);
         }
@@ -183,19 +194,19 @@ impl Disk for SimDisk {
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
             }
         };
-        Ok(self.file(&mut state, inode, access))
+        Ok(self.new_handle(&mut state, inode, access))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.change(OperationKind::Rename, &[from, to], |names| names.rename(from, to))
+        self.change_entries(OperationKind::Rename, &[from, to], |names| names.rename(from, to))
     }
 
     fn link(&self, name: &str, other: &str) -> io::Result<()> {
-        self.change(OperationKind::Rename, &[name, other], |names| names.link(name, other))
+        self.change_entries(OperationKind::Rename, &[name, other], |names| names.link(name, other))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.change(OperationKind::Remove, &[name], |names| names.remove(name))
+        self.change_entries(OperationKind::Remove, &[name], |names| names.remove(name))
     }
 
     fn sync_directory(&self) -> io::Result<()> {

@@ -2,7 +2,13 @@
 //! and holds the locks of files.
 //!
 //! A file has at most `FILE_BYTES_MAX` bytes. A write that fails can be stored in part. A write
-//! that is refused is not stored at all.
+//! with invalid arguments is not stored at all.
+//!
+//! Terms
+//!  - The *medium* is the persistent storage, as opposed to the page cache.
+//!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
+//!  - A `Step` is the simulated outcome of an operation: success, or a fault.
+//!  - An `Image` holds the content of a file, with every unsynced version of each sector.
 
 use std::any::Any;
 use std::fmt;
@@ -88,10 +94,16 @@ impl SimFile {
     /// The range of a write, or the error that a real file would return.
     pub(super) fn writable_range(&self, bytes: &[u8], offset: u64) -> io::Result<Range<usize>> {
         if self.access == Access::Read {
-            return Err(refused(io::ErrorKind::PermissionDenied, "opened for reading only"));
+            return Err(invalid_call_error(
+                io::ErrorKind::PermissionDenied,
+                "opened for reading only",
+            ));
         }
         if !bytes.as_ptr().addr().is_multiple_of(SECTOR_BYTES) {
-            return Err(refused(io::ErrorKind::InvalidInput, "the memory is not aligned"));
+            return Err(invalid_call_error(
+                io::ErrorKind::InvalidInput,
+                "the memory is not aligned",
+            ));
         }
         let range = aligned_range(bytes.len(), offset, self.direct_block_bytes())?;
         if u64::try_from(range.end).is_ok_and(|end| end <= FILE_BYTES_MAX) {
@@ -112,13 +124,14 @@ impl SimFile {
             return Err(Errno::IO.into());
         }
 
-        state.trace.number(offset);
-        state.trace.bytes(bytes);
+        state.trace.add_number(offset);
+        state.trace.add_bytes(bytes);
 
         let growth = range.end.saturating_sub(self.inode.image().len());
-        let step = state.limit_write(step, range.len(), growth);
+        let step = state.apply_space_limit_to_write(step, range.len(), growth);
         let stored = state.stored_part(&step, range.len());
         let number = state.next_number();
+        // Unlike other failed writes, a write to a read-only disk stores nothing.
         if matches!(step, Step::Failed(READ_ONLY)) {
             return step.result();
         }
@@ -163,19 +176,20 @@ pub(super) fn end_write(
     let mut image = inode.image();
     if let Some(stored) = stored {
         let end = range.start + stored.min(range.len()) / SECTOR_BYTES * SECTOR_BYTES;
-        image.forget(write, end..range.end);
+        image.remove_versions(write, end..range.end);
         if durable && end > range.start {
-            image.land(write, end);
+            image.complete_durable_write(write, end);
         }
         return step.result();
     }
 
     match step {
-        Step::Done if durable => image.land(write, range.end),
+        Step::Done if durable => image.complete_durable_write(write, range.end),
         Step::Done | Step::Cut => {}
         Step::Lost => image.set_durability(write, range, Durability::CacheOnly),
         Step::Misdirected(target) => {
             image.set_durability(write, range, Durability::CacheOnly);
+            // The target may be the same file, whose lock this guard holds.
             drop(image);
             target.inode.image().write_medium(bytes, target.offset);
         }
@@ -190,16 +204,16 @@ pub(super) fn end_write(
 fn aligned_range(len: usize, offset: u64, block_bytes: usize) -> io::Result<Range<usize>> {
     let start = usize::try_from(offset).unwrap_or(usize::MAX);
     if !start.is_multiple_of(block_bytes) || !len.is_multiple_of(block_bytes) {
-        return Err(refused(io::ErrorKind::InvalidInput, "not a range of whole blocks"));
+        return Err(invalid_call_error(io::ErrorKind::InvalidInput, "not a range of whole blocks"));
     }
     Ok(start..start.saturating_add(len))
 }
 
-fn check_medium(image: &Image, range: Range<usize>, elapsed_ms: u64) -> io::Result<()> {
+fn check_readable(image: &Image, range: Range<usize>, elapsed_ms: u64) -> io::Result<()> {
     if image.is_readable(range, elapsed_ms) { Ok(()) } else { Err(Errno::IO.into()) }
 }
 
-fn refused(kind: io::ErrorKind, reason: &'static str) -> io::Error {
+fn invalid_call_error(kind: io::ErrorKind, reason: &'static str) -> io::Error {
     io::Error::new(kind, reason)
 }
 
@@ -218,7 +232,7 @@ impl DiskFile for SimFile {
         step.result()?;
         let offset = usize::try_from(offset).unwrap_or(usize::MAX);
         let image = self.inode.image();
-        check_medium(&image, offset..offset.saturating_add(bytes.len()), state.elapsed_ms)?;
+        check_readable(&image, offset..offset.saturating_add(bytes.len()), state.elapsed_ms)?;
         Ok(image.read(bytes, offset, View::Cache))
     }
 
@@ -227,7 +241,9 @@ impl DiskFile for SimFile {
         let (mut state, step) = self.begin(OperationKind::Read)?;
         step.result()?;
         let mut image = self.inode.image();
-        check_medium(&image, range.clone(), state.elapsed_ms)?;
+        check_readable(&image, range.clone(), state.elapsed_ms)?;
+        // A direct read reveals whether earlier failed writes reached the medium, so decide that
+        // now.
         image.resolve_unknown(range.clone(), &mut Outcome::seeded(state.random.next()));
         let view = if state.direct_reads { View::Medium } else { View::Cache };
         Ok(image.read(bytes, range.start, view))

@@ -1,6 +1,9 @@
-//! The content of one file: its durable bytes, and every version of each sector written since.
+//! The content of one simulated file: its durable bytes, and every version of each sector written
+//! since.
 //!
 //! This module decides which versions become durable and which are lost.
+//!
+//! The *medium* is the persistent storage, as opposed to the page cache.
 //!
 //! Invariants
 //!  IMAGE-1. `durable` changes only by a completed durable write, by a sync, or by a test's own
@@ -21,7 +24,7 @@ use super::random::Digest;
 /// The unit that the medium writes completely or not at all.
 pub const SECTOR_BYTES: usize = 512;
 
-/// The state of a version that is not durable.
+/// The state of a sector version that is not durable yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Durability {
     /// Part of a durable write that did not complete.
@@ -66,7 +69,7 @@ pub(super) struct Image {
     /// The length that a reader sees. Bytes between the end of `durable` and `len` are zero unless
     /// they have a version.
     len: usize,
-    /// By sector, oldest version first.
+    /// The unsynced versions, keyed by sector number, oldest first.
     unsynced: BTreeMap<usize, Vec<Version>>,
     /// Unreadable sectors, with the time (by the monotonic clock) at which they become readable. A
     /// write also makes them readable.
@@ -167,7 +170,7 @@ impl Image {
 
     /// Completes a durable write that ends at `end`. Makes its bytes durable, and the length of the
     /// file up to `end`.
-    pub(super) fn land(&mut self, write: u64, end: usize) {
+    pub(super) fn complete_durable_write(&mut self, write: u64, end: usize) {
         self.grow_durable(end);
         self.make_newest_durable(|v| v.write == write);
     }
@@ -187,7 +190,7 @@ impl Image {
     }
 
     /// Removes the versions of a write in a range.
-    pub(super) fn forget(&mut self, write: u64, range: Range<usize>) {
+    pub(super) fn remove_versions(&mut self, write: u64, range: Range<usize>) {
         for sector in sectors(range) {
             if let Some(versions) = self.unsynced.get_mut(&sector) {
                 versions.retain(|version| version.write != write);
@@ -232,12 +235,12 @@ impl Image {
                 possible.iter().map(|v| Candidate { write: v.write, bytes: v.sector() }).collect();
             let start = sector * SECTOR_BYTES;
             let before = &bytes[start..start + SECTOR_BYTES];
-            if let Some(landed) = outcome.landed(before, &candidates) {
-                put(&mut bytes, *sector, possible[landed]);
+            if let Some(surviving) = outcome.surviving_version(before, &candidates) {
+                copy_to_sector(&mut bytes, *sector, possible[surviving]);
             }
         }
 
-        bytes.truncate(outcome.len(self.durable.len(), self.len));
+        bytes.truncate(outcome.surviving_len(self.durable.len(), self.len));
         Image {
             unreadable: self.unreadable.clone(),
             broken: self.broken.clone(),
@@ -248,13 +251,14 @@ impl Image {
     /// Adds the content to a digest.
     pub(super) fn digest(&self, digest: &mut Digest) {
         if self.unsynced.is_empty() && self.durable.len() == self.len {
-            digest.bytes(&self.durable);
+            digest.add_bytes(&self.durable);
         } else {
-            digest.bytes(&self.content());
+            digest.add_bytes(&self.content());
         }
     }
 
-    /// Makes the sectors of a range unreadable until they are written again or the time has come.
+    /// Makes the sectors of a range unreadable until they are written again or the monotonic clock
+    /// reaches `until_ms`.
     pub(super) fn make_unreadable(&mut self, range: Range<usize>, until_ms: u64) {
         self.unreadable.extend(sectors(range).map(|sector| (sector, until_ms)));
     }
@@ -316,7 +320,7 @@ impl Image {
     fn make_newest_durable(&mut self, matches: impl Fn(&Version) -> bool) {
         self.unsynced.retain(|sector, versions| {
             if let Some(newest) = versions.iter().rposition(&matches) {
-                put(&mut self.durable, *sector, &versions[newest]);
+                copy_to_sector(&mut self.durable, *sector, &versions[newest]);
                 versions.drain(..=newest);
             }
             !versions.is_empty()
@@ -337,7 +341,7 @@ fn copy_available(source: &[u8], offset: usize, out: &mut [u8]) {
 }
 
 /// Copies a version to its sector in `bytes`.
-fn put(bytes: &mut [u8], sector: usize, version: &Version) {
+fn copy_to_sector(bytes: &mut [u8], sector: usize, version: &Version) {
     let start = sector * SECTOR_BYTES;
     bytes[start..start + SECTOR_BYTES].copy_from_slice(version.sector());
 }

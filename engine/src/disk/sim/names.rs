@@ -1,9 +1,10 @@
-//! The names of the directory: the current ones, the durable ones, and the changes between the two.
+//! The entries (*names*) of the simulated directory: the current ones, the durable ones, and the
+//! unsynced changes between the two.
 //!
 //! Invariants
 //!  SIMNAMES-1. A change is applied completely or not at all, and only to the file it was made for.
 //!      No file appears under a name that it never had. Test: `no_file_takes_the_name_of_another`.
-//!  SIMNAMES-2. After a failed directory sync, no change becomes durable until the power was cut.
+//!  SIMNAMES-2. After a failed directory sync, no change becomes durable until the next power cut.
 //!      Test: `a_failed_directory_sync_is_not_repaired_by_the_next`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +25,7 @@ pub(super) enum Node {
 }
 
 impl Node {
-    fn is(&self, other: &Node) -> bool {
+    fn is_same(&self, other: &Node) -> bool {
         match (self, other) {
             (Node::File(this), Node::File(other)) => Arc::ptr_eq(this, other),
             (Node::Directory(this), Node::Directory(other)) => this == other,
@@ -45,9 +46,9 @@ struct Change {
 
 impl Change {
     /// Whether the change can be applied to these names.
-    fn fits(&self, names: &Map) -> bool {
+    fn is_applicable(&self, names: &Map) -> bool {
         match (&self.from, &self.to) {
-            (Some(from), _) => names.get(from).is_some_and(|node| node.is(&self.node)),
+            (Some(from), _) => names.get(from).is_some_and(|node| node.is_same(&self.node)),
             (None, Some(to)) => !names.contains_key(to),
             (None, None) => false,
         }
@@ -55,7 +56,7 @@ impl Change {
 
     /// Applies the change if that is possible.
     fn apply(&self, names: &mut Map) {
-        if !self.fits(names) {
+        if !self.is_applicable(names) {
             return;
         }
         if let Some(from) = &self.from {
@@ -127,7 +128,7 @@ impl Names {
         Ok(())
     }
 
-    /// Adds a second name to a file.
+    /// Creates the hard link `other` to a file.
     pub(super) fn link(&mut self, name: &str, other: &str) -> io::Result<()> {
         let node = self.get(name)?.clone();
         if matches!(node, Node::Directory(_)) {
@@ -165,7 +166,7 @@ impl Names {
     pub(super) fn after_cut(&self, outcome: &mut Outcome) -> Names {
         let mut names = self.durable.clone();
         for change in &self.pending {
-            if change.fits(&names) && outcome.keeps_change() {
+            if change.is_applicable(&names) && outcome.keeps_change() {
                 change.apply(&mut names);
             }
         }
@@ -185,12 +186,12 @@ impl Names {
 
     /// Adds every name and its content to a digest.
     pub(super) fn digest(&self, digest: &mut Digest) {
-        digest.length(self.current.len());
+        digest.add_length(self.current.len());
         for (name, node) in &self.current {
-            digest.bytes(name.as_bytes());
+            digest.add_bytes(name.as_bytes());
             match node {
                 Node::File(inode) => inode.image().digest(digest),
-                Node::Directory(_) => digest.number(0),
+                Node::Directory(_) => digest.add_number(0),
             }
         }
     }
@@ -207,9 +208,9 @@ impl Names {
     pub(super) fn remove_durably(&mut self, name: &str) {
         for node in [self.current.get(name), self.durable.get(name)].map(Option::<&Node>::cloned) {
             let Some(node) = node else { continue };
-            self.current.retain(|_, n| !n.is(&node));
-            self.durable.retain(|_, n| !n.is(&node));
-            self.pending.retain(|change| !change.node.is(&node));
+            self.current.retain(|_, n| !n.is_same(&node));
+            self.durable.retain(|_, n| !n.is_same(&node));
+            self.pending.retain(|change| !change.node.is_same(&node));
         }
     }
 

@@ -1,8 +1,11 @@
-//! Decides what survives a power cut of the changes that were not durable.
+//! Decides which unsynced changes survive a simulated power cut.
 //!
 //! `image` and `names` ask for one decision at a time. With a seed, every possible outcome can
-//! occur. Each write often survives or is lost as a whole, which independent sectors would rarely
-//! produce. [`Choices`] enumerates all outcomes instead.
+//! occur. The odds are drawn per write and are often 0 or 1, because deciding each sector
+//! independently would almost never keep or lose a whole write. [`Choices`] enumerates all outcomes
+//! instead.
+//!
+//! The *medium* is the persistent storage, as opposed to the page cache.
 //!
 //! Invariants
 //!  OUTCOME-1. The enumeration visits each sequence of choices once, provided that the same choices
@@ -23,7 +26,7 @@ pub(super) enum Outcome {
     /// Everything survives, in its newest version.
     KeepAll,
     /// Any possible outcome, by a seed.
-    Seeded(Chances),
+    Seeded(RandomChoices),
     /// The next outcome of the enumeration.
     Listed(Choices),
 }
@@ -83,9 +86,9 @@ impl Choices {
 }
 
 /// Random choices from a seed.
-pub(super) struct Chances {
+pub(super) struct RandomChoices {
     random: Random,
-    /// The odds that a change of names survives.
+    /// The odds that a change of a directory entry survives.
     change_odds: usize,
     /// The odds that a sector survives, by the number of its write.
     write_odds: BTreeMap<u64, usize>,
@@ -95,10 +98,10 @@ impl Outcome {
     pub(super) fn seeded(seed: u64) -> Outcome {
         let mut random = Random::new(seed);
         let change_odds = draw_odds(&mut random);
-        Outcome::Seeded(Chances { random, change_odds, write_odds: BTreeMap::new() })
+        Outcome::Seeded(RandomChoices { random, change_odds, write_odds: BTreeMap::new() })
     }
 
-    /// Whether the next change of names survives.
+    /// Whether the next change of a directory entry survives.
     pub(super) fn keeps_change(&mut self) -> bool {
         match self {
             Outcome::LoseAll => false,
@@ -113,7 +116,7 @@ impl Outcome {
         match self {
             Outcome::LoseAll => false,
             Outcome::KeepAll => true,
-            Outcome::Seeded(Chances { random, write_odds, .. }) => {
+            Outcome::Seeded(RandomChoices { random, write_odds, .. }) => {
                 let odds = *write_odds.entry(write).or_insert_with(|| draw_odds(random));
                 random.below(ODDS_MAX) < odds
             }
@@ -123,32 +126,37 @@ impl Outcome {
 
     /// The version of a sector that is on the medium after the cut. `None` stands for `before`, the
     /// durable one. The enumeration visits equal versions once.
-    pub(super) fn landed(&mut self, before: &[u8], versions: &[Candidate<'_>]) -> Option<usize> {
+    pub(super) fn surviving_version(
+        &mut self,
+        before: &[u8],
+        versions: &[Candidate<'_>],
+    ) -> Option<usize> {
         if let Outcome::Listed(choices) = self {
-            let mut different: Vec<usize> = Vec::new();
+            let mut distinct: Vec<usize> = Vec::new();
             for (number, version) in versions.iter().enumerate() {
                 let known = |n: &usize| versions[*n].bytes == version.bytes;
-                if version.bytes != before && !different.iter().any(known) {
-                    different.push(number);
+                if version.bytes != before && !distinct.iter().any(known) {
+                    distinct.push(number);
                 }
             }
-            let choice = choices.choose(different.len() + 1);
-            return choice.checked_sub(1).map(|choice| different[choice]);
+            // Choice 0 is the durable version, and choice n is `distinct[n - 1]`.
+            let choice = choices.choose(distinct.len() + 1);
+            return choice.checked_sub(1).map(|choice| distinct[choice]);
         }
 
-        let mut landed = Vec::new();
+        let mut reached_medium = Vec::new();
         for (index, version) in versions.iter().enumerate() {
             if self.keeps_sector(version.write) {
-                landed.push(index);
+                reached_medium.push(index);
             }
         }
-        self.last_of(&landed)
+        self.pick_last_written(&reached_medium)
     }
 
     /// Of the versions of one sector that reached the medium, the one that stays there. With a seed
     /// it can be any of them, because writes reach the medium in any order. Otherwise it is the
     /// newest.
-    fn last_of(&mut self, versions: &[usize]) -> Option<usize> {
+    fn pick_last_written(&mut self, versions: &[usize]) -> Option<usize> {
         match self {
             Outcome::Seeded(chances) if versions.len() > 1 => {
                 Some(versions[chances.random.below(versions.len())])
@@ -157,17 +165,17 @@ impl Outcome {
         }
     }
 
-    /// The length after the cut. `durable` bytes are certain.
-    pub(super) fn len(&mut self, durable: usize, current: usize) -> usize {
+    /// The length of a file after the power cut, between its `durable` and its `current` length.
+    pub(super) fn surviving_len(&mut self, durable: usize, current: usize) -> usize {
         match self {
             Outcome::LoseAll => durable,
             Outcome::KeepAll => current,
-            Outcome::Seeded(Chances { random, .. }) => match random.below(3) {
+            Outcome::Seeded(RandomChoices { random, .. }) => match random.below(3) {
                 0 => durable,
                 1 => current,
                 _ => durable + random.below(current - durable + 1),
             },
-            // Lengths between two sectors add no interesting outcome.
+            // Enumerate whole sectors only: other lengths add no interesting outcome.
             Outcome::Listed(choices) => {
                 let sectors = (current - durable).div_ceil(SECTOR_BYTES);
                 current.min(durable + choices.choose(sectors + 1) * SECTOR_BYTES)

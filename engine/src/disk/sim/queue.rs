@@ -1,9 +1,13 @@
 //! The write queue of the simulated disk.
 //!
-//! It completes writes in an order that depends on the disk's seed. From its
-//! submission on, any part of a write can be on the medium. It is durable when it completes without
-//! an error. The queue holds `depth` writes and refuses more, like a full ring. A power cut ends
-//! `wait` with an error; `completions` then has the writes that completed before.
+//! Writes complete in an order that depends on the disk's seed. From the moment a write is
+//! submitted, any part of it can be on persistent storage. It is durable when it completes without
+//! an error. The queue holds `depth` writes and rejects more, like a full io_uring. A power cut
+//! makes `wait` fail; `completions` then contains the writes that completed earlier.
+//!
+//! Terms
+//!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
+//!  - A `Step` is the simulated outcome of an operation: success, or a fault.
 //!
 //! Invariants
 //!  SIMQUEUE-1. Each accepted write completes once if the caller waits for it and the power stays
@@ -63,21 +67,21 @@ impl SimQueue {
         SimQueue { shared: Arc::clone(shared), generation, depth, in_flight: Vec::new(), waker }
     }
 
-    /// Completes one of the writes that do not hang. If a fault is due, the write hangs from now on
-    /// instead.
+    /// Completes one of the writes that do not hang. If an injected hang is due, the write is
+    /// marked as hung instead.
     fn complete_one(
         &mut self,
         state: &mut State,
         completions: &mut Vec<Completion>,
     ) -> io::Result<()> {
-        let live: Vec<usize> =
+        let completable: Vec<usize> =
             (0..self.in_flight.len()).filter(|n| !self.in_flight[*n].hung).collect();
-        if live.is_empty() {
+        if completable.is_empty() {
             return Ok(());
         }
 
         let step = state.begin(self.generation, OperationKind::Write)?;
-        let next = live[state.random.below(live.len())];
+        let next = completable[state.random.below(completable.len())];
         match step {
             Step::Cut => {
                 self.shared.changed.notify_all();
@@ -86,8 +90,9 @@ impl SimQueue {
             Step::Hung => self.in_flight[next].hung = true,
             step => {
                 let InFlight { id, inode, write, range, bytes, .. } = self.in_flight.remove(next);
-                let step = state.limit_write(step, range.len(), 0);
-                state.trace.number(id);
+                // Any growth of the file already happened at submission.
+                let step = state.apply_space_limit_to_write(step, range.len(), 0);
+                state.trace.add_number(id);
                 let stored = state.stored_part(&step, range.len());
                 let started =
                     StartedWrite { number: write, range, bytes: &bytes, mode: WriteMode::Durable };
@@ -99,7 +104,7 @@ impl SimQueue {
     }
 
     /// Waits for the waker, the timeout or a power cut.
-    fn idle(&self, state: &mut MutexGuard<'_, State>, timeout: Option<Duration>) {
+    fn wait_while_idle(&self, state: &mut MutexGuard<'_, State>, timeout: Option<Duration>) {
         let changed = &self.shared.changed;
         let raised = &self.waker.raised;
         let is_idle = |state: &mut State| {
@@ -121,7 +126,7 @@ impl WriteQueue for SimQueue {
         let inode = file.and_then(|file| file.inode_on(&self.shared, self.generation));
 
         let (mut state, step) = self.shared.begin(self.generation, OperationKind::Submit)?;
-        step.started()?;
+        step.check_takes_effect()?;
         let Some((range, inode)) = range.zip(inode) else {
             return Err(io::Error::other("the file belongs to another disk"));
         };
@@ -133,8 +138,8 @@ impl WriteQueue for SimQueue {
         }
 
         let number = state.next_number();
-        state.trace.number(write.offset);
-        state.trace.bytes(&write.bytes);
+        state.trace.add_number(write.offset);
+        state.trace.add_bytes(&write.bytes);
         inode.image().write(number, &write.bytes, range.start, Durability::InFlight);
         let inode = Arc::clone(inode);
         let Write { id, bytes, .. } = write;
@@ -152,17 +157,18 @@ impl WriteQueue for SimQueue {
         let count_before = completions.len();
         loop {
             if self.in_flight.iter().all(|write| write.hung) {
-                self.idle(&mut state, timeout);
+                self.wait_while_idle(&mut state, timeout);
             }
             state.check(self.generation)?;
 
             let woken = self.waker.raised.swap(false, Ordering::Relaxed);
-            let live = self.in_flight.iter().filter(|write| !write.hung).count();
+            let completable = self.in_flight.iter().filter(|write| !write.hung).count();
             // The waker can end the wait before any completion.
-            if live == 0 || (woken && state.random.below(2) == 0) {
+            if completable == 0 || (woken && state.random.below(2) == 0) {
                 return Ok(());
             }
-            for _ in 0..=state.random.below(live) {
+            // Complete a random number of writes, at least one.
+            for _ in 0..=state.random.below(completable) {
                 self.complete_one(&mut state, completions)?;
             }
             // If all chosen writes hang, try the others.

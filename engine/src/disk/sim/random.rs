@@ -1,7 +1,8 @@
-//! A random generator with a seed, and a 64-bit hash of the operations on a disk and of its
+//! A seeded random number generator, and a 64-bit hash of the operations on a disk and of its
 //! content.
 //!
-//! Neither is for secrets. Two different inputs have the same hash with a probability of 2^-64.
+//! Neither is cryptographically secure. Two different inputs have the same hash with a probability
+//! of 2^-64.
 //!
 //! Invariants
 //!  SIMHASH-1. The same calls give the same value in every process and on every machine. Test:
@@ -35,31 +36,32 @@ impl Random {
     }
 }
 
-const FACTOR: u64 = 0x9fb2_1c65_1e98_df25;
+const HASH_MULTIPLIER: u64 = 0x9fb2_1c65_1e98_df25;
 
 /// A hash of what was added to it.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Digest(u64);
 
 impl Digest {
-    pub(super) fn number(&mut self, number: u64) {
+    pub(super) fn add_number(&mut self, number: u64) {
         self.0 = mix(self.0.rotate_left(23) ^ number);
     }
 
-    pub(super) fn length(&mut self, length: usize) {
-        self.number(u64::try_from(length).expect("64-bit targets"));
+    pub(super) fn add_length(&mut self, length: usize) {
+        self.add_number(u64::try_from(length).expect("64-bit targets"));
     }
 
     /// Includes the length, so that two slices do not hash like their concatenation.
-    pub(super) fn bytes(&mut self, bytes: &[u8]) {
-        self.length(bytes.len());
+    pub(super) fn add_bytes(&mut self, bytes: &[u8]) {
+        self.add_length(bytes.len());
         let (words, rest) = bytes.as_chunks::<8>();
         let mut state = self.0;
         for word in words {
-            state = (state ^ u64::from_le_bytes(*word)).wrapping_mul(FACTOR).rotate_left(29);
+            state =
+                (state ^ u64::from_le_bytes(*word)).wrapping_mul(HASH_MULTIPLIER).rotate_left(29);
         }
         for byte in rest {
-            state = (state ^ u64::from(*byte)).wrapping_mul(FACTOR).rotate_left(29);
+            state = (state ^ u64::from(*byte)).wrapping_mul(HASH_MULTIPLIER).rotate_left(29);
         }
         self.0 = mix(state);
     }

@@ -4,6 +4,13 @@
 //! Every operation starts with [`State::begin`], which counts it, adds it to the trace, cuts the
 //! power and injects faults. `directory` and `file` then carry it out.
 //!
+//! Terms
+//!  - The *generation* counts restarts and killed processes. A handle is valid for one generation.
+//!  - A `Step` is the simulated outcome of an operation: success, or a fault.
+//!  - The *medium* is the persistent storage, as opposed to the page cache.
+//!  - The *trace* is a running hash of all operations, with which tests check that a run is
+//!    deterministic.
+//!
 //! Invariants
 //!  SIMDISK-1. A handle from before a restart changes nothing. Test:
 //!      `handles_from_before_a_restart_fail`.
@@ -60,7 +67,7 @@ pub enum OperationKind {
 
 impl OperationKind {
     /// Whether the operation changes the disk.
-    fn changes(self) -> bool {
+    fn modifies_disk(self) -> bool {
         !matches!(self, OperationKind::Open | OperationKind::List | OperationKind::Read)
     }
 }
@@ -109,8 +116,9 @@ impl Step {
         }
     }
 
-    /// An error if the operation had no effect at all.
-    pub(super) fn started(&self) -> io::Result<()> {
+    /// Fails if the operation must not take effect. An operation that a power cut interrupts may
+    /// still take effect, so `Cut` passes.
+    pub(super) fn check_takes_effect(&self) -> io::Result<()> {
         if matches!(self, Step::Cut) { Ok(()) } else { self.result() }
     }
 
@@ -129,7 +137,7 @@ pub(super) struct State {
     /// The monotonic clock.
     pub(super) elapsed_ms: u64,
     pub(super) queue_depth: usize,
-    /// The number of the held lock.
+    /// The ID of the directory lock, while it is held.
     pub(super) lock: Option<u64>,
     /// Space for all files together; `None` is unlimited.
     pub(super) capacity_bytes: Option<u64>,
@@ -150,7 +158,7 @@ pub(super) struct State {
     pub(super) copies_on_write: bool,
     /// The smallest direct read and write.
     pub(super) logical_block_bytes: usize,
-    /// The path of the directory leads elsewhere, until the next restart.
+    /// The directory was moved away from its path, until the next restart.
     pub(super) is_moved: bool,
     /// Whether direct reads bypass the cache.
     pub(super) direct_reads: bool,
@@ -216,14 +224,16 @@ impl State {
     pub(super) fn begin(&mut self, generation: u64, kind: OperationKind) -> io::Result<Step> {
         self.check(generation)?;
 
-        // A cut during a read is the same as one during the next operation.
+        // Reads are not counted. They change nothing, so a power cut during a read is equivalent to
+        // one during the next operation.
         if kind != OperationKind::Read {
             self.operations += 1;
             self.now_ms = self.now_ms.saturating_add(1);
             self.elapsed_ms += 1;
-            self.trace.number(kind as u64);
+            self.trace.add_number(kind as u64);
             if self.kill_at.is_some_and(|at| self.operations >= at) {
                 self.kill_process();
+                // The kill has changed the generation, so this returns an error.
                 self.check(generation)?;
             }
             if self.cut_at.is_some_and(|at| self.operations >= at) {
@@ -236,23 +246,29 @@ impl State {
         if matches!(step, Step::Hung) {
             self.hung.push(std::thread::current().id());
         }
-        if self.read_only && kind.changes() {
+        if self.read_only && kind.modifies_disk() {
             return Ok(step.fail_with(READ_ONLY));
         }
         Ok(step)
     }
 
-    /// Fails a step that needs more space than is free.
-    pub(super) fn limit(&self, step: Step, bytes: u64) -> Step {
+    /// Turns `step` into a disk-full failure if fewer than `bytes` bytes are free.
+    pub(super) fn apply_space_limit(&self, step: Step, bytes: u64) -> Step {
         let Some(capacity) = self.capacity_bytes else { return step };
         let free = capacity.saturating_sub(self.names.used_bytes());
         if bytes > free { step.fail_with(io::ErrorKind::StorageFull) } else { step }
     }
 
-    /// Like `limit`, for a write of `bytes` bytes that makes its file longer by `growth` bytes.
-    pub(super) fn limit_write(&self, step: Step, bytes: usize, growth: usize) -> Step {
+    /// Like `apply_space_limit`, for a write of `bytes` bytes that makes its file longer by
+    /// `growth` bytes.
+    pub(super) fn apply_space_limit_to_write(
+        &self,
+        step: Step,
+        bytes: usize,
+        growth: usize,
+    ) -> Step {
         let needed = if self.copies_on_write { bytes } else { growth };
-        self.limit(step, u64::try_from(needed).expect("a length fits in 64 bits"))
+        self.apply_space_limit(step, u64::try_from(needed).expect("a length fits in 64 bits"))
     }
 
     /// How many bytes of a write are stored if it ends early; `None` if it does not. A write that
