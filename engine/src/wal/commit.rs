@@ -1,6 +1,10 @@
-//! The outcome of a batch: threads and tasks wait for it at one futex word.
+//! [`Commit`], the completion handle of a batch. Threads and async tasks wait on it until the batch
+//! *ends*, that is, until it is durable on the local disk or has failed. It is unrelated to a Raft
+//! commit.
 //!
-//! Does not decide when a batch is durable (`writer`), nor which thread writes it (`committer`).
+//! In group commit, one of the waiting threads performs the write, so a waiter can also be woken
+//! with a request to write. `writer` decides when a batch is durable, and `committer` decides which
+//! thread writes it.
 //!
 //! Invariants
 //!  COMMIT-1. `DURABLE` and `FAILED` are final. Asserted in `finish`.
@@ -55,7 +59,8 @@ impl Commit {
         }
     }
 
-    /// The time in the header of the batch; `None` unless this log has closed it as a leader.
+    /// The time in the header of the batch; `None` while the batch still accepts records, and for a
+    /// batch received from another replica.
     pub(crate) fn time_ms(&self) -> Option<u64> {
         self.time_ms.get().copied()
     }
@@ -74,10 +79,12 @@ impl Commit {
             match self.state.load(Ordering::Acquire) {
                 WRITE_REQUESTED => return Wake::BecomeWriter,
                 PENDING => {
-                    // If another thread changes the state first, the next round sees that.
+                    // If another thread changes the state first, the next iteration sees the new
+                    // state.
                     self.try_transition(PENDING, AWAITED);
                 }
                 _ => {
+                    // Returns at once if the state is no longer `AWAITED`.
                     self.state.wait(AWAITED, None);
                 }
             }
@@ -94,15 +101,15 @@ impl Commit {
         }
     }
 
-    /// Withdraws the request to write. The thread that was asked calls this first, then checks
-    /// whether there is still something to write. Returns false if another thread was faster or the
-    /// batch has ended.
+    /// Claims the request to write, so that only one waiter acts on it. A thread that got
+    /// [`Wake::BecomeWriter`] calls this first, then checks whether there is still something to
+    /// write. Returns false if another thread was faster or the batch has ended.
     pub(crate) fn accept_write(&self) -> bool {
         // Not back to `PENDING`: other threads may be asleep.
         self.try_transition(WRITE_REQUESTED, AWAITED)
     }
 
-    /// Sets the state to `to` if it is `from`. Returns whether it was.
+    /// Sets the state to `to` if it is `from`. Returns whether the state changed.
     fn try_transition(&self, from: u32, to: u32) -> bool {
         self.state.compare_exchange(from, to, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }

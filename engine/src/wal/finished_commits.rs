@@ -1,4 +1,7 @@
 //! Defers wake-ups until the writing thread has released the lock on the writer.
+//!
+//! A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to a
+//! Raft commit.
 
 use super::commit::Commit;
 use super::progress::PendingWakers;
@@ -6,8 +9,9 @@ use super::replication_buffer::{LogEvent, ReplicationBuffer};
 use crate::sync::Arc;
 use crate::{AppendError, IoFailure};
 
-/// Batches that ended while the lock was held. Their commits are finished after its release, at the
-/// latest when this value is dropped: if the writing thread panics, no thread waits forever.
+/// Batches that became durable or failed while the lock was held. Their commits are finished after
+/// its release, at the latest when this value is dropped: if the writing thread panics, no thread
+/// waits forever.
 pub(crate) struct FinishedCommits<'a> {
     replication_buffer: &'a ReplicationBuffer,
     outcomes: Vec<Outcome>,

@@ -1,7 +1,9 @@
 //! Publishes how far the log is durable, and lets readers wait for more.
 //!
-//! The committer advances `durable_lsn`. Otherwise only a truncation or an installed snapshot
-//! changes it. Readers learn of those from [`Progress::truncated_below`].
+//! `durable_lsn` advances when a write completes. The only other changes come from truncating the
+//! log or installing a snapshot, and readers detect both with [`Progress::truncated_below`].
+//!
+//! A *tail reader* follows the end of the log, and waits when it has read all durable records.
 //!
 //! Threads: one thread publishes; any number of threads and tasks read and wait.
 
@@ -13,7 +15,8 @@ use crate::Lsn;
 use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use crate::sync::{Futex, Instant, Mutex, thread};
 
-/// Number of truncations that are remembered one by one. An older one is merged into its successor.
+/// Number of truncations that are tracked individually. Beyond that, the oldest is merged into its
+/// successor.
 const RECENT_TRUNCATIONS_MAX: usize = 64;
 
 /// Durable LSN and truncations of an open log.
@@ -23,11 +26,11 @@ pub(crate) struct Progress {
     /// Incremented with each change that a reader may wait for.
     generation: Futex,
     waiting_threads: AtomicU32,
-    /// The task of each waiting tail reader, by the number of that reader.
+    /// The task of each waiting tail reader, keyed by the ID from `new_tail_id`.
     waiting_tasks: Mutex<BTreeMap<u64, Waker>>,
     /// False if `waiting_tasks` is empty, so that `notify` need not lock it.
     has_waiting_tasks: AtomicBool,
-    next_tail_number: AtomicU64,
+    next_tail_id: AtomicU64,
     /// Number of truncations so far.
     truncations: AtomicU64,
     /// A truncation is in progress: data read now may belong to the old or the new log.
@@ -46,8 +49,8 @@ struct Truncation {
     lsn: Lsn,
 }
 
-/// Tasks to wake when this value is dropped. Drop it without holding a lock: wakers run foreign
-/// code.
+/// Tasks to wake when this value is dropped. Drop it without holding a lock: a waker runs arbitrary
+/// executor code.
 #[derive(Debug, Default)]
 pub(crate) struct PendingWakers(BTreeMap<u64, Waker>);
 
@@ -88,7 +91,8 @@ impl Progress {
     /// calls return the same number, no truncation has affected the data read between them.
     pub(crate) fn finished_truncations(&self) -> u64 {
         loop {
-            // Load the count first: a truncation that ends in between has already been counted.
+            // The count is loaded before the flag. If a truncation ends between the two loads, the
+            // returned count is stale, and the caller's next call detects the change.
             let count = self.truncations();
             if !self.is_truncating() || self.is_truncating_thread() {
                 return count;
@@ -104,7 +108,8 @@ impl Progress {
 
     /// Whether no truncation has begun after the first `known_count` ones. Does not wait.
     pub(crate) fn is_untruncated_since(&self, known_count: u64) -> bool {
-        // Load the flag first: a truncation that ends in between has already been counted.
+        // The flag is loaded before the count. A truncation increments the count before it clears
+        // the flag, so a finished truncation is never missed.
         !self.is_truncating() && self.truncations() == known_count
     }
 
@@ -123,20 +128,21 @@ impl Progress {
         Truncating(self)
     }
 
-    /// Ends the truncation, also one that failed.
+    /// Lets readers continue, whether the truncation succeeded or failed.
     pub(crate) fn end_truncation(&self) {
         if self.is_truncating.swap(false, Ordering::SeqCst) {
             self.notify();
         }
     }
 
-    /// Publishes a truncation to `lsn`; readers past it must start again. `durable_lsn` may be
-    /// lower for a moment: kept records of a split batch are appended again.
+    /// Publishes a truncation to `lsn`; readers past it must start again. `durable_lsn` is below
+    /// `lsn` if `lsn` is inside a batch: that batch is removed as a whole, and its first records
+    /// are then appended again.
     pub(crate) fn truncate(&self, lsn: Lsn, durable_lsn: Lsn) {
         let mut recent = self.recent_truncations.lock();
         let number = self.truncations() + 1;
 
-        // This truncation also removes all that earlier ones at or above its LSN have removed.
+        // Earlier truncations at or above `lsn` are subsumed by this one.
         while recent.back().is_some_and(|earlier| earlier.lsn >= lsn) {
             recent.pop_back();
         }
@@ -183,9 +189,9 @@ impl Progress {
         PendingWakers(std::mem::take(&mut *self.waiting_tasks.lock()))
     }
 
-    /// Returns a number for a new tail reader.
+    /// Allocates an ID for a new tail reader.
     pub(crate) fn new_tail(&self) -> u64 {
-        self.next_tail_number.fetch_add(1, Ordering::Relaxed)
+        self.next_tail_id.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Blocks until `ready` returns a value, or returns `None` at the deadline.
@@ -214,16 +220,18 @@ impl Progress {
 
     /// Registers the task of a tail reader for the next change. The caller must check for changes
     /// after this call.
-    pub(crate) fn register(&self, tail: u64, context: &Context<'_>) {
+    pub(crate) fn register(&self, tail_id: u64, context: &Context<'_>) {
         let waker = context.waker().clone();
-        // Bound to a name so that it is dropped after the lock: wakers run foreign code.
-        let _old_waker = self.waiting_tasks.lock().insert(tail, waker);
+        // Bound to a name so that it is dropped after the lock is released: dropping a waker runs
+        // arbitrary executor code.
+        let _old_waker = self.waiting_tasks.lock().insert(tail_id, waker);
         self.has_waiting_tasks.store(true, Ordering::SeqCst);
     }
 
     /// Removes the task of a tail reader.
-    pub(crate) fn forget(&self, tail: u64) {
-        let _old_waker = self.waiting_tasks.lock().remove(&tail);
+    pub(crate) fn forget(&self, tail_id: u64) {
+        // As in `register`, the waker is dropped after the lock is released.
+        let _old_waker = self.waiting_tasks.lock().remove(&tail_id);
     }
 }
 

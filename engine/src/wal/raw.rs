@@ -1,7 +1,12 @@
-//! Parses pieces of a log that another replica wrote.
+//! Parses the raw log bytes that a follower receives from its leader.
 //!
 //! Headers and bodies are checked here, before any lock is taken. The writer decides whether a
 //! piece continues this log.
+//!
+//! Terms
+//!  - A *piece* is the content of one write: a segment header, or consecutive batches.
+//!  - A *lost range* is a placeholder that an offline repair writes for records that it could not
+//!    recover.
 //!
 //! Bounds: one copy of the bytes, in whole blocks, and the idle buffers of [`ReceiveBuffer`].
 
@@ -17,7 +22,8 @@ use crate::{Epoch, Fault};
 const BUFFER_BYTES: usize = 512 << 10;
 /// Maximum number of idle buffers.
 const BUFFERS_MAX: usize = 2;
-/// Longer pieces get memory of their own. Otherwise the ends of the buffers would waste too much.
+/// Longer pieces get memory of their own. In a shared buffer they would often not fit, and leave
+/// much of its end unused.
 const SHARED_BYTES_MAX: usize = BUFFER_BYTES / 8;
 
 /// A part of a segment.
@@ -44,7 +50,8 @@ impl RawPiece {
         }
     }
 
-    /// The format level that a log needs for this piece, which is at least its `current_level`.
+    /// The format level (the version of the on-disk format) that the log needs to store this piece.
+    /// It is never below `current_level`.
     pub(crate) fn level(&self, current_level: u8) -> u8 {
         let RawPiece::Batches(headers, bytes) = self else { return current_level };
         let first_offset = headers.first().map_or(0, |header| header.offset);
@@ -54,6 +61,8 @@ impl RawPiece {
             let batch = bytes.get(to_usize(header.offset - first_offset)..).unwrap_or_default();
             level = level.max(level_of(batch));
 
+            // Records of named streams require `LEVEL_STREAMS`, whatever level their batch
+            // declares.
             let adds_streams = current_level < LEVEL_STREAMS
                 && header.producer_run_count > 0
                 && !stream_runs(header, batch).is_empty();
@@ -103,8 +112,8 @@ pub(crate) fn copy_alone(bytes: &[u8]) -> Shared {
 }
 
 /// Copies received bytes with `copy`, and splits them into pieces. A piece with several batches has
-/// at most `piece_bytes_max` bytes: it becomes one write, and recovery treats only that much after
-/// the end of the log as torn.
+/// at most `piece_bytes_max` bytes: the piece becomes one write, and recovery accepts a torn write
+/// only up to that length.
 pub(crate) fn parse(
     bytes: &[u8],
     block_bytes: u32,

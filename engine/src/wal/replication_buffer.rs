@@ -1,14 +1,17 @@
-//! The newest pieces of the log, for sending them to followers while they are written.
+//! Keeps the newest writes in memory, so that a leader can send them to followers in parallel with
+//! its own disk write.
 //!
 //! Holds segment headers and batches in log order, durable or not. A reader that needs older pieces
 //! reads the segments instead.
+//!
+//! A *piece* is the content of one write: a segment header, or consecutive batches.
 //!
 //! Invariants
 //!  OUTBOUND-1. Pieces follow each other without a gap. Asserted in `push`.
 //!  OUTBOUND-2. No event is sent under the lock `LogShared::state`, because the woken thread takes
 //!      that lock first. Test: `readers_of_the_buffer_are_notified`.
 //!
-//! Bounds: `bytes_max` bytes of pieces, besides dropped pieces that readers still hold.
+//! Bounds: `bytes_max` bytes of pieces, not counting evicted pieces that readers still hold.
 //!
 //! Threads: the writer pushes; any number of threads read.
 
@@ -23,7 +26,7 @@ use crate::sync::atomic::{AtomicBool, Ordering};
 /// A segment's header block, or whole batches.
 #[derive(Clone, Debug)]
 pub struct BufferedPiece {
-    /// The position that this piece continues.
+    /// The position at which this piece starts, which is the end of the previous piece.
     pub(crate) after: LogPosition,
     /// The position after this piece.
     pub end: LogPosition,
@@ -64,7 +67,7 @@ pub(crate) type Notify = Box<dyn Fn(LogEvent) + Send + Sync>;
 pub(crate) struct ReplicationBuffer {
     bytes_max: usize,
     state: Mutex<State>,
-    /// Pieces were pushed that readers were not notified of.
+    /// Set when a piece is pushed, and cleared when the readers are notified.
     is_unannounced: AtomicBool,
     notify: OnceLock<Notify>,
 }
@@ -74,7 +77,7 @@ struct State {
     pieces: VecDeque<BufferedPiece>,
     bytes: usize,
     end: LogPosition,
-    /// The greatest end of a piece that was read since the last restart.
+    /// How far any reader has read since the last restart. Followers may have the data up to here.
     read_end: Address,
 }
 
@@ -98,8 +101,8 @@ impl ReplicationBuffer {
         ReplicationBuffer { bytes_max, state: Mutex::new(state), ..ReplicationBuffer::default() }
     }
 
-    /// Sets the callback. Returns false if there already is one, which then stays. Appending
-    /// threads run the callback, so it must be quick.
+    /// Sets the callback. Returns false, and changes nothing, if a callback is already set.
+    /// Appending threads run the callback, so it must be quick.
     pub(crate) fn set_notify(&self, notify: Notify) -> bool {
         self.notify.set(notify).is_ok()
     }
@@ -135,7 +138,8 @@ impl ReplicationBuffer {
     /// Returns whether pieces were pushed since the last call of this method or of
     /// [`ReplicationBuffer::announce`]. The caller then notifies the readers.
     pub(crate) fn take_unannounced(&self) -> bool {
-        // The load comes first, so that appenders share the cache line while the flag is not set.
+        // Check with a plain load first: an unconditional swap would make appending threads contend
+        // for the cache line.
         self.is_unannounced.load(Ordering::SeqCst)
             && self.is_unannounced.swap(false, Ordering::SeqCst)
     }
@@ -152,7 +156,8 @@ impl ReplicationBuffer {
         *state = State { end, ..State::default() };
     }
 
-    /// Restarts at `end`, unless a piece after it was read. Returns whether it restarted.
+    /// Like `restart`, but does nothing if a reader has already read past `end`. Returns whether it
+    /// restarted.
     pub(crate) fn restart_if_unread(&self, end: LogPosition) -> bool {
         let mut state = self.state.lock();
         let is_unread = state.read_end <= Address::of(end);

@@ -1,8 +1,17 @@
-//! Decides whether bytes continue the log, and names positions between batches, by which replicas
-//! compare their logs.
+//! Validates that a batch is the correct successor of the previous one ([`Chain`]), and defines the
+//! positions between batches by which replicas compare their logs ([`LogPosition`]).
 //!
-//! Holds the rules by which a batch is valid at its position (FORMAT.md). Recovery, readers, verify
-//! and inspect all use them. Reads nothing itself.
+//! The rules are specified in FORMAT.md. Recovery, readers and the `verify` and `inspect` commands
+//! all use them. This module does no I/O.
+//!
+//! Terms
+//!  - The *superblock* is the log's metadata file.
+//!  - A *lost range* is a placeholder that an offline repair writes for records that it could not
+//!    recover.
+//!  - Each batch stores the checksum of its predecessor, called the *link*, so the batches form a
+//!    chain.
+//!  - A *cut* is a truncation that is not complete yet. It *voids* the old batches after the
+//!    truncation point, which may still be on the disk.
 //!
 //! Invariants
 //!  CHAIN-1. A batch accepted by [`Chain::accept`] carries its own address (log, segment, offset,
@@ -56,8 +65,8 @@ impl LogPosition {
         *self = LogPosition { epoch, ..LogPosition::after(batch) };
     }
 
-    /// The position before the first segment kept. Its epoch is 0 at the start of a log, and where
-    /// the preceding batch is unknown.
+    /// The position just before the oldest retained segment. Its epoch is 0 at the start of a log,
+    /// and where the preceding batch is unknown.
     pub(crate) fn in_front_of(superblock: &Superblock) -> LogPosition {
         let StoredLogStart { offset, epoch, link, .. } = superblock.beginning;
         LogPosition {
@@ -185,7 +194,7 @@ impl Chain {
         }
     }
 
-    /// Continues at a recognized batch after damage.
+    /// Skips damaged data, and continues at a batch that [`Chain::recognize`] has found.
     pub(crate) fn continue_at(&mut self, header: &BatchHeader) {
         self.offset = header.offset;
         self.lsn = header.base_lsn;
@@ -237,13 +246,13 @@ impl Chain {
         }
     }
 
-    /// Damage at the position of the next batch.
+    /// Describes a corruption at the position of the next batch.
     pub(crate) fn damage(&self, fault: Fault) -> Corruption {
         Corruption { segment: self.segment, offset: self.offset, lsn: self.lsn, fault }
     }
 
-    /// Whether the next segment continues this chain: its header must name the end that was found
-    /// here.
+    /// Whether the next segment continues this chain: its header must record the same end of the
+    /// previous segment that this scan has reached.
     pub(crate) fn continues_in(&self, next: &SegmentHeader) -> bool {
         next.log_id == self.log_id
             && next.segment == self.segment + 1

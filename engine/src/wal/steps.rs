@@ -1,4 +1,11 @@
 //! Inputs and outputs of the [`Writer`](super::writer::Writer).
+//!
+//! Terms
+//!  - An *epoch start* is the batch without records that opens an epoch (a Raft term).
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
+//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
+//!    full disk.
 
 use std::sync::Arc;
 
@@ -75,17 +82,19 @@ pub(crate) enum Poll {
     Nothing,
 }
 
-/// Records that left the log again, because the disk was full or no segment was available.
+/// Accepted records that were rolled back, because the disk was full or no segment was available.
 #[derive(Debug)]
 pub(crate) struct Refused {
     pub(crate) error: AppendError,
     /// The caller finishes these commits with `error`.
     pub(crate) commits: Vec<Arc<Commit>>,
-    /// Some of the records have an appender that does not wait for their commit.
+    /// Some records were appended with `append_buffered`. Nobody waits on their commit, so the next
+    /// sync must report the error.
     pub(crate) has_buffered_records: bool,
 }
 
-/// An open batch that was dropped before it got a position.
+/// A batch that was dropped while it was still collecting records, before it was assigned a
+/// position in a segment.
 #[derive(Debug)]
 pub(crate) struct DiscardedBatch {
     pub(super) commit: Arc<Commit>,
@@ -109,7 +118,7 @@ pub(crate) enum Content {
     Segment(SegmentHeader, Arc<dyn DiskFile>),
     /// A batch that this writer has encoded.
     Batch(CachedBatch),
-    /// Consecutive batches of another replica.
+    /// Consecutive batches received from another replica, byte for byte.
     Raw(Vec<CachedBatch>),
 }
 

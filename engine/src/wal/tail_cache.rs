@@ -2,7 +2,7 @@
 //!
 //! Holds only durable batches, in LSN order without gaps.
 //!
-//! Bounds: `bytes_max` bytes of batches, besides evicted batches that readers still hold.
+//! Bounds: `bytes_max` bytes of batches, not counting evicted batches that readers still hold.
 //!
 //! Threads: one thread pushes; any number of threads read.
 
@@ -68,7 +68,7 @@ impl TailCache {
         }
     }
 
-    /// The batch with this record, or `None` if it is not in memory.
+    /// The batch that contains the record at `lsn`, or `None` if it is not in memory.
     pub(crate) fn find(&self, lsn: Lsn) -> Option<CachedBatch> {
         let state = self.state.read();
         let first_later = state.batches.partition_point(|batch| batch.base_lsn <= lsn);

@@ -8,13 +8,20 @@
 //! A record is first in the *open* batch (`open_batch`). Closing the batch assigns its position in
 //! a segment (`assign`) and makes it a *ready* write. The write is then *in flight* until it and
 //! all earlier writes have completed. A follower adds ready writes directly (`replicated`).
-//! `disk_full` handles writes that find no free space.
+//! `disk_full` handles writes that fail because the disk is full.
+//!
+//! Terms
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
+//!  - An *epoch start* is the batch without records that opens an epoch (a Raft term).
+//!  - A *prepared* segment is a file that is allocated in advance to become the next segment.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
 //!
 //! Invariants
 //!  WRITER-1. LSNs are dense: a batch starts where its predecessor ended. Asserted in
 //!      `advance_durable_end`.
-//!  WRITER-2. The durable end passes a batch only after its write and all earlier writes have
-//!      completed. Test: `acks_are_in_order`.
+//!  WRITER-2. The durable end advances past a batch only after its write and all earlier writes
+//!      have completed. Test: `acks_are_in_order`.
 //!  WRITER-3. After a failed write nothing more is written or acknowledged. Test:
 //!      `poison_is_final`.
 //!  WRITER-4. Writes of a segment never overlap, and never touch a block that was written before.
@@ -53,7 +60,7 @@ use crate::format::version::LEVEL_MIN;
 use crate::format::{EpochStart, file_name};
 use crate::{AppendError, Config, Epoch, IoFailure, Lsn};
 
-/// A write that has its position in the log.
+/// A write that has been assigned a segment and an offset.
 pub(crate) struct AssignedWrite {
     write: Write,
     status: WriteStatus,
@@ -82,18 +89,18 @@ enum WriteStatus {
     Pending,
     /// The write has succeeded, or its failure has poisoned the log.
     Completed,
-    /// The disk was full. The write must be retried, or its records leave the log.
+    /// The disk was full. The write must be retried, or its records must be rolled back.
     DiskFull,
 }
 
-/// The end of an open log: the batch that accepts records, and all writes that are not durable.
+/// The tail of an open log: the batch that accepts records, and all writes that are not durable.
 pub(crate) struct Writer {
     config: Config,
     log_id: u128,
-    /// The format level that new batches state.
+    /// The format level (the version of the on-disk format) written in the headers of new batches.
     level: u8,
     epoch: Epoch,
-    /// The epoch start that must precede the next batch. `None` once it has a position.
+    /// The epoch start that must precede the next batch. `None` once it is queued for writing.
     epoch_start: Option<EpochStart>,
     /// Whether this replica leads, so that records may be appended.
     leads: bool,
@@ -114,8 +121,8 @@ pub(crate) struct Writer {
     end: LogPosition,
     /// The end of the last durable batch (WRITER-2).
     durable: LogPosition,
-    /// The commit LSN that the next batches carry. `None` without replication: they then carry the
-    /// durable LSN.
+    /// The replication commit LSN, which is written in the headers of new batches. `None` without
+    /// replication: they then carry the durable LSN.
     commit_lsn: Option<Lsn>,
     /// The writer's clock: the time of the newest batch. No later batch gets an earlier time.
     time_ms: u64,
@@ -143,6 +150,7 @@ impl Writer {
             leads: start.epoch_start.is_some(),
             epoch_start: start.epoch_start,
             replication_buffer,
+            // Any size up to that of the pool's buffers yields a pooled buffer.
             buffer: pool.appendable(1),
             pool,
             open: None,
@@ -193,7 +201,7 @@ impl Writer {
         self.time_ms
     }
 
-    /// Makes the next batches state at least this format level.
+    /// Raises the format level of new batches to at least `level`.
     pub(crate) fn raise_level(&mut self, level: u8) {
         self.level = self.level.max(level);
     }
@@ -235,12 +243,12 @@ impl Writer {
         self.next_segment.as_ref().is_some_and(|next| next.bytes == bytes)
     }
 
-    /// Drops the prepared segment, because another file is about to take its name.
+    /// Drops the prepared segment, because its file is about to be replaced.
     pub(crate) fn discard_prepared(&mut self) {
         self.next_segment = None;
     }
 
-    /// Releases all files: another writer continues the log.
+    /// Drops all file handles, before a new writer replaces this one.
     pub(crate) fn release(&mut self) {
         self.segment = None;
         self.next_segment = None;
@@ -289,7 +297,7 @@ impl Writer {
         }
     }
 
-    /// The first commit that is not durable. When it ends, fewer bytes are in flight.
+    /// The first commit that is not durable. Its completion frees capacity for new records.
     pub(crate) fn first_commit(&self) -> Option<&Arc<Commit>> {
         self.commits().next()
     }
@@ -320,7 +328,7 @@ impl Writer {
         self.next_segment = Some(segment);
     }
 
-    /// Starts an epoch. Its epoch start gets a position at once, and records may follow. `commit`
+    /// Starts an epoch. The epoch start is queued immediately, and records may follow. `commit`
     /// ends when the epoch start is durable.
     pub(crate) fn begin_epoch(
         &mut self,
@@ -337,14 +345,14 @@ impl Writer {
 
         self.epoch = epoch;
         self.epoch_start = Some(start);
-        self.disk_full.note_epoch_start(start);
+        self.disk_full.remember_epoch_start(start);
         self.queue_epoch_start(now_ms)?;
         self.ready.back_mut().expect("added above").commit = Some(Arc::clone(commit));
         self.leads = true;
         Ok(())
     }
 
-    /// Accepts no more records. Records that were accepted are still written.
+    /// Stops accepting records. Records that were already accepted are still written.
     pub(crate) fn stop_leading(&mut self) {
         self.leads = false;
         self.epoch_start = None;
@@ -387,13 +395,15 @@ impl Writer {
 
     /// Whether `next` may be in flight together with the writes that already are.
     fn may_start(&self, next: &AssignedWrite) -> bool {
-        // The header of a segment is written alone (FULL-2).
+        // The header of a segment is never in flight together with another write (see FULL-2 in
+        // `disk_full`).
         if next.is_segment_header() && !self.in_flight.is_empty() {
             return false;
         }
         if self.in_flight.iter().any(AssignedWrite::is_segment_header) {
             return false;
         }
+        // A single write may exceed the limit (WRITER-5).
         self.in_flight_bytes == 0
             || self.in_flight_bytes + next.write.bytes.len() <= self.config.inflight_bytes_max
     }
@@ -422,9 +432,9 @@ impl Writer {
                 return self.handle_failure(failure);
             }
             assigned.status = WriteStatus::DiskFull;
-            self.disk_full.note_failure(failure);
+            self.disk_full.set_write_failure(failure);
         } else {
-            self.note_successful_write();
+            self.clear_disk_full_if_resolved();
         }
 
         if !self.is_poisoned() {
@@ -433,7 +443,7 @@ impl Writer {
         Vec::new()
     }
 
-    /// Moves the durable end past the oldest writes, as far as all of them have completed.
+    /// Moves the durable end past the completed writes at the front of `in_flight`.
     fn advance_durable_end(&mut self, durable_writes: &mut Vec<AssignedWrite>) {
         while self.in_flight.front().is_some_and(|oldest| oldest.status == WriteStatus::Completed) {
             let oldest = self.in_flight.pop_front().expect("a write is in flight");
@@ -442,7 +452,7 @@ impl Writer {
             }
             self.in_flight_bytes -= oldest.write.bytes.len();
             self.durable = oldest.end;
-            self.disk_full.note_durable(&oldest);
+            self.disk_full.advance_rollback_target(&oldest);
             durable_writes.push(oldest);
         }
     }
@@ -454,6 +464,8 @@ impl Writer {
             return Vec::new();
         }
         self.poison = Some(AppendError::Poisoned(failure));
+        // The open batch is dropped below. Count its records first, so that `end_lsn` does not
+        // decrease.
         self.end.lsn = self.end_lsn();
 
         // Writes in flight keep their buffers until they complete.
@@ -464,7 +476,7 @@ impl Writer {
         in_flight.chain(ready).chain(open).collect()
     }
 
-    /// The first segment in which something is not durable or may still be written.
+    /// The oldest segment that has a write that is not durable, or that may get more writes.
     pub(crate) fn first_unfinished_segment(&self) -> u64 {
         match self.in_flight.front().or(self.ready.front()) {
             Some(oldest) => oldest.end.segment,

@@ -1,4 +1,9 @@
-//! Assigns positions to batches, in the active segment or in the next one, and queues their writes.
+//! Assigns a segment and an offset to each batch, in the active segment or in the next one, and
+//! queues their writes.
+//!
+//! Terms
+//!  - A *prepared* segment is a file that is allocated in advance to become the next segment.
+//!  - To *roll* is to switch from the active segment to the prepared one.
 
 use std::sync::Arc;
 
@@ -13,8 +18,9 @@ impl Writer {
     /// Reserves `length` bytes for a batch, in the next segment if the active one is too full.
     /// Returns the segment, with the offset of the batch.
     ///
-    /// The writer's clock advances only if this succeeds. Otherwise the next batch of the log may
-    /// come from another leader, with an earlier time.
+    /// The writer's clock advances only if this succeeds. After a failure this replica may become a
+    /// follower, and a clock that ran ahead would make it reject the next leader's batches as too
+    /// old.
     pub(super) fn assign(
         &mut self,
         length: usize,
@@ -44,7 +50,7 @@ impl Writer {
         Ok(target)
     }
 
-    /// The chain after the last write that has a position.
+    /// The values that the next batch must continue from: position, checksum, epoch and time.
     pub(super) fn chain(&self) -> Chain {
         Chain::after(self.end, self.time_ms, self.log_id, self.config.block_bytes)
     }

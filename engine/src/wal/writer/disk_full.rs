@@ -1,24 +1,30 @@
-//! Handles writes that find the disk full, although their segment was prepared.
+//! Handles writes that fail with a full disk even though their segment was preallocated.
 //!
-//! File systems that always copy on write (ZFS, bcachefs) need new space for each write. The
-//! records of a write that finds none are *refused*: they leave the log again, and their appenders
+//! File systems that always copy on write (ZFS, bcachefs) need new space for each write. If there
+//! is no space, the records of the write are *refused*: they are rolled back, and their appenders
 //! get an error. If followers may have read the records from the replication buffer, a leader
 //! instead retries the write until there is free space.
 //!
+//! Terms
+//!  - An *epoch start* is the batch without records that opens an epoch (a Raft term).
+//!  - A *prepared* segment is a file that is allocated in advance to become the next segment.
+//!  - A *position* of a consumer is its committed offset, which is stored as a record in the log.
+//!
 //! Invariants
 //!  FULL-1. After records were refused, the next batch gets the position of the first refused one.
-//!      Its time differs, and with it its checksum, so no refused batch on the disk continues it.
-//!      Test: `refused_records_do_not_come_back`.
-//!  FULL-2. The header of a segment is written alone. If a batch before it found no space, the log
-//!      would continue in the previous segment, although a started segment follows. If the header
-//!      found no space, refused records after it would come back with the next header. Test:
-//!      `a_header_is_written_alone`.
+//!      The new batch has a later timestamp and therefore another checksum. Each batch stores the
+//!      checksum of its predecessor, so recovery rejects refused batches that remain on the disk
+//!      after it. Test: `refused_records_do_not_come_back`.
+//!  FULL-2. No other write is in flight together with a segment header. Otherwise an earlier batch
+//!      could fail, and the log would roll back into the previous segment although the next one
+//!      already exists. Or the header could fail, and the refused batches after it would become
+//!      valid when the header is written again. Test: `a_header_is_written_alone`.
 //!  FULL-3. If the disk has no space for the next segment, the end of the active one is reserved
-//!      for operations that free space. Test: `a_full_disk_takes_deletions`. The part before it is
-//!      reserved for positions of consumers, which never use the space that a trim needs. Test:
-//!      `a_backlog_is_worked_off_on_a_full_disk`.
+//!      for operations that free space. Test: `a_full_disk_takes_deletions`. The space just before
+//!      that end is reserved for positions of consumers, which never use the space that a trim
+//!      needs. Test: `a_backlog_is_worked_off_on_a_full_disk`.
 //!
-//! Crash: the disk has at most a part of a write that found no space, so recovery finds a torn
+//! Crash: a write that failed with a full disk is at most partly stored, so recovery finds a torn
 //! batch there.
 
 use std::sync::Arc;
@@ -29,12 +35,13 @@ use crate::format::{EpochStart, to_u64};
 use crate::wal::steps::{ActiveSegment, Content, Poll, PreparedSegment, Refused, Start};
 use crate::{AppendError, IoFailure};
 
-/// Operations that free space have a 64th of a segment for themselves, and at most 256 KiB.
+/// 1/64 of a segment, but at most 256 KiB, is reserved for operations that free space.
 const FREEING_RESERVE_DIVISOR: u64 = 64;
 const FREEING_RESERVE_BYTES_MAX: u64 = 256 << 10;
-/// Records leave an eighth of a segment to positions and to operations that free space. No space is
-/// freed before a whole segment is processed, and each position takes a block: an eighth is enough
-/// if a consumer commits once for each 9 blocks of records.
+/// Ordinary records may not use the last 1/8 of a segment, which is reserved for consumer positions
+/// and for operations that free space. Space is freed only when consumers have processed a whole
+/// segment, and each position that they commit occupies one block. So 1/8 is enough if a consumer
+/// commits once per 9 blocks of records.
 const POSITION_RESERVE_DIVISOR: u64 = 8;
 
 /// Whether the disk is full, and what the writer needs to roll back to the durable end of the log.
@@ -63,16 +70,16 @@ impl DiskFullState {
         }
     }
 
-    pub(super) fn note_failure(&mut self, failure: IoFailure) {
+    pub(super) fn set_write_failure(&mut self, failure: IoFailure) {
         self.failure = Some(failure);
     }
 
-    pub(super) fn note_epoch_start(&mut self, epoch_start: EpochStart) {
+    pub(super) fn remember_epoch_start(&mut self, epoch_start: EpochStart) {
         self.epoch_start = Some(epoch_start);
     }
 
-    /// Notes that the durable end of the log has passed this write.
-    pub(super) fn note_durable(&mut self, assigned: &AssignedWrite) {
+    /// Moves the rollback target past a write that has become durable.
+    pub(super) fn advance_rollback_target(&mut self, assigned: &AssignedWrite) {
         self.durable_time_ms = assigned.time_ms;
         if let Content::Segment(header, file) = &assigned.content {
             self.durable_segment = Some(ActiveSegment {
@@ -105,6 +112,7 @@ impl Writer {
     /// reserved end of the active one (FULL-3).
     pub(crate) fn lacks_segment_for(&self, payload_bytes: usize, space_use: SpaceUse) -> bool {
         let segment_bytes = self.config.segment_bytes;
+        // The space at the end of the segment that this kind of record may not use.
         let reserved_bytes = match space_use {
             SpaceUse::Takes => segment_bytes / POSITION_RESERVE_DIVISOR,
             SpaceUse::Positions => {
@@ -117,25 +125,27 @@ impl Writer {
             && self.segment.as_ref().is_some_and(|active| !active.has_space_for(needed_bytes))
     }
 
-    /// Retries no write from now on: the log is being closed.
+    /// Stops retrying writes, because the log is being closed.
     pub(crate) fn handle_closing(&mut self) {
         self.disk_full.is_closing = true;
     }
 
     /// Sets the clock to the time of the last durable batch. After a refusal the clock is ahead of
-    /// that time (FULL-1), and the batches of the next leader may be earlier.
+    /// that time (FULL-1), and would make this replica reject batches of the next leader that have
+    /// earlier timestamps.
     pub(super) fn rewind_clock(&mut self) {
         self.time_ms = self.disk_full.durable_time_ms;
     }
 
-    /// The disk no longer counts as full, unless another write still waits for its retry.
-    pub(super) fn note_successful_write(&mut self) {
+    /// Clears the disk-full state after a successful write, unless another write still waits for
+    /// its retry.
+    pub(super) fn clear_disk_full_if_resolved(&mut self) {
         if !self.in_flight.iter().any(|assigned| assigned.status == WriteStatus::DiskFull) {
             self.disk_full.failure = None;
         }
     }
 
-    /// Returns the first write that found the disk full once more, if no write is pending.
+    /// Retries the oldest write that failed with a full disk, once all other writes have completed.
     pub(super) fn poll_retry(&mut self) -> Poll {
         if self.writes_in_flight() > 0 {
             return Poll::Nothing;
@@ -158,19 +168,24 @@ impl Writer {
             return None;
         }
 
+        // If no follower has read past the durable end, this call also empties the buffer, so that
+        // none can read the records that are about to be rolled back.
         let followers_have_read = !self.replication_buffer.restart_if_unread(self.durable);
         if followers_have_read && self.leads && !self.disk_full.is_closing {
             let open = self.discard_open()?;
             return Some(open.refuse(AppendError::Full(failure)));
         }
 
+        // Records that a follower has received may still be committed by the next leader, so their
+        // outcome is unknown.
         let is_in_doubt = followers_have_read && self.has_own_batch_queued();
         let error =
             if is_in_doubt { AppendError::InDoubt(failure) } else { AppendError::Full(failure) };
         Some(self.roll_back_to_durable(error))
     }
 
-    /// Whether a batch that this writer has encoded has a position and is not durable.
+    /// Whether any queued or in-flight batch was created here, as opposed to received from a
+    /// leader.
     fn has_own_batch_queued(&self) -> bool {
         let mut writes = self.in_flight.iter().chain(&self.ready);
         writes.any(|assigned| matches!(assigned.content, Content::Batch(_)))
@@ -185,7 +200,8 @@ impl Writer {
         for assigned in self.in_flight.drain(..).chain(self.ready.drain(..)) {
             refused.has_buffered_records |= assigned.has_buffered_records;
             refused.commits.extend(assigned.commit);
-            // The only batch without records that a writer encodes is the epoch start.
+            // A batch of this writer without records is the epoch start. If it is rolled back, it
+            // must be written again before the next records.
             if let Content::Batch(batch) = assigned.content
                 && batch.base_lsn == batch.end_lsn
                 && self.leads
@@ -218,8 +234,9 @@ impl Writer {
     fn roll_back_segments(&mut self) {
         self.segment = self.disk_full.durable_segment.clone();
         if let Some(active) = &mut self.segment {
-            // If a part of the next header may be on the disk, a leader must continue after that
-            // header, so it marks this segment as full. A follower continues where its leader does.
+            // If the write of the next segment's header was started, part of it may be on the disk.
+            // That header records where this segment ends, so a leader must not append here again,
+            // and marks this segment as full. A follower writes wherever its leader did.
             let wrote_header = self.in_flight.iter().any(AssignedWrite::is_segment_header);
             active.offset =
                 if wrote_header && self.leads { active.data_end } else { self.durable.offset };

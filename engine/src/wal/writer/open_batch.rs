@@ -1,4 +1,10 @@
 //! The open batch: collects records in the writer's buffer, and encodes the batch when it closes.
+//!
+//! Terms
+//!  - A *run* tags consecutive records of a batch with their producer or stream.
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
+//!  - An *epoch start* is the batch without records that opens an epoch (a Raft term).
 
 use std::sync::Arc;
 
@@ -15,8 +21,9 @@ use crate::wal::steps::{ActiveSegment, DiscardedBatch, NoSegment, Push};
 /// No batch starts in the last eighth of a buffer. Otherwise the end of the buffer would often
 /// split a group of appends into two writes, and the tail cache would hold mostly unused memory.
 const BUFFER_TAIL_DIVISOR: usize = 8;
-/// The largest payload of a batch with records of streams, unless one append is longer. It is small
-/// because the reader of one stream reads whole batches.
+/// The largest payload of a batch with records of streams, unless one append is longer. The limit
+/// is small because a reader of one stream must read whole batches, including the records of other
+/// streams.
 const STREAM_BATCH_BYTES_MAX: usize = 64 << 10;
 /// A record can be in three runs: those of its producer, of its stream, and of its append. So only
 /// the last three runs of a batch can be continued.
@@ -60,8 +67,8 @@ fn is_continued_by(earlier: &ProducerRun, next: &ProducerRun) -> bool {
 }
 
 impl Writer {
-    /// Adds records and their runs to the open batch, atomically. The runs count from the first of
-    /// these records. The caller has checked the size limits of records and batches.
+    /// Adds records and their runs to the open batch, atomically. The record indexes in `runs` are
+    /// relative to `records`. The caller has checked the size limits of records and batches.
     pub(crate) fn push<R: AsRef<[u8]>>(&mut self, records: &[R], runs: &[ProducerRun]) -> Push {
         // An upper bound: it assumes that no run is merged into an earlier one.
         let added_bytes = payload_bytes(records) + runs.len() * ProducerRun::BYTES;
@@ -78,6 +85,7 @@ impl Writer {
             } else {
                 self.config.batch_bytes_max
             };
+            // `length` is that of the whole batch, of which `open_bytes` are already in the buffer.
             if payload > payload_max || self.buffer.room() < length - self.buffer.open_bytes() {
                 return Push::Full;
             }
@@ -108,7 +116,8 @@ impl Writer {
         self.open.as_mut().expect("records were just pushed").waiters += 1;
     }
 
-    /// Notes that the open batch has records whose appender does not wait for the commit.
+    /// Marks the open batch as containing buffered records, whose appender does not wait for the
+    /// commit.
     pub(crate) fn mark_buffered(&mut self) {
         if let Some(open) = &mut self.open {
             open.has_buffered_records = true;
@@ -196,6 +205,7 @@ impl Writer {
     /// The header of the next batch, without its counts, lengths and checksums.
     fn batch_header(&self, kind: Kind, target: &ActiveSegment) -> BatchHeader {
         let commit_lsn = match self.commit_lsn {
+            // A batch can only declare records before itself as committed.
             Some(commit_lsn) => commit_lsn.min(self.end.lsn),
             None => self.durable.lsn,
         };

@@ -1,5 +1,12 @@
-//! Accepts pieces of the log that the leader wrote. A follower writes them at the same positions,
-//! and checks them by the rules of recovery.
+//! The follower's write path. A follower stores the leader's bytes unchanged, at the same segment
+//! and offset, after validating them with the same rules as recovery.
+//!
+//! Terms
+//!  - A *piece* is the content of one write: a segment header, or consecutive batches.
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
+//!  - A *lost range* is a placeholder that an offline repair writes for records that it could not
+//!    recover.
 //!
 //! Invariants
 //!  REPLICATED-1. An accepted piece continues the log: address, LSN, checksum chain and epoch.
@@ -79,8 +86,9 @@ impl Writer {
     /// Checks that consecutive batches continue the log, and queues them as one write.
     fn push_batches(&mut self, headers: &[BatchHeader], bytes: &Shared) -> Result<(), Fault> {
         let Some(mut target) = self.segment.clone() else { return Err(Fault::Misplaced) };
-        // If this replica was the leader and the disk had no space for a segment header, the active
-        // segment is marked as full. A follower continues at the end of the log, like its leader.
+        // `target.offset` can be wrong here: a leader that fails to write a segment header on a
+        // full disk marks its active segment as full (see `roll_back_segments`). As a follower, it
+        // must write at the real end of the log, as the new leader does.
         target.offset = self.end.offset;
 
         let mut chain = Chain { data_end: target.data_end, ..self.chain() };
@@ -96,7 +104,8 @@ impl Writer {
         assert_eq!(batch_start, bytes.len(), "the headers stand for all of the bytes");
 
         self.time_ms = chain.time_ms;
-        // Not computed from the bytes: after a lost range, the log continues at a later offset.
+        // The end cannot be computed from `bytes.len()`: after a lost range, the log continues at a
+        // later offset.
         let end = chain.position();
         self.queue_write(&target, bytes.clone(), end, Content::Raw(batches));
         self.segment = Some(ActiveSegment { offset: end.offset, ..target });
