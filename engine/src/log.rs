@@ -1,11 +1,21 @@
-//! The open log: what an embedder holds.
+//! [`Log`], the handle through which an application uses an open log.
 //!
 //! Opens and closes a log and owns its threads. Appending is in `append` and `committer`, reading
 //! in `read`, and background work in `maintenance`.
 //!
-//! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, it has
-//! threads of its own that write for tickets, maintain segments, scrub them and watch the disk.
-//! They end when the log is dropped.
+//! Terms
+//!  - The *embedder* is the application that uses this library.
+//!  - A *ticket* is the caller's handle to an append that is not durable yet.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//!  - The *superblock* is the log's metadata file.
+//!  - The *scrub* is the background task that verifies and repairs sealed segments.
+//!  - *Parity* is redundant data from which a damaged segment can be repaired.
+//!  - A *fork* is a file that preserves the records that a truncation removes.
+//!  - A *run* tags consecutive records of a batch with their producer or stream.
+//!
+//! Threads: any number of threads use a [`Log`]. Unless it was opened with `open_on`, the log
+//! starts its own threads, which write submitted batches, maintain and scrub segments, and detect a
+//! stalled disk. The threads exit when the log is dropped.
 
 pub(crate) mod append;
 mod async_api;
@@ -62,8 +72,8 @@ pub use truncate::Truncated;
 
 /// A durable log. One process writes to a directory, from any number of threads.
 ///
-/// Clones are cheap and are the same log: give one to each thread or task. Dropping the last one
-/// makes appended records durable if the disk allows it; [`Log::close`] reports whether it did.
+/// Clones are cheap and refer to the same log: give one to each thread or task. Dropping the last
+/// one makes appended records durable if the disk allows it; [`Log::close`] reports whether it did.
 #[derive(Clone, Debug)]
 pub struct Log {
     pub(crate) shared: Arc<LogShared>,
@@ -87,7 +97,7 @@ impl Buffered {
 }
 
 impl Log {
-    /// Opens the log in a directory, cuts off a torn tail, and reports what was found. With
+    /// Opens the log in a directory, truncates a torn tail, and reports what was found. With
     /// `Config::create`, creates the log if there is none.
     ///
     /// Open the log in the process that uses it. After a fork without `exec`, the child has none of
@@ -158,7 +168,8 @@ impl Log {
         self.append_record(record)
     }
 
-    /// Like [`Log::append`], for anything with bytes: `&str`, `String`, `Vec<u8>`, an array.
+    /// Like [`Log::append`], for any type that can be viewed as bytes: `&str`, `String`, `Vec<u8>`,
+    /// an array.
     ///
     /// # Errors
     /// As for [`Log::append`].
@@ -187,9 +198,9 @@ impl Log {
         Ok(first..first.plus(records.len() as u64))
     }
 
-    /// Appends a record and returns a ticket that reports when it is durable. Does not wait for
-    /// that. Blocks while `inflight_bytes_max` bytes are in flight, while the next segment is being
-    /// prepared, and during a truncation.
+    /// Appends a record and returns a ticket that reports when it is durable. Does not wait for the
+    /// write. Blocks while `inflight_bytes_max` bytes are in flight, while the next segment is
+    /// being prepared, and during a truncation.
     ///
     /// ```
     /// # use cairnlog_engine::Log;
@@ -217,11 +228,11 @@ impl Log {
         Ok(Ticket::new(&self.shared, submitted, records.len()))
     }
 
-    /// Like [`Log::submit_batch`], and stores the producer of the records: `producer_id` gave the
-    /// first record the number `first_sequence`, and the others the numbers after it. After a
-    /// crash, [`Log::next_sequence`] returns the number to continue with. The log checks nothing:
-    /// the producer must not repeat or skip records. With several batches in flight, use
-    /// [`Log::in_order`].
+    /// Like [`Log::submit_batch`], and stores the producer of the records: the first record has the
+    /// sequence number `first_sequence` of the producer `producer_id`, and the others follow
+    /// consecutively. After a crash, [`Log::next_sequence`] returns the number to continue with.
+    /// The log does not check the sequence numbers: the producer must not repeat or skip records.
+    /// With several batches in flight, use [`Log::in_order`].
     ///
     /// # Errors
     /// As for [`Log::submit`].
@@ -237,10 +248,10 @@ impl Log {
     }
 
     /// Appends a record in memory. It becomes durable with the next durable append, with
-    /// [`Log::sync`], or when enough records are buffered. If no segment can be made for them, for
-    /// example on a full disk, buffered records are dropped, and one call of [`Log::sync`] returns
-    /// the error. If several threads buffer records, or later records depend on earlier ones, use
-    /// [`Log::in_order`].
+    /// [`Log::sync`], or when enough records are buffered. If no segment can be allocated, for
+    /// example on a full disk, the buffered records are dropped, and the next call of [`Log::sync`]
+    /// returns the error. If several threads buffer records, or later records depend on earlier
+    /// ones, use [`Log::in_order`].
     ///
     /// Blocks in the same cases as [`Log::submit`]. [`Log::try_append_buffered`] and
     /// [`Log::append_buffered_async`] do not.
@@ -260,8 +271,9 @@ impl Log {
         Ok(self.shared.try_buffer(record, None)?.map(Buffered))
     }
 
-    /// Waits until the log accepts records that [`OrderedAppender::try_submit_batch`] did not
-    /// accept. Try again afterwards; other threads may have been faster.
+    /// Waits for free capacity after a non-blocking call such as
+    /// [`OrderedAppender::try_submit_batch`] has returned `None`. The retry can still return
+    /// `None`, because other threads may use the capacity first.
     ///
     /// # Errors
     /// As for [`Log::submit`]. If the next segment cannot be prepared, for example on a full disk,
@@ -345,19 +357,19 @@ impl Log {
         Ok(())
     }
 
-    /// What retention and [`Log::trim`] have dropped since the last call, oldest first. Several
-    /// segments that were dropped in a row for one reason are one entry. Only the newest 64 entries
-    /// are kept. Does not wait for the disk.
+    /// Returns the record ranges that retention and [`Log::trim`] have dropped since the last call,
+    /// oldest first. Several segments that were dropped consecutively for the same reason are
+    /// merged into one entry. Only the newest 64 entries are kept. Does not wait for the disk.
     #[must_use]
     pub fn take_dropped(&self) -> Vec<Dropped> {
         self.shared.retention_state.take_dropped()
     }
 
     /// Removes every record from `lsn` on, so that the next append gets this LSN. Use this when the
-    /// end of the log is not what was agreed upon. The removed records are first copied to a file
-    /// beside the log ([`Truncated::fork`]), which stays until you delete it. Records appended
-    /// before the call are made durable first, and appends wait. The embedder's checkpoints past
-    /// `lsn` are removed. Readers past it get
+    /// end of the log has diverged from the other replicas. The removed records are first copied to
+    /// a file beside the log ([`Truncated::fork`]), which stays until you delete it. Records
+    /// appended before the call are made durable first, and appends wait. The embedder's
+    /// checkpoints past `lsn` are removed. Readers past it get
     /// [`ReadError::Truncated`](crate::ReadError::Truncated).
     ///
     /// After a crash, the log is either unchanged or fully truncated. It continues in a new epoch,
@@ -367,7 +379,8 @@ impl Log {
     /// See [`ChangeError`]. Nothing was changed, except after [`ChangeError::Poisoned`]: then the
     /// next open finishes a truncation that had begun.
     pub fn truncate(&self, lsn: Lsn) -> Result<Truncated, ChangeError> {
-        // A replica cannot append the rest of a split batch again: the others have the whole batch.
+        // A truncation inside a batch rewrites the kept records as a shorter batch. A replica must
+        // not do that, because the other replicas store the original batch.
         let split =
             if self.shared.config.is_replica { SplitBatch::Refuse } else { SplitBatch::Allow };
         self.shared.truncate_at(lsn, split, |_| ())
@@ -376,11 +389,12 @@ impl Log {
     /// Takes a checkpoint: a state of the embedder that covers exactly the records below `lsn`.
     /// `save` writes the state, while appends continue. The checkpoint is checksummed and survives
     /// a power cut when this returns; a crash before that leaves the earlier ones.
-    /// [`Config::checkpoints_kept`] of them are kept, and trimming and retention never pass the
-    /// oldest one.
+    /// [`Config::checkpoints_kept`] checkpoints are kept, and neither trimming nor retention drops
+    /// records that the oldest one needs.
     ///
-    /// At the LSN of the newest checkpoint, the new one replaces it atomically. Readers that have
-    /// the old one open continue to read it. [`Log::checkpoint_unless_taken`] keeps it instead.
+    /// If `lsn` equals the LSN of the newest checkpoint, the new checkpoint replaces that one
+    /// atomically. Readers that have the old one open continue to read it.
+    /// [`Log::checkpoint_unless_taken`] keeps the old one instead.
     ///
     /// ```
     /// # use cairnlog_engine::Log;
@@ -407,14 +421,15 @@ impl Log {
         self.shared.lock_maintenance().checkpoints.clone()
     }
 
-    /// Whether the log has or had streams. The table of the streams is in the log's checkpoints.
+    /// Whether the log has ever contained named streams. The table of the streams is in the log's
+    /// checkpoints.
     #[doc(hidden)]
     #[must_use]
     pub fn has_streams(&self) -> bool {
         self.shared.has_streams()
     }
 
-    /// The durable user cell: up to 1024 bytes of the embedder.
+    /// The user cell: up to 1024 bytes of application data that the log stores durably.
     #[must_use]
     pub fn cell(&self) -> Vec<u8> {
         self.shared.lock_maintenance().superblock.current().cell.clone()
@@ -442,15 +457,15 @@ impl Log {
     }
 
     /// Replaces the system's clock with `now_ms`, which returns milliseconds since 1970. The log
-    /// uses it to date records and to measure their age. This is meant for replicas that compare
-    /// their clocks. `now_ms` is called for each batch, under a lock of the log, so it must not use
-    /// the log. Only the first call of this method has an effect.
+    /// uses it to timestamp records and to measure their age. This is meant for replicas that
+    /// compare their clocks. `now_ms` is called for each batch, under a lock of the log, so it must
+    /// not use the log. Only the first call of this method has an effect.
     pub fn set_wall_clock(&self, now_ms: impl Fn() -> u64 + Send + Sync + 'static) {
         self.shared.clock.set_wall_clock(Box::new(now_ms));
     }
 
-    /// The date of the newest batch, in milliseconds since 1970; 0 if there is none. No later batch
-    /// gets an earlier date.
+    /// The timestamp of the newest batch, in milliseconds since 1970; 0 if there is none. No later
+    /// batch gets an earlier timestamp.
     #[must_use]
     pub fn newest_time_ms(&self) -> u64 {
         self.shared.lock_state().writer.time_ms()
@@ -468,7 +483,8 @@ impl Log {
     /// The current state of the log, and counters since it was opened.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        // Checked before the counters are locked: the append path locks them after the state.
+        // Lock order: `check_health` locks the state, which must not happen while the counters are
+        // locked.
         let is_poisoned = self.shared.check_health().is_err();
         Stats {
             is_poisoned,
@@ -491,7 +507,7 @@ impl Log {
     /// # Errors
     /// The reason why the last records may not be durable.
     pub fn close(self) -> Result<(), AppendError> {
-        self.owner.end()
+        self.owner.shut_down()
     }
 
     pub(crate) fn shared(&self) -> &Arc<LogShared> {
@@ -499,7 +515,8 @@ impl Log {
     }
 }
 
-/// The run for `records` records of a producer. Fails if the ID of the producer is reserved.
+/// Builds the run that attributes `records` consecutive records to a producer. Fails if the ID of
+/// the producer is reserved.
 pub(crate) fn run_of(
     producer_id: u128,
     first_sequence: u64,

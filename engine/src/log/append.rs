@@ -1,14 +1,25 @@
 //! The first half of the append path: checks records and adds them to the open batch. `committer`
 //! writes the batch.
 //!
-//! Most calls take `known_refusals`. With `Some`, a call fails if the log has refused records since
-//! `State::refusal_count` returned that number. This keeps the appends of one caller free of gaps.
+//! Most methods have a parameter `known_refusals`. With `Some(count)`, the call fails if there was
+//! a refusal after `State::refusal_count` returned `count`. This keeps a caller from appending
+//! later records after earlier ones were rolled back.
+//!
+//! Terms
+//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
+//!    full disk.
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
+//!  - A *run* tags consecutive records of a batch with their producer or stream.
+//!  - The *turn* is a lock that serializes calls in a log that has no threads of its own.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//!  - The *open batch* is the batch that currently collects records.
 //!
 //! Threads: any number of appenders.
 
 use super::commit_thread::{PIPELINE_BYTES, awaits_commit_thread};
 use super::shared::{LogShared, PoisonOnPanic};
-use super::state::{State, StateGuard, WritingThread};
+use super::state::{Driver, State, StateGuard};
 use crate::disk::WriteQueue;
 use crate::format::ProducerRun;
 use crate::format::stream_runs::{StreamRun, space_use};
@@ -39,7 +50,8 @@ impl LogShared {
         self.append_in_turn(records, runs)
     }
 
-    /// Like `append`, but does not check the size of the records, and the caller has the turn.
+    /// Like `append`, but does not check the size of the records, and the caller must already hold
+    /// the turn.
     pub(super) fn append_in_turn<R: AsRef<[u8]>>(
         &self,
         records: &[R],
@@ -123,7 +135,8 @@ impl LogShared {
 
     /// Appends a buffered record, for which no caller waits. May wait for capacity.
     ///
-    /// Does not touch the commit of the batch, whose cache line many threads would otherwise share.
+    /// Unlike `submit`, this does not clone the commit of the batch, because threads would contend
+    /// for its reference count.
     pub(crate) fn buffer(
         &self,
         record: &[u8],
@@ -131,7 +144,7 @@ impl LogShared {
     ) -> Result<Lsn, AppendError> {
         let _guard = self.begin_append(&[record], &[])?;
         let (state, lsn) = self.push(&[record], &[], known_refusals)?;
-        self.end_buffered(state);
+        self.mark_buffered_and_unlock(state);
         Ok(lsn)
     }
 
@@ -145,16 +158,17 @@ impl LogShared {
         let Some((state, lsn)) = self.try_push(&[record], &[], known_refusals)? else {
             return Ok(None);
         };
-        self.end_buffered(state);
+        self.mark_buffered_and_unlock(state);
         Ok(Some(lsn))
     }
 
-    /// Wakes the commit thread if enough records are buffered for a write.
+    /// Marks the open batch as containing buffered records, and releases the lock. Wakes the commit
+    /// thread if enough bytes are pending for a write.
     #[inline]
-    fn end_buffered(&self, mut state: StateGuard<'_>) {
+    fn mark_buffered_and_unlock(&self, mut state: StateGuard<'_>) {
         state.writer.mark_buffered();
-        let needs_wake = state.driver != WritingThread::Appender
-            && state.writer.pending_bytes() >= PIPELINE_BYTES;
+        let needs_wake =
+            state.driver != Driver::Appender && state.writer.pending_bytes() >= PIPELINE_BYTES;
         self.unlock_and_announce(state);
         if needs_wake {
             self.commit_waker.wake_sleeper();
@@ -162,7 +176,7 @@ impl LogShared {
     }
 
     /// Releases the lock, and only then notifies the readers of the replication buffer of new
-    /// pieces (OUTBOUND-2).
+    /// writes. A woken reader needs this lock at once (OUTBOUND-2 in `replication_buffer`).
     #[inline]
     pub(super) fn unlock_and_announce(&self, state: StateGuard<'_>) {
         drop(state);
@@ -206,7 +220,7 @@ impl LogShared {
             }
         }
 
-        // The limits of a payload already leave space for one run.
+        // The payload limits already allow for one run, so only additional runs count.
         let extra_run_bytes = runs.len().saturating_sub(1) * ProducerRun::BYTES;
         let bytes = payload_bytes(records) + extra_run_bytes;
         let has_streams = runs.iter().any(|run| StreamRun::of(run).is_some());
@@ -237,7 +251,7 @@ impl LogShared {
                 continue;
             }
             if self.lacks_segment_for(&state, records, runs) {
-                state = self.prepare_unlocked(state)?;
+                state = self.prepare_segment_without_lock(state)?;
                 continue;
             }
 
@@ -279,14 +293,15 @@ impl LogShared {
     }
 
     /// Whether these records have to wait for the next segment, because the rest of the active one
-    /// is reserved for operations on streams that free space (FULL-3).
+    /// is reserved for operations on streams that free space (FULL-3 in `disk_full`).
     fn lacks_segment_for<R: AsRef<[u8]>>(
         &self,
         state: &State,
         records: &[R],
         runs: &[ProducerRun],
     ) -> bool {
-        // The records that a truncation restores have fitted into this segment before.
+        // Only logs with streams reserve space. Records that a truncation appends again are exempt,
+        // because they were in this segment before.
         if !self.has_streams() || self.clock.is_restoring() {
             return false;
         }
@@ -304,7 +319,7 @@ impl LogShared {
         mut state: StateGuard<'a>,
     ) -> Result<StateGuard<'a>, AppendError> {
         if state.writer.close(self.now_ms()).is_err() {
-            return self.prepare_unlocked(state);
+            return self.prepare_segment_without_lock(state);
         }
         if !state.has_driver() && self.has_threads {
             drop(state);
@@ -315,7 +330,7 @@ impl LogShared {
     }
 
     /// Releases the lock, prepares the next segment, and takes the lock again.
-    fn prepare_unlocked<'a>(
+    fn prepare_segment_without_lock<'a>(
         &'a self,
         state: StateGuard<'a>,
     ) -> Result<StateGuard<'a>, AppendError> {

@@ -40,8 +40,9 @@ impl Log {
         Ok(lsns)
     }
 
-    /// Submits without yielding first, so that appends that one task polls in turn keep their
-    /// order while the log has capacity. The caller yields later.
+    /// Submits without yielding first, so that several append futures of one task enter the log in
+    /// the order in which they are first polled, as long as the log has capacity. The caller yields
+    /// later.
     pub(crate) async fn submit_in_order_of_polls<R: AsRef<[u8]>>(
         &self,
         records: &[R],
@@ -101,6 +102,6 @@ impl Log {
     /// As for [`Log::wait_for_room`].
     pub async fn wait_for_room_async(&self) -> Result<(), AppendError> {
         self.shared.yield_sometimes().await;
-        self.shared.wait_for_room_in_task().await
+        self.shared.wait_for_capacity_in_task().await
     }
 }

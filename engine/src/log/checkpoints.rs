@@ -1,18 +1,28 @@
-//! Takes the embedder's checkpoints of an open log, and limits trimming to what they cover. Also
-//! writes the engine's own checkpoint, the table of segments.
+//! Writes checkpoints of the application's state, and keeps trimming from dropping the records that
+//! those checkpoints need. Also writes the *segment table*, an internal checkpoint that lists the
+//! sealed segments so that the log opens faster.
+//!
+//! Terms
+//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//!  - A *packed* segment is a compressed one.
+//!  - The *embedder* is the application that uses this library.
+//!  - A *rollback* restores streams to an earlier time, at most `undo_seconds` ago.
 //!
 //! Invariants
 //!  CHECKPOINTS-1. No segment is dropped that has records at or after the oldest checkpoint kept,
 //!      or the one being taken. Tests: `trim_stops_at_the_oldest_checkpoint`,
 //!      `the_records_after_an_unfinished_checkpoint_stay`.
 //!  CHECKPOINTS-2. A checkpoint covers durable records only. Checked in `LogShared::checkpoint`.
-//!  CHECKPOINTS-3. A damaged checkpoint does not count as kept. PendingCheckpoint it again writes
-//!  it again, and no older one is removed for it. Test: `a_damaged_checkpoint_is_not_counted`.
+//!  CHECKPOINTS-3. A damaged checkpoint does not count as kept. Taking a checkpoint at its LSN
+//!      rewrites it, and no older one is removed in its place.
+//!      Test: `a_damaged_checkpoint_is_not_counted`.
 //!  CHECKPOINTS-4. A replica keeps a checkpoint that stays useful if the active segment is damaged.
-//!  Test: `a_checkpoint_before_the_last_segment_is_kept`. CHECKPOINTS-5. Two more checkpoints stay
-//!  for a rollback: the newest one from before `undo_seconds`, and the next one, which will replace
-//!  it. They limit `streams::reclaim` only. Trims and retention remove them with the records
-//!  that they need. Test: `a_rollback_brings_deleted_streams_back`.
+//!      Test: `a_checkpoint_before_the_last_segment_is_kept`.
+//!  CHECKPOINTS-5. Two more checkpoints are kept for a rollback: the newest one that is older than
+//!      `undo_seconds`, and its successor, which will replace it. They hold back only
+//!      `streams::reclaim`. Trims and retention remove them with the records that they need.
+//!      Test: `a_rollback_brings_deleted_streams_back`.
 //!
 //! Crash: a checkpoint is intact or does not exist.
 //!
@@ -35,26 +45,25 @@ use crate::{ChangeError, CheckpointReader, IoFailure, Lsn, ReadError};
 
 /// Number of segment tables kept.
 const TABLES_KEPT: usize = CHECKPOINTS_KEPT_MIN;
-/// After a checkpoint has found the disk full, the space of the reserve stays free for a retry for
-/// this time, or until a checkpoint is written.
+/// When a checkpoint fails on a full disk, the reserve is deleted so that a retry has space. It is
+/// recreated after this time, or once a checkpoint succeeds.
 const RESERVE_LOAN_MS: u64 = 60_000;
 /// The value of `CheckpointTurn::pending_lsn` while no checkpoint is being written.
 const NO_PENDING_CHECKPOINT: u64 = u64::MAX;
 
-/// Lets one checkpoint be written at a time, and holds the LSNs that connect checkpoints with the
-/// dropping of segments.
+/// Serializes checkpoints, and holds the LSNs through which checkpointing and retention coordinate.
 #[derive(Debug)]
 pub(crate) struct CheckpointTurn {
-    /// Taken before any other lock.
+    /// Held while a checkpoint is written. It is acquired before any other lock.
     pub(crate) turn: Mutex<()>,
     /// The LSN of the checkpoint that is being written. Records from this LSN on stay.
     pub(crate) pending_lsn: AtomicU64,
-    /// A rollback reaches back to this LSN at least. 0 until that is known.
+    /// A rollback must be possible at least back to this LSN. 0 until the LSN is known.
     pub(crate) undo_lsn: AtomicU64,
-    /// The end of a segment that was due, but could not be dropped.
+    /// The end LSN of a segment that is past its retention limit, but could not be dropped.
     pub(super) due_lsn: AtomicU64,
-    /// What was removed from streams below this LSN may be dropped as soon as a checkpoint covers
-    /// it. 0 if the newest checkpoint covers all removals.
+    /// Records were removed from streams below this LSN, and their space can be reclaimed as soon
+    /// as a checkpoint covers it. 0 if the newest checkpoint covers all removals.
     pub(crate) unsaved_lsn: AtomicU64,
 }
 
@@ -72,13 +81,13 @@ impl Default for CheckpointTurn {
 
 impl Maintenance {
     /// The checkpoints that are not known to be damaged, newest first.
-    pub(crate) fn whole_checkpoints(&self) -> impl Iterator<Item = Lsn> {
+    pub(crate) fn intact_checkpoints(&self) -> impl Iterator<Item = Lsn> {
         self.checkpoints.iter().copied().filter(|lsn| !self.damaged_checkpoints.contains(lsn))
     }
 
     /// The checkpoints to keep for a rollback: the newest one at or before `undo_lsn`, and the one
     /// after that (CHECKPOINTS-5).
-    fn for_undo(&self, undo_lsn: Lsn) -> Vec<Lsn> {
+    fn checkpoints_for_undo(&self, undo_lsn: Lsn) -> Vec<Lsn> {
         let newer_count = self.checkpoints.partition_point(|lsn| *lsn > undo_lsn);
         let start = newer_count.saturating_sub(1);
         let end = (newer_count + 1).min(self.checkpoints.len());
@@ -97,7 +106,7 @@ pub(crate) enum Placement {
     Earlier,
 }
 
-/// Keeps the records that the new checkpoint needs, until it is listed or has failed.
+/// A guard that clears `pending_lsn` when the new checkpoint has been registered or has failed.
 struct PendingCheckpoint<'a>(&'a LogShared);
 
 impl Drop for PendingCheckpoint<'_> {
@@ -108,7 +117,7 @@ impl Drop for PendingCheckpoint<'_> {
 
 impl Log {
     /// Like [`Log::checkpoint`], but keeps an undamaged checkpoint at the same LSN, and does not
-    /// call `save` then. For a state that follows from the records alone.
+    /// call `save` then. Use this if the state is a deterministic function of the records.
     ///
     /// # Errors
     /// As for [`Log::checkpoint`].
@@ -164,12 +173,12 @@ impl LogShared {
     }
 
     /// Records at or after this LSN are needed to restore from the checkpoints kept, except those
-    /// for a rollback. Without any checkpoint, none are.
+    /// for a rollback. Returns `Lsn::MAX` if there are no checkpoints.
     pub(super) fn checkpoint_limit(&self, maintenance: &Maintenance) -> Lsn {
-        let newest = maintenance.whole_checkpoints().take(self.config.checkpoints_kept);
+        let newest = maintenance.intact_checkpoints().take(self.config.checkpoints_kept);
         let before_active_segment = self
             .active_segment_lsn()
-            .and_then(|active_lsn| maintenance.whole_checkpoints().find(|lsn| *lsn <= active_lsn));
+            .and_then(|active_lsn| maintenance.intact_checkpoints().find(|lsn| *lsn <= active_lsn));
         match newest.chain(before_active_segment).min() {
             Some(oldest_lsn) => oldest_lsn,
             None if maintenance.checkpoints.is_empty() => Lsn::MAX,
@@ -179,9 +188,9 @@ impl LogShared {
     }
 
     /// Removes the checkpoints that need records before this LSN.
-    pub(super) fn forget_checkpoints(&self, maintenance: &mut Maintenance, lsn: Lsn) {
+    pub(super) fn remove_checkpoints_before(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         while let Some(oldest) = maintenance.checkpoints.pop_if(|oldest| *oldest < lsn) {
-            // A file that stays is removed with the next checkpoint.
+            // If this fails, the file is removed when the next checkpoint is written.
             let _ = remove_if_there(&*self.disk, &file_name(Kind::State, oldest));
         }
     }
@@ -229,7 +238,8 @@ impl LogShared {
             header.time_ms = header.time_ms.max(self.time_after_checkpoint_ms(lsn));
         }
         let written = checkpoint::write(&*self.disk, header, save);
-        written.map_err(|error| self.not_taken(&file_name(Kind::State, lsn), error))?;
+        written
+            .map_err(|error| self.handle_checkpoint_failure(&file_name(Kind::State, lsn), error))?;
 
         let mut maintenance = self.lock_maintenance_in_time().map_err(ChangeError::Poisoned)?;
         maintenance.damaged_checkpoints.retain(|damaged| *damaged != lsn);
@@ -239,7 +249,7 @@ impl LogShared {
             let index = maintenance.checkpoints.partition_point(|known| *known > lsn);
             maintenance.checkpoints.insert(index, lsn);
         } else {
-            self.list_and_prune(&mut maintenance, lsn);
+            self.register_and_prune(&mut maintenance, lsn);
         }
         drop(maintenance);
 
@@ -248,28 +258,30 @@ impl LogShared {
         Ok(())
     }
 
-    /// Lets the background work make the reserve again, which a failed checkpoint may have removed.
+    /// Lets maintenance recreate the reserve, which a failed checkpoint may have deleted.
     fn end_reserve_loan(&self, maintenance: &mut Maintenance) {
         maintenance.reserve_pending = self.config.fork_reserve_bytes > 0;
         let _ = self.scrub.reserve_taken_until_ms.fetch_update(
             Ordering::SeqCst,
             Ordering::SeqCst,
-            // `u64::MAX` means that a segment is being packed in that space. That loan continues.
+            // `u64::MAX` means that a segment is being packed in that space. Leave that value
+            // unchanged.
             |until_ms| (until_ms < u64::MAX).then_some(0),
         );
     }
 
-    /// Lists the new checkpoint at `lsn`, and removes the old ones that are no longer needed.
-    fn list_and_prune(&self, maintenance: &mut Maintenance, lsn: Lsn) {
+    /// Registers the new checkpoint at `lsn`, and removes the old ones that are no longer needed.
+    fn register_and_prune(&self, maintenance: &mut Maintenance, lsn: Lsn) {
         // Damaged checkpoints do not count.
         let kept = self.config.checkpoints_kept + maintenance.damaged_checkpoints.len();
         let has_undo = self.config.undo_seconds.is_some() && self.has_streams();
+        // `u64::MAX` selects only the newest known checkpoint, so nothing extra is kept.
         let undo_lsn =
             if has_undo { self.checkpoints.undo_lsn.load(Ordering::SeqCst) } else { u64::MAX };
-        let for_undo = maintenance.for_undo(undo_lsn.into());
+        let checkpoints_for_undo = maintenance.checkpoints_for_undo(undo_lsn.into());
 
         let active_lsn = self.active_segment_lsn();
-        match checkpoint::prune(&*self.disk, Kind::State, kept, active_lsn, &for_undo) {
+        match checkpoint::prune(&*self.disk, Kind::State, kept, active_lsn, &checkpoints_for_undo) {
             Ok(remaining) => {
                 maintenance.damaged_checkpoints.retain(|damaged| remaining.contains(damaged));
                 maintenance.checkpoints = remaining;
@@ -301,28 +313,30 @@ impl LogShared {
         }
     }
 
-    /// The error of a checkpoint that could not be written. Frees space if the disk was full.
-    fn not_taken(&self, name: &str, error: io::Error) -> ChangeError {
+    /// Handles a failed write of a checkpoint, and returns the error for the caller. Frees space if
+    /// the disk was full.
+    fn handle_checkpoint_failure(&self, name: &str, error: io::Error) -> ChangeError {
         let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
         let failure = IoFailure::new("write", name, error);
         if failure.is_full() {
-            // Without checkpoints, nothing frees space. The next attempt gets the space of the
-            // reserve, and that of the checkpoints that are kept only for a rollback.
+            // Segments cannot be dropped until a checkpoint succeeds. To make space for the next
+            // attempt, delete the reserve, and the checkpoints that are kept only for a rollback.
             let until_ms = self.disk.elapsed_ms() + RESERVE_LOAN_MS;
             self.scrub.reserve_taken_until_ms.fetch_max(until_ms, Ordering::SeqCst);
             let _ = remove_if_there(&*self.disk, RESERVE_FILE_NAME);
             let mut maintenance = self.lock_maintenance();
             let needed_lsn = self.checkpoint_limit(&maintenance);
-            self.forget_checkpoints(&mut maintenance, needed_lsn);
+            self.remove_checkpoints_before(&mut maintenance, needed_lsn);
         }
 
-        // As after any failed sync of the directory, its names cannot be trusted anymore.
+        // After a failed directory sync it is unknown which entries are durable, so the log must
+        // stop.
         if in_doubt { self.poisoned_by(failure) } else { ChangeError::NotTaken(failure) }
     }
 
-    /// Writes the table of segments if at least `unlisted_max` sealed segments are missing from it.
+    /// Writes the segment table if at least `unlisted_max` sealed segments are missing from it.
     /// Only a failed sync of the directory is an error.
-    pub(crate) fn list_segments(
+    pub(crate) fn write_segment_table_if_due(
         &self,
         maintenance: &mut Maintenance,
         unlisted_max: u64,
@@ -332,8 +346,8 @@ impl LogShared {
             return Ok(());
         }
 
-        // A derived header is not listed, so that every open searches for the real one until it is
-        // repaired.
+        // Stop at a segment whose damaged header had to be reconstructed. It stays out of the
+        // table, so that every open tries to read the real header until the segment is repaired.
         let segments = self.segments.all();
         let entries: Vec<_> = segments
             .iter()
@@ -353,8 +367,8 @@ impl LogShared {
         let header = self.checkpoint_header(Kind::Segments, lsn);
         let written = checkpoint::write(&*self.disk, header, &mut |out| out.write_all(&content));
 
-        // Without the checkpoint, the next open reads more files. The next segment triggers another
-        // attempt.
+        // Advance even if the write failed: the only cost is that the next open reads more files,
+        // and the table is written again after more segments are sealed.
         maintenance.unlisted_segment = unlisted_segment;
         match written {
             Ok(_) => {

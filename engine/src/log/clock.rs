@@ -1,4 +1,8 @@
-//! The wall clock that dates the batches of a log.
+//! The wall clock that timestamps the batches of a log.
+//!
+//! A truncation inside a batch removes the whole batch, and then *restores* the records before the
+//! truncation point by appending them again. They must keep their timestamp, so the clock is frozen
+//! at that time meanwhile.
 
 use std::sync::OnceLock;
 
@@ -14,14 +18,14 @@ const NOT_RESTORING: u64 = 0;
 /// The source of the time for new batches.
 #[derive(Default)]
 pub(super) struct Clock {
-    /// The embedder's clock, which replaces that of the disk.
+    /// The application's clock, which overrides `Disk::now_ms`.
     wall_clock: OnceLock<WallClock>,
     /// The original time of the records that a truncation appends again.
     restored_ms: AtomicU64,
 }
 
 impl Clock {
-    /// Milliseconds since 1970. While records are restored, the time that they had.
+    /// Milliseconds since 1970. While records are being restored, returns their original timestamp.
     pub(super) fn now_ms(&self, disk: &dyn Disk) -> u64 {
         let restored_ms = self.restored_ms.load(Ordering::Relaxed);
         if restored_ms != NOT_RESTORING {

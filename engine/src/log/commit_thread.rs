@@ -1,15 +1,21 @@
-//! The commit thread: writes batches that only tickets and buffered records wait for, several at a
-//! time.
+//! The commit thread: writes the batches that no appending thread is blocked on, that is, those
+//! with submitted or buffered records. It keeps several writes in flight.
 //!
-//! Runs the loop around a [`WriteQueue`]. The committer decides what a completion means and which
-//! thread drives; its invariants hold here too. In a log without threads, the thread that waits for
-//! a ticket runs the loop.
+//! Runs the loop around a [`WriteQueue`]. The module `committer` handles completed writes and
+//! chooses the driver. Its invariants apply here too. In a log without threads, the thread that
+//! waits for a ticket runs the loop.
+//!
+//! Terms
+//!  - The *driver* is the one thread that currently submits writes to the disk.
+//!  - A *ticket* is the caller's handle to an append that is not durable yet.
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
 //!
 //! Threads: one thread at a time runs the loop.
 
 use super::committer::DISK_FULL_PAUSE;
 use super::shared::LogShared;
-use super::state::{State, StateGuard, WritingThread};
+use super::state::{Driver, State, StateGuard};
 use crate::disk::{Completion, Waker, Write, WriteQueue};
 use crate::sync::atomic::{AtomicBool, Ordering};
 use crate::sync::{Arc, OnceLock};
@@ -26,7 +32,7 @@ pub(super) const PIPELINE_BYTES: usize = 64 << 10;
 pub(crate) struct CommitWaker {
     waker: OnceLock<Arc<dyn Waker>>,
     /// Set under `LogShared::state` before the thread waits, so that no wake-up is lost.
-    sleeps: AtomicBool,
+    is_sleeping: AtomicBool,
 }
 
 impl CommitWaker {
@@ -34,10 +40,11 @@ impl CommitWaker {
         let _ = self.waker.set(waker);
     }
 
-    /// Wakes the thread if it sleeps. Reads the flag first: appenders then share its cache line
-    /// while the thread is awake.
+    /// Wakes the thread if it sleeps. The plain load comes first because an unconditional swap
+    /// would make appending threads contend for the cache line.
     pub(crate) fn wake_sleeper(&self) {
-        if self.sleeps.load(Ordering::SeqCst) && self.sleeps.swap(false, Ordering::SeqCst) {
+        if self.is_sleeping.load(Ordering::SeqCst) && self.is_sleeping.swap(false, Ordering::SeqCst)
+        {
             self.wake();
         }
     }
@@ -50,13 +57,13 @@ impl CommitWaker {
     }
 }
 
-/// Whether the commit thread must be woken for what is pending.
+/// Whether the commit thread must be woken to write the pending batches.
 pub(crate) fn awaits_commit_thread(state: &State) -> bool {
     match state.driver {
-        WritingThread::None => state.writer.has_pending(),
-        WritingThread::CommitThread => state.writer.pending_bytes() >= PIPELINE_BYTES,
+        Driver::None => state.writer.has_pending(),
+        Driver::CommitThread => state.writer.pending_bytes() >= PIPELINE_BYTES,
         // That appender checks for more batches after its write.
-        WritingThread::Appender => false,
+        Driver::Appender => false,
     }
 }
 
@@ -66,6 +73,7 @@ impl LogShared {
         let _guard = self.poison_on_panic();
         let mut completions = Vec::new();
         loop {
+            // Read before the round, so that a last round runs after the request to stop.
             let is_stopping = self.threads.is_stopping();
             let is_driving = self.run_round(queue, &mut completions);
             if is_stopping && !is_driving {
@@ -74,9 +82,9 @@ impl LogShared {
 
             let waited = queue.wait(&mut completions, None);
             if !completions.is_empty() {
-                self.note_answer();
+                self.reset_append_stall_timer();
             }
-            self.commit_waker.sleeps.store(false, Ordering::SeqCst);
+            self.commit_waker.is_sleeping.store(false, Ordering::SeqCst);
             if let Err(error) = waited {
                 self.fail(IoFailure::new("wait for", "write queue", error));
                 return;
@@ -85,7 +93,7 @@ impl LogShared {
     }
 
     /// Runs the loop in the thread that waits for a ticket, for a log without threads. Ends when
-    /// nothing is pending, so that the next append can drive.
+    /// nothing is pending, so that the next appending thread can become the driver.
     pub(super) fn drive_inline(&self, commit: &Commit) -> Result<(), AppendError> {
         let mut inline = self.inline_queue.lock();
         let queue = inline.as_mut().expect("a log without threads has its queue here");
@@ -102,7 +110,7 @@ impl LogShared {
     }
 
     /// Handles completed writes, and submits further ones. Returns whether this thread is still the
-    /// driver, so that writes are in flight. The caller waits for completions next.
+    /// driver, which means that writes are in flight. The caller waits for completions next.
     fn run_round(&self, queue: &mut dyn WriteQueue, completions: &mut Vec<Completion>) -> bool {
         let mut finished = FinishedCommits::new(&self.replication_buffer);
         let mut state = self.lock_state();
@@ -112,8 +120,8 @@ impl LogShared {
 
         state = self.drive_queue(state, queue, &mut finished);
 
-        let is_driving = state.driver == WritingThread::CommitThread;
-        self.commit_waker.sleeps.store(true, Ordering::SeqCst);
+        let is_driving = state.driver == Driver::CommitThread;
+        self.commit_waker.is_sleeping.store(true, Ordering::SeqCst);
         drop(state);
         finished.finish();
         is_driving
@@ -127,10 +135,10 @@ impl LogShared {
         finished: &mut FinishedCommits<'_>,
     ) -> StateGuard<'a> {
         if !state.has_driver() && state.writer.has_pending() {
-            self.start_driving(&mut state, WritingThread::CommitThread);
+            self.start_driving(&mut state, Driver::CommitThread);
         }
 
-        while state.driver == WritingThread::CommitThread {
+        while state.driver == Driver::CommitThread {
             let in_flight = state.writer.writes_in_flight();
             // A small open batch keeps filling while the disk is busy.
             let is_write_due = in_flight == 0
@@ -150,8 +158,8 @@ impl LogShared {
         }
 
         let is_idle = state.writer.writes_in_flight() == 0 && !state.writer.has_pending();
-        if state.driver == WritingThread::CommitThread && (is_idle || state.writer.is_poisoned()) {
-            state.driver = WritingThread::None;
+        if state.driver == Driver::CommitThread && (is_idle || state.writer.is_poisoned()) {
+            state.driver = Driver::None;
         }
         state
     }
@@ -175,7 +183,7 @@ impl LogShared {
         }
 
         let id = write.id;
-        self.note_answer();
+        self.reset_append_stall_timer();
         let submitted = queue.submit(write);
 
         let mut state = self.lock_state();

@@ -7,6 +7,16 @@
 //!  - The commit thread writes batches that only tickets or buffered records wait for. It keeps
 //!    several writes in flight.
 //!
+//! Terms
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
+//!  - A *ticket* is the caller's handle to an append that is not durable yet.
+//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
+//!    full disk.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//!  - A *lost range* is a placeholder that an offline repair writes for records that it could not
+//!    recover.
+//!
 //! Invariants
 //!  COMMITTER-1. At most one thread drives. Asserted in `start_driving`.
 //!  COMMITTER-2. When the driver stops, nothing is pending, or a waiting thread was asked to write,
@@ -25,7 +35,7 @@ use std::time::Duration;
 
 use super::append::no_segment_error;
 use super::shared::LogShared;
-use super::state::{State, StateGuard, WritingThread};
+use super::state::{Driver, State, StateGuard};
 use crate::disk::{Completion, Write};
 use crate::format::BatchHeader;
 use crate::segment::{Extent, Index, Segment};
@@ -38,8 +48,9 @@ use crate::wal::tail_cache::CachedBatch;
 use crate::wal::writer::AssignedWrite;
 use crate::{AppendError, IoFailure, Lsn};
 
-/// A driver waits for at most this many threads to join its batch. A larger group is faster in two
-/// halves: the batch of one half is written while the threads of the other half run.
+/// The driver waits for other threads to join its batch only if it expects at most this many. With
+/// more threads it is faster not to wait: they then form two groups, and the batch of one group is
+/// written while the threads of the other group run.
 const GATHER_WAITERS_MAX: u32 = 32;
 /// The longest time that a driver waits for other threads to join its batch.
 const GATHER_TIME_MAX: Duration = Duration::from_micros(40);
@@ -54,7 +65,7 @@ struct Step<'a> {
 }
 
 impl LogShared {
-    /// Waits for the oldest write, after which fewer bytes are in flight.
+    /// Waits until the oldest write completes, which frees capacity for new records.
     pub(crate) fn make_room(&self, state: StateGuard<'_>) -> Result<(), AppendError> {
         match state.writer.first_commit().map(Arc::clone) {
             Some(oldest) => self.drive_or_wait(state, &oldest),
@@ -99,8 +110,8 @@ impl LogShared {
 
     /// Hands writes to the disk in this thread until `commit` has ended.
     fn drive<'a>(&'a self, mut state: StateGuard<'a>, commit: &Arc<Commit>) {
-        self.start_driving(&mut state, WritingThread::Appender);
-        state = self.gather(state);
+        self.start_driving(&mut state, Driver::Appender);
+        state = self.wait_for_more_appenders(state);
 
         let mut finished = FinishedCommits::new(&self.replication_buffer);
         while commit.ended().is_none() && !finished.contains(commit) {
@@ -113,8 +124,8 @@ impl LogShared {
         self.stop_driving(state, finished);
     }
 
-    /// Makes one write, to shorten the queue when there is no commit to wait for. If another thread
-    /// drives, this only yields to that thread.
+    /// Performs one write, to shorten the queue when there is no commit to wait for. If another
+    /// thread drives, this only yields to that thread.
     fn drive_once<'a>(&'a self, mut state: StateGuard<'a>) {
         if state.has_driver() {
             drop(state);
@@ -122,13 +133,13 @@ impl LogShared {
             return;
         }
 
-        self.start_driving(&mut state, WritingThread::Appender);
+        self.start_driving(&mut state, Driver::Appender);
         let mut finished = FinishedCommits::new(&self.replication_buffer);
         let step = self.step(state, &mut finished);
         self.stop_driving(step.state, finished);
     }
 
-    /// Makes one write or prepares one segment. The lock is released meanwhile.
+    /// Performs one write or prepares one segment. The lock is released meanwhile.
     fn step<'a>(
         &'a self,
         mut state: StateGuard<'a>,
@@ -157,9 +168,9 @@ impl LogShared {
         }
 
         let start = Instant::now();
-        self.note_answer();
+        self.reset_append_stall_timer();
         let result = write.file.write_durable_at(&write.bytes, write.offset);
-        self.note_answer();
+        self.reset_append_stall_timer();
         let duration = start.elapsed();
 
         let mut state = self.lock_state();
@@ -169,7 +180,7 @@ impl LogShared {
     }
 
     /// Prepares a segment. If that fails, the records of the open batch are refused: they were
-    /// never in the log.
+    /// never assigned a position.
     pub(super) fn prepare_or_refuse<'a>(
         &'a self,
         state: StateGuard<'a>,
@@ -177,14 +188,14 @@ impl LogShared {
     ) -> StateGuard<'a> {
         drop(state);
         finished.finish();
-        self.note_answer();
+        self.reset_append_stall_timer();
         let prepared = self.prepare_segment();
 
         let mut state = self.lock_state();
         if let Err(failure) = prepared
             && let Some(batch) = state.writer.discard_open()
         {
-            state.note_refused(batch.refuse(no_segment_error(failure)), finished);
+            state.record_refusal(batch.refuse(no_segment_error(failure)), finished);
         }
         state
     }
@@ -192,7 +203,7 @@ impl LogShared {
     /// Waits briefly for threads that are about to append again, so that they join this batch.
     /// Waits for `commit_delay_us` if that is set. Otherwise waits at most `GATHER_TIME_MAX`, and
     /// at most half as long as the last write took.
-    fn gather<'a>(&'a self, mut state: StateGuard<'a>) -> StateGuard<'a> {
+    fn wait_for_more_appenders<'a>(&'a self, mut state: StateGuard<'a>) -> StateGuard<'a> {
         if self.config.commit_delay_us > 0 {
             drop(state);
             thread::sleep(Duration::from_micros(u64::from(self.config.commit_delay_us)));
@@ -220,6 +231,7 @@ impl LogShared {
         completion: Completion,
         finished: &mut FinishedCommits<'_>,
     ) {
+        // Borrow the reusable vector. It is put back below, so that this path does not allocate.
         let mut durable_writes = std::mem::take(&mut state.durable_writes);
         let Completion { id, result } = completion;
         let failed_commits = state.writer.handle_completion(id, result, &mut durable_writes);
@@ -231,7 +243,7 @@ impl LogShared {
             finished.set_event(LogEvent::Failed);
         }
         if let Some(refused) = state.writer.take_refused() {
-            state.note_refused(refused, finished);
+            state.record_refusal(refused, finished);
         }
         self.counters.lock().writes += 1;
 
@@ -239,7 +251,7 @@ impl LogShared {
         let mut waiters = 0;
         for mut write in durable_writes.drain(..) {
             waiters += write.waiters;
-            // Collect the commit first, so that it is finished even if the rest panics.
+            // Collect the commit first, so that it is finished even if `publish` panics.
             if let Some(commit) = write.commit.take() {
                 finished.add(commit, Ok(()));
             }
@@ -287,25 +299,26 @@ impl LogShared {
         if header.record_count > 0 {
             self.tail_cache.push(batch.clone());
         } else {
+            // A batch without records may start an epoch.
             self.epochs.lock().note(&header, &batch.bytes);
         }
         if header.lost.is_some() {
-            // The next batches do not continue those in the cache.
+            // The cache must not have gaps, and a lost range is one, so empty the cache.
             self.tail_cache.truncate(Lsn::NONE);
         }
     }
 
-    pub(super) fn start_driving(&self, state: &mut State, driver: WritingThread) {
-        assert_eq!(state.driver, WritingThread::None, "one thread drives");
-        // Restart the stall deadline: the disk may have been idle for a long time.
-        self.note_answer();
+    pub(super) fn start_driving(&self, state: &mut State, driver: Driver) {
+        assert_eq!(state.driver, Driver::None, "one thread drives");
+        // The disk may have been idle for a long time, which must not count as a stall.
+        self.reset_append_stall_timer();
         state.driver = driver;
     }
 
     /// Lets another thread take over (COMMITTER-2), then wakes the threads whose batches ended.
     fn stop_driving(&self, mut state: StateGuard<'_>, mut finished: FinishedCommits<'_>) {
-        assert_ne!(state.driver, WritingThread::None, "only the driver stops");
-        state.driver = WritingThread::None;
+        assert_ne!(state.driver, Driver::None, "only the driver stops");
+        state.driver = Driver::None;
         let has_pending = state.writer.has_pending();
         let next_commit = state.writer.next_commit_with_waiters().map(Arc::clone);
         drop(state);

@@ -1,5 +1,7 @@
-//! Checks and locks a directory before its log is opened, and creates a new log. One process at a
-//! time writes to it.
+//! Checks and locks a directory before its log is opened, and creates a new log. The lock ensures
+//! that only one process writes to the directory.
+//!
+//! The *superblock* is the log's metadata file.
 //!
 //! Crash: the kernel releases the lock of a process that dies. Its last writes may still be in
 //! flight, so [`take_lock`] waits for them.
@@ -17,7 +19,7 @@ use crate::{Config, Fault, IoFailure, Lsn, OpenError};
 
 /// Number of attempts to take the lock. A reader that checks whether the log is locked holds the
 /// lock for a moment, and a killed process holds it until the kernel has ended the process.
-const LOCK_TRIES: u32 = 200;
+const LOCK_ATTEMPTS_MAX: u32 = 200;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
 /// Writes may be in flight to this many of the newest segments: one that is prepared, one that is
 /// written, one that was just finished.
@@ -79,6 +81,7 @@ pub(super) fn check_identity(
         return Err(OpenError::AnotherLog { directory, found, expected });
     }
 
+    // Only a replica ever makes a promise to a leader. Node 0 means that there was none.
     let belongs_to_cluster = superblock.promised_to.node != 0;
     if belongs_to_cluster && !config.is_replica {
         return Err(OpenError::Replica(directory));
@@ -123,7 +126,7 @@ pub(super) fn random_id(disk: &dyn Disk) -> Result<u128, IoFailure> {
 
 /// Takes the lock, and waits for writes that an earlier process left in flight.
 pub(crate) fn take_lock(disk: &dyn Disk) -> Result<Box<dyn Any + Send + Sync>, OpenError> {
-    let mut tries = 1;
+    let mut attempts = 1;
     loop {
         match disk.lock() {
             Ok(lock) => {
@@ -131,10 +134,10 @@ pub(crate) fn take_lock(disk: &dyn Disk) -> Result<Box<dyn Any + Send + Sync>, O
                 return Ok(lock);
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                if tries == LOCK_TRIES {
+                if attempts == LOCK_ATTEMPTS_MAX {
                     return Err(OpenError::Locked(disk.describe()));
                 }
-                tries += 1;
+                attempts += 1;
                 thread::sleep(LOCK_PAUSE);
             }
             Err(error) => return Err(IoFailure::new("lock", &disk.describe(), error).into()),

@@ -1,9 +1,10 @@
 //! Opens a replica whose log is damaged or has lost durable records, by discarding everything from
 //! the damage on.
 //!
-//! Decides when that is allowed, and changes only the superblock: it records a cut where the intact
-//! part of the log ends, and a note that records are missing. Files after the cut are set aside,
-//! never overwritten (`recovery::cut`). The replication crate decides what a replica with missing
+//! This module decides when that is allowed. It changes only the superblock (the log's metadata
+//! file), where it records a *cut*, a pending truncation at the end of the intact part, and a note
+//! that records are missing. Recovery then moves the files after the cut aside, and never
+//! overwrites them (`recovery::cut`). The replication crate decides what a replica with missing
 //! records may do.
 //!
 //! Invariants
@@ -14,7 +15,7 @@
 //!  DAMAGE-3. An unreadable block counts as damage only after 10 s, and only if other blocks can be
 //!      read. Test: `a_short_read_failure_loses_nothing`.
 //!
-//! Crash: the damaged log, or the cut that the next open finishes.
+//! A crash leaves either the damaged log, or a recorded cut that the next open completes.
 
 use std::time::Duration;
 
@@ -32,16 +33,16 @@ use crate::{IoFailure, Lsn, OpenError};
 
 /// Unreadable blocks are retried for this long. Other replicas may use the same storage: if all of
 /// them discarded records because of one short failure, no replica would have them.
-const DOUBT_MS: u64 = 10_000;
+const READ_RETRY_MS: u64 = 10_000;
 /// Pause between two attempts.
-const DOUBT_PAUSE: Duration = Duration::from_secs(2);
-/// The open fails after this time if the disk returns another result at each attempt.
-const DOUBT_MS_MAX: u64 = 60_000;
+const READ_RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// The open fails after this time if the disk returns a different result at each attempt.
+const READ_RETRY_TIMEOUT_MS: u64 = 60_000;
 
 impl Opening {
-    /// Examines the directory, and repeats that while records would be discarded only because
+    /// Examines the directory, and retries as long as records would be discarded only because
     /// blocks cannot be read.
-    pub(super) fn examine_until_sure(&mut self) -> Result<(Vec<Entry>, Examined), OpenError> {
+    pub(super) fn examine_with_retries(&mut self) -> Result<(Vec<Entry>, Examined), OpenError> {
         let disk = Arc::clone(&self.disk);
         let (mut entries, mut found) = self.examine_directory()?;
         let started_ms = disk.elapsed_ms();
@@ -50,15 +51,15 @@ impl Opening {
         while found.is_in_doubt && verdict_of(&found).is_loss() {
             let verdict = verdict_of(&found);
             let now_ms = disk.elapsed_ms();
-            if now_ms.saturating_sub(unchanged_since_ms) >= DOUBT_MS {
+            if now_ms.saturating_sub(unchanged_since_ms) >= READ_RETRY_MS {
                 break;
             }
-            if now_ms.saturating_sub(started_ms) >= DOUBT_MS_MAX {
+            if now_ms.saturating_sub(started_ms) >= READ_RETRY_TIMEOUT_MS {
                 let name = file_name(found.end.segment);
                 return Err(IoFailure::new("read", &name, Errno::IO.into()).into());
             }
 
-            disk.pause(DOUBT_PAUSE);
+            disk.pause(READ_RETRY_PAUSE);
             // If the disk can read no block at all, its errors do not prove damage.
             let reads_other_blocks = SuperblockStore::read(&*disk).is_ok();
             let (new_entries, new_found) = self.examine_directory()?;
@@ -84,7 +85,8 @@ impl Opening {
         };
         self.superblock.mend(&*self.disk)?;
 
-        // The damaged part was durable, even without other evidence.
+        // At least one record after the cut counts as missing, even if nothing else shows how far
+        // the log was durable.
         let end_lsn = found.facts.evidence_lsn.max(cut.lsn.next());
         self.superblock.change(|superblock| {
             superblock.cut = cut;
@@ -145,7 +147,7 @@ fn cut_after_intact_part(superblock: &Superblock, found: &Examined) -> Cut {
     }
 }
 
-/// Whether the embedder can restore its state from a log that ends at `end_lsn`. A trimmed log
+/// Whether the application can restore its state from a log that ends at `end_lsn`. A trimmed log
 /// needs a checkpoint that covers the trimmed records.
 fn can_restore_state(superblock: &Superblock, entries: &[Entry], end_lsn: Lsn) -> bool {
     if superblock.first_lsn == Lsn::FIRST {

@@ -1,11 +1,23 @@
-//! Background work of an open log, in rounds. A round prepares the next segment (`prepare`), seals
-//! finished ones (`seal`), drops old ones (`retention`) and stores the watermark.
+//! Background maintenance of an open log. It runs in rounds. Each round preallocates the next
+//! segment (`prepare`), seals full segments (`seal`), drops old ones (`retention`), writes the
+//! segment table if it is due, and updates the watermark. In a log without threads, a round also
+//! computes parity and compresses segments.
 //!
-//! Owns the superblock, the watermark, and all files besides the active segment. Does not touch a
-//! segment that batches are written to.
+//! Maintenance owns all files except the segment that is being appended to.
 //!
-//! Crash: a temporary file, an unused prepared segment, a segment without a footer, or a dropped
-//! segment that still has its name. The next open handles each of them.
+//! Terms
+//!  - The *superblock* is the log's metadata file.
+//!  - The *watermark* is a small file that records how far the log is durable, so that recovery can
+//!    tell lost records from a torn tail. It is not Kafka's high watermark.
+//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
+//!  - The *age horizon* is the latest wall-clock time that retention trusts.
+//!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//!  - The *segment table* is a file that lists the sealed segments, so that opening the log need
+//!    not read each of them.
+//!
+//! A crash can leave behind a temporary file, an unused prepared segment, a segment without a
+//! footer, or a dropped segment that is not unlinked yet. The next open handles all of these.
 //!
 //! Threads: one at a time, under the lock `LogShared::maintenance`.
 
@@ -31,10 +43,10 @@ use crate::{ChangeError, IoFailure, Lsn};
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// Longest pause between two rounds while nothing is appended.
 const IDLE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The table of segments is written again when this many sealed segments are missing from it. An
-/// open must read the header of each segment that is missing.
+/// The segment table is rewritten when this many sealed segments are missing from it. An open must
+/// read the header of each segment that is missing.
 const UNLISTED_SEGMENTS_MAX: u64 = 16;
-/// The number of missing segments from which closing the log writes the table.
+/// The lower threshold that applies when the log is closed.
 const UNLISTED_SEGMENTS_MAX_AT_CLOSE: u64 = 4;
 /// Zeros are written in pieces of this size.
 const ZERO_PIECE_BYTES: usize = 1 << 20;
@@ -48,28 +60,30 @@ pub(crate) struct Maintenance {
 
     /// Numbers of spare files that have the configured length.
     pub(crate) spares: Vec<u64>,
-    /// The number of a prepared segment that has the configured length, and that the writer does
-    /// not have.
+    /// The number of a preallocated segment of the configured length that has not been handed to
+    /// the writer yet.
     pub(crate) prepared: Option<u64>,
 
-    /// LSNs of the embedder's checkpoints, newest first.
+    /// LSNs of the application's checkpoints, newest first.
     pub(crate) checkpoints: Vec<Lsn>,
     /// Checkpoints that were found damaged and cannot be restored.
     pub(crate) damaged_checkpoints: Vec<Lsn>,
-    /// The first segment that the newest table of segments does not list.
+    /// The first segment that the newest segment table does not list.
     pub(crate) unlisted_segment: u64,
 
-    /// When the names of the directory and its files are checked next, by `Disk::elapsed_ms`.
-    pub(crate) names_due_ms: u64,
+    /// When to check next that the directory and its files were not moved or deleted, on the clock
+    /// of `Disk::elapsed_ms`.
+    pub(crate) next_entry_check_ms: u64,
     pub(super) newest_batch: NewestBatch,
-    /// When the age horizon was last stored, or the log was opened, by `Disk::elapsed_ms`.
-    pub(crate) clock_checked_ms: u64,
+    /// When the age horizon was last stored, or the log was opened, on the clock of
+    /// `Disk::elapsed_ms`.
+    pub(crate) horizon_stored_at_ms: u64,
 
-    /// The fastest way to write durably is not chosen yet.
+    /// The benchmark that chooses between `RWF_DSYNC` and `fdatasync` has not run yet.
     pub(crate) self_test_pending: bool,
-    /// The reserve for a fork is not made yet.
+    /// The reserve still has to be created.
     pub(crate) reserve_pending: bool,
-    /// The files of consumers are not adjusted to the last truncation yet.
+    /// The stored positions of consumers still have to be adjusted to the last truncation.
     pub(crate) consumers_pending: bool,
 }
 
@@ -78,29 +92,28 @@ pub(crate) struct Maintenance {
 pub(super) struct StoredWatermark {
     lsn: Lsn,
     is_durable: bool,
-    /// When `lsn` last changed; `None` while it stays the same.
-    moved_at: Option<Instant>,
+    /// The time of the last write if that write was not synced; `None` once the watermark is
+    /// durable.
+    unsynced_write_at: Option<Instant>,
 }
 
 impl StoredWatermark {
     /// Nothing was written since the log was opened.
     pub(super) const NONE: StoredWatermark =
-        StoredWatermark { lsn: Lsn::NONE, is_durable: false, moved_at: None };
+        StoredWatermark { lsn: Lsn::NONE, is_durable: false, unsynced_write_at: None };
 }
 
 impl LogShared {
     /// The background thread. Runs until the log stops.
     pub(crate) fn run_background_thread(&self) {
         let _guard = self.poison_on_panic();
-        let idle_pause = self.look_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX);
+        let idle_pause = self.watch_interval().unwrap_or(IDLE_PAUSE_MAX).min(IDLE_PAUSE_MAX);
         while !self.threads.is_stopping() {
             // Rounds continue while nothing is appended: records expire, files may be removed, and
             // a full disk may get free space.
-            self.threads.background.wait_timeout(idle_pause);
-            self.threads.background.take();
+            self.threads.background.wait_and_clear(idle_pause);
             while !self.threads.is_stopping() && self.run_maintenance() {
-                self.threads.segment_begun.wait_timeout(ROUND_PAUSE);
-                self.threads.segment_begun.take();
+                self.threads.segment_begun.wait_and_clear(ROUND_PAUSE);
             }
         }
     }
@@ -110,8 +123,10 @@ impl LogShared {
         if self.lock_state().writer.is_poisoned() {
             return false;
         }
+        // If either of these two steps fails, the log is already poisoned, and appends report the
+        // error.
         let Ok(mut maintenance) = self.lock_maintenance_in_time() else { return false };
-        if self.check_names(&mut maintenance).is_err() {
+        if self.check_directory_entries(&mut maintenance).is_err() {
             return false;
         }
 
@@ -122,7 +137,8 @@ impl LogShared {
         if self.has_threads {
             self.scrub.signal.raise();
         } else if result.is_ok() && self.config.scrub_bytes_per_second > 0 {
-            // This thread also does the work of the scrub thread.
+            // There is no scrub thread, so do its work here: protect the sealed segments against
+            // damage, and compress segments until none is left.
             self.protect_all();
             while self.pack_next() {}
         }
@@ -144,14 +160,15 @@ impl LogShared {
 
         if maintenance.reserve_pending && !self.is_reserve_taken() {
             maintenance.reserve_pending = false;
-            // Without the reserve, a later truncation needs free space on the disk.
+            // A failure is tolerable. Without the reserve, a later truncation needs free disk space
+            // to save the records that it removes.
             let _ = fork::make_reserve(&*self.disk, self.config.fork_reserve_bytes);
         }
 
         if std::mem::take(&mut maintenance.consumers_pending) {
             let truncations = maintenance.superblock.current().truncations;
-            // If this fails, each consumer adjusts its position when it is opened. After several
-            // truncations, it then goes back to the oldest record.
+            // If this fails, each consumer adjusts its position when it is opened. A consumer that
+            // has missed several truncations then restarts at the oldest record.
             let _ = consumer_files::note_truncation(&*self.disk, self.log_id, &truncations);
         }
     }
@@ -161,20 +178,21 @@ impl LogShared {
     fn run_required_steps(&self, maintenance: &mut Maintenance) -> Result<bool, IoFailure> {
         self.seal_finished(maintenance)?;
         self.apply_retention(maintenance)?;
-        self.list_segments(maintenance, UNLISTED_SEGMENTS_MAX)?;
+        self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX)?;
 
+        // Write the watermark at most once per interval.
         let interval = Duration::from_millis(self.config.watermark_interval_ms.into());
-        if let Some(moved_at) = maintenance.stored_watermark.moved_at
+        if let Some(unsynced_write_at) = maintenance.stored_watermark.unsynced_write_at
             && self.has_threads
-            && moved_at.elapsed() < interval
+            && unsynced_write_at.elapsed() < interval
         {
             return Ok(true);
         }
         self.store_watermark(maintenance)
     }
 
-    /// Syncs the directory. A failure is final: it is unknown which names are durable, and a second
-    /// sync would succeed without making them durable.
+    /// Syncs the directory. A failure is final: it is unknown which directory entries are durable,
+    /// and a second sync would succeed without making them durable.
     pub(crate) fn sync_directory(&self) -> io::Result<()> {
         self.disk.sync_directory().inspect_err(|error| {
             let error = io::Error::new(error.kind(), error.to_string());
@@ -186,22 +204,24 @@ impl LogShared {
     /// yet.
     fn store_watermark(&self, maintenance: &mut Maintenance) -> Result<bool, IoFailure> {
         let durable_end = self.lock_state().writer.durable_end();
-        let has_moved = durable_end.lsn != maintenance.stored_watermark.lsn;
-        if !has_moved && maintenance.stored_watermark.is_durable {
+        let has_advanced = durable_end.lsn != maintenance.stored_watermark.lsn;
+        if !has_advanced && maintenance.stored_watermark.is_durable {
             return Ok(false);
         }
 
         let watermark = Watermark {
+            // Assigned by the watermark store.
             sequence: 0,
             log_id: self.log_id,
             epoch: self.epoch(),
             durable_lsn: durable_end.lsn,
             commit_lsn: self.commit_lsn().min(durable_end.lsn),
+            // The checksum of the last durable batch.
             checksum: durable_end.link,
         };
         // While appends continue, their syncs also make the watermark durable. It needs a sync of
         // its own only when the log is idle.
-        let is_durable = !has_moved;
+        let is_durable = !has_advanced;
         let written = if is_durable {
             maintenance.watermark.write_durably(watermark)
         } else {
@@ -212,7 +232,7 @@ impl LogShared {
         maintenance.stored_watermark = StoredWatermark {
             lsn: durable_end.lsn,
             is_durable,
-            moved_at: has_moved.then(Instant::now),
+            unsynced_write_at: has_advanced.then(Instant::now),
         };
         Ok(!is_durable)
     }
@@ -227,14 +247,24 @@ impl LogShared {
         }
     }
 
-    /// Stores the table of segments if it is due, the age horizon, and a durable watermark.
+    /// Stores the segment table if it is due, the age horizon, and a durable watermark.
     fn store_at_close(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
-        self.list_segments(maintenance, UNLISTED_SEGMENTS_MAX_AT_CLOSE)?;
+        self.write_segment_table_if_due(maintenance, UNLISTED_SEGMENTS_MAX_AT_CLOSE)?;
         if self.counts_age() {
-            self.change_with_horizon(maintenance, |_| ())?;
+            self.store_horizon(maintenance)?;
         }
-        while self.store_watermark(maintenance)? {}
-        Ok(())
+        self.store_watermark_durably(maintenance)
+    }
+
+    /// Stores the watermark and syncs it. This can take two writes, because `store_watermark` syncs
+    /// only a value that has not changed since its previous call.
+    fn store_watermark_durably(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
+        loop {
+            let needs_sync = self.store_watermark(maintenance)?;
+            if !needs_sync {
+                return Ok(());
+            }
+        }
     }
 
     /// Changes the superblock durably.
@@ -246,7 +276,8 @@ impl LogShared {
         changed.map_err(|failure| self.not_changed(failure))
     }
 
-    /// Raises the format level in the superblock, and only then that of new batches.
+    /// Raises the format level (the version of the on-disk format). New batches use the level only
+    /// after it is durable in the superblock.
     pub(crate) fn raise_level(&self, level: u8) -> Result<(), ChangeError> {
         if self.level.load(Ordering::Acquire) >= level {
             return Ok(());
@@ -268,14 +299,14 @@ impl LogShared {
         Ok(maintenance)
     }
 
-    /// Checks that the log may be changed. Call it while holding `maintenance`: a log that is being
-    /// closed waits for that lock before it releases the directory.
+    /// Checks that the log is neither poisoned nor closed. Call it while holding `maintenance`: a
+    /// log that is being closed waits for that lock before it releases the directory.
     pub(crate) fn check_poison(&self) -> Result<(), ChangeError> {
         self.check_health().map_err(ChangeError::Poisoned)?;
         if self.lock_state().closed { Err(ChangeError::Closed) } else { Ok(()) }
     }
 
-    /// The error of a change of the superblock. Poisons the log unless the disk was full.
+    /// Converts a failed superblock write into an error. Poisons the log unless the disk was full.
     pub(crate) fn not_changed(&self, failure: IoFailure) -> ChangeError {
         if failure.is_full() { ChangeError::Full(failure) } else { self.poisoned_by(failure) }
     }
@@ -287,7 +318,7 @@ impl LogShared {
     }
 }
 
-/// Checks that a user cell is not too long.
+/// Checks the length of the user cell, the application's own data in the superblock.
 pub(crate) fn check_cell(cell: &[u8]) -> Result<(), ChangeError> {
     if cell.len() > CELL_BYTES_MAX {
         return Err(ChangeError::CellTooLarge { bytes: cell.len(), bytes_max: CELL_BYTES_MAX });

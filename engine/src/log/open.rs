@@ -1,10 +1,19 @@
-//! Opens a log: from a directory to a [`Log`], through recovery.
+//! Opens a log: recovers its directory, builds the shared state, and starts the threads.
 //!
-//! An open checks the directory, locks it, reads the log and decides where it ends. Only then does
+//! Opening checks the directory, locks it, reads the log and decides where it ends. Only then does
 //! it change the directory.
 //!
-//! Crash: at any point, the next open finds the same records. A directory without a finished
-//! superblock is created again.
+//! Terms
+//!  - The *superblock* is the log's metadata file.
+//!  - The *watermark* is a small file that records how far the log is durable, so that recovery can
+//!    tell lost records from a torn tail. It is not Kafka's high watermark.
+//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
+//!  - A *packed* segment is a compressed one.
+//!  - The *scrub* is the background task that verifies and repairs sealed segments.
+//!  - *Parity* is redundant data from which a damaged segment can be repaired.
+//!
+//! Crash: at any point, the next open finds the same records. If the superblock was never
+//! completely written, the log is created again.
 
 mod clean_up;
 mod recover;
@@ -92,6 +101,7 @@ pub(super) fn open_on(
     };
     check_identity(&*disk, &config, superblock.current())?;
 
+    // The block size of an existing log overrides the configured one, so validate again.
     config.block_bytes = superblock.current().block_bytes;
     config.check()?;
     if config.pack && config.fork_reserve_bytes > 0 {
@@ -117,14 +127,14 @@ pub(super) struct Opening {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) config: Config,
     pub(super) superblock: SuperblockStore,
-    /// Random number of this open.
+    /// A random number that identifies this opening of the log.
     pub(super) nonce: u128,
     /// Records below this LSN are known to be committed, and are never discarded.
     pub(super) commit_lsn: Lsn,
 }
 
 impl Opening {
-    /// The writer that continues at the end of the log.
+    /// Builds the writer that continues at the end of the log.
     pub(super) fn writer(
         &self,
         found: &Examined,
@@ -166,7 +176,7 @@ impl Opening {
         writer
     }
 
-    /// The segments, and the initial state of the background work.
+    /// Returns the segments, and the initial state of the background work.
     pub(super) fn maintenance(
         self,
         found: Examined,
@@ -183,9 +193,9 @@ impl Opening {
             damaged_checkpoints: Vec::new(),
             unlisted_segment: first_segment + found.segments_listed,
             prepared: cleaned.prepared,
-            names_due_ms: 0,
+            next_entry_check_ms: 0,
             newest_batch: NewestBatch::default(),
-            clock_checked_ms: self.disk.elapsed_ms(),
+            horizon_stored_at_ms: self.disk.elapsed_ms(),
             self_test_pending: self.config.durable_write.is_none(),
             reserve_pending: self.config.fork_reserve_bytes > 0,
             consumers_pending: false,
@@ -218,11 +228,12 @@ impl Opening {
             Arc::new(ReplicationBuffer::new(config.feed_bytes_max, LogPosition::default()));
         let writer = self.writer(&found, Arc::clone(&replication_buffer));
         let durable = writer.durable_end();
+        // Set if the log ends in records that an offline repair has marked as lost.
         let before_loss = found.before_loss.map(|before| (durable, before));
 
         let epochs = found.epochs.clone();
         let (segments, maintenance) = self.maintenance(found, cleaned)?;
-        let segments = list_of_segments(segments, &config);
+        let segments = build_segment_list(segments, &config);
         let follower_retention = if config.awaits_retain_from {
             FollowerRetention::keeping_all()
         } else {
@@ -270,8 +281,9 @@ impl Opening {
     }
 }
 
-/// Lists the segments that recovery has found, and marks those that the scrub has protected.
-fn list_of_segments(found: Vec<Segment>, config: &Config) -> Segments {
+/// Builds the segment list from the result of recovery. Segments that the scrub has already
+/// processed are marked as protected.
+fn build_segment_list(found: Vec<Segment>, config: &Config) -> Segments {
     let segments = Segments::default();
     for segment in found {
         let digest = segment.table_entry().and_then(|entry| entry.digest);
@@ -305,13 +317,15 @@ fn start(shared: LogShared) -> Result<Log, OpenError> {
     }
 
     shared.commit_waker.set(queue.waker());
-    owner.start("cairnlog-commit", move |shared| shared.run_commit_thread(&mut *queue))?;
-    owner.start("cairnlog-background", LogShared::run_background_thread)?;
+    owner.spawn_thread("cairnlog-commit", move |shared| shared.run_commit_thread(&mut *queue))?;
+    owner.spawn_thread("cairnlog-background", LogShared::run_background_thread)?;
     if shared.config.scrub_bytes_per_second > 0 {
-        owner.start("cairnlog-scrub", LogShared::run_scrub_thread)?;
+        owner.spawn_thread("cairnlog-scrub", LogShared::run_scrub_thread)?;
     }
-    if let Some(look_interval) = shared.look_interval() {
-        owner.start("cairnlog-watch", move |shared| shared.run_watch_thread(look_interval))?;
+    if let Some(watch_interval) = shared.watch_interval() {
+        owner.spawn_thread("cairnlog-watch", move |shared| {
+            shared.run_watch_thread(watch_interval)
+        })?;
     }
     shared.threads.background.raise();
     Ok(log)

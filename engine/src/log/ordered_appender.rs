@@ -1,9 +1,10 @@
 //! Appends batches in an order that also holds when the disk is full.
 //!
-//! A refused batch is not in the log, but a later batch, submitted before the refusal was known,
-//! could be. [`OrderedAppender`] refuses such later batches.
+//! On a full disk the log *refuses* batches that it had already accepted: it rolls them back, and
+//! their tickets fail. A later batch, submitted before the caller saw that error, could still
+//! succeed and leave a gap. [`OrderedAppender`] prevents the gap by rejecting all later batches.
 //!
-//! Invariant: the log holds the records of one handle up to some point, without a gap.
+//! Invariant: the log contains a prefix of the records submitted through a handle.
 //!
 //! Threads: use a handle from one thread at a time to keep its order.
 
@@ -16,12 +17,13 @@ use crate::{AppendError, Lsn};
 
 /// Appends records that depend on earlier ones; see [`Log::in_order`].
 ///
-/// A clone starts with the errors of the original. After that, a refusal of records by the log
-/// stops both handles, and any other error stops only the handle whose call failed.
+/// A clone of a failed handle has also failed. After that, a refusal of records by the log stops
+/// both handles, and any other error stops only the handle whose call failed.
 #[derive(Clone, Debug)]
 pub struct OrderedAppender {
     shared: Arc<LogShared>,
-    /// How often the log had refused records when the handle was taken.
+    /// The log's count of refusals when this handle was created. Any later refusal stops the
+    /// handle.
     known_refusals: u64,
     /// The error of the first call that failed. All later calls return it.
     first_error: OnceLock<AppendError>,
@@ -31,7 +33,7 @@ impl Log {
     /// Returns a handle for submitting several batches in order, or for buffering records. After an
     /// error, or after the log refused records (for example because the disk was full), the handle
     /// refuses everything with the same error. So the log never holds a later batch without an
-    /// earlier one. To continue, take a new handle and start with the first refused record.
+    /// earlier one. To continue, create a new handle and start with the first refused record.
     #[must_use]
     pub fn in_order(&self) -> OrderedAppender {
         let known_refusals = self.shared.lock_state().refusal_count();
@@ -119,14 +121,14 @@ impl OrderedAppender {
         self.shared.yield_sometimes().await;
         self.check_no_error()?;
         let submitted = self.shared.submit_in_task(records, &[], Some(self.known_refusals)).await;
-        Ok(Ticket::new(&self.shared, self.note_error(submitted)?, records.len()))
+        Ok(Ticket::new(&self.shared, self.remember_first_error(submitted)?, records.len()))
     }
 
     /// Waits until [`OrderedAppender::try_submit_batch`] is worth another try. An error stops the
     /// handle, like the error of a submission.
     #[cfg(any(feature = "openraft", feature = "openraft-0-10"))]
     pub(crate) async fn wait_for_room_async(&self) -> Result<(), AppendError> {
-        self.note_error(self.shared.wait_for_room_in_task().await)
+        self.remember_first_error(self.shared.wait_for_capacity_in_task().await)
     }
 
     /// Checks that the handle still accepts records: the log is neither closed nor poisoned, no
@@ -142,7 +144,7 @@ impl OrderedAppender {
         state.check_refusals(self.known_refusals)
     }
 
-    /// Like [`OrderedAppender::check`], but a closed or poisoned log is no error: records that
+    /// Like [`OrderedAppender::check`], but a closed or poisoned log is not an error: records that
     /// were durable before that stay in the log.
     ///
     /// # Errors
@@ -165,7 +167,7 @@ impl OrderedAppender {
     /// # Errors
     /// As for [`OrderedAppender::submit_batch`].
     pub fn append_buffered(&self, record: &[u8]) -> Result<Buffered, AppendError> {
-        self.unless_failed(|| self.shared.buffer(record, Some(self.known_refusals))).map(Buffered)
+        self.run_if_no_error(|| self.shared.buffer(record, Some(self.known_refusals))).map(Buffered)
     }
 
     /// Like [`Log::try_append_buffered`].
@@ -174,7 +176,7 @@ impl OrderedAppender {
     /// As for [`OrderedAppender::submit_batch`].
     pub fn try_append_buffered(&self, record: &[u8]) -> Result<Option<Buffered>, AppendError> {
         let lsn =
-            self.unless_failed(|| self.shared.try_buffer(record, Some(self.known_refusals)))?;
+            self.run_if_no_error(|| self.shared.try_buffer(record, Some(self.known_refusals)))?;
         Ok(lsn.map(Buffered))
     }
 
@@ -188,7 +190,7 @@ impl OrderedAppender {
     ) -> Result<Buffered, AppendError> {
         self.check_no_error()?;
         let buffered = self.shared.buffer_in_task(record.as_ref(), Some(self.known_refusals)).await;
-        self.note_error(buffered).map(Buffered)
+        self.remember_first_error(buffered).map(Buffered)
     }
 
     /// Like [`Log::sync`]. All records buffered through this handle are in the log afterwards.
@@ -196,7 +198,7 @@ impl OrderedAppender {
     /// # Errors
     /// As for [`OrderedAppender::submit_batch`].
     pub fn sync(&self) -> Result<Lsn, AppendError> {
-        self.unless_failed(|| self.shared.sync(Some(self.known_refusals)))
+        self.run_if_no_error(|| self.shared.sync(Some(self.known_refusals)))
     }
 
     fn submit<R: AsRef<[u8]>>(
@@ -205,7 +207,7 @@ impl OrderedAppender {
         runs: &[ProducerRun],
     ) -> Result<Ticket, AppendError> {
         let submitted =
-            self.unless_failed(|| self.shared.submit(records, runs, Some(self.known_refusals)))?;
+            self.run_if_no_error(|| self.shared.submit(records, runs, Some(self.known_refusals)))?;
         Ok(Ticket::new(&self.shared, submitted, records.len()))
     }
 
@@ -215,21 +217,21 @@ impl OrderedAppender {
         runs: &[ProducerRun],
     ) -> Result<Option<Ticket>, AppendError> {
         let submitted = self
-            .unless_failed(|| self.shared.try_submit(records, runs, Some(self.known_refusals)))?;
+            .run_if_no_error(|| self.shared.try_submit(records, runs, Some(self.known_refusals)))?;
         Ok(submitted.map(|submitted| Ticket::new(&self.shared, submitted, records.len())))
     }
 
     /// Runs a call unless an earlier one has failed, and stores its error.
-    fn unless_failed<T>(
+    fn run_if_no_error<T>(
         &self,
         call: impl FnOnce() -> Result<T, AppendError>,
     ) -> Result<T, AppendError> {
         self.check_no_error()?;
-        self.note_error(call())
+        self.remember_first_error(call())
     }
 
     /// Stores the error of `result`, if it is the first one, and returns `result`.
-    fn note_error<T>(&self, result: Result<T, AppendError>) -> Result<T, AppendError> {
+    fn remember_first_error<T>(&self, result: Result<T, AppendError>) -> Result<T, AppendError> {
         if let Err(error) = &result {
             // If another thread was faster, its error stays.
             let _ = self.first_error.set(error.clone());

@@ -1,9 +1,11 @@
-//! Ends an open log: makes its records durable, stops its threads, and releases the directory.
+//! Shuts down an open log: makes its records durable, stops its threads, and releases the
+//! directory.
 //!
-//! All clones of a [`Log`](super::Log) share one [`Owner`]. The first `close` ends the log, or else
-//! the drop of the last clone. Tickets, readers and appenders do not keep a log open.
+//! All clones of a [`Log`](super::Log) share one [`Owner`]. The log shuts down at the first
+//! `close`, or when the last clone is dropped. Tickets, readers and appenders do not keep a log
+//! open.
 //!
-//! Threads: any; the log ends once.
+//! Threads: any. The shutdown runs only once.
 
 use super::shared::{LogShared, POLL_PAUSE};
 use crate::sync::atomic::Ordering;
@@ -11,7 +13,7 @@ use crate::sync::thread::{self, JoinHandle};
 use crate::sync::{Arc, Mutex, has_ended, pause};
 use crate::{AppendError, IoFailure};
 
-/// The threads of a log, until it ends.
+/// Owns the threads of a log, and shuts the log down when it is dropped.
 #[derive(Debug)]
 pub(super) struct Owner {
     shared: Arc<LogShared>,
@@ -23,7 +25,7 @@ pub(super) struct Owner {
 enum Lifecycle {
     Open,
     /// Every later `close` returns this result.
-    Ended(Result<(), AppendError>),
+    Closed(Result<(), AppendError>),
 }
 
 impl Owner {
@@ -31,8 +33,8 @@ impl Owner {
         Owner { shared, threads: Mutex::default(), lifecycle: Mutex::new(Lifecycle::Open) }
     }
 
-    /// Starts a thread of the log, which is joined when the log ends.
-    pub(super) fn start(
+    /// Starts a thread of the log, which is joined at shutdown.
+    pub(super) fn spawn_thread(
         &self,
         name: &str,
         run: impl FnOnce(&LogShared) + Send + 'static,
@@ -44,43 +46,45 @@ impl Owner {
         Ok(())
     }
 
-    /// Ends the log, or returns how it has ended.
-    pub(super) fn end(&self) -> Result<(), AppendError> {
+    /// Shuts the log down. Later calls return the result of the first one.
+    pub(super) fn shut_down(&self) -> Result<(), AppendError> {
         self.shared.check_process().map_err(AppendError::Poisoned)?;
 
         let mut lifecycle = self.lifecycle.lock();
-        if let Lifecycle::Ended(result) = &*lifecycle {
+        if let Lifecycle::Closed(result) = &*lifecycle {
             return result.clone();
         }
-        let result = self.finish();
-        *lifecycle = Lifecycle::Ended(result.clone());
+        let result = self.run_shutdown();
+        *lifecycle = Lifecycle::Closed(result.clone());
         result
     }
 
     /// Leaves the log to the parent of this forked process: waits for nothing, and writes nothing.
     fn abandon(&self) {
-        // The threads do not exist here, and the write queue is shared with the parent.
+        // The threads do not exist in the child, and the write queue is shared with the parent.
+        // Leak both, so that their destructors never run.
         if let Some(mut threads) = self.threads.try_lock() {
             std::mem::forget(std::mem::take(&mut *threads));
         }
         std::mem::forget(Arc::clone(&self.shared));
 
-        // The parent keeps the lock on the directory through its own descriptors. Those of this
-        // process would keep it after the parent has closed the log.
+        // The parent keeps the lock on the directory through its own descriptors. Close the child's
+        // copies, which would otherwise hold the lock after the parent has closed the log.
         if let Some(mut lock) = self.shared.directory_lock.try_lock() {
             *lock = None;
         }
     }
 
-    fn finish(&self) -> Result<(), AppendError> {
+    fn run_shutdown(&self) -> Result<(), AppendError> {
         let shared = &*self.shared;
         let synced = self.close_for_appends();
         let joined = self.stop_threads();
         shared.progress.notify();
 
-        // Another clone may be taking a checkpoint.
+        // Another clone may be writing a checkpoint. Wait for it, because the directory must stay
+        // locked until it is done.
         let checkpoint_turn =
-            shared.lock_in_time(&shared.checkpoints.turn, &shared.watch.maintained_ms);
+            shared.lock_in_time(&shared.checkpoints.turn, &shared.watch.maintenance_response_ms);
         // After a failure, the log writes nothing more.
         let result = match (synced, joined) {
             (Err(error), _) => Err(error),
@@ -104,7 +108,7 @@ impl Owner {
         first_sync.and(second_sync)
     }
 
-    /// Requests all threads to end, and joins them unless the disk stalls.
+    /// Asks all threads to exit, and joins them unless the disk stalls.
     fn stop_threads(&self) -> Result<(), IoFailure> {
         self.shared.threads.stop();
         self.shared.scrub.signal.raise();
@@ -129,8 +133,8 @@ impl Drop for Owner {
         let is_log_thread =
             self.threads.lock().iter().any(|thread| thread.thread().id() == current_id);
         if is_log_thread {
-            // A waker that this thread called had the last clone. The thread cannot wait for its
-            // own end, so a new thread ends the log.
+            // The last clone was dropped by a waker that runs on one of the log's own threads. A
+            // thread cannot join itself, so a new thread performs the shutdown.
             let successor = Owner::new(Arc::clone(&self.shared));
             *successor.threads.lock() = std::mem::take(&mut *self.threads.lock());
             let builder = thread::Builder::new().name("cairnlog-end".to_owned());
@@ -139,12 +143,12 @@ impl Drop for Owner {
         }
 
         // `drop` cannot report errors; `close` does.
-        let _ = self.end();
+        let _ = self.shut_down();
     }
 }
 
 impl LogShared {
-    /// Joins a thread that was requested to end at `requested_ms`. If the disk does not respond, or
+    /// Joins a thread that was asked to exit at `requested_ms`. If the disk does not respond, or
     /// `should_detach` returns true, the thread is detached: it keeps what it uses, including the
     /// lock on the directory.
     pub(crate) fn join_in_time(
@@ -160,8 +164,9 @@ impl LogShared {
             if self.watch.is_stalled.load(Ordering::SeqCst) {
                 return self.check_health();
             }
-            let maintained_ms = self.watch.maintained_ms.load(Ordering::Relaxed);
-            self.check_silence(requested_ms.max(maintained_ms))?;
+            let maintenance_response_ms =
+                self.watch.maintenance_response_ms.load(Ordering::Relaxed);
+            self.check_stall_deadline(requested_ms.max(maintenance_response_ms))?;
             pause(POLL_PAUSE);
         }
 

@@ -1,7 +1,16 @@
 //! Drops old segments, by retention and on request.
 //!
 //! A segment stays while a follower, the oldest checkpoint kept, or a checkpoint that is being
-//! written needs it. Consumers keep a segment from being trimmed, but not from retention.
+//! written needs it. A segment that a consumer has not read is protected from an explicit trim, but
+//! not from the size and age limits.
+//!
+//! Terms
+//!  - The *superblock* is the log's metadata file.
+//!  - The *age horizon* is the latest wall-clock time that retention trusts.
+//!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
+//!  - *Parity* is redundant data from which a damaged segment can be repaired.
+//!  - A *packed* segment is a compressed one.
+//!  - A segment is *due* if the limits or a trim call for dropping it.
 //!
 //! Invariants
 //!  RETENTION-1. The trim point is durable in both copies of the superblock before a file is
@@ -79,7 +88,7 @@ impl RetentionState {
 }
 
 impl LogShared {
-    /// Drops the oldest segments while the log exceeds its limit of size or age.
+    /// Drops the oldest segments while the log exceeds its size or age limit.
     pub(super) fn apply_retention(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
         let RetentionLimits { retain_bytes, retain_seconds } = self.retention_state.limits();
         self.store_horizon_if_due(maintenance)?;
@@ -88,7 +97,7 @@ impl LogShared {
         }
 
         let horizon_ms = self.age_horizon_ms(maintenance);
-        let now_ms = horizon_ms.min(self.time_of_leader(maintenance));
+        let now_ms = horizon_ms.min(self.estimate_leader_time_ms(maintenance));
         let segments = self.segments.all();
         let expiry = match retain_seconds {
             Some(seconds) => self.expiry(&segments, seconds, horizon_ms, now_ms),
@@ -107,6 +116,7 @@ impl LogShared {
                 break;
             }
             if is_needed {
+                // A newer checkpoint may release the segment; see `needed_checkpoints`.
                 self.note_due_segment(segment.extent().end_lsn);
                 break;
             }
@@ -126,20 +136,23 @@ impl LogShared {
     /// Segments with records at or after this LSN are not dropped.
     fn trim_limit(&self, maintenance: &Maintenance) -> Lsn {
         let committed_lsn = if self.config.is_replica {
-            // Keep the last committed record. Everything before it is committed, batches without
-            // records included, so that the point where another log diverges is among the segments
-            // kept.
+            // Keep the last committed record. Everything before it is committed, including batches
+            // without records, and so is the same on all replicas. Any point where another replica
+            // diverges is therefore in a retained segment.
             Lsn::new(self.commit_lsn().get().saturating_sub(1))
         } else {
             Lsn::MAX
         };
 
-        // While the log has its first record, it can replace a damaged checkpoint. So it keeps that
-        // record until it has a second checkpoint.
+        // As long as nothing has been dropped, the state can be rebuilt from the records if a
+        // checkpoint is damaged. So dropping starts only when there is a second checkpoint to fall
+        // back on.
         let has_first_record =
             self.segments.first().is_none_or(|first| first.header.base_lsn == Lsn::FIRST);
-        let needed = if has_first_record { CHECKPOINTS_KEPT_MIN } else { 1 };
-        if self.config.trim_needs_checkpoint && maintenance.whole_checkpoints().count() < needed {
+        let checkpoints_needed = if has_first_record { CHECKPOINTS_KEPT_MIN } else { 1 };
+        if self.config.trim_needs_checkpoint
+            && maintenance.intact_checkpoints().count() < checkpoints_needed
+        {
             return Lsn::NONE;
         }
 
@@ -206,7 +219,7 @@ impl LogShared {
         let extent = segment.extent();
         let first_lsn = extent.end_lsn;
         let first_segment = segment.number() + 1;
-        self.forget_checkpoints(maintenance, first_lsn);
+        self.remove_checkpoints_before(maintenance, first_lsn);
 
         let first_epoch = self.epochs.lock().find(extent.last_epoch).copied();
         self.change_with_horizon(maintenance, |superblock| {
@@ -227,7 +240,7 @@ impl LogShared {
         let removed = self.segments.remove_first();
         assert_eq!(removed.map(|removed| removed.number()), Some(segment.number()));
         self.scrub.forget(segment.number());
-        self.retention_state.dropped.note(segment.header.base_lsn, &extent, reason);
+        self.retention_state.dropped.add(segment.header.base_lsn, &extent, reason);
 
         let name = file_name(segment.number());
         match self.remove_files(maintenance, segment, &name) {
@@ -237,7 +250,8 @@ impl LogShared {
         }
     }
 
-    /// Removes the parity of a dropped segment, and removes its file or keeps it as a spare.
+    /// Deletes the parity of a dropped segment. The segment file is kept as a spare if possible,
+    /// and deleted otherwise.
     fn remove_files(
         &self,
         maintenance: &mut Maintenance,
@@ -250,8 +264,8 @@ impl LogShared {
             && segment.header.segment_bytes == self.config.segment_bytes
             && segment.packed_bytes().is_none();
         let has_no_readers = segment.retire();
-        // If the rename fails, the file is removed: a full disk may have no space for another name,
-        // and dropping a segment must free space.
+        // If the rename fails, the file is removed: a full disk may have no space for a new
+        // directory entry, and dropping a segment must free space.
         if is_wanted
             && has_no_readers
             && self.try_make_spare(name, segment.number()).unwrap_or(false)

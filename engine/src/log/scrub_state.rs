@@ -1,5 +1,9 @@
-//! The state that the scrub shares with the rest of an open log. The scrub itself is in
-//! `crate::scrub`.
+//! The state that the *scrub* shares with the rest of an open log. The scrub (`crate::scrub`) is
+//! the background task that verifies, repairs and compresses sealed segments.
+//!
+//! Terms
+//!  - A *packed* segment is a compressed one.
+//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,24 +16,27 @@ use crate::{Corruption, Fault};
 /// State of the scrub of an open log.
 #[derive(Debug, Default)]
 pub(crate) struct Scrub {
+    /// Wakes the scrub thread.
     pub(crate) signal: Signal,
     /// Held while a segment is scrubbed. Two scrubs at once would write the same temporary file,
     /// and one would rename what the other has not finished.
     pub(crate) turn: Mutex<()>,
     /// Number of repairs and truncations that wait for `turn`.
     pub(crate) wanted: AtomicU64,
-    /// When the disk last answered the holder of `turn`, by `Disk::running_ms`.
+    /// When the disk last responded to the holder of `turn`, on the clock of `Disk::running_ms`.
     pub(crate) answered_ms: AtomicU64,
-    /// The first damaged place of each segment that could not be repaired.
+    /// The first corruption in each segment that could not be repaired, keyed by segment number.
     pub(crate) damage: Mutex<BTreeMap<u64, Corruption>>,
-    /// Why segments could not be packed, and when that was, by the clock that never jumps.
+    /// The last failure to pack each segment, keyed by segment number: (monotonic time in
+    /// milliseconds, error).
     pub(crate) pack_errors: Mutex<BTreeMap<u64, (u64, io::Error)>>,
-    /// Number of segments that waited for being packed when the last one was.
+    /// Number of segments waiting to be packed, as of the last attempt to pack one.
     pub(crate) waiting: AtomicU64,
-    /// Until then, a segment or a checkpoint needs the room of the reserve, which no new segment
-    /// may take.
+    /// Until this time, on the clock of `Disk::elapsed_ms`, the space of the reserve is in use for
+    /// packing or for a checkpoint. It must not be used for a new segment.
     pub(crate) reserve_taken_until_ms: AtomicU64,
-    /// The last segment of which parts were packed to see what that saves, and what it would save.
+    /// The latest estimate of what packing saves, made by compressing samples of a segment:
+    /// (segment number, saving).
     pub(crate) estimate: Mutex<Option<(u64, u64)>>,
     /// A segment is being repaired with data from other replicas.
     pub(crate) is_splicing: AtomicBool,
@@ -50,7 +57,7 @@ impl Scrub {
         self.damage.lock().get(&segment).map(|corruption| corruption.fault)
     }
 
-    /// Drops the findings for a segment, because it is whole or no longer part of the log.
+    /// Drops the findings for a segment, because it is intact or no longer part of the log.
     pub(crate) fn forget(&self, segment: u64) {
         self.damage.lock().remove(&segment);
     }

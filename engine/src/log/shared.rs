@@ -1,11 +1,17 @@
 //! The state that all parts of an open log share, and the ways to lock it.
 //!
-//! The other files of `log` add methods to [`LogShared`]: `append` and `committer` have the append
-//! path, and `maintenance` has the background work.
+//! The other files of `log` add methods to [`LogShared`]: `append` and `committer` implement the
+//! append path, and `maintenance` implements the background work.
+//!
+//! Terms
+//!  - The *superblock* is the log's metadata file.
+//!  - The *scrub* is the background task that verifies and repairs sealed segments.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//!  - The disk has *stalled* if an operation gets no response within `stall_deadline_ms`.
 //!
 //! Locks are taken in this order:
-//! 1. the turn of checkpoints, `CheckpointTurn::turn`;
-//! 2. the turn of the scrub, `Scrub::turn`;
+//! 1. `CheckpointTurn::turn`, which is held while a checkpoint is written;
+//! 2. `Scrub::turn`, which is held while a segment is scrubbed;
 //! 3. `maintenance`, which is held while segments are prepared, sealed and dropped;
 //! 4. `state`;
 //! 5. the locks inside segments, the tail cache and the progress.
@@ -52,7 +58,7 @@ pub(crate) struct LogShared {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) config: Config,
     pub(crate) log_id: u128,
-    /// A random number that identifies this open.
+    /// A random number that identifies this opening of the log.
     pub(crate) nonce: u128,
     /// False if the log has no threads: then the appending thread does the background work.
     pub(crate) has_threads: bool,
@@ -60,14 +66,14 @@ pub(crate) struct LogShared {
     pub(crate) process: Process,
     /// Number of truncations before this open. `progress` counts the later ones.
     pub(crate) truncations_at_open: u64,
-    /// Set if the log ended in records that a repair had marked as lost: the end of the log, and
-    /// the position before those records.
+    /// Set if, when it was opened, the log ended in records that an offline repair had marked as
+    /// lost. The pair is (end of the log, position before the lost records).
     pub(crate) before_loss: Option<(LogPosition, LogPosition)>,
 
     // The append path.
     pub(super) state: Mutex<State>,
     pub(super) clock: Clock,
-    /// Notified when appends may continue after a truncation. Threads wait at it with `state`.
+    /// Notified when appends may continue after a truncation. Used with the `state` lock.
     pub(crate) resumed: Condvar,
     pub(crate) commit_waker: CommitWaker,
     /// Set by [`Replica::defer_writes`](crate::Replica::defer_writes): `try_submit` then does not
@@ -86,9 +92,9 @@ pub(crate) struct LogShared {
     pub(crate) counters: Counters,
 
     // Copies of values in the superblock, for threads that must not wait for `maintenance`.
-    /// The newest promised epoch. Truncations and the promises of a replica change it.
+    /// The newest epoch that this log has promised to follow, like Raft's current term.
     pub(crate) epoch: AtomicU64,
-    /// The format level.
+    /// The format level: the version of the on-disk format.
     pub(crate) level: AtomicU8,
     /// The position before the first segment.
     pub(super) front: Mutex<LogPosition>,
@@ -169,27 +175,28 @@ impl LogShared {
         &self,
     ) -> Result<MutexGuard<'_, Maintenance>, IoFailure> {
         self.check_process()?;
-        let maintenance = self.lock_in_time(&self.maintenance, &self.watch.maintained_ms)?;
+        let maintenance =
+            self.lock_in_time(&self.maintenance, &self.watch.maintenance_response_ms)?;
         // The previous holder may have failed, and then the state in memory may not match the disk.
         self.check_health()?;
         self.note_maintained();
         Ok(maintenance)
     }
 
-    /// Takes a lock whose holder waits for the disk. `last_response_ms` is when the disk last
-    /// responded to that holder. If the disk is silent past the stall deadline, the log is
-    /// poisoned.
+    /// Acquires a lock whose holder may be blocked on the disk. `last_response_ms` is when the disk
+    /// last responded to that holder. If the disk stalls, this poisons the log and fails.
     pub(crate) fn lock_in_time<'a, T>(
         &self,
         lock: &'a Mutex<T>,
         last_response_ms: &AtomicU64,
     ) -> Result<MutexGuard<'a, T>, IoFailure> {
-        let guard = self.lock_unless(lock, last_response_ms, || false)?;
-        Ok(guard.expect("nothing else is waited for"))
+        let guard = self.lock_or_cancel(lock, last_response_ms, || false)?;
+        Ok(guard.expect("`is_done` never returns true"))
     }
 
-    /// Like `lock_in_time`, but returns `None` once `is_done` returns true.
-    pub(crate) fn lock_unless<'a, T>(
+    /// Like `lock_in_time`, but stops waiting and returns `None` once `is_done` returns true.
+    /// Without a stall deadline it simply blocks, and never calls `is_done`.
+    pub(crate) fn lock_or_cancel<'a, T>(
         &self,
         lock: &'a Mutex<T>,
         last_response_ms: &AtomicU64,
@@ -206,7 +213,7 @@ impl LogShared {
                 return Ok(Some(guard));
             }
             self.check_health()?;
-            self.check_silence(started_ms.max(last_response_ms.load(Ordering::Relaxed)))?;
+            self.check_stall_deadline(started_ms.max(last_response_ms.load(Ordering::Relaxed)))?;
             if is_done() {
                 return Ok(None);
             }

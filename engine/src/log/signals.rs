@@ -19,7 +19,7 @@ pub(crate) struct ThreadSignals {
 }
 
 impl ThreadSignals {
-    /// Requests every background thread to end.
+    /// Asks every background thread to exit.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.background.raise();
@@ -35,7 +35,7 @@ impl ThreadSignals {
 /// A flag that threads wait for.
 #[derive(Debug, Default)]
 pub(crate) struct Signal {
-    /// Set without the lock, so that raising a raised signal takes no lock.
+    /// Set without the lock, so that raising the signal again is cheap.
     raised: AtomicBool,
     lock: Mutex<()>,
     changed: Condvar,
@@ -57,6 +57,12 @@ impl Signal {
         if !self.raised.load(Ordering::SeqCst) {
             self.changed.wait_for(&mut guard, timeout);
         }
+    }
+
+    /// Waits like [`Signal::wait_timeout`], and then lowers the signal.
+    pub(crate) fn wait_and_clear(&self, timeout: Duration) {
+        self.wait_timeout(timeout);
+        self.take();
     }
 
     /// Lowers the signal, and returns whether it was raised.

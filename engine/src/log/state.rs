@@ -1,5 +1,13 @@
 //! The state of the append path, which the lock `LogShared::state` guards: the writer, which thread
 //! drives it, and whether the log accepts records.
+//!
+//! Terms
+//!  - The *driver* is the one thread that currently submits writes to the disk.
+//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
+//!    full disk.
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
 
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -11,36 +19,37 @@ use crate::wal::steps::Refused;
 use crate::wal::writer::{AssignedWrite, Writer};
 use crate::{AppendError, Lsn};
 
-/// The thread that hands writes to the disk, which is called the driver.
+/// Which thread currently submits writes to the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum WritingThread {
+pub(super) enum Driver {
     None,
-    /// A thread that appends and waits.
+    /// A caller of `append` that writes its own batch.
     Appender,
-    /// The commit thread.
+    /// The background thread that writes batches for which no caller blocks.
     CommitThread,
 }
 
 /// The writer, and which thread drives it.
 pub(crate) struct State {
     pub(crate) writer: Writer,
-    pub(super) driver: WritingThread,
+    pub(super) driver: Driver,
     pub(crate) closed: bool,
     /// The thread that truncates the log. Other threads that append wait for `LogShared::resumed`.
     pub(super) paused_by: Option<ThreadId>,
     /// How often the log has refused records that it had accepted before.
-    refusals: u64,
-    /// The reason of the last refusal.
-    last_refusal: Option<AppendError>,
+    refusal_count: u64,
+    /// The error that caused the last refusal.
+    last_refusal_error: Option<AppendError>,
     /// The lowest LSN that was refused since the last call of `take_lowest_refused_lsn`.
-    refused_lsn: Lsn,
+    lowest_refused_lsn: Lsn,
     /// Why buffered records were refused. The next sync returns this error, once.
     buffered_refusal: Option<AppendError>,
-    /// Number of threads that waited for the last batch or the open one when the last write ended.
-    /// They are likely to append again at once.
+    /// A hint for group commit: how many threads are likely to append soon. When a write completes,
+    /// it is set to the waiters of that write plus the waiters of the next batch.
     pub(super) expected_waiters: u32,
+    /// Limits how long the driver waits for more threads to join a batch.
     pub(super) last_write_duration: Duration,
-    /// Empty between completions. It is kept so that a completion needs no allocation.
+    /// Scratch space for handling a completed write, kept here to avoid an allocation.
     pub(super) durable_writes: Vec<AssignedWrite>,
 }
 
@@ -48,12 +57,12 @@ impl State {
     pub(super) fn new(writer: Writer) -> State {
         State {
             writer,
-            driver: WritingThread::None,
+            driver: Driver::None,
             closed: false,
             paused_by: None,
-            refusals: 0,
-            last_refusal: None,
-            refused_lsn: Lsn::MAX,
+            refusal_count: 0,
+            last_refusal_error: None,
+            lowest_refused_lsn: Lsn::MAX,
             buffered_refusal: None,
             expected_waiters: 0,
             last_write_duration: Duration::ZERO,
@@ -63,7 +72,7 @@ impl State {
 
     /// Whether a thread hands writes to the disk at the moment.
     pub(crate) fn has_driver(&self) -> bool {
-        self.driver != WritingThread::None
+        self.driver != Driver::None
     }
 
     /// Whether any thread, this one included, has paused appends for a truncation.
@@ -109,20 +118,20 @@ impl State {
 
     /// Checks that no records were refused since [`State::refusal_count`] returned this number.
     pub(super) fn check_refusals(&self, known_refusals: u64) -> Result<(), AppendError> {
-        if known_refusals == self.refusals {
+        if known_refusals == self.refusal_count {
             return Ok(());
         }
-        Err(self.last_refusal.clone().expect("counted with its reason"))
+        Err(self.last_refusal_error.clone().expect("every refusal stores its error"))
     }
 
     /// How often the log has refused records that it had accepted before.
     pub(crate) fn refusal_count(&self) -> u64 {
-        self.refusals
+        self.refusal_count
     }
 
     /// The lowest LSN of the records refused since the last call, or `Lsn::MAX` if there are none.
     pub(crate) fn take_lowest_refused_lsn(&mut self) -> Lsn {
-        std::mem::replace(&mut self.refused_lsn, Lsn::MAX)
+        std::mem::replace(&mut self.lowest_refused_lsn, Lsn::MAX)
     }
 
     /// Why buffered records were refused since the last call, if any were.
@@ -131,14 +140,15 @@ impl State {
     }
 
     /// Counts a refusal, and adds the commits of the refused records to `finished`.
-    pub(super) fn note_refused(&mut self, refused: Refused, finished: &mut FinishedCommits<'_>) {
+    pub(super) fn record_refusal(&mut self, refused: Refused, finished: &mut FinishedCommits<'_>) {
         let Refused { error, commits, has_buffered_records } = refused;
         if has_buffered_records {
             self.buffered_refusal = Some(error.clone());
         }
-        self.refusals += 1;
-        self.refused_lsn = self.refused_lsn.min(self.writer.end_lsn());
-        self.last_refusal = Some(error.clone());
+        self.refusal_count += 1;
+        // The writer has already rolled back, so its end is the first refused LSN.
+        self.lowest_refused_lsn = self.lowest_refused_lsn.min(self.writer.end_lsn());
+        self.last_refusal_error = Some(error.clone());
 
         for commit in commits {
             finished.add(commit, Err(error.clone()));
@@ -159,7 +169,7 @@ impl<'a> StateGuard<'a> {
         StateGuard { state, was_panicking: thread::panicking() }
     }
 
-    /// Releases the lock and waits at `condvar`.
+    /// Releases the lock and waits on `condvar`.
     pub(crate) fn wait(&mut self, condvar: &Condvar) {
         condvar.wait(&mut self.state);
     }

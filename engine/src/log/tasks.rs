@@ -1,8 +1,8 @@
-//! Keeps async callers from blocking their executor: worker threads use the disk for them, and
-//! calls that are ready at once yield now and then.
+//! Keeps async callers from blocking their executor: worker threads do their disk I/O, and calls
+//! that complete immediately yield periodically.
 //!
-//! Threads: at most [`WORKERS_MAX`] for each log. They start on demand, and end when they are idle.
-//! A log without threads has none: the caller does the work.
+//! Threads: at most [`WORKERS_MAX`] for each log. They start on demand, and exit when they are
+//! idle. A log without threads has none: the caller does the work.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -28,14 +28,15 @@ const WORKER_IDLE_MAX: Duration = Duration::from_millis(100);
 type JobResult<T> = Result<T, Box<dyn Any + Send>>;
 type Job = Box<dyn FnOnce() + Send>;
 
-/// What a log keeps for its async callers.
+/// The state of a log that serves its async callers.
 #[derive(Default)]
 pub(crate) struct Tasks {
     workers: Arc<Workers>,
-    /// Number of async calls. They are counted for each log and not for each thread, so that
-    /// simulations are repeatable.
+    /// Number of async calls. The counter is per log and not per thread, so that simulations are
+    /// repeatable.
     calls: AtomicU32,
-    /// Set while a thread waits for capacity on behalf of tasks. It ends with that wait.
+    /// Set while a thread waits for capacity on behalf of tasks. The tasks wait on this `Commit`,
+    /// which is used as a one-shot completion signal.
     pub(super) capacity_wait: Mutex<Option<Arc<Commit>>>,
 }
 
@@ -61,7 +62,7 @@ impl Workers {
             let builder = thread::Builder::new().name("cairnlog-task".to_owned());
             match builder.spawn(move || workers.work()) {
                 Ok(_) => queue.workers += 1,
-                // A worker that exists runs the job later.
+                // No new thread could be started, but an existing worker will run the job.
                 Err(_) if queue.workers > 0 => {}
                 Err(_) => {
                     // Blocking the executor is better than failing a read of a healthy log.
@@ -102,8 +103,9 @@ impl Workers {
 
 /// The result of work that a worker does. The work continues if this value is dropped.
 pub(crate) struct Offloaded<T> {
+    /// Used as a one-shot completion signal. It has nothing to do with a batch.
     done: Arc<Commit>,
-    /// Set before `done` ends.
+    /// Set before `done` is signalled.
     result: Arc<Mutex<Option<JobResult<T>>>>,
 }
 
@@ -155,8 +157,8 @@ impl LogShared {
         offloaded
     }
 
-    /// Yields in one of [`READY_IN_A_ROW_MAX`] calls. For async calls that may be ready at once,
-    /// so that a loop of them lets other tasks and timers run.
+    /// Yields once every [`READY_IN_A_ROW_MAX`] calls. Async methods that may complete immediately
+    /// call this, so that a loop over them lets other tasks and timers run.
     pub(crate) async fn yield_sometimes(&self) {
         let calls = self.tasks.calls.fetch_add(1, Ordering::Relaxed);
         let mut must_yield = calls % READY_IN_A_ROW_MAX == READY_IN_A_ROW_MAX - 1;

@@ -9,7 +9,7 @@ use crate::sync::Arc;
 use crate::wal::commit::Commit;
 use crate::{AppendError, Lsn, LsnRange};
 
-/// Records in flight to the disk, with the LSNs they will have.
+/// A handle to records that are being written. It resolves when they are durable or have failed.
 ///
 /// Wait with [`Ticket::wait`], or `.await` it in any runtime. The records are written even if the
 /// ticket is dropped, except while the embedder defers writes (see
@@ -44,8 +44,8 @@ impl Ticket {
     /// The time that the log stores with the records, in milliseconds since 1970.
     ///
     /// Returns `None` while their batch still accepts other records. The time is known at the
-    /// latest when the records are durable. A ticket of a replica for an epoch start, or for
-    /// batches of its leader, has no time.
+    /// latest when the records are durable. On a replica, the tickets for starting an epoch and for
+    /// batches received from the leader always return `None`.
     #[must_use]
     pub fn time_ms(&self) -> Option<u64> {
         self.commit.time_ms()

@@ -1,24 +1,36 @@
-//! Truncates an open log, so that other records can replace its end.
+//! Removes the newest records of an open log, for example because they have diverged from the
+//! leader's.
 //!
 //! The order is that of RECOVERY.md, "Truncate": pause appends (`pause`), find the cut
 //! (`cut_point`), copy the removed records to a fork (`save_fork`), record the cut, and then let
 //! recovery finish it as after a crash. The state in memory is rebuilt from what recovery found.
 //!
+//! Terms
+//!  - A *fork* is a file that preserves the records that a truncation removes.
+//!  - A *cut* is a truncation point. It is stored in the superblock until the truncation is
+//!    complete.
+//!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
+//!    and those records are then *restored* from the fork.
+//!  - The *superblock* is the log's metadata file.
+//!  - The *embedder* is the application that uses this library.
+//!
 //! Invariants
 //!  TRUNCATE-1. Nothing changes before the fork is durable under its name. Test:
 //!      `a_power_cut_at_every_operation_of_a_truncation`.
-//!  TRUNCATE-2. After the cut is recorded, only steps follow that an open would also do, so a crash
-//!      does not change the outcome. Test: `a_power_cut_at_every_operation_of_a_truncation`.
-//!  TRUNCATE-3. A reader after the cut gets an error. Test: `readers_after_the_cut_get_an_error`.
-//!  TRUNCATE-4. If the log of a replica ends with a sealed segment, that segment is opened again:
-//!      the leader may have continued in it, and may never have had the header of the next one.
-//!      Test: `a_leader_appends_to_a_segment_sealed_elsewhere`.
+//!  TRUNCATE-2. After the cut is recorded, all remaining steps are ones that recovery also
+//!      performs, so a crash does not change the outcome. Test:
+//!      `a_power_cut_at_every_operation_of_a_truncation`.
+//!  TRUNCATE-3. A reader positioned after the cut gets an error. Test:
+//!      `readers_after_the_cut_get_an_error`.
+//!  TRUNCATE-4. If the log of a replica ends with a sealed segment, that segment is reopened for
+//!      writing: the new leader may never have started the next segment, and may still append to
+//!      this one. Test: `a_leader_appends_to_a_segment_sealed_elsewhere`.
 //!  TRUNCATE-5. No reader sees a half-truncated log. Test:
 //!      `kept_records_stay_readable_during_a_truncation`.
 //!  TRUNCATE-6. An append to streams is kept or removed atomically. Test:
 //!      `a_truncation_splits_no_append_to_streams`.
 //!
-//! Crash: the old log, perhaps with a temporary file, or the truncated one.
+//! A crash leaves either the old log, perhaps with a temporary file, or the truncated log.
 //!
 //! Threads: one truncation at a time. Appends and checkpoints wait, and readers wait from when the
 //! cut is recorded.
@@ -79,7 +91,7 @@ impl LogShared {
         change: impl FnOnce(&mut Superblock),
     ) -> Result<Truncated, ChangeError> {
         let _changes_stopped = self.stop_changes()?;
-        self.repair_around(lsn)?;
+        self.repair_and_unpack_cut_segment(lsn)?;
         let maintenance = self.lock_idle()?;
         let end_lsn = self.progress.durable_lsn();
         self.check_truncation(&maintenance, lsn, end_lsn)?;
@@ -96,13 +108,16 @@ impl LogShared {
         // The cut may be before the requested LSN (TRUNCATE-6), so it is checked again.
         let lsn = cut_point.end_lsn();
         self.check_truncation(&maintenance, lsn, end_lsn)?;
+        // A batch is split. The superblock finds the fork with its kept records by LSN and epoch,
+        // so that pair must be unique.
         if cut_point.restore.end_lsn > Lsn::NONE {
-            cut_point.restore.epoch = self.free_fork_epoch(lsn, cut_point.restore.epoch)?;
+            cut_point.restore.epoch = self.unused_fork_epoch(lsn, cut_point.restore.epoch)?;
         }
         self.cut_at(maintenance, &cut_point, lsn, change)
     }
 
-    /// Removes everything after the end of a batch, in a log that does not lead.
+    /// Removes everything after `kept`, which must be the end of a batch. Only a follower may
+    /// remove records this way.
     pub(crate) fn truncate_to(
         self: &Arc<LogShared>,
         kept: LogPosition,
@@ -114,19 +129,20 @@ impl LogShared {
         let leads = state.writer.leads();
         drop(state);
 
-        // A follower cuts at the end of a sealed segment too, to open it again (TRUNCATE-4).
+        // Even with nothing to remove, a follower continues if the last segment is sealed, in order
+        // to reopen that segment (TRUNCATE-4).
         let is_sealed = self.segments.last().is_some_and(|last| last.is_sealed());
         if kept == end && (leads || !is_sealed) {
             return Ok(Truncated::nothing(kept.lsn));
         }
 
-        self.repair_around(kept.lsn)?;
+        self.repair_and_unpack_cut_segment(kept.lsn)?;
         let maintenance = self.lock_idle()?;
         let lsn = kept.lsn.max(Lsn::FIRST);
         self.check_truncation(&maintenance, lsn, end.lsn)?;
         let commit_lsn = self.commit_lsn();
-        // If no record is removed, it does not matter that more records are committed than this
-        // replica has.
+        // Committed records must not be removed. `commit_lsn` can be past the end of a lagging
+        // replica, so only the records that it has are considered.
         if lsn < commit_lsn.min(end.lsn) {
             return Err(ChangeError::Committed { lsn, commit_lsn });
         }
@@ -137,7 +153,8 @@ impl LogShared {
         }
 
         let ends_in_loss = self.before_loss.is_some_and(|(lost_end, _)| lost_end == end);
-        // A repair marks lost records with the epoch after the promised one.
+        // An offline repair writes placeholders for lost records with the epoch after the promised
+        // one. The cut needs that epoch to cover them.
         let epoch = if ends_in_loss { self.epoch().next() } else { self.epoch() };
         let cut_point = CutPoint::between_batches(
             LogPosition { lsn, ..kept },
@@ -145,16 +162,17 @@ impl LogShared {
             maintenance.superblock.current(),
         );
         match self.cut_at(maintenance, &cut_point, lsn, |_| ()) {
-            // The sealed segment cannot be opened again. The leader may have started the next
-            // segment, so that this one is not needed.
+            // The only purpose was to reopen the sealed segment, and it is unreadable. That is not
+            // an error yet: if the leader has started the next segment, this one is never written
+            // again.
             Err(ChangeError::Unreadable(_)) if kept == end => Ok(Truncated::nothing(lsn)),
             result => result,
         }
     }
 
-    /// Removes the state that came with a snapshot, in one change of the superblock together with
-    /// `change`. The caller has found that the log will never reach the LSN of that state. No
-    /// record is removed.
+    /// Discards the application state that was installed from a snapshot, and applies `change` in
+    /// the same superblock write. The caller has determined that the log will never reach the LSN
+    /// of that state. No record is removed.
     pub(crate) fn give_up_state(
         &self,
         change: impl FnOnce(&mut Superblock),
@@ -213,7 +231,8 @@ impl LogShared {
         Ok(Truncated { given_up: lsn..end_lsn, fork })
     }
 
-    /// Checks that the log has `lsn`, and that its state can be restored after a truncation there.
+    /// Checks that `lsn` is within the log, and that the embedder's state can be rebuilt after a
+    /// truncation there.
     fn check_truncation(
         &self,
         maintenance: &Maintenance,
@@ -238,10 +257,10 @@ impl LogShared {
             return Ok(());
         }
 
-        // A power cut may have brought back a checkpoint from before the first record. It is
-        // useless, because records are missing after it.
+        // A power cut may have brought back a checkpoint from before the first record. Such a
+        // checkpoint is useless, because the records that follow it were dropped.
         let usable = &kept[..kept.partition_point(|checkpoint| *checkpoint >= first_lsn)];
-        // A checkpoint may be damaged since it was taken; only reading it shows that.
+        // A checkpoint may have been damaged since it was taken, so read it to be sure.
         let progress = || self.note_maintained();
         let (intact, _) =
             checkpoint::newest(&*self.disk, Kind::State, usable, self.log_id, &progress);
@@ -275,7 +294,7 @@ impl LogShared {
         let (segments, renewed) = opening.maintenance(found, cleaned)?;
 
         *maintenance = Maintenance {
-            clock_checked_ms: maintenance.clock_checked_ms,
+            horizon_stored_at_ms: maintenance.horizon_stored_at_ms,
             self_test_pending: maintenance.self_test_pending,
             damaged_checkpoints: std::mem::take(&mut maintenance.damaged_checkpoints),
             ..renewed
@@ -296,8 +315,8 @@ impl LogShared {
         Ok(())
     }
 
-    /// Appends the kept records of a split batch again, and records that the cut is finished. Has
-    /// no effect if it already is.
+    /// Appends the kept records of a split batch again, and records that the cut is finished. Does
+    /// nothing if no cut is pending.
     pub(crate) fn finish_truncation(&self) -> Result<(), OpenError> {
         let Superblock { cut, restore, .. } = *self.lock_maintenance().superblock.current();
         if !cut.is_pending() {
@@ -307,7 +326,7 @@ impl LogShared {
         let (header, bytes) = fork::first_batch(&*self.disk, self.log_id, restore)?;
         self.append_again(&header, &bytes, restore.end_lsn)?;
         if self.config.is_replica {
-            // The replica was the leader for these records only.
+            // The replica acted as a leader only to append these records.
             self.lock_state().writer.stop_leading();
         }
 
@@ -319,8 +338,8 @@ impl LogShared {
         Ok(())
     }
 
-    /// Appends the records of a batch below `end_lsn` that the log does not have, with their
-    /// streams, producers and time.
+    /// Appends the records of a batch below `end_lsn` that are missing from the log, preserving
+    /// their streams, producers and timestamp.
     pub(crate) fn append_again(
         &self,
         header: &BatchHeader,
@@ -358,7 +377,8 @@ impl LogShared {
         })
     }
 
-    /// The error of a truncation that the next open finishes.
+    /// Handles a failure after the cut was recorded: poisons the log, so that it rejects all
+    /// changes, and returns the error. The next open finishes the truncation.
     pub(crate) fn not_finished(&self, error: OpenError) -> ChangeError {
         self.poisoned_by(error.into_failure("truncate", &self.disk.describe()))
     }

@@ -1,6 +1,15 @@
 //! Waits until records are durable, or until the log has capacity for more. Threads block, and
 //! tasks are woken. `committer` decides which thread writes meanwhile.
 //!
+//! Terms
+//!  - A `Commit` is the completion handle that the appenders of a batch wait on. It is unrelated to
+//!    a Raft commit.
+//!  - A *refusal* rolls back records that were accepted but could not be written, for example on a
+//!    full disk.
+//!  - A *ticket* is the caller's handle to an append that is not durable yet.
+//!  - The *turn* is a lock that serializes calls in a log that has no threads of its own.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//!
 //! Invariants
 //!  WAITING-1. No task blocks its thread on the disk, or on another thread that waits for the disk.
 //!      Test: `tasks_wait_for_room_without_blocking`.
@@ -40,8 +49,8 @@ impl SyncTarget {
 impl LogShared {
     /// Waits until everything pushed so far is durable, and returns the end of those records.
     ///
-    /// If buffered records were refused, one call without `known_refusals` returns the error, and
-    /// so does every call whose `known_refusals` is from before that refusal.
+    /// If buffered records were refused, the error is returned by the next call without
+    /// `known_refusals`, and by every call whose `known_refusals` was read before that refusal.
     pub(crate) fn sync(&self, known_refusals: Option<u64>) -> Result<Lsn, AppendError> {
         self.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.poison_on_panic();
@@ -56,7 +65,7 @@ impl LogShared {
                 Ok(())
             }
         };
-        self.end_sync(synced, known_refusals)?;
+        self.sync_result(synced, known_refusals)?;
         Ok(end_lsn)
     }
 
@@ -76,12 +85,12 @@ impl LogShared {
             }
             None => Ok(()),
         };
-        self.end_sync(synced, None)?;
+        self.sync_result(synced, None)?;
         Ok(end_lsn)
     }
 
     /// The result of a sync: the error of its own wait, or else that of an earlier refusal.
-    fn end_sync(
+    fn sync_result(
         &self,
         synced: Result<(), AppendError>,
         known_refusals: Option<u64>,
@@ -92,7 +101,8 @@ impl LogShared {
             return state.check_refusals(known_refusals);
         }
 
-        // Taken even if the wait has failed: one error reports both.
+        // Clear the stored refusal even if the wait failed. The caller gets an error either way,
+        // and the next sync must not fail because of it.
         let buffered_refusal = state.take_buffered_refusal();
         synced?;
         match buffered_refusal {
@@ -102,8 +112,8 @@ impl LogShared {
     }
 
     /// Like `sync`, but in a log with threads, the commit thread writes what is pending. So a disk
-    /// that does not respond delays the caller only until the deadline. Used for closing, where the
-    /// hop to the commit thread does not matter.
+    /// that does not respond delays the caller only until the stall deadline. Used for closing,
+    /// where the hop to the commit thread does not matter.
     pub(crate) fn sync_at_close(&self) -> Result<(), AppendError> {
         self.check_process().map_err(AppendError::Poisoned)?;
         if !self.has_threads {
@@ -155,7 +165,7 @@ impl LogShared {
             if let Some(submitted) = self.try_submit(records, runs, known_refusals)? {
                 return Ok(submitted);
             }
-            self.wait_for_room_in_task().await?;
+            self.wait_for_capacity_in_task().await?;
         }
     }
 
@@ -170,12 +180,12 @@ impl LogShared {
             if let Some(lsn) = self.try_buffer(record, known_refusals)? {
                 return Ok(lsn);
             }
-            self.wait_for_room_in_task().await?;
+            self.wait_for_capacity_in_task().await?;
         }
     }
 
-    /// Waits for what kept [`LogShared::try_submit`] from accepting records: the next segment, the
-    /// disk, or a truncation.
+    /// Waits until the condition that made [`LogShared::try_submit`] return `None` is resolved: a
+    /// truncation, a missing next segment, or too many bytes in flight.
     pub(crate) fn wait_for_room(&self) -> Result<(), AppendError> {
         self.check_process().map_err(AppendError::Poisoned)?;
         let _guard = self.poison_on_panic();
@@ -200,7 +210,7 @@ impl LogShared {
     }
 
     /// Like [`LogShared::wait_for_room`], for a task.
-    pub(super) async fn wait_for_room_in_task(self: &Arc<Self>) -> Result<(), AppendError> {
+    pub(super) async fn wait_for_capacity_in_task(self: &Arc<Self>) -> Result<(), AppendError> {
         if !self.has_threads {
             return self.wait_for_room();
         }
@@ -208,13 +218,13 @@ impl LogShared {
 
         let commit = match self.commit_that_frees_capacity()? {
             Some(commit) => commit,
-            None => self.wait_in_thread()?,
+            None => self.start_capacity_wait()?,
         };
         poll_fn(|context| commit.poll(context)).await
     }
 
-    /// The oldest commit, if the log has capacity when it ends. `None` if there is no commit, or if
-    /// the log waits for a segment or a truncation.
+    /// The oldest pending commit, if its completion is what frees capacity. `None` if there is no
+    /// commit, or if the log waits for a segment or a truncation.
     fn commit_that_frees_capacity(&self) -> Result<Option<Arc<Commit>>, AppendError> {
         let state = self.lock_state();
         state.check_accepts(None)?;
@@ -227,9 +237,9 @@ impl LogShared {
         Ok(oldest)
     }
 
-    /// Starts a thread that waits for capacity, unless one does already. The returned commit ends
-    /// with the result of that wait.
-    fn wait_in_thread(self: &Arc<Self>) -> Result<Arc<Commit>, AppendError> {
+    /// Starts a thread that waits for capacity, unless one is already running. The returned commit
+    /// ends with the result of that wait.
+    fn start_capacity_wait(self: &Arc<Self>) -> Result<Arc<Commit>, AppendError> {
         let mut capacity_wait = self.tasks.capacity_wait.lock();
         if let Some(commit) = &*capacity_wait {
             return Ok(Arc::clone(commit));

@@ -1,14 +1,14 @@
 //! Detects a disk that does not respond within
 //! [`Config::stall_deadline_ms`](crate::Config::stall_deadline_ms). Also detects files that were
 //! removed or renamed: writes to them succeed, but the next open does not find them. Both faults
-//! poison the log.
+//! *poison* the log: it rejects all changes until it is reopened.
 //!
 //! Invariants
 //!  STALL-1. The watching thread never uses the disk, and never waits for a lock that is held
 //!      during disk operations: all other threads may be inside an operation that never ends. Test:
 //!      `the_deadline_applies_to_awaited_tickets`.
-//!  STALL-2. Within about a second after the directory or a file that is written has lost its name,
-//!      nothing more is acknowledged. A long operation of the disk may delay the check. Test:
+//!  STALL-2. Within about a second after the directory or a file in use was moved or deleted,
+//!      nothing more is acknowledged. A slow disk operation may delay the check. Test:
 //!      `nothing_is_acknowledged_without_its_names`.
 //!
 //! Units: milliseconds of a clock that stops while the machine is suspended.
@@ -27,43 +27,43 @@ use crate::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// suspension.
 pub(super) const WATCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
 
-/// Time between two checks of the names.
-const NAME_CHECK_INTERVAL_MS: u64 = 1000;
+/// Interval of the check for moved or deleted files.
+const ENTRY_CHECK_INTERVAL_MS: u64 = 1000;
 
-/// When the disk last responded, by `Disk::running_ms`.
+/// When the disk last responded, on the clock of `Disk::running_ms`.
 #[derive(Debug, Default)]
 pub(crate) struct DiskWatch {
     /// The last response to a write, or the start of a write while nothing was in flight.
     pub(crate) answered_ms: AtomicU64,
     /// The last response to the holder of the `maintenance` lock, or when the lock was taken.
-    pub(crate) maintained_ms: AtomicU64,
+    pub(crate) maintenance_response_ms: AtomicU64,
     /// Set when the disk did not respond in time. The threads of the log are then not joined.
     pub(crate) is_stalled: AtomicBool,
 }
 
 impl LogShared {
     /// The watching thread. Runs until the log stops.
-    pub(super) fn run_watch_thread(&self, look_interval: Duration) {
+    pub(super) fn run_watch_thread(&self, watch_interval: Duration) {
         let _guard = self.poison_on_panic();
         while !self.threads.is_stopping() {
-            self.threads.stopping.wait_timeout(look_interval);
+            self.threads.stopping.wait_timeout(watch_interval);
             self.check_stall();
         }
     }
 
     /// Restarts the stall deadline of the append path: the disk has responded, or a write begins.
-    pub(crate) fn note_answer(&self) {
+    pub(crate) fn reset_append_stall_timer(&self) {
         self.watch.answered_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 
     /// Restarts the stall deadline of the holder of `maintenance`: the disk has responded to it.
     pub(crate) fn note_maintained(&self) {
-        self.watch.maintained_ms.store(self.disk.running_ms(), Ordering::Relaxed);
+        self.watch.maintenance_response_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 
     /// Restarts both stall deadlines while a segment is prepared, because appends may wait for it.
-    pub(super) fn note_prepared(&self) {
-        self.note_answer();
+    pub(super) fn reset_stall_timers(&self) {
+        self.reset_append_stall_timer();
         self.note_maintained();
     }
 
@@ -73,9 +73,9 @@ impl LogShared {
         (self.has_threads && !deadline.is_zero()).then(|| deadline / 4)
     }
 
-    /// How often the watching thread checks, often enough for the clock that leaves out
-    /// suspensions.
-    pub(crate) fn look_interval(&self) -> Option<Duration> {
+    /// How often the watching thread checks, or `None` without a deadline. The interval is capped
+    /// because `Disk::running_ms` treats a long gap between two readings as a suspension.
+    pub(crate) fn watch_interval(&self) -> Option<Duration> {
         self.stall_interval().map(|interval| interval.min(WATCH_INTERVAL_MAX))
     }
 
@@ -91,14 +91,15 @@ impl LogShared {
                 && (state.has_driver() || state.writer.writes_in_flight() > 0)
         };
         if is_waiting {
-            // The waiting thread gets the error.
-            let _ = self.check_silence(self.watch.answered_ms.load(Ordering::Relaxed));
+            // The error can be ignored here: it has poisoned the log, so the waiting thread gets
+            // it.
+            let _ = self.check_stall_deadline(self.watch.answered_ms.load(Ordering::Relaxed));
         }
     }
 
     /// Poisons the log if the disk has not responded since `answered_ms` for longer than the
     /// deadline.
-    pub(crate) fn check_silence(&self, answered_ms: u64) -> Result<(), IoFailure> {
+    pub(crate) fn check_stall_deadline(&self, answered_ms: u64) -> Result<(), IoFailure> {
         let silent_ms = self.disk.running_ms().saturating_sub(answered_ms);
         if silent_ms <= u64::from(self.config.stall_deadline_ms) {
             return Ok(());
@@ -112,34 +113,38 @@ impl LogShared {
         Err(failure)
     }
 
-    /// Poisons the log if a name was lost. Does nothing until the next check is due.
-    pub(super) fn check_names(&self, maintenance: &mut Maintenance) -> Result<(), IoFailure> {
+    /// Poisons the log if its directory, a segment being written, or the superblock (its metadata
+    /// file) was moved or deleted. Does nothing until the next check is due.
+    pub(super) fn check_directory_entries(
+        &self,
+        maintenance: &mut Maintenance,
+    ) -> Result<(), IoFailure> {
         let now_ms = self.disk.elapsed_ms();
-        if now_ms < maintenance.names_due_ms {
+        if now_ms < maintenance.next_entry_check_ms {
             return Ok(());
         }
-        maintenance.names_due_ms = now_ms + NAME_CHECK_INTERVAL_MS;
+        maintenance.next_entry_check_ms = now_ms + ENTRY_CHECK_INTERVAL_MS;
 
         let directory = self.disk.describe();
         if !self.disk.is_in_place() {
-            return Err(self.poison_for_lost_name(&directory, "directory"));
+            return Err(self.poison_for_missing_path(&directory, "directory"));
         }
 
         let segment_files = self.lock_state().writer.files();
         for (number, file) in &segment_files {
             let name = file_name(*number);
             if !self.disk.has_file(&name, &**file) {
-                return Err(self.poison_for_lost_name(&format!("{directory}/{name}"), "file"));
+                return Err(self.poison_for_missing_path(&format!("{directory}/{name}"), "file"));
             }
         }
         if !self.disk.has_file(FILE_NAME, maintenance.superblock.file()) {
-            return Err(self.poison_for_lost_name(&format!("{directory}/{FILE_NAME}"), "file"));
+            return Err(self.poison_for_missing_path(&format!("{directory}/{FILE_NAME}"), "file"));
         }
         Ok(())
     }
 
     /// Poisons the log because the file or directory at `path` is gone, and returns the failure.
-    fn poison_for_lost_name(&self, path: &str, what: &str) -> IoFailure {
+    fn poison_for_missing_path(&self, path: &str, what: &str) -> IoFailure {
         let text = format!(
             "the {what} was removed, moved or replaced while the log was open: put it back, \
              and open the log again"

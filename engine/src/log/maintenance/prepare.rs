@@ -1,8 +1,14 @@
 //! Prepares the file of the next segment: reuses a spare file, or fills a new one with zeros.
 //!
+//! Terms
+//!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
+//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
+//!  - A *packed* segment is a compressed one.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
+//!
 //! Invariants
-//!  PREPARE-1. A segment gets its name after all its bytes are written and synced. The writer gets
-//!      the segment after the directory is synced.
+//!  PREPARE-1. A segment file is renamed to its final name only after all its bytes are written and
+//!      synced. The writer gets the segment after the directory is synced.
 //!  PREPARE-2. A file is recycled only if no reader has it open, in this process or another.
 
 use std::io;
@@ -21,7 +27,7 @@ use crate::sync::{Arc, Instant};
 use crate::wal::steps::PreparedSegment;
 
 /// While records are appended, each write of zeros is followed by a pause this many times as long.
-/// The zeros then take a quarter of the disk's time, and appends do not wait for a whole segment.
+/// Zeroing then uses a quarter of the disk's time, and appends do not wait for a whole segment.
 const ZERO_PAUSE_FACTOR: u32 = 3;
 /// The longest of those pauses. It is short because other changes wait for `maintenance` meanwhile.
 const ZERO_PAUSE_MAX: Duration = Duration::from_millis(4);
@@ -37,22 +43,27 @@ impl LogShared {
         self.prepare_segment_of(self.config.segment_bytes)
     }
 
-    /// Like `prepare_segment`, with the length that the segment has on another replica.
+    /// Like `prepare_segment`, with a given length. A follower uses the length of its leader's
+    /// segment.
     pub(crate) fn prepare_segment_of(&self, bytes: u64) -> Result<(), IoFailure> {
         let is_prepared = || {
-            // While the writing thread waits here, only the background work uses the disk. Count
-            // its responses for the append path too, so that the stall check does not poison the
-            // log.
-            let maintained_ms = self.watch.maintained_ms.load(Ordering::SeqCst);
-            self.watch.answered_ms.fetch_max(maintained_ms, Ordering::SeqCst);
+            // While the writing thread waits here, only maintenance uses the disk. Count the
+            // progress of maintenance as progress of the append path, so that the wait is not
+            // mistaken for a stalled disk.
+            let maintenance_response_ms = self.watch.maintenance_response_ms.load(Ordering::SeqCst);
+            self.watch.answered_ms.fetch_max(maintenance_response_ms, Ordering::SeqCst);
             self.lock_state().writer.has_next_segment(bytes)
         };
-        let guard = self.lock_unless(&self.maintenance, &self.watch.maintained_ms, is_prepared)?;
+        let guard = self.lock_or_cancel(
+            &self.maintenance,
+            &self.watch.maintenance_response_ms,
+            is_prepared,
+        )?;
         let Some(mut maintenance) = guard else { return Ok(()) };
 
         self.check_health()?;
         if self.threads.is_stopping() {
-            // Another process may write to the directory now.
+            // The log is closed, so another process may own the directory by now.
             let error = io::Error::other("the log is closed");
             return Err(IoFailure::new("prepare", "a segment", error));
         }
@@ -94,13 +105,15 @@ impl LogShared {
         if state.writer.next_segment_number() == number && !state.writer.has_prepared() {
             state.writer.handle_prepared(PreparedSegment { number, file, bytes });
         } else {
-            // Meanwhile the disk was full, and the segment before this one is unused again.
+            // While the lock was released, a full disk made the writer roll back, so it does not
+            // need this segment yet. Remember the file for later.
             maintenance.prepared = (bytes == self.config.segment_bytes).then_some(number);
         }
         Ok(())
     }
 
-    /// Whether the space of the reserve is lent to a packed segment or a checkpoint.
+    /// Whether the reserve was released to make space for packing a segment or writing a
+    /// checkpoint. It must not be recreated meanwhile.
     pub(super) fn is_reserve_taken(&self) -> bool {
         self.disk.elapsed_ms() < self.scrub.reserve_taken_until_ms.load(Ordering::SeqCst)
     }
@@ -122,20 +135,21 @@ impl LogShared {
         let file = if maintenance.prepared.take() == Some(number) {
             self.disk.open(&name, Access::Write)?
         } else if let Some(spare) = maintenance.spares.pop() {
-            self.take_spare(maintenance, &spare_name(spare), &name)?
+            self.recycle_spare(maintenance, &spare_name(spare), &name)?
         } else {
             self.make_reserve_for_packing()?;
             self.create_zeroed(maintenance, &name, bytes)?
         };
 
         if std::mem::take(&mut maintenance.self_test_pending) {
-            self.note_prepared();
+            self.reset_stall_timers();
             self.disk.self_test(&*file, bytes)?;
         }
         Ok(file)
     }
 
-    /// Gives the reserve priority over a new segment: packing needs the reserve, and frees space.
+    /// Creates the reserve before a new segment can use up its space. On a full disk, packing frees
+    /// space, but needs the reserve to do so.
     fn make_reserve_for_packing(&self) -> io::Result<()> {
         let needs_reserve = self.config.pack
             && self.config.fork_reserve_bytes > 0
@@ -152,7 +166,7 @@ impl LogShared {
     /// Renames the file of a dropped segment for reuse. If another process still reads the file, a
     /// new one is made. The old header is cleared first, so that a reader that opens the file now
     /// notices the change.
-    fn take_spare(
+    fn recycle_spare(
         &self,
         maintenance: &mut Maintenance,
         spare: &str,
@@ -172,7 +186,7 @@ impl LogShared {
         Ok(file)
     }
 
-    /// Creates a file of written zeros. It gets its name when all of them are synced.
+    /// Creates a temporary file, fills it with zeros, syncs it, and renames it to `name`.
     fn create_zeroed(
         &self,
         maintenance: &mut Maintenance,
@@ -188,9 +202,10 @@ impl LogShared {
             let start = Instant::now();
             let batches_before = self.counters.lock().batches;
             file.write_at(&zeros[..length], offset)?;
-            self.note_prepared();
-            // A long segment takes many seconds, and the check of the names must not wait for it.
-            self.check_names(maintenance).map_err(io::Error::other)?;
+            self.reset_stall_timers();
+            // A long segment takes many seconds, and the periodic check for deleted files must not
+            // wait that long.
+            self.check_directory_entries(maintenance).map_err(io::Error::other)?;
 
             let zeroed = offset + to_u64(length);
             if zeroed < bytes && self.threads.is_stopping() {
@@ -198,23 +213,24 @@ impl LogShared {
                 return Err(io::Error::other("the log is closed"));
             }
             let has_appends = self.counters.lock().batches != batches_before;
-            if zeroed < bytes && has_appends && !self.is_late(zeroed, bytes) {
+            if zeroed < bytes && has_appends && !self.is_zeroing_behind(zeroed, bytes) {
                 let pause = (start.elapsed() * ZERO_PAUSE_FACTOR).min(ZERO_PAUSE_MAX);
                 self.threads.stopping.wait_timeout(pause);
             }
         }
 
         file.sync()?;
-        self.note_prepared();
+        self.reset_stall_timers();
         let file = file.rename()?;
         self.sync_directory()?;
         self.counters.lock().segments_created += 1;
         Ok(file)
     }
 
-    /// Whether the preparation must hurry. It should be at least twice as far in the new segment,
-    /// where `zeroed` of `bytes` are written, as the log is in the active one.
-    fn is_late(&self, zeroed: u64, bytes: u64) -> bool {
+    /// Whether zeroing must continue without pauses, so that the segment is ready in time. The
+    /// zeroed fraction of the new segment should stay above twice the filled fraction of the active
+    /// one.
+    fn is_zeroing_behind(&self, zeroed: u64, bytes: u64) -> bool {
         // Without threads, and before the first segment, an append waits for the new segment.
         if !self.has_threads {
             return true;

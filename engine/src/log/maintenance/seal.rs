@@ -1,4 +1,5 @@
-//! Seals finished segments: clears their unused end, and writes their index and trailer.
+//! Seals segments that will get no more batches: zeroes their unused end, and writes the *footer*,
+//! which consists of an index and a trailer block.
 //!
 //! Invariants
 //!  SEAL-1. A segment is sealed only after everything in it is durable.
@@ -17,7 +18,7 @@ use crate::segment::{Extent, Segment, footer};
 use crate::{IoFailure, is_of_the_medium};
 
 impl LogShared {
-    /// Seals each segment that the log has left for good.
+    /// Seals each segment that will never be appended to again.
     pub(in crate::log) fn seal_finished(
         &self,
         maintenance: &mut Maintenance,
@@ -38,6 +39,7 @@ impl LogShared {
     /// Writes the footer of a segment in which everything is durable.
     fn seal(&self, segment: &Segment) -> io::Result<()> {
         self.note_maintained();
+        // Only an unsealed segment has a handle for writing.
         let Some(file) = segment.writer() else { return Ok(()) };
         let header = &segment.header;
         let extent = segment.extent();
@@ -46,7 +48,8 @@ impl LogShared {
 
         match write_footer(&*file, header, &extent, &footer_bytes) {
             Ok(()) => {}
-            // The bad sectors hold no acknowledged data, and a copy of the file uses other sectors.
+            // The write hit bad sectors. They hold no acknowledged data, so copy the segment to a
+            // new file, which uses other sectors, and seal the copy.
             Err(error) if is_of_the_medium(&error) => {
                 let name = file_name(segment.number());
                 let progress = || self.note_maintained();
@@ -77,7 +80,7 @@ fn write_footer(
         file.write_durable_at(&Aligned::zeroed(length), offset)?;
     }
 
-    // The index first, so that a valid trailer never belongs to a torn index.
+    // Write the index first, so that a valid trailer never belongs to a torn index.
     let trailer_start = footer_bytes.len() - to_usize(u64::from(header.block_bytes));
     let (index, trailer) = footer_bytes.split_at(trailer_start);
     file.write_durable_at(index, header.data_end())?;

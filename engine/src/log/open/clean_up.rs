@@ -1,4 +1,13 @@
 //! Removes the files that a crash has left behind, and collects those that can be reused.
+//!
+//! Terms
+//!  - A *spare* is the file of a dropped segment, kept for reuse as a new segment.
+//!  - A *prepared* segment is a file that is allocated in advance to become the next segment.
+//!  - The *reserve* is a preallocated file whose space is used when the disk is full.
+//!  - *Parity* is redundant data from which a damaged segment can be repaired.
+//!  - A *packed* segment is a compressed one.
+//!  - The *superblock* is the log's metadata file.
+//!  - The *embedder* is the application that uses this library.
 
 use std::io;
 
@@ -44,7 +53,8 @@ impl Opening {
     ) -> io::Result<()> {
         let disk = &*self.disk;
         match classify(name) {
-            // A transfer that the superblock names was already renamed.
+            // A transfer is a snapshot that was being received from another replica. If the
+            // superblock refers to it, recovery has already renamed it, so this one is abandoned.
             Name::Temporary | Name::Transfer(_) => remove_if_there(disk, name)?,
             Name::Spare(number) => {
                 let is_wanted = cleaned.spares.len() < self.config.spare_segments_max;
@@ -63,13 +73,13 @@ impl Opening {
                     disk.remove(name)?;
                 }
             }
-            Name::Parity(number) => match sealed_plain_segment(found, number) {
+            Name::Parity(number) => match sealed_unpacked_segment(found, number) {
                 Some(segment) => segment.set_has_parity(true),
                 // The segment of this parity was dropped, replaced or packed.
                 None => disk.remove(name)?,
             },
             Name::Checkpoint(Kind::State, lsn) => cleaned.checkpoints.push(lsn),
-            // The background work makes a reserve of the current length.
+            // Maintenance creates a new reserve with the configured length.
             Name::Reserve if !self.is_reusable(name, self.config.fork_reserve_bytes) => {
                 disk.remove(name)?;
             }
@@ -79,7 +89,7 @@ impl Opening {
     }
 
     /// Whether a file has the length `bytes` and is safe to reuse. A file that cannot be opened,
-    /// for example because another user made it, is not.
+    /// for example because another user owns it, is not reusable.
     fn is_reusable(&self, name: &str, bytes: u64) -> bool {
         let Ok(file) = self.disk.open(name, Access::Read) else { return false };
         file.len().is_ok_and(|length| length == bytes) && !file.may_read_old_copies()
@@ -87,7 +97,7 @@ impl Opening {
 }
 
 /// The segment with this number, if it is in the log, sealed and not packed.
-fn sealed_plain_segment(found: &Examined, number: u64) -> Option<&Segment> {
+fn sealed_unpacked_segment(found: &Examined, number: u64) -> Option<&Segment> {
     let index = found.segments.binary_search_by_key(&number, Segment::number).ok()?;
     let segment = &found.segments[index];
     (segment.is_sealed() && segment.packed_bytes().is_none()).then_some(segment)

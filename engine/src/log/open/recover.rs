@@ -1,5 +1,17 @@
-//! The recovery of a log that is being opened: finds its end, makes that end final, and stores the
-//! epoch of this open. The rules are in `crate::recovery`.
+//! Recovers a log that is being opened: finds its end, removes everything after that end, and
+//! stores the new epoch. This file orders the steps, and `crate::recovery` implements them.
+//!
+//! Terms
+//!  - The *superblock* is the log's metadata file.
+//!  - The *watermark* is a small file that records how far the log is durable, so that recovery can
+//!    tell lost records from a torn tail. It is not Kafka's high watermark.
+//!  - A *cut* is a truncation point. It is stored in the superblock until the truncation is
+//!    complete.
+//!  - A *fork* is a file that preserves the records that a truncation removes.
+//!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
+//!    and those records are then *restored* from the fork.
+//!  - The *age horizon* is the latest wall-clock time that retention trusts.
+//!  - A *packed* segment is a compressed one.
 
 use super::Opening;
 use crate::directory::file_names::{Name, classify};
@@ -18,7 +30,7 @@ use crate::{IoFailure, Lsn, OpenError, RecoveryReport, Verdict, checkpoint};
 /// Why a log is recovered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::log) enum RecoveryCause {
-    /// The log is opened, which the superblock counts.
+    /// The log is being opened. This increments the start counter in the superblock.
     Open,
     /// An open log has recorded a cut, and recovery carries it out.
     Truncation,
@@ -30,10 +42,11 @@ impl Opening {
         &mut self,
         cause: RecoveryCause,
     ) -> Result<(Examined, RecoveryReport), OpenError> {
-        // The report shows the first loss, although the examination after its cut is clean.
+        // A replica may discard a damaged tail and examine the log again. That second examination
+        // is clean, but the report must still show the original loss.
         let mut first_loss = None;
         let (entries, mut found) = loop {
-            let (entries, found) = self.examine_until_sure()?;
+            let (entries, found) = self.examine_with_retries()?;
             let verdict = verdict_of(&found);
             if !verdict.is_loss() || !self.discard_damage(&found, &entries)? {
                 break (entries, found);
@@ -52,9 +65,9 @@ impl Opening {
         self.check_restore(found.end.lsn)?;
 
         self.superblock.mend(disk)?;
-        // Names that a killed process created may be in the cache only.
+        // Directory entries that a killed process created may not be durable yet.
         disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
-        self.make_end_final(&report.verdict, &mut found, &entries)?;
+        self.finalize_log_end(&report.verdict, &mut found, &entries)?;
         if found.segments.iter().any(|segment| segment.packed_bytes().is_some()) {
             // A repair may have made a new superblock, which lacks this flag.
             self.superblock.set_packing(true)?;
@@ -112,15 +125,16 @@ impl Opening {
         };
         let found = examine(disk, current, watermark.as_ref(), &entries, examination)?;
 
-        let noted_lsn = match watermark {
+        let stored_commit_lsn = match watermark {
             // Without replication, every durable record is committed.
             _ if !self.config.is_replica => Lsn::MAX,
             Some(watermark) if watermark.log_id == current.log_id => watermark.commit_lsn,
             _ => Lsn::NONE,
         };
-        // Other replicas may have the records that are marked as lost at the end of this one.
+        // Records that an offline repair has marked as lost at the end of this log do not count as
+        // present, because they may be fetched again from other replicas.
         let present_lsn = found.before_loss.map_or(found.end.lsn, |position| position.lsn);
-        self.commit_lsn = self.commit_lsn.max(noted_lsn.min(present_lsn));
+        self.commit_lsn = self.commit_lsn.max(stored_commit_lsn.min(present_lsn));
         if current.first_lsn > Lsn::FIRST {
             // A replica has trimmed only committed records.
             self.commit_lsn = self.commit_lsn.max(current.first_lsn);
@@ -174,7 +188,7 @@ impl Opening {
     }
 
     /// Removes everything after the end of the log, and syncs everything before it.
-    fn make_end_final(
+    fn finalize_log_end(
         &mut self,
         verdict: &Verdict,
         found: &mut Examined,

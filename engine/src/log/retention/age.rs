@@ -1,7 +1,8 @@
 //! Decides which segments have expired, although wall clocks can be wrong or jump.
 //!
-//! The *age horizon* is the latest time that the log believes to have come. It is stored in the
-//! superblock, and follows the wall clock only as fast as the monotonic clock makes plausible.
+//! The *age horizon* is the latest wall-clock time that retention trusts. It is stored in the
+//! superblock (the log's metadata file). It follows the wall clock, but its speed is limited by the
+//! monotonic clock, so that a forward jump does not expire records early.
 //!
 //! Invariants
 //!  AGE-1. After a jump of the clock, no record is dropped more than an hour early. A replica
@@ -38,7 +39,8 @@ pub(in crate::log) struct NewestBatch {
 pub(super) struct Expiry {
     /// A segment has expired if its last record is from before this time.
     cutoff_ms: u64,
-    /// The numbers of segments that have expired although they are dated in the future.
+    /// The segments that have expired even though their timestamps are in the future; see
+    /// [`DatedAhead`].
     dated_ahead: BTreeSet<u64>,
 }
 
@@ -49,9 +51,10 @@ impl Expiry {
     }
 }
 
-/// Sealed segments that are dated in the future, because a clock was wrong. Later records get the
-/// same date, so retention by age would keep all of them until that time has come. Instead, the age
-/// of such a segment counts from when it was first seen sealed.
+/// Sealed segments whose timestamps are in the future, because a clock was wrong. Timestamps never
+/// decrease, so later records get the same timestamp, and retention by age would keep all of them
+/// until that time has come. Instead, the age of such a segment counts from when it was first seen
+/// sealed.
 #[derive(Debug, Default)]
 pub(super) struct DatedAhead {
     /// By segment number; the times are those of `Disk::elapsed_ms`.
@@ -59,9 +62,9 @@ pub(super) struct DatedAhead {
 }
 
 impl DatedAhead {
-    /// Tracks the sealed segments that are dated after `latest_ms`. Returns the numbers of those
+    /// Tracks the sealed segments with timestamps after `latest_ms`. Returns the numbers of those
     /// that were first seen more than `retain_ms` before `elapsed_ms`.
-    fn older_than(
+    fn update_and_find_expired(
         &self,
         retain_ms: u64,
         segments: &[Arc<Segment>],
@@ -90,7 +93,7 @@ impl LogShared {
     /// The present time, as far as the clocks can be trusted.
     pub(crate) fn trusted_ms(&self) -> u64 {
         let mut maintenance = self.lock_maintenance();
-        self.age_horizon_ms(&maintenance).min(self.time_of_leader(&mut maintenance))
+        self.age_horizon_ms(&maintenance).min(self.estimate_leader_time_ms(&mut maintenance))
     }
 
     /// Which of `segments` are older than `retain_seconds` at the trusted time `now_ms`.
@@ -107,7 +110,8 @@ impl LogShared {
         let dated_ahead = &self.retention_state.dated_ahead;
         Expiry {
             cutoff_ms: now_ms.saturating_sub(retain_ms),
-            dated_ahead: dated_ahead.older_than(retain_ms, segments, latest_ms, elapsed_ms),
+            dated_ahead: dated_ahead
+                .update_and_find_expired(retain_ms, segments, latest_ms, elapsed_ms),
         }
     }
 
@@ -115,7 +119,8 @@ impl LogShared {
     /// plus twice the time that has really passed, plus one hour. After a jump ahead, no record is
     /// dropped early, and the horizon catches up at double speed.
     pub(super) fn age_horizon_ms(&self, maintenance: &Maintenance) -> u64 {
-        let passed_ms = self.disk.elapsed_ms().saturating_sub(maintenance.clock_checked_ms);
+        let passed_ms = self.disk.elapsed_ms().saturating_sub(maintenance.horizon_stored_at_ms);
+        // A stored horizon of 0 means that none was stored yet.
         let base_ms = match maintenance.superblock.current().age_horizon_ms {
             0 => self.first_horizon_ms(),
             stored_ms => stored_ms,
@@ -137,10 +142,10 @@ impl LogShared {
         self.segments.last().map_or(0, |segment| segment.extent().last_time_ms)
     }
 
-    /// The latest present time that the records prove, by the clock of the leader that wrote the
-    /// newest one. This node's clock only adds the time that has passed since. Without replication
-    /// both clocks are the same, so there is no limit.
-    pub(super) fn time_of_leader(&self, maintenance: &mut Maintenance) -> u64 {
+    /// Estimates the current time on the leader's clock: the timestamp of the newest batch, plus
+    /// the monotonic time since this node first saw that batch. Returns `u64::MAX` (no limit)
+    /// without replication, where this node's own clock wrote the timestamps.
+    pub(super) fn estimate_leader_time_ms(&self, maintenance: &mut Maintenance) -> u64 {
         if !self.config.is_replica {
             return u64::MAX;
         }
@@ -167,9 +172,17 @@ impl LogShared {
         let horizon_ms = self.horizon_to_store_ms(maintenance);
         let stored_ms = maintenance.superblock.current().age_horizon_ms;
         if self.counts_age() && horizon_ms >= stored_ms + HORIZON_STEP_MS {
-            self.change_with_horizon(maintenance, |_| ())?;
+            self.store_horizon(maintenance)?;
         }
         Ok(())
+    }
+
+    /// Stores the age horizon in the superblock.
+    pub(in crate::log) fn store_horizon(
+        &self,
+        maintenance: &mut Maintenance,
+    ) -> Result<(), IoFailure> {
+        self.change_with_horizon(maintenance, |_| ())
     }
 
     /// Changes the superblock, and stores the age horizon in the same write.
@@ -189,12 +202,13 @@ impl LogShared {
 
         if counts_age {
             // The stored horizon includes the time that has passed.
-            maintenance.clock_checked_ms = self.disk.elapsed_ms();
+            maintenance.horizon_stored_at_ms = self.disk.elapsed_ms();
         }
         Ok(())
     }
 
-    /// The age horizon without the hour of tolerance. Otherwise each store would add another hour.
+    /// The age horizon without the hour of tolerance. If the tolerance were stored, every write
+    /// would advance the horizon by another hour.
     fn horizon_to_store_ms(&self, maintenance: &Maintenance) -> u64 {
         self.age_horizon_ms(maintenance).saturating_sub(CLOCK_JUMP_MAX_MS)
     }

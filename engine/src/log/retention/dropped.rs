@@ -1,4 +1,5 @@
-//! The list of what retention and trims have dropped, for the embedder to report.
+//! Records which LSN ranges retention and trims have dropped, so that the application can report
+//! them.
 
 use std::collections::VecDeque;
 
@@ -64,7 +65,7 @@ impl DroppedList {
 
     /// Adds a segment that begins at `first_lsn`. It extends the last entry if it continues that
     /// entry and has the same reason.
-    pub(super) fn note(&self, first_lsn: Lsn, extent: &Extent, reason: DropReason) {
+    pub(super) fn add(&self, first_lsn: Lsn, extent: &Extent, reason: DropReason) {
         if first_lsn == extent.end_lsn {
             return;
         }

@@ -1,4 +1,7 @@
-//! Which segments a replica keeps for the other replicas of its log.
+//! Keeps segments that retention or a trim would drop, as long as a lagging follower needs them.
+//!
+//! *Dead* records were deleted, expired or trimmed in their streams, but still occupy space in the
+//! log.
 
 use crate::segment::Segment;
 use crate::sync::atomic::{AtomicU64, Ordering};
@@ -38,7 +41,9 @@ impl FollowerRetention {
         self.segment.store(segment, Ordering::Release);
     }
 
-    /// Whether a segment stays although retention would drop `due_bytes`, its own length included.
+    /// Whether `segment` must be kept for a follower. `due_bytes` is the total that retention wants
+    /// to drop, including this segment. If it exceeds `bytes_max`, the follower is too far behind
+    /// to wait for.
     pub(crate) fn keeps(&self, segment: u64, due_bytes: u64) -> bool {
         segment >= self.segment.load(Ordering::Acquire)
             && due_bytes <= self.bytes_max.load(Ordering::Acquire)

@@ -1,10 +1,14 @@
-//! Reports which checkpoints the embedder must take before the log can drop segments that are due.
+//! Tells the application which checkpoints to take so that the log can drop segments that are
+//! *due*, that is, past their retention limit.
 //!
-//! A log keeps the records that its older checkpoint needs, and a replica also those of a
-//! checkpoint from before its newest segment. Appends cause new checkpoints, so a quiet log would
-//! keep these records for ever. Two checkpoints release all segments but the newest one: one at
-//! the start of that segment, and a later one. Only the owner of the state can write them.
-//! A log that keeps more than two checkpoints still waits for appends, and so does a `StateLog`.
+//! A log keeps two checkpoints by default, and all records from the older one on. A replica also
+//! keeps a checkpoint from before its newest segment. Checkpoints are normally triggered by
+//! appends, so an idle log would keep these records forever. Two new checkpoints release every
+//! segment but the newest: one at the start of that segment, and a later one. Only the application
+//! can write them, because it owns the state.
+//!
+//! This does not help a log that keeps more than two checkpoints, or a `StateLog`. They release
+//! their segments only after more appends.
 //!
 //! Invariants
 //!  NEEDED-1. No checkpoint is requested while nothing waits for one. Test:
@@ -19,7 +23,7 @@ use crate::log::shared::LogShared;
 use crate::sync::atomic::Ordering;
 
 impl Log {
-    /// Whether segments wait for a checkpoint of all committed records.
+    /// Whether a checkpoint of all committed records is needed before segments can be dropped.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_checkpoint(&self) -> bool {
@@ -29,14 +33,15 @@ impl Log {
             return false;
         }
         let maintenance = shared.lock_maintenance();
-        let newest_lsn = maintenance.whole_checkpoints().next().unwrap_or(Lsn::FIRST);
+        let newest_lsn = maintenance.intact_checkpoints().next().unwrap_or(Lsn::FIRST);
+        // Records were removed from streams, and no checkpoint covers the removal yet.
         let has_unsaved_removals = newest_lsn < unsaved_lsn.min(shared.committed_end());
         has_unsaved_removals
             || shared.releasing_lsn(&maintenance).is_some_and(|lsn| newest_lsn <= lsn)
     }
 
-    /// If segments wait for a checkpoint that is older than the newest one, the LSN of that missing
-    /// checkpoint. It is the start of a segment, and the records below it are committed.
+    /// Returns the LSN at which a checkpoint older than the newest one is needed before segments
+    /// can be dropped. That LSN is the start of a segment, and the records below it are committed.
     #[doc(hidden)]
     #[must_use]
     pub fn needs_earlier_checkpoint(&self) -> Option<Lsn> {
@@ -46,8 +51,8 @@ impl Log {
         }
         let maintenance = shared.lock_maintenance();
         let lsn = shared.releasing_lsn(&maintenance)?;
-        let has_later = maintenance.whole_checkpoints().any(|known| known > lsn);
-        let exists = maintenance.whole_checkpoints().any(|known| known == lsn);
+        let has_later = maintenance.intact_checkpoints().any(|known| known > lsn);
+        let exists = maintenance.intact_checkpoints().any(|known| known == lsn);
         (has_later && !exists).then_some(lsn)
     }
 
@@ -66,7 +71,7 @@ impl Log {
 }
 
 impl LogShared {
-    /// Notes that the segment that ends at this LSN is due, but could not be dropped.
+    /// Records that the segment that ends at `end_lsn` is due, but could not be dropped.
     pub(crate) fn note_due_segment(&self, end_lsn: Lsn) {
         self.checkpoints.due_lsn.store(end_lsn.get(), Ordering::Release);
     }

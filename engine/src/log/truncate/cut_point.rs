@@ -1,4 +1,13 @@
 //! Finds the point at which a log is cut, and makes sure that recovery can read the log up to it.
+//!
+//! Terms
+//!  - A *cut* is a truncation point. It is stored in the superblock until the truncation is
+//!    complete.
+//!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
+//!    and those records are then *restored* from the fork.
+//!  - A *fork* is a file that preserves the records that a truncation removes.
+//!  - *Parity* is redundant data from which a damaged segment can be repaired.
+//!  - A *packed* segment is a compressed one.
 
 use crate::disk::Access;
 use crate::format::stream_runs::whole_appends;
@@ -18,7 +27,7 @@ pub(crate) struct CutPoint {
 }
 
 impl CutPoint {
-    /// The cut that keeps everything before `kept`, and splits no batch.
+    /// The cut that keeps everything before `kept`, which is a batch boundary.
     pub(super) fn between_batches(
         kept: LogPosition,
         epoch: Epoch,
@@ -27,7 +36,8 @@ impl CutPoint {
         let LogPosition { lsn, segment, offset, .. } = kept;
         let mut cut = Cut { lsn, segment, offset, epoch, kind: CutKind::Suffix };
         if segment < superblock.first_segment {
-            // The position is before the first segment, so not even the header of that is kept.
+            // The position is before the first segment, so that segment is removed entirely,
+            // including its header.
             cut.segment = superblock.first_segment;
             cut.offset = 0;
         }
@@ -52,10 +62,16 @@ impl LogShared {
         let last_kept_lsn = last_kept(lsn, first.header.base_lsn);
         let segment = self.segments.find(last_kept_lsn).ok_or_else(trimmed)?;
 
-        let start = u64::from(segment.header.block_bytes);
+        let first_batch_offset = u64::from(segment.header.block_bytes);
         let number = segment.number();
         let mut cut_point = CutPoint {
-            cut: Cut { lsn, segment: number, offset: start, epoch, kind: CutKind::Suffix },
+            cut: Cut {
+                lsn,
+                segment: number,
+                offset: first_batch_offset,
+                epoch,
+                kind: CutKind::Suffix,
+            },
             restore: Restore::default(),
         };
         if lsn == segment.header.base_lsn {
@@ -86,6 +102,8 @@ impl LogShared {
                 }
                 cut_point.cut.lsn = header.base_lsn;
                 cut_point.cut.offset = batch_offset;
+                // An append to streams is atomic, so round down to the end of the last complete
+                // one.
                 let end_lsn = whole_appends(&header, &batch, lsn);
                 if end_lsn > header.base_lsn {
                     cut_point.restore = Restore { end_lsn, epoch };
@@ -95,10 +113,10 @@ impl LogShared {
         }
     }
 
-    /// Prepares the segment in which a truncation at `lsn` cuts. If the kept part is damaged, the
-    /// segment is repaired with its parity, which the truncation removes. The caller learns from
-    /// `check_kept` whether that has succeeded.
-    pub(super) fn repair_around(&self, lsn: Lsn) -> Result<(), ChangeError> {
+    /// Makes the segment that a truncation at `lsn` falls into readable and writable. If the part
+    /// to keep is damaged, it is repaired now, because the truncation deletes the parity. A failed
+    /// repair is not reported here: `check_kept` detects it later.
+    pub(super) fn repair_and_unpack_cut_segment(&self, lsn: Lsn) -> Result<(), ChangeError> {
         // After a snapshot was installed, the log has no segment.
         let Some(first) = self.segments.first() else { return Ok(()) };
         let first_lsn = first.header.base_lsn;
@@ -121,8 +139,8 @@ impl LogShared {
         if !failure.is_full() {
             self.scrub_segment(&segment);
             if self.scrub.fault_of(segment.number()).is_some() {
-                // The damage may be in the part that is removed. `check_kept` then succeeds,
-                // and recovery then writes only the kept part to a plain file.
+                // The damage may be in the part that is removed. In that case `check_kept`
+                // succeeds, and recovery writes only the kept part to an uncompressed file.
                 return Ok(());
             }
         }
@@ -133,6 +151,7 @@ impl LogShared {
     /// of the batch that the cut splits.
     pub(super) fn check_kept(&self, cut_point: &CutPoint) -> Result<(), ReadError> {
         let number = cut_point.cut.segment;
+        // Offset 0 means that the whole segment is removed.
         if cut_point.cut.offset == 0 {
             return Ok(());
         }

@@ -1,4 +1,8 @@
 //! Stops appends, checkpoints and background work while the log is truncated.
+//!
+//! Terms
+//!  - The *turn* is a lock that serializes calls in a log that has no threads of its own.
+//!  - A log is *poisoned* after a fatal error: it rejects all changes until it is reopened.
 
 use crate::log::append::Turn;
 use crate::log::maintenance::Maintenance;
@@ -65,7 +69,7 @@ impl LogShared {
         let paused = AppendsPaused(self);
         while let Some(commit) = state.writer.last_commit().map(Arc::clone) {
             // If the disk is full, records of other threads are refused, and those threads get the
-            // error.
+            // error, so it is ignored here.
             if let Err(AppendError::Poisoned(failure)) = self.drive_or_wait(state, &commit) {
                 return Err(ChangeError::Poisoned(failure));
             }

@@ -1,4 +1,13 @@
-//! Copies the records that a truncation removes to a fork, so that an operator can still read them.
+//! Copies the records that a truncation removes to a file, called a *fork*, so that an operator can
+//! still read them.
+//!
+//! Terms
+//!  - A *cut* is a truncation point. It is stored in the superblock until the truncation is
+//!    complete.
+//!  - A batch is *split* if a truncation keeps only its first records. The whole batch is removed,
+//!    and those records are then *restored* from the fork.
+//!  - *Parity* is redundant data from which a damaged segment can be repaired.
+//!  - The *superblock* is the log's metadata file.
 
 use std::cmp::Ordering;
 
@@ -15,9 +24,14 @@ use crate::segment::parity::{Parity, rebuilt};
 use crate::{ChangeError, Epoch, IoFailure, Lsn, LsnRange};
 
 impl LogShared {
-    /// The epoch for the name of a fork: the first one, from `epoch` on, that no fork of this LSN
-    /// has. A replica may be cut more than once at the same position and in the same epoch.
-    pub(super) fn free_fork_epoch(&self, lsn: Lsn, mut epoch: Epoch) -> Result<Epoch, ChangeError> {
+    /// A fork is named by an LSN and an epoch. Returns the first epoch, from `epoch` on, that gives
+    /// an unused name with `lsn`. A replica may be cut more than once at the same position and in
+    /// the same epoch.
+    pub(super) fn unused_fork_epoch(
+        &self,
+        lsn: Lsn,
+        mut epoch: Epoch,
+    ) -> Result<Epoch, ChangeError> {
         let existing = ForkReader::list_on(&*self.disk).map_err(ChangeError::NotTruncated)?;
         while existing.contains(&(lsn, epoch)) {
             epoch = epoch.next();
@@ -45,10 +59,10 @@ impl LogShared {
 
         let superblock = maintenance.superblock.current();
         let epoch = if cut_point.restore.end_lsn > Lsn::NONE {
-            // The superblock will name the fork by this epoch.
+            // A batch is split, and the superblock will refer to the fork by this epoch.
             cut_point.restore.epoch
         } else {
-            self.free_fork_epoch(removed.start, cut_point.cut.epoch)?
+            self.unused_fork_epoch(removed.start, cut_point.cut.epoch)?
         };
         let header = ForkHeader {
             log_id: self.log_id,
@@ -60,6 +74,7 @@ impl LogShared {
             segment: cut_point.cut.segment,
             offset: cut_point.cut.offset,
             time_ms: self.now_ms(),
+            // `fork::write` fills in the length and the checksum.
             content_bytes: 0,
             content_checksum: 0,
             block_bytes: superblock.block_bytes,
@@ -67,6 +82,8 @@ impl LogShared {
 
         let written = fork::write(&*self.disk, header, &parts, &|| self.note_maintained());
         let name = written.map_err(|error| {
+            // After a failed directory sync it is unknown which entries are durable, so the log
+            // must stop.
             let in_doubt = error.get_ref().is_some_and(|inner| inner.is::<DirectoryInDoubt>());
             let failure = IoFailure::new("write", "a fork", error);
             if in_doubt { self.poisoned_by(failure) } else { ChangeError::NotTruncated(failure) }
@@ -96,7 +113,8 @@ impl LogShared {
             let file = file
                 .map_err(|error| ChangeError::NotTruncated(IoFailure::new("open", &name, error)))?;
             let bytes = segment.header.segment_bytes;
-            // Use the parity now: it is removed with the segment.
+            // Read through the parity, so that damaged blocks are repaired in the copy. The parity
+            // is deleted with the segment.
             let file = match Parity::open(&*self.disk, self.log_id, number, bytes) {
                 Ok(parity) if segment.has_parity() => rebuilt(file, parity),
                 _ => file,
