@@ -86,8 +86,8 @@ pub(super) const HANDING: &[Mutation] = &[
         what: "the commit thread marks itself as sleeping after it checked for work",
         edits: &[(
             "log/commit_thread.rs",
-            "self.commit_waker.sleeps.store(true, Ordering::SeqCst);\n        drop(state);",
-            "drop(state);\n        self.commit_waker.sleeps.store(true, Ordering::SeqCst);",
+            "self.commit_waker.is_sleeping.store(true, Ordering::SeqCst);\n        drop(state);",
+            "drop(state);\n        self.commit_waker.is_sleeping.store(true, Ordering::SeqCst);",
         )],
         test: INTERLEAVINGS,
     },

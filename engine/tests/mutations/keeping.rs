@@ -342,8 +342,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "checkpoints: records without a checkpoint are trimmed",
         edits: &[(
             "log/retention.rs",
-            "if self.config.trim_needs_checkpoint && maintenance.whole_checkpoints().count() < needed {",
-            "if false && maintenance.whole_checkpoints().count() < needed {",
+            "if self.config.trim_needs_checkpoint && maintenance.intact_checkpoints().count() < checkpoints_needed {",
+            "if false && maintenance.intact_checkpoints().count() < checkpoints_needed {",
         )],
         test: "all::checkpoints::nothing_is_trimmed",
     },
@@ -527,7 +527,7 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "deadline: it does not apply to threads that wait for the background work",
         edits: &[(
             "log/shared.rs",
-            "self.check_silence(started_ms.max(last_response_ms.load(Ordering::Relaxed)))?;",
+            "self.check_stall_deadline(started_ms.max(last_response_ms.load(Ordering::Relaxed)))?;",
             "let _ = (started_ms, last_response_ms);",
         )],
         test: "all::io_faults::hangs::d19_each_operation_hangs",
@@ -536,8 +536,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "deadline: it does not apply to a close",
         edits: &[(
             "log/owner.rs",
-            "self.check_silence(requested_ms.max(maintained_ms))?;",
-            "let _ = (requested_ms, maintained_ms);",
+            "self.check_stall_deadline(requested_ms.max(maintenance_response_ms))?;",
+            "let _ = (requested_ms, maintenance_response_ms);",
         )],
         test: "all::io_faults::hangs::d19_a_log_whose_background",
     },
@@ -545,8 +545,8 @@ pub(super) const KEEPING: &[Mutation] = &[
         what: "a durable batch is acknowledged only after the next segment is ready",
         edits: &[(
             "log/committer.rs",
-            "finished.finish(); self.note_answer(); let prepared",
-            "self.note_answer(); let prepared",
+            "finished.finish(); self.reset_append_stall_timer(); let prepared",
+            "self.reset_append_stall_timer(); let prepared",
         )],
         test: "all::io_faults::hangs::a_durable_record",
     },

@@ -159,7 +159,11 @@ pub(super) const REPLICATING: &[Mutation] = &[
     },
     Mutation {
         what: "replica: a block that is unreadable for a moment is discarded",
-        edits: &[("log/damage.rs", "const DOUBT_MS: u64 = 10_000;", "const DOUBT_MS: u64 = 0;")],
+        edits: &[(
+            "log/damage.rs",
+            "const READ_RETRY_MS: u64 = 10_000;",
+            "const READ_RETRY_MS: u64 = 0;",
+        )],
         test: "all::replica::damaged",
     },
     Mutation {

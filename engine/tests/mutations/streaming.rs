@@ -79,8 +79,8 @@ pub(super) const STREAMING: &[Mutation] = &[
         what: "dead front: retention waits for the checkpoint of a rollback",
         edits: &[(
             "log/checkpoints.rs",
-            "whole_checkpoints().take(self.config.checkpoints_kept)",
-            "whole_checkpoints().take(usize::MAX)",
+            "intact_checkpoints().take(self.config.checkpoints_kept)",
+            "intact_checkpoints().take(usize::MAX)",
         )],
         test: "all::streams::dead_front::retention_does_not_wait_for_a_rollback",
     },
