@@ -101,7 +101,7 @@ pub(super) struct Watcher {
     /// The start of the period without a leader, or the time of the last report about that period.
     leaderless_ms: u64,
     /// The last reported reason why no node leads.
-    leaderless_because: String,
+    leaderless_reason: String,
     /// Members that are not connected.
     absent: Vec<NodeId>,
     election_failure: Option<String>,
@@ -147,7 +147,7 @@ impl Watcher {
             handed_over_ms: None,
             is_backed_off: false,
             leaderless_ms: now_ms,
-            leaderless_because: String::new(),
+            leaderless_reason: String::new(),
             absent: Vec::new(),
             election_failure: None,
             links: BTreeMap::new(),
@@ -417,18 +417,18 @@ impl Watcher {
         let has_leader = status.leader.is_some() && !is_leader_lost;
         if has_leader || status.members.is_empty() {
             self.leaderless_ms = now_ms;
-            self.leaderless_because = String::new();
+            self.leaderless_reason = String::new();
             self.election_failure = None;
             return;
         }
         if now_ms.saturating_sub(self.leaderless_ms) < LEADERLESS_MS {
             return;
         }
-        let because = status.leaderless_because(self.own, &[]);
-        if because != self.leaderless_because {
-            self.emit(Event::new(EventKind::NoLeader).text("reason", because.clone()));
+        let reason = status.leaderless_because(self.own, &[]);
+        if reason != self.leaderless_reason {
+            self.emit(Event::new(EventKind::NoLeader).text("reason", reason.clone()));
             self.leaderless_ms = now_ms;
-            self.leaderless_because = because;
+            self.leaderless_reason = reason;
         }
     }
 

@@ -158,8 +158,8 @@ pub(super) const DURABILITY: &[Mutation] = &[
         what: "a replica is ready although its truncation was refused",
         edits: &[(
             "driver/storage/operations.rs",
-            "self.truncate(at).or_else(|error| self.refusal_of(error))?;",
-            "self.truncate(at).or_else(|error| self.refusal_of(error).map(|_| Outcome::Completed))?;",
+            "self.truncate(at).or_else(|error| self.refuse_unless_fatal(error))?;",
+            "self.truncate(at).or_else(|error| self.refuse_unless_fatal(error).map(|_| Outcome::Completed))?;",
         )],
         test: "unit::committed_records_are_not_truncated",
     },

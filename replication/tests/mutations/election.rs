@@ -112,7 +112,7 @@ pub(super) const ELECTION: &[Mutation] = &[
         what: "a voter does not report the old leader's lease",
         edits: &[(
             "protocol/node.rs",
-            "            let leader_lease = self.lease_left(now_ms);\n",
+            "            let leader_lease = self.remaining_lease(now_ms);\n",
             "            let leader_lease = None;\n",
         )],
         test: "unit::a_vote_reports",

@@ -7,8 +7,8 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "failover: a node that misses the leader alone takes an epoch",
         edits: &[(
             "protocol/failover.rs",
-            "if !node.is_working_quorum(consents.len()) {",
-            "if !node.is_working_quorum(consents.len() + 1) {",
+            "if !node.can_elect_and_commit(consents.len()) {",
+            "if !node.can_elect_and_commit(consents.len() + 1) {",
         )],
         test: "unit::failover::tests::an_isolated_node_does_not_campaign",
     },
@@ -42,12 +42,16 @@ pub(super) const FAILOVER: &[Mutation] = &[
     },
     Mutation {
         what: "failover: a candidate gets no time to lead after a vote",
-        edits: &[("protocol/failover.rs", "self.stay_quiet(now_ms, self.failed_promises);", "")],
+        edits: &[(
+            "protocol/failover.rs",
+            "self.postpone_timeout(now_ms, self.failed_promises);",
+            "",
+        )],
         test: "unit::failover::tests::a_candidate_gets_time_to_lead",
     },
     Mutation {
         what: "failover: another node gets no time to lead after it was granted an epoch",
-        edits: &[("protocol/failover.rs", "self.stay_quiet(now_ms, 0);", "")],
+        edits: &[("protocol/failover.rs", "self.postpone_timeout(now_ms, 0);", "")],
         test: "unit::failover::tests::another_grantee_gets_time_to_lead",
     },
     Mutation {
@@ -63,8 +67,8 @@ pub(super) const FAILOVER: &[Mutation] = &[
         what: "failover: a leader that no quorum answers does not step down",
         edits: &[(
             "protocol/failover.rs",
-            "if now_ms >= self.quorum_until_ms(node) => {",
-            "if now_ms >= self.quorum_until_ms(node) && false => {",
+            "if now_ms >= self.step_down_at_ms(node) => {",
+            "if now_ms >= self.step_down_at_ms(node) && false => {",
         )],
         test: "unit::failover::tests::a_leader_without_a_quorum_steps_down",
     },

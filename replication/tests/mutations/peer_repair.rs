@@ -25,7 +25,7 @@ pub(super) const PEER_REPAIR: &[Mutation] = &[
         what: "repair: no peer is asked for the damaged range",
         edits: &[(
             "protocol/anti_entropy/repair.rs",
-            "self.tasks.push_back(RepairTask::LookForDamage);",
+            "self.tasks.push_back(RepairTask::FindDamage);",
             "",
         )],
         test: CLUSTERS,

@@ -29,7 +29,7 @@ pub(super) const QUORUMS: &[Mutation] = &[
     Mutation {
         what: "a replica with lost records counts",
         edits: &[(
-            "protocol/node.rs",
+            "protocol/peer.rs",
             "self.suspicion.is_none() && summary.missing.is_none()",
             "self.suspicion.is_none()",
         )],
@@ -95,7 +95,7 @@ pub(super) const QUORUMS: &[Mutation] = &[
     Mutation {
         what: "a directory that may be an older copy counts",
         edits: &[(
-            "protocol/node.rs",
+            "protocol/peer.rs",
             "self.suspicion.is_none() && summary.missing.is_none()",
             "summary.missing.is_none()",
         )],
