@@ -1,8 +1,11 @@
-//! The bytes of texts, records and lists in messages between nodes, and in tables that nodes save.
+//! Binary encodings of strings, byte arrays and lists, for network messages and for the tables that
+//! nodes persist.
 //!
-//! The engine's `layout!` declares the types, and has the bytes of numbers. Lists begin with their
-//! length (4 bytes). Input is not trusted: a count is compared with the available bytes before
-//! memory is allocated.
+//! Each type here is a marker that implements [`Layout`]: `put` encodes, and `take` decodes. A
+//! field in the engine's macro `layout!` selects its encoding with `as`, for example
+//! `String as Text<64>`. The engine defines the encoding of numbers. Lists begin with their length
+//! (4 bytes). Input is not trusted: a count is compared with the available bytes before memory is
+//! allocated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
@@ -13,7 +16,8 @@ use cairnlog_engine::format::layout::Same;
 pub(crate) use cairnlog_engine::format::layout::{Decoder, Layout, Sink, encode, put};
 pub(crate) use cairnlog_engine::layout;
 
-/// A text with its length. A text of more than `MAX` bytes is cut.
+/// A length-prefixed string. A string of more than `MAX` bytes is truncated at a character
+/// boundary.
 #[derive(Debug)]
 pub(crate) struct Text<const MAX: usize>;
 
@@ -124,8 +128,8 @@ impl Layout<Vec<u8>> for CheckedRest {
     }
 }
 
-/// At most `MAX` items, each in the layout `C`. The keys of sets and maps ascend. Encoding more
-/// items gives a frame that the receiver refuses.
+/// At most `MAX` items, each in the layout `C`. The keys of sets and maps must be strictly
+/// ascending. Encoding more items gives a frame that the receiver refuses.
 #[derive(Debug)]
 pub(crate) struct UpTo<const MAX: usize, C = Same>(PhantomData<C>);
 
@@ -142,8 +146,9 @@ pub(crate) fn take_count(
     bytes_each: usize,
 ) -> Result<usize, Malformed> {
     let count = usize::try_from(from.take::<u32>()?).unwrap_or(usize::MAX);
-    let is_possible = count <= max && count <= from.left() / bytes_each.max(1);
-    if is_possible { Ok(count) } else { Err(Malformed::Field) }
+    // `max(1)` avoids a division by zero for items that can be empty.
+    let is_valid = count <= max && count <= from.left() / bytes_each.max(1);
+    if is_valid { Ok(count) } else { Err(Malformed::Field) }
 }
 
 fn put_all<'a, T: 'a, C: Layout<T>>(

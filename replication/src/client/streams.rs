@@ -25,7 +25,7 @@ use crate::wire::prefix::{Located, PrefixRequest, Scan, Scanned};
 use crate::wire::request::{RECORDS_MAX, Request, Response, Sequence};
 use crate::wire::request_codec::encode_request;
 use crate::wire::streams::{Committed, LISTED_MAX, StreamPart, StreamRequest};
-use crate::wire::timed::{TimedAppended, request_time};
+use crate::wire::timed::{TimedAppended, convert_to_timed};
 use crate::{Epoch, LsnRange};
 
 /// An append to streams uses one sequence number of its producer, however many records it has.
@@ -196,7 +196,7 @@ impl Client {
     ) -> Result<AppendedToStreams, ClientError> {
         let encode = |sequence| {
             let mut frame = encode_appends(ack, sequence, appends)?;
-            request_time(&mut frame);
+            convert_to_timed(&mut frame);
             Ok(frame)
         };
         let result = send_to_leader(&self.cluster, attempt, encode, decode_timed_appended).await;

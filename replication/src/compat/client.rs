@@ -1,4 +1,8 @@
 //! Deprecated names of the module `client`.
+//!
+//! Each type wraps, or converts to, the type of the same name at the crate root, which has the
+//! documentation. The macro `old_struct!` in the parent module generates the conversions; its
+//! `rest` clause supplies the fields that only the new type has.
 
 use std::path::PathBuf;
 use std::time::Duration;

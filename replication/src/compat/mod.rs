@@ -1,8 +1,8 @@
 //! Deprecated names in the modules `client`, `server` and `status`.
 //!
-//! Each type here has a successor of the same name at the crate root, which may gain fields and
-//! variants. These types keep their shape, convert to and from their successors, and do nothing
-//! else.
+//! They exist only so that programs written for version 0.1.0 still compile. Each type here has a
+//! successor of the same name at the crate root, which may gain fields and variants. These types
+//! keep their shape, convert to and from their successors, and do nothing else.
 #![allow(deprecated, reason = "they use each other")]
 
 /// Defines a struct with public fields, and the conversions to and from the struct at the crate

@@ -1,4 +1,9 @@
 //! Deprecated names of the module `status`.
+//!
+//! Each type converts to and from the type of the same name at the crate root, which has the
+//! documentation. The macro `old_struct!` in the parent module generates the conversions. Its
+//! `lists` clause declares vectors whose items are converted, and `rest` supplies the fields that
+//! only the new type has.
 
 use serde_json::Value;
 

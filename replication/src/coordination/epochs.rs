@@ -1,4 +1,8 @@
 //! Acquires epochs from the register, and marks them as active. `protocol::failover` decides when.
+//!
+//! An *epoch* is like a Raft term. The *register* is a linearizable value that records the newest
+//! epoch and its leader. A *promise* is a node's persisted vote for an epoch. A *lineage* is one
+//! history of the log; a cluster that is restored or forced to continue starts a new one.
 
 use cairnlog_engine::answers::Epoch;
 use cairnlog_engine::replica::{LeaderId, Promise};
@@ -15,24 +19,25 @@ use crate::protocol::members::Members;
 pub(crate) async fn acquire(
     store: &dyn ConfigStore,
     lineage_id: u128,
-    claim: &EpochRequest,
+    request: &EpochRequest,
     leader: LeaderId,
     promised: Promise,
 ) -> Result<EpochGrant, StoreError> {
-    let held = store.read().await?;
-    check_lineage(&held.register, lineage_id)?;
-    if !claim.insists && claim.members.len() == 2 {
-        // With two nodes, one vote is enough. Only the register can stop a node that lacks records,
-        // or nodes that use different registers.
-        check_knows(&held.register, claim.above, promised)?;
+    let current = store.read().await?;
+    check_lineage(&current.register, lineage_id)?;
+    if !request.insists && request.members.len() == 2 {
+        // With two nodes, one vote is enough. So only the register can keep a node with missing
+        // records from leading, and the register must not be stale or a different one than the
+        // other node uses.
+        check_register_is_current(&current.register, request.above, promised)?;
     }
 
-    let register = match held.register.claimed(lineage_id, leader, claim) {
+    let register = match current.register.claimed(lineage_id, leader, request) {
         Ok(register) => register,
-        // The register decides the request without a change.
+        // The result is known without changing the register.
         Err(grant) => return Ok(grant),
     };
-    let is_set = match store.compare_and_set(held.version, register.clone()).await? {
+    let is_set = match store.compare_and_set(current.version, register.clone()).await? {
         Outcome::Set => true,
         // The change may have been made by an earlier attempt whose response was lost.
         Outcome::Changed => store.read().await?.register == register,
@@ -51,16 +56,16 @@ pub(crate) async fn activate(
     epoch: Epoch,
     leader: LeaderId,
 ) -> Result<ActivationResult, StoreError> {
-    let held = store.read().await?;
-    check_lineage(&held.register, lineage_id)?;
-    if held.register.epoch != epoch || held.register.leader != leader {
+    let current = store.read().await?;
+    check_lineage(&current.register, lineage_id)?;
+    if current.register.epoch != epoch || current.register.leader != leader {
         return Ok(ActivationResult::Passed);
     }
 
     // Write even if the epoch is active already. That invalidates an abandoned change which may
     // still be in flight.
-    let activated = held.register.activated();
-    Ok(match store.compare_and_set(held.version, activated.clone()).await? {
+    let activated = current.register.activated();
+    Ok(match store.compare_and_set(current.version, activated.clone()).await? {
         Outcome::Set => ActivationResult::Noted,
         // The change may have been made by an earlier attempt.
         Outcome::Changed if store.read().await?.register == activated => ActivationResult::Noted,
@@ -68,8 +73,8 @@ pub(crate) async fn activate(
     })
 }
 
-/// Checks that the register responds, belongs to this log, can be changed, and knows the promise of
-/// this node. Returns its newest set of members.
+/// Checks that the register responds, belongs to this log, can be changed, and is not older than
+/// this node's promise. Returns its newest set of members.
 ///
 /// # Errors
 /// [`StoreError`] with the reason.
@@ -78,15 +83,15 @@ pub(crate) async fn check_register(
     lineage_id: u128,
     promised: Promise,
 ) -> Result<Members, StoreError> {
-    let held = store.check().await?;
-    check_lineage(&held.register, lineage_id)?;
-    check_knows(&held.register, promised.epoch, promised)?;
-    Ok(held.register.sets.members)
+    let current = store.check().await?;
+    check_lineage(&current.register, lineage_id)?;
+    check_register_is_current(&current.register, promised.epoch, promised)?;
+    Ok(current.register.sets.members)
 }
 
-/// Checks that the register granted the newest epoch this node knows of, and granted the promised
-/// epoch to the node that has the promise.
-fn check_knows(
+/// Checks that the register has reached `newest_epoch`. If the register is at the promised epoch,
+/// it must also name the leader that this node voted for.
+fn check_register_is_current(
     register: &Register,
     newest_epoch: Epoch,
     promised: Promise,
@@ -103,6 +108,7 @@ fn check_knows(
 }
 
 fn check_lineage(register: &Register, lineage_id: u128) -> Result<(), StoreError> {
+    // A register with lineage 0 is still unused.
     if register.lineage_id == 0 || register.lineage_id == lineage_id {
         return Ok(());
     }

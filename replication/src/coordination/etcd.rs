@@ -1,13 +1,15 @@
-//! The register in a key of an existing etcd.
+//! Stores the register in a key of an existing etcd cluster. The *register* is the linearizable
+//! value that records the newest epoch (Raft's term), its leader, and the members.
 //!
 //! Uses etcd's JSON gateway (`/v3/kv/range` and `/v3/kv/txn`, etcd 3.4 and later). The value is
 //! [`Register::to_json`], and the version is the key's `mod_revision`, or 0 if there is no key.
 //!
-//! Leases and watches of etcd are not used: the promises on the replicas' disks already fence old
-//! leaders, and the nodes detect the loss of a leader themselves.
+//! Leases and watches of etcd are not used: the votes that replicas have persisted already fence
+//! old leaders, and the nodes detect the loss of a leader themselves.
 //!
-//! If etcd has authentication on, [`EtcdStore::with_user`] sets the user. The gateway gives no
-//! permissions to certificates, and refuses those with a CommonName then.
+//! If authentication is enabled in etcd, [`EtcdStore::with_user`] sets the user. The gateway does
+//! not authenticate users by certificate, and in that mode rejects client certificates with a
+//! CommonName.
 //!
 //! Invariants
 //!  ETCD-1. Reads are linearizable, and only one of two changes to the same version succeeds.
@@ -20,7 +22,7 @@
 //!      Test: `a_dead_address_causes_a_short_delay`.
 //!  ETCD-5. Renewed certificates are used from the next request on.
 //!      Test: `etcd_and_nodes_show_certificates`.
-//!  ETCD-6. A request that etcd refuses because the user's token has ended is retried with a new
+//!  ETCD-6. A request that etcd refuses because the user's token has expired is retried with a new
 //!      token. Test: `a_user_has_a_password`.
 //!
 //! Bounds: [`ENDPOINTS_MAX`] endpoints, one connection for each request, [`REQUEST_MAX`] for a
@@ -54,28 +56,28 @@ use tokio_rustls::TlsConnector;
 use super::register::{Answer, ConfigStore, Outcome, Register, StoreError, Versioned};
 use crate::transport::{Names, Security, TransportError};
 
-/// More than the members of any etcd.
+/// Maximum number of URLs: more than any etcd cluster has members.
 const ENDPOINTS_MAX: usize = 16;
 /// The port if the URL has none.
 const DEFAULT_PORT: u16 = 2379;
-/// Delay before the next endpoint or address is tried too.
+/// Delay before the next endpoint or address is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(100);
 /// Time limit of a request to one endpoint. Less than the 2 s that nodes wait for the register, so
 /// that the error usually names the endpoint.
 const REQUEST_MAX: Duration = Duration::from_millis(1500);
-/// A version that no key has.
+/// A version that no key ever reaches, so a comparison with it always fails.
 const VERSION_NEVER: u64 = u64::MAX >> 1;
 /// Maximum size of a response: ten times the largest register.
 const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// Maximum length of an endpoint's error message in our error.
 const ERROR_BYTES_MAX: usize = 200;
 
-/// An invalid configuration of the etcd.
+/// An invalid etcd configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct EtcdError(String);
 
-/// The register in a key of an etcd.
+/// A [`ConfigStore`] that keeps the register in an etcd key.
 pub struct EtcdStore {
     endpoints: Vec<Arc<Endpoint>>,
     /// In base64, as the gateway expects.
@@ -136,8 +138,8 @@ impl EtcdStore {
     }
 
     /// Sends requests as this user of etcd, which needs read and write access to the key. The file
-    /// contains the password, and is read again when etcd asks for it. Does no harm while
-    /// authentication is off.
+    /// contains the password, and is read again whenever a new token is needed. This also works
+    /// while authentication is disabled.
     ///
     /// # Errors
     /// The name is empty, or the file cannot be read or is empty.
@@ -226,8 +228,9 @@ impl ConfigStore for EtcdStore {
         Box::pin(async {
             // Read first, because that finds an endpoint that responds.
             let held = self.read().await?;
-            // A full etcd serves reads and refuses transactions with a write, even if their
-            // condition is false.
+            // Probe with a write that never applies. An etcd that is out of space still serves
+            // reads, but refuses any transaction that contains a write, even if its condition is
+            // false.
             self.compare_and_set(VERSION_NEVER, Register::default()).await?;
             Ok(held)
         })
@@ -270,7 +273,7 @@ struct Authenticated {
     token: String,
 }
 
-/// The user as which requests are sent.
+/// The etcd user that requests are authenticated as.
 struct User {
     name: String,
     password_file: PathBuf,
@@ -307,7 +310,8 @@ impl Certificates {
         Ok(Certificates { folder: folder.to_owned(), last })
     }
 
-    /// Reads the certificates again. Keeps the last ones if the new ones are invalid.
+    /// Reloads the certificates and returns a connector that uses them. Falls back to the last
+    /// valid certificates if the files are invalid.
     async fn connector(&self) -> TlsConnector {
         let folder = self.folder.clone();
         let read = tokio::task::spawn_blocking(move || Certificates::read(&folder)).await;
@@ -373,7 +377,7 @@ impl Endpoint {
     {
         let failed =
             |reason: &dyn fmt::Display| StoreError(format!("{}: {reason}", self.authority));
-        let exchange = self.exchange_as(user, path, payload);
+        let exchange = self.send_as_user(user, path, payload);
         let body = match tokio::time::timeout(REQUEST_MAX, exchange).await {
             Ok(Ok(body)) => body,
             Ok(Err(error)) => return Err(failed(&error)),
@@ -383,7 +387,7 @@ impl Endpoint {
     }
 
     /// Sends a request as this user, if there is one.
-    async fn exchange_as(
+    async fn send_as_user(
         &self,
         user: Option<&User>,
         path: &str,
@@ -435,11 +439,10 @@ impl Endpoint {
         let addresses = self.names.find(&self.authority, REQUEST_MAX).await?;
         let stream = connect(addresses).await?;
         match &self.tls {
-            None => exchange_over(stream, request).await,
+            None => send_over(stream, request).await,
             Some(tls) => {
                 let connector = tls.certificates.connector().await;
-                exchange_over(connector.connect(tls.server_name.clone(), stream).await?, request)
-                    .await
+                send_over(connector.connect(tls.server_name.clone(), stream).await?, request).await
             }
         }
     }
@@ -502,10 +505,7 @@ async fn connect(addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
 }
 
 /// Sends one request. The connection ends with the response.
-async fn exchange_over<S>(
-    stream: S,
-    request: Request<Full<Bytes>>,
-) -> Result<HttpResponse, BoxError>
+async fn send_over<S>(stream: S, request: Request<Full<Bytes>>) -> Result<HttpResponse, BoxError>
 where
     S: AsyncRead + AsyncWrite + Unpin,
 {

@@ -1,6 +1,8 @@
-//! A register in memory, for tests and for several nodes in one process.
+//! A register in memory, for tests and for several nodes in one process. The *register* is the
+//! linearizable value that records the newest epoch (Raft's term), its leader, and the members.
 //!
-//! The register is lost with the process. Records are not, because promises are on disk.
+//! The register is lost with the process. That loses no records, because each node persists its
+//! votes.
 
 use parking_lot::Mutex;
 

@@ -1,12 +1,13 @@
-//! The register that grants epochs to nodes that campaign by themselves.
+//! The *register*: a linearizable value that grants epochs (Raft's terms) to candidates, for
+//! automatic failover.
 //!
-//! [`ConfigStore`] stores one versioned [`Register`]. With `manual` coordination there is none, and
-//! only the promises of the replicas count.
+//! [`ConfigStore`] stores one versioned [`Register`]. With `manual` coordination there is no
+//! register, and elections rely only on *promises*, the votes that replicas persist.
 //!
-//! The register grants each epoch to one node. So nodes whose election timeouts end at the same
-//! time do not compete. The promises, not the register, keep records safe: even if a register
-//! granted an epoch twice, no record would be lost. Exception: with two data nodes, either may
-//! continue alone, and only the register knows which one did. Such a register must never be
+//! The register grants each epoch to one node. So nodes whose election timeouts expire at the same
+//! time do not split the vote. The promises, not the register, keep records safe: even if a
+//! register granted an epoch twice, no record would be lost. Exception: with two data nodes, either
+//! may continue alone, and only the register knows which one did. Such a register must never be
 //! restored from an older copy.
 
 mod epochs;

@@ -1,4 +1,5 @@
-//! The interface of stores that hold the register. `protocol::register` defines the content, and
+//! The interface of stores that hold the *register*: the linearizable value that records the newest
+//! epoch (Raft's term), its leader, and the members. `protocol::register` defines the content, and
 //! `json` its stored form.
 
 mod json;
@@ -36,7 +37,7 @@ pub enum Outcome {
 #[error("cannot use the register: {0}")]
 pub struct StoreError(pub String);
 
-/// The future of a response.
+/// The future that the methods of a [`ConfigStore`] return.
 pub type Answer<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
 
 /// Stores the register for all nodes of a cluster.
@@ -58,7 +59,7 @@ pub trait ConfigStore: Debug + Send + Sync {
     fn compare_and_set(&self, version: u64, register: Register) -> Answer<'_, Outcome>;
 
     /// Reads the register and checks that it could be changed. Called periodically, even while no
-    /// change is needed. Without an implementation of its own, a store only reads.
+    /// change is needed. The default implementation only reads.
     ///
     /// # Errors
     /// [`StoreError`] if the register does not respond, or cannot be changed.
@@ -66,8 +67,8 @@ pub trait ConfigStore: Debug + Send + Sync {
         self.read()
     }
 
-    /// Whether this node leads the voters that keep the register. It then campaigns a little later
-    /// than others, so that one failure does not stop both.
+    /// Whether this node leads the Raft group that stores the register. It then campaigns for the
+    /// log a little later than others, so that one failure does not take out both leaders.
     fn is_kept_here(&self) -> bool {
         false
     }

@@ -1,5 +1,13 @@
 //! The events of a server: their names, levels, texts and fields.
 //!
+//! Terms in the descriptions:
+//! - An *epoch* is like a Raft term. The *register* is the store that grants epochs.
+//! - A *lineage* is one history of the log. A restore or a forced recovery starts a new one.
+//! - *Parity* is error-correction data for a sealed segment.
+//! - A *fork file* preserves records that were truncated from the log.
+//!
+//! The names in backticks at the end of a description are the event's fields.
+//!
 //! Names, levels and fields are an interface for operators and their scripts: a name never changes
 //! its meaning.
 //!
@@ -7,7 +15,8 @@
 //!  EVENT-KIND-1. Every kind has one name, and the discriminants of the kinds have no gap.
 //!      Test: `every_kind_is_there_once`.
 //!
-//! Units: the last word of a field, `_ms` or `_bytes`. LSNs, epochs and segments are numbers.
+//! Units: the suffix of a field's name gives its unit, `_ms` or `_bytes`. LSNs, epochs and segments
+//! are numbers.
 
 use std::fmt;
 
@@ -76,8 +85,8 @@ kinds! {
     /// The log is open. Recovery removed a torn tail, which was never acknowledged. `verdict`, and
     /// the fields of `Opened`.
     1 => OpenedTorn: Warn, "opened_torn", "the log is open; a torn tail was removed";
-    /// The log is open without records that were durable: they are damaged or lost. Recovery
-    /// removed them and everything after them, and kept every byte beside the log. `verdict`, and
+    /// The log is open, but records that were durable are corrupt or missing. Recovery truncated
+    /// the log at the first of them, and saved the removed bytes next to the log. `verdict`, and
     /// the fields of `Opened`.
     2 => OpenedDamaged: Error, "opened_damaged", "the log is open without its damaged records";
     /// Both addresses are bound. The log is open, or the node waits for it. `node`, `quic`, `http`.
@@ -152,9 +161,10 @@ kinds! {
     /// A node was refused: the log has streams, which its version does not support. `node`.
     67 => PeerTooOld: Error, "peer_too_old",
         "the log has streams, which the version of the peer does not know: upgrade it";
-    /// Two servers have the same number. The one whose directory counts stays connected, the other
-    /// one is refused. On the refused one: `address` of the other one, `refused_by`. On other
-    /// nodes: `node`, `address` of the refused one, and `connected`: the address of the other one.
+    /// Two servers have the same number. The server whose directory is a member stays connected,
+    /// and the other is refused. The refused server reports `address` (of the connected server) and
+    /// `refused_by`. Other nodes report `node`, `address` (of the refused server) and `connected`
+    /// (the address of the connected server).
     54 => NodeIdTaken: Error, "node_id_taken",
         "two servers have the same node_id: the second one is refused";
     /// A setting that should be the same on all nodes differs: with other limits, records that one
@@ -162,12 +172,12 @@ kinds! {
     /// and on that node.
     55 => SettingsDiffer: Warn, "settings_differ",
         "a setting should be the same on all nodes, but differs";
-    /// The clock of a node differs from that of most nodes by more than 10 s. Records are dated by
-    /// the clock of most nodes. `node`, and `ahead_ms` or `behind_ms`.
+    /// The clock of a node differs from that of most nodes by more than 10 s. Timestamps of records
+    /// follow the clock of the majority. `node`, and `ahead_ms` or `behind_ms`.
     56 => ClockDiffers: Warn, "clock_differs",
         "the clock of a node differs from that of most nodes: check its time service";
-    /// The newest record is dated ahead of now, because a clock was wrong. New records get the same
-    /// date until then. `ahead_ms`.
+    /// The timestamp of the newest record is in the future, because a clock was wrong. New records
+    /// get the same timestamp until the clock catches up. `ahead_ms`.
     57 => DatesAhead: Warn, "dates_ahead",
         "the newest record is dated ahead of now: new records get the same date until then";
     /// The other nodes continued without this directory, in another lineage. The server renamed it.
@@ -175,7 +185,7 @@ kinds! {
     28 => SetAside: Warn, "set_aside",
         "the other nodes continued without this directory: it was renamed";
     /// Operators continued this log in another lineage, so this node no longer leads, votes or
-    /// acknowledges. `reason`: also the ways out.
+    /// acknowledges. `reason`, which also lists the ways to recover.
     58 => LineageStopped: Error, "lineage_stopped",
         "another cluster continues this log: this node has stopped";
     /// The lineage of this node may continue, because an operator gave up the other one.
@@ -208,7 +218,8 @@ kinds! {
     61 => BackupFails: Error, "backup_fails", "the log cannot be backed up";
     /// The backup can be written again.
     62 => BackupWorks: Info, "backup_works", "the log is backed up again";
-    /// A segment is damaged beyond its parity. The node asks its peers for it. `segment`.
+    /// A segment has more corruption than its parity can repair. The node asks its peers for it.
+    /// `segment`.
     34 => SegmentDamaged: Error, "segment_damaged", "a segment is damaged beyond its parity";
     /// A segment was repaired with data from a peer. `segment`.
     35 => SegmentMended: Info, "segment_mended", "a segment was repaired from a peer";
@@ -238,11 +249,11 @@ kinds! {
     /// certificates. `reason`.
     45 => CertificatesUnusable: Error, "certificates_unusable",
         "the new certificates are not valid: the old ones stay in use";
-    /// A certificate ends within 30 days. Repeated once a day. `certificate`: `own`, `authority`,
-    /// or `node-N` for a connected node; `days`.
+    /// A certificate expires within 30 days. Repeated once a day. `certificate`: `own`,
+    /// `authority`, or `node-N` for a connected node; `days`.
     63 => CertificateEnds: Warn, "certificate_ends", "a certificate ends soon: replace its files";
-    /// A certificate has ended, or is not valid yet. Unless it is the authority's, new connections
-    /// with it fail. Repeated once a day. `certificate`, `reason`.
+    /// A certificate has expired, or is not valid yet. Unless it is the authority's, new
+    /// connections with it fail. Repeated once a day. `certificate`, `reason`.
     64 => CertificateInvalid: Error, "certificate_invalid",
         "a certificate is not valid today: replace its files";
     /// The server was asked to stop. It finishes the requests in flight, and syncs the log.
@@ -252,7 +263,8 @@ kinds! {
     /// The server cannot continue, for example after a failed write, which poisons the log.
     /// `reason`.
     46 => Failed: Error, "failed", "the server cannot continue";
-    /// A log of this server has failed, or cannot be opened. The other logs go on. `log`, `reason`.
+    /// A log of this server has failed, or cannot be opened. The other logs keep running. `log`,
+    /// `reason`.
     69 => LogClosed: Error, "log_closed", "one log is closed, the others go on";
     /// A client connected. `address`.
     47 => ClientConnected: Debug, "client_connected", "a client connected";
@@ -311,13 +323,13 @@ impl EventKind {
 pub enum Value {
     /// A number.
     Number(u64),
-    /// A text. It may come from another machine and contain any character.
+    /// A string. It may come from another machine and contain any character.
     Text(String),
 }
 
 impl fmt::Display for Value {
-    /// Always one line. A text with characters other than letters, digits and `._:/-,[]` is quoted
-    /// and escaped.
+    /// Always one line. A string with characters other than letters, digits and `._:/-,[]` is
+    /// quoted and escaped.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "._:/-,[]".contains(c);
         match self {
@@ -353,7 +365,7 @@ impl Event {
         self
     }
 
-    /// Adds a text.
+    /// Adds a string field.
     #[must_use]
     pub fn text(mut self, name: &'static str, value: impl Into<String>) -> Event {
         self.fields.push((name, Value::Text(value.into())));

@@ -48,7 +48,7 @@ impl QueueState {
         self.entries.pop_front().or_else(|| self.take_lost())
     }
 
-    /// The event that stands for lost ones, if there are any.
+    /// Returns an `events_lost` event if any events were dropped, and resets their count.
     fn take_lost(&mut self) -> Option<Entry> {
         if self.lost == 0 {
             return None;
@@ -84,6 +84,7 @@ pub fn queue(events_max: usize, least_severe: Level) -> (EventSender, EventRecei
     let queue = Arc::new(Queue {
         state: Mutex::default(),
         changed: Condvar::new(),
+        // After a loss, the next event needs two entries: `events_lost` and itself.
         events_max: events_max.max(2),
         least_severe,
     });
@@ -97,7 +98,7 @@ pub struct EventSender {
     shared: Arc<SharedSender>,
 }
 
-/// What all clones of a sender share: the last one closes the queue.
+/// Shared by all clones of a sender, so that dropping the last clone closes the queue.
 #[derive(Debug)]
 struct SharedSender {
     queue: Arc<Queue>,
@@ -114,6 +115,7 @@ impl EventSender {
     /// severe than the queue's level. Never waits.
     pub fn send(&self, event: Event) {
         let queue = &self.shared.queue;
+        // Levels are ordered from most to least severe.
         if event.kind.level() > queue.least_severe {
             return;
         }
@@ -176,7 +178,7 @@ impl EventReceiver {
 pub struct EventSink {
     counts: [AtomicU64; KINDS],
     sender: Option<EventSender>,
-    /// The log that each event names. `None` for log 1.
+    /// The log number to add to each event, on a server with several logs. `None` for log 1.
     log: Option<u32>,
 }
 
@@ -187,7 +189,7 @@ impl EventSink {
         EventSink { counts: std::array::from_fn(|_| AtomicU64::new(0)), sender, log: None }
     }
 
-    /// Creates a sink for the events of a log besides log 1.
+    /// Creates a sink for the events of a log other than log 1.
     pub(crate) fn of_log(sender: Option<EventSender>, log: u32) -> EventSink {
         EventSink { log: Some(log), ..EventSink::new(sender) }
     }

@@ -1,6 +1,8 @@
-//! What a node reports about itself, with names and units.
+//! The status that a node reports about itself. This file only defines the types and their JSON.
 //!
-//! The JSON fields are a public interface: operators build on them. Measures nothing.
+//! The JSON fields are a public interface: operators depend on them. An *epoch* is like a Raft
+//! term, and a *witness* is a node that votes but stores no records. A server can host several
+//! logs, numbered from 1.
 
 use cairnlog_engine::answers::Archive;
 use cairnlog_engine::streams::{LogEntry, StreamsSummary};
@@ -28,7 +30,7 @@ pub struct MismatchStatus {
 }
 
 /// What would be lost if the leader failed now. Only records that were acknowledged at
-/// [`Ack::Local`](crate::Ack::Local) or [`Ack::Buffered`](crate::Ack::Buffered) can be.
+/// [`Ack::Local`](crate::Ack::Local) or [`Ack::Buffered`](crate::Ack::Buffered) can be lost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AtRisk {
@@ -57,7 +59,7 @@ pub struct BackupStatus {
     pub error: Option<String>,
 }
 
-/// A log besides log 1.
+/// A log other than log 1.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LogStatus {
@@ -83,14 +85,14 @@ pub struct Status {
     pub leader: Option<u64>,
     /// The leader's address for clients, if this node knows it.
     pub leader_address: Option<String>,
-    /// The greatest epoch that this node has promised.
+    /// The highest epoch in which this node has voted or accepted a leader.
     pub epoch: u64,
     /// The voting members, as far as this node knows.
     pub members: Vec<u64>,
     /// On a leader with automatic failover: how long appends would wait if it failed now, in
     /// milliseconds. `None` also if too few nodes would be left.
     pub failover_ms: Option<u64>,
-    /// The id of the log. It changes if the log is emptied and begun again.
+    /// The id of the log. It changes if the log is wiped and created again.
     pub log_id: Option<u128>,
     /// The LSN of the oldest record kept.
     pub first_lsn: u64,
@@ -109,7 +111,7 @@ pub struct Status {
     pub refuses_because: Option<String>,
     /// Whether the cluster is still being created.
     pub is_forming: bool,
-    /// Whether this process works, whatever the other nodes do.
+    /// Liveness: whether this process is healthy, regardless of the other nodes.
     pub is_live: bool,
     /// Whether the node does what its role promises: a leader commits, a follower receives
     /// heartbeats from its leader.
@@ -117,10 +119,10 @@ pub struct Status {
     /// Why the node is not ready.
     pub not_ready_because: Option<String>,
     /// How far the clock of this node is ahead of that of most nodes, in milliseconds; negative if
-    /// it is behind. Records are dated by the clock of most nodes.
+    /// it is behind. Timestamps of records follow the clock of the majority.
     pub clock_ahead_ms: i64,
-    /// How far the newest record is dated ahead of now, in milliseconds. New records get the same
-    /// date until then.
+    /// How far the timestamp of the newest record is in the future, in milliseconds. New records
+    /// get the same timestamp until the clock catches up.
     pub dates_ahead_ms: u64,
     /// Bytes of the log's segments.
     pub log_bytes: u64,
@@ -166,7 +168,8 @@ impl Status {
             return None;
         }
         let records = self.end_lsn.saturating_sub(self.commit_lsn);
-        // The commit quorum is the leader and its fastest followers. The slowest of those counts.
+        // The commit quorum is the leader and its fastest followers. The slowest of those followers
+        // determines the risk. `+ 1` and `- 1` account for the leader.
         let followers_needed = commit_quorum(self.followers.len() + 1) - 1;
         if records == 0 || followers_needed == 0 {
             return Some(AtRisk::default());

@@ -1,13 +1,14 @@
-//! Makes certificates for development, and for users without a certificate authority of their own.
+//! Generates a certificate authority (CA) and certificates, for development and for users without a
+//! CA of their own.
 //!
 //! Invariants
-//!  DEV-CERTIFICATES-1. A folder `ca` is always complete. Neither it nor certificates made with it
-//!      are overwritten. Test: `an_authority_is_not_replaced`.
-//!  DEV-CERTIFICATES-2. Only the owner can read a key, at any time. Test: `keys_are_private`.
+//!  DEV-CERTIFICATES-1. If the folder `ca` exists, it is complete. The CA and the certificates that
+//!  it has issued are never overwritten. Test: `an_authority_is_not_replaced`. DEV-CERTIFICATES-2.
+//!  Only the owner can read a key, at any time. Test: `keys_are_private`.
 //!
 //! Bounds: certificates are valid for ten years; at most [`NODES_MAX`] nodes.
 //!
-//! Crash: every file is complete or absent. The authority's folder gets its name last, so an
+//! Crash: every file is complete or absent. The CA's folder is renamed to `ca` last, so an
 //! interrupted run can be retried.
 
 use std::fs::{self, File, OpenOptions};
@@ -28,7 +29,7 @@ use crate::protocol::node_id::NodeId;
 const NODES_MAX: u64 = 1024;
 /// Ten years.
 const VALIDITY: Duration = Duration::from_secs(3652 * 24 * 3600);
-/// Certificates start to be valid this long ago, because the clocks of machines differ.
+/// Certificates are backdated by this much, because the clocks of machines differ.
 const BACKDATED: Duration = Duration::from_secs(3600);
 /// Hosts in the certificate of each node.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -87,8 +88,8 @@ impl Authority {
         self.write_node_for(folder, node, &[])
     }
 
-    /// Like [`Authority::write_node`]. Clients of HTTP reach the node under these names and
-    /// addresses too.
+    /// Like [`Authority::write_node`]. The certificate is also valid for `hosts`, the names and
+    /// addresses under which HTTP clients reach the node.
     fn write_node_for(
         &self,
         folder: &Path,
@@ -126,7 +127,8 @@ impl Authority {
         self.write(folder, Some(certificate.pem()), &key)
     }
 
-    /// Writes the files of a folder. That of the authority itself has no `cert.pem`.
+    /// Writes `ca.pem`, `cert.pem` and `key.pem`. `certificate` is `None` for the CA's own folder,
+    /// which has no `cert.pem`.
     fn write(
         &self,
         folder: &Path,
@@ -144,8 +146,8 @@ impl Authority {
 
 /// Makes an authority, and certificates for nodes 1 to `nodes` and for clients. It writes the
 /// folders `node-1` to `node-N` and `client`, each with `ca.pem`, `cert.pem` and `key.pem`, and
-/// `ca` with the authority's `ca.pem` and `key.pem`. If there is an authority, only missing
-/// certificates are made. Returns the nodes that got one.
+/// `ca` with the authority's `ca.pem` and `key.pem`. If the authority already exists, only missing
+/// certificates are issued. Returns the nodes that got a new certificate.
 ///
 /// # Errors
 /// No certificate is missing, there are too many nodes, or a file cannot be written.
@@ -156,11 +158,11 @@ pub fn make_development_certificates(
     make_development_certificates_for(out, nodes, &[])
 }
 
-/// Like [`make_development_certificates`]. Clients of HTTP reach the nodes under these names and
-/// addresses, and as `localhost`.
+/// Like [`make_development_certificates`]. The node certificates are valid for `localhost` and for
+/// `hosts`, the names and addresses under which HTTP clients reach the nodes.
 ///
-/// The folder `ca` keeps the hosts of each node. Without `hosts`, a node gets those of its last
-/// certificate.
+/// The folder `ca` records the hosts of each node. If `hosts` is empty, a node gets the hosts of
+/// its previous certificate.
 ///
 /// # Errors
 /// As for [`make_development_certificates`]; also if a host is not a valid name.
@@ -188,6 +190,7 @@ pub fn make_development_certificates_for(
 
     let authority =
         if has_authority { Authority::from_folder(&ca_folder)? } else { Authority::new()? };
+    // A new CA is written here, and renamed to `ca` once everything else is complete.
     let unfinished = out.join("ca.unfinished");
     for node in &missing {
         let folder = folder_of(*node);
@@ -212,7 +215,7 @@ pub fn make_development_certificates_for(
 /// The hosts that [`make_development_certificates_for`] last gave to a node, besides `localhost`.
 ///
 /// # Errors
-/// Their file cannot be read.
+/// The file that lists the hosts cannot be read.
 pub fn development_hosts(out: &Path, node: NodeId) -> Result<Vec<String>, TransportError> {
     let file = hosts_file(&out.join("ca"), node);
     match fs::read_to_string(&file) {
@@ -248,7 +251,7 @@ fn params(common_name: &str, names: Vec<String>) -> Result<CertificateParams, Tr
 fn write_file(file: &Path, text: &str, mode: u32) -> Result<(), TransportError> {
     let unfinished = file.with_extension("pem.unfinished");
     let write = || {
-        // A file of an interrupted run may have another mode.
+        // A file left by an interrupted run may have other permissions, so don't reuse it.
         if let Err(error) = fs::remove_file(&unfinished)
             && error.kind() != io::ErrorKind::NotFound
         {

@@ -1,5 +1,5 @@
-//! The connection of a client and a node, with lanes: bidirectional QUIC streams that carry frames
-//! of `wire::request`. The client opens lanes, the node accepts them.
+//! A connection between a client and a node. It consists of *lanes*: bidirectional QUIC streams
+//! that carry frames of `wire::request`. The client opens lanes, the node accepts them.
 //!
 //! Bounds: `Limits::lanes_max` lanes, and frames of at most `FRAME_BYTES_MAX`.
 
@@ -14,9 +14,9 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::error::TransportError;
 use super::frames::{FrameReader, Step, poll_once};
 use super::greeting;
-use super::writer::GIVEN_UP;
+use super::writer::ABANDONED;
 
-/// Frames that are sent together are joined up to this length.
+/// Frames that are sent together are concatenated into chunks of up to this many bytes.
 const JOINED_BYTES: usize = 8 << 10;
 
 /// Counts the connection of a client against the limits of the endpoint that accepted it.
@@ -29,8 +29,8 @@ pub(super) struct ClientPermits {
 /// Held by a connection and all its lanes. `None` on the side of the client.
 type Permit = Arc<Option<ClientPermits>>;
 
-/// The connection of a client and a node, for either side. It ends when it is closed, or when it
-/// and all its lanes are dropped.
+/// A connection between a client and a node, as seen from either side. It ends when it is closed,
+/// or when it and all its lanes are dropped.
 #[derive(Clone, Debug)]
 pub struct ClientConnection {
     connection: Connection,
@@ -54,7 +54,7 @@ impl ClientConnection {
         self.version
     }
 
-    /// The number of the log that the connection is for.
+    /// The number of the log that the connection is for. A server can host several logs.
     pub(crate) fn log(&self) -> u32 {
         greeting::log_of(&self.connection)
     }
@@ -72,13 +72,13 @@ impl ClientConnection {
         self.connection.rtt()
     }
 
-    /// Opens a lane as a client, and waits if there are too many. The node learns of it with the
-    /// first frame.
+    /// Opens a lane as a client, and waits if too many are open. The node sees the lane only when
+    /// the first frame arrives.
     ///
     /// # Errors
     /// [`TransportError::Closed`] if the connection has ended.
     pub async fn open(&self) -> Result<Lane, TransportError> {
-        self.lane(self.connection.open_bi().await)
+        self.new_lane(self.connection.open_bi().await)
     }
 
     /// Accepts the next lane, as a node.
@@ -86,10 +86,10 @@ impl ClientConnection {
     /// # Errors
     /// [`TransportError::Closed`] if the connection has ended.
     pub async fn accept(&self) -> Result<Lane, TransportError> {
-        self.lane(self.connection.accept_bi().await)
+        self.new_lane(self.connection.accept_bi().await)
     }
 
-    fn lane(
+    fn new_lane(
         &self,
         streams: Result<(SendStream, quinn::RecvStream), quinn::ConnectionError>,
     ) -> Result<Lane, TransportError> {
@@ -100,14 +100,14 @@ impl ClientConnection {
         Ok(Lane { sender, receiver })
     }
 
-    /// Sets the limits of received and of sent bytes in flight, for all lanes together. A node sets
-    /// them for a client.
+    /// Sets the limits of received and of sent bytes in flight, for all lanes together. A node
+    /// calls this to bound the memory that a client uses.
     pub fn set_windows(&self, bytes: u64) {
         self.connection.set_receive_window(VarInt::from_u64(bytes).unwrap_or(VarInt::MAX));
         self.connection.set_send_window(bytes);
     }
 
-    /// Number of packet-sized pieces received on all lanes.
+    /// The number of QUIC STREAM frames received on all lanes. It grows whenever data arrives.
     #[must_use]
     pub fn received_pieces(&self) -> u64 {
         self.connection.stats().frame_rx.stream
@@ -139,8 +139,8 @@ impl Lane {
     }
 }
 
-/// The sending half of a lane. Dropping it finishes the stream. If a frame was sent in part, the
-/// stream is reset instead, so that the other side does not take the part for a malformed frame.
+/// The sending half of a lane. Dropping it finishes the stream. If a frame was only partly sent,
+/// the stream is reset instead, so that the other side does not report a malformed frame.
 #[derive(Debug)]
 pub struct LaneSender {
     stream: SendStream,
@@ -161,12 +161,14 @@ impl LaneSender {
         self.write(&mut [frame.into()]).await
     }
 
-    /// Sends several frames, and locks the connection once for those that fit.
+    /// Sends several frames. The connection is locked only once for all frames that fit into the
+    /// send window.
     ///
     /// # Errors
     /// As for [`LaneSender::send`].
     pub async fn send_all(&mut self, frames: Vec<Vec<u8>>) -> Result<(), TransportError> {
-        // For each chunk, quinn searches all unacknowledged ones, so join short frames.
+        // quinn searches all unacknowledged chunks for each chunk that it sends. Concatenating
+        // short frames keeps the number of chunks low.
         let mut chunks: Vec<Vec<u8>> = Vec::new();
         for frame in frames {
             match chunks.last_mut() {
@@ -178,7 +180,7 @@ impl LaneSender {
         self.write(&mut chunks).await
     }
 
-    /// Sends a further part of a frame.
+    /// Sends the next part of a frame that is too large to be sent at once.
     ///
     /// # Errors
     /// As for [`LaneSender::send`].
@@ -203,7 +205,7 @@ impl LaneSender {
     /// Finishes the stream. Does not wait for the other side.
     ///
     /// # Errors
-    /// [`TransportError::Closed`] if it was finished before.
+    /// [`TransportError::Closed`] if the stream was already finished.
     pub async fn finish(&mut self) -> Result<(), TransportError> {
         self.stream.finish().map_err(|error| TransportError::Closed(error.to_string()))
     }
@@ -213,7 +215,7 @@ impl Drop for LaneSender {
     fn drop(&mut self) {
         if self.is_sending {
             // Fails only if the stream has already ended.
-            let _ = self.stream.reset(GIVEN_UP);
+            let _ = self.stream.reset(ABANDONED);
         }
     }
 }
@@ -265,18 +267,21 @@ impl LaneReceiver {
         }
     }
 
-    /// The next frame, if it arrived together with the last one.
+    /// The next frame, if it is already in this receiver's buffer. Does not read from the QUIC
+    /// stream.
     ///
     /// # Errors
     /// [`TransportError::Frame`] for a length over the limit.
     pub fn take_ready(&mut self) -> Result<Option<Vec<u8>>, TransportError> {
-        match self.frames.take_some()? {
+        match self.frames.assemble_buffered()? {
             Step::Frame(frame) => Ok(Some(frame.body)),
             Step::More | Step::End => Ok(None),
         }
     }
 
-    /// The next frame, if it has arrived completely and is short. Never waits.
+    /// The next frame, if it has arrived completely. Unlike [`LaneReceiver::take_ready`], this
+    /// polls the QUIC stream. It never waits, and may return `None` for a frame of more than 64
+    /// KiB.
     ///
     /// # Errors
     /// As for [`LaneReceiver::receive`].

@@ -1,14 +1,18 @@
 //! A QUIC socket that connects to nodes and accepts connections. `security` and `greeting` decide
 //! who is accepted.
 //!
+//! A *throw-away certificate* is a self-signed one that a server generates if none is configured;
+//! with it, the other side is not verified. The *greeting* is the first message on a connection,
+//! with the sender's node number and protocol version. A server can host several logs, numbered
+//! from 1: they share the socket, but each connection belongs to one log.
+//!
 //! Invariants
 //!  ENDPOINT-1. A slow or failed handshake delays no other: each runs in its own task.
-//!  ENDPOINT-2. At most `Limits::connections_max` clients are connected, and nodes can connect
-//!      besides them. Test: `too_many_connections_are_refused` in `tests/quic.rs`.
-//!  ENDPOINT-3. A throw-away certificate works on loopback addresses only.
-//!      Test: `throw_away_certificates_work_only_on_loopback` in `tests/quic.rs`.
-//!  ENDPOINT-4. Certificates can be renewed while the endpoint runs.
-//!      Test: `certificates_are_renewed` in `tests/quic.rs`.
+//!  ENDPOINT-2. At most `Limits::connections_max` clients are connected, and other nodes can still
+//!  connect at that limit. Test: `too_many_connections_are_refused` in `tests/quic.rs`. ENDPOINT-3.
+//!  A throw-away certificate works on loopback addresses only. Test:
+//!  `throw_away_certificates_work_only_on_loopback` in `tests/quic.rs`. ENDPOINT-4. Certificates
+//!  can be renewed while the endpoint runs. Test: `certificates_are_renewed` in `tests/quic.rs`.
 //!
 //! Bounds: `Limits::handshake_max` for a handshake with its greeting, on either side;
 //! [`ACCEPTED_MAX`] connections wait to be accepted.
@@ -44,15 +48,17 @@ use super::udp::{self, QuicSocket};
 use super::validity::CertificateStatus;
 use crate::protocol::node_id::NodeId;
 
-/// Connections besides those of clients: two for each other node while one replaces the other, and
-/// callers that are about to be refused.
+/// Connections allowed in addition to the limit for clients. Each peer needs two while a new
+/// connection replaces an old one, and a caller needs one until it is refused.
 const NODE_CONNECTIONS_MAX: usize = 64;
 /// Time for the other sides to notice that this endpoint closes.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
+/// Capacity of the queue of connections that wait for [`Endpoint::accept`].
 const ACCEPTED_MAX: usize = 64;
+/// The QUIC error code for a normal close.
 const CLOSED: VarInt = VarInt::from_u32(0);
-/// TLS requires a name. The node's number is compared after the handshake, and the name is not
-/// sent.
+/// A placeholder for the server name that rustls requires. It is neither sent nor verified: the
+/// node number in the certificate is checked after the handshake instead.
 const CALLED_NAME: &str = "node.cairnlog";
 
 /// An accepted connection.
@@ -85,11 +91,11 @@ struct Inner {
     /// The number of this node.
     own: OnceLock<NodeId>,
     accepted: Mutex<mpsc::Receiver<Accepted>>,
-    /// For handshakes and connections of all kinds.
+    /// Limits the total number of handshakes and connections.
     permits: Arc<Semaphore>,
-    /// For clients, so that some permits remain for nodes.
+    /// Limits the connections of clients, so that some of `permits` remain for nodes.
     clients: Arc<Semaphore>,
-    lets_in: AtomicBool,
+    is_accepting: AtomicBool,
     /// The task that accepts connections.
     acceptor: OnceLock<AbortHandle>,
 }
@@ -154,14 +160,12 @@ impl Endpoint {
         let accepts_connections = server.is_some();
         let mut config = EndpointConfig::default();
         if accepts_connections {
-            // Lets the other side of a connection from before a restart learn at once that it is
-            // over (RFC 9000, 10.3).
+            // Enables stateless resets (RFC 9000, 10.3): after this node restarts, peers learn at
+            // once that their old connections are dead.
             config.reset_key(Arc::new(security.reset_key()));
             config.cid_generator(|| Box::new(RandomIds));
         }
-        config
-            .max_udp_payload_size(PACKET_BYTES_MAX)
-            .expect("it is above the least that QUIC allows");
+        config.max_udp_payload_size(PACKET_BYTES_MAX).expect("the size is above QUIC's minimum");
 
         let socket = Arc::new(QuicSocket::new(socket).map_err(bind_error)?);
         let runtime = Arc::new(TokioRuntime);
@@ -180,7 +184,7 @@ impl Endpoint {
             accepted: Mutex::new(receiver),
             permits: semaphore(limits.connections_max.saturating_add(NODE_CONNECTIONS_MAX)),
             clients: semaphore(limits.connections_max),
-            lets_in: AtomicBool::new(true),
+            is_accepting: AtomicBool::new(true),
             acceptor: OnceLock::new(),
             quinn,
         });
@@ -191,8 +195,8 @@ impl Endpoint {
         Ok(Endpoint { inner, log: 1 })
     }
 
-    /// A handle to this socket for another log of these nodes. Raises the limit of connections for
-    /// those of that log.
+    /// A handle to this socket whose outgoing connections are for `log`. Also raises the connection
+    /// limit, because each log has its own connections between nodes.
     pub(crate) fn for_log(&self, log: u32) -> Endpoint {
         self.inner.permits.add_permits(NODE_CONNECTIONS_MAX);
         Endpoint { inner: Arc::clone(&self.inner), log }
@@ -208,7 +212,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// As for [`Security::from_folder`]; also if the certificate belongs to another node or is not
-    /// valid today. The current certificates then stay in use.
+    /// currently valid. The current certificates then stay in use.
     pub async fn renew(&self, folder: PathBuf) -> Result<bool, TransportError> {
         let certificate = folder.join(CERTIFICATE_FILE);
         let read = tokio::task::spawn_blocking(move || Security::from_folder(&folder)).await;
@@ -235,7 +239,8 @@ impl Endpoint {
         Ok(true)
     }
 
-    /// The settings for connections of this handle's log. Only those of log 1 are stored.
+    /// The settings for connections of this handle's log. The settings of log 1 are cached; those
+    /// of other logs are derived on each call.
     fn outgoing(&self) -> Result<OutgoingSettings, TransportError> {
         let of_first_log = self.inner.outgoing.lock().clone();
         if self.log == 1 {
@@ -244,19 +249,20 @@ impl Endpoint {
         outgoing_settings(&of_first_log.security, &self.inner.limits, self.log)
     }
 
-    /// When the certificates in use are valid. Empty for a throw-away certificate.
+    /// The validity periods of the certificates in use. Empty for a throw-away certificate.
     pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
         self.inner.outgoing.lock().security.certificates()
     }
 
     /// Sets whether new connections are accepted, which is the default. Otherwise every caller is
     /// refused at once, and can try another node.
-    pub fn let_in(&self, lets_in: bool) {
-        self.inner.lets_in.store(lets_in, Ordering::Relaxed);
+    pub fn let_in(&self, is_accepting: bool) {
+        self.inner.is_accepting.store(is_accepting, Ordering::Relaxed);
     }
 
-    /// Sets the node number that is sent with a throw-away certificate, so that a caller notices a
-    /// wrong node. Ignored with real certificates, which contain the number, and for a second call.
+    /// Sets the node number to send in greetings, so that a caller detects that it has reached the
+    /// wrong node. Has no effect if the number is already known, from the certificate or from an
+    /// earlier call.
     pub fn answer_as(&self, own: NodeId) {
         let _ = self.inner.own.set(own);
     }
@@ -301,7 +307,7 @@ impl Endpoint {
                 };
                 match result {
                     Ok(connection) => return Ok(connection),
-                    // A wrong node explains more than that the other addresses did not respond.
+                    // Keep `NotThatNode`: it is more useful than the errors of later addresses.
                     Err(_) if matches!(failure, TransportError::NotThatNode { .. }) => {}
                     Err(error) => failure = error,
                 }
@@ -316,7 +322,7 @@ impl Endpoint {
         own: NodeId,
         peer: NodeId,
     ) -> Result<PeerConnection, TransportError> {
-        within(self.inner.limits.handshake_max(), target, async {
+        with_handshake_timeout(self.inner.limits.handshake_max(), target, async {
             let connection = self.call(self.outgoing()?.peers, target).await?;
             greeting::call_peer(connection, self.inner.verification, own, peer).await
         })
@@ -330,7 +336,7 @@ impl Endpoint {
     /// [`TransportError::Connect`] if no node responds, or if it does not accept this client.
     pub async fn connect_server(&self, address: &str) -> Result<ClientConnection, TransportError> {
         let targets = self.resolve(address).await?;
-        // All addresses together get 1.4 times the time of one handshake.
+        // Divide 1.4 handshake timeouts among the addresses. `max(1)` avoids a division by zero.
         let count = u32::try_from(targets.len()).unwrap_or(u32::MAX).max(1);
         let handshake_max = self.inner.limits.handshake_max();
         let time_per_target = handshake_max.min(handshake_max * 7 / 5 / count);
@@ -340,20 +346,21 @@ impl Endpoint {
             let target = match target {
                 Ok(target) => target,
                 Err(error) => {
-                    // Prefer the error of an address that may be used.
+                    // This address is not allowed. Report that only if there is no other error.
                     failure.get_or_insert(error);
                     continue;
                 }
             };
-            let handshake = within(time_per_target, target, async {
+            let handshake = with_handshake_timeout(time_per_target, target, async {
                 let connection = self.call(self.outgoing()?.servers, target).await?;
                 greeting::call_server(connection).await
             });
-            // The address counts as silent until it responds, because the caller may stop waiting.
-            self.inner.names.note_silent(address, target);
+            // Mark the address as unresponsive in advance, because the caller may drop this future
+            // before the handshake times out.
+            self.inner.names.mark_unresponsive(address, target);
             match handshake.await {
                 Ok(connection) => {
-                    self.inner.names.note_responded(address, target);
+                    self.inner.names.mark_responsive(address, target);
                     return Ok(connection);
                 }
                 Err(error) => failure = Some(error),
@@ -367,7 +374,8 @@ impl Endpoint {
         self.inner.names.has_several(address)
     }
 
-    /// The addresses of a name. Those that may not be used from here are errors.
+    /// Resolves `host:port`. An address that [`Endpoint::check_target`] rejects is returned as an
+    /// error in its position.
     async fn resolve(
         &self,
         address: &str,
@@ -381,7 +389,7 @@ impl Endpoint {
         Ok(targets.into_iter().map(|target| self.check_target(target)).collect())
     }
 
-    /// ENDPOINT-3.
+    /// Rejects a non-loopback address if the other side would not be verified (ENDPOINT-3).
     fn check_target(&self, target: SocketAddr) -> Result<SocketAddr, TransportError> {
         if self.inner.verification == Verification::None && !is_loopback(target) {
             return Err(TransportError::NotLoopback(target));
@@ -402,7 +410,7 @@ impl Endpoint {
     /// Closes all connections and the endpoint, and waits briefly for the other sides to notice.
     pub async fn close(&self) {
         self.inner.quinn.close(CLOSED, b"the endpoint is closed");
-        // Those that do not notice run into their idle time-out.
+        // Peers that miss the close find out through their idle timeout.
         let _ = timeout(CLOSE_MAX, self.inner.quinn.wait_idle()).await;
     }
 }
@@ -412,10 +420,11 @@ fn is_loopback(address: SocketAddr) -> bool {
 }
 
 fn incoming_settings(security: &Security, limits: &Limits) -> Result<ServerConfig, TransportError> {
-    let crypto = QuicServerConfig::try_from(security.for_being_called()?).map_err(crypto_error)?;
+    let crypto = QuicServerConfig::try_from(security.server_config()?).map_err(crypto_error)?;
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(limits.for_being_called());
-    // Handshakes start at once, so this only covers the moment in between.
+    config.transport_config(limits.server_config());
+    // Limits connection attempts that `accept` has not handled yet. It handles them at once, so few
+    // ever wait.
     config.max_incoming(limits.connections_max.max(1));
     Ok(config)
 }
@@ -432,13 +441,14 @@ fn outgoing_settings(
         config.transport_config(transport);
         Ok::<_, TransportError>(config)
     };
-    let peers = client_config(PEER_PROTOCOL, limits.for_calling_peers())?;
-    let servers = client_config(CLIENT_PROTOCOL, limits.for_calling_servers())?;
+    let peers = client_config(PEER_PROTOCOL, limits.peer_config())?;
+    let servers = client_config(CLIENT_PROTOCOL, limits.client_config())?;
     Ok(OutgoingSettings { security: security.clone(), peers, servers })
 }
 
-/// Runs a handshake with a time limit. A connection that ends meanwhile counts as not made.
-async fn within<T>(
+/// Runs a handshake with a time limit. If the connection closes during the handshake, that is
+/// reported as a failure to connect.
+async fn with_handshake_timeout<T>(
     time_max: Duration,
     target: SocketAddr,
     call: impl Future<Output = Result<T, TransportError>>,
@@ -454,8 +464,8 @@ fn semaphore(permits: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(permits.min(Semaphore::MAX_PERMITS)))
 }
 
-/// Random connection ids. quinn's default ids identify the process, and packets with unknown ids
-/// would get no response.
+/// Random connection ids. With its default generator, quinn ignores packets whose id was issued by
+/// another process, so it would send no stateless reset after a restart.
 struct RandomIds;
 
 impl ConnectionIdGenerator for RandomIds {
@@ -478,14 +488,14 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
     while let Some(incoming) = quinn.accept().await {
         let Some(endpoint) = endpoint.upgrade() else { return };
         let permit = match endpoint.permits.clone().try_acquire_owned() {
-            Ok(permit) if endpoint.lets_in.load(Ordering::Relaxed) => permit,
+            Ok(permit) if endpoint.is_accepting.load(Ordering::Relaxed) => permit,
             _ => {
                 incoming.refuse();
                 continue;
             }
         };
 
-        // If many connections are open, callers have to prove their address.
+        // Under load, make callers prove their source address with a QUIC Retry packet.
         let limits = &endpoint.limits;
         let is_crowded = endpoint.permits.available_permits() < limits.connections_max / 2;
         if is_crowded && incoming.may_retry() && !incoming.remote_address_validated() {
@@ -508,7 +518,8 @@ async fn accept(quinn: quinn::Endpoint, endpoint: Weak<Inner>, accepted: mpsc::S
                 let connection = incoming.await.map_err(TransportError::of_connection)?;
                 greeting::accept(connection, acceptor).await
             };
-            // A rejected caller has received the reason.
+            // Errors are ignored here: a rejected caller gets the reason when its connection is
+            // closed.
             if let Ok(Ok(connection)) = timeout(handshake_max, handshake).await {
                 // Fails only if the endpoint was dropped.
                 let _ = accepted.send(connection).await;

@@ -1,4 +1,4 @@
-//! Errors of the transport. quinn's error types stay inside.
+//! Errors of the transport. They hide quinn's error types from other modules.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,9 +13,9 @@ use crate::wire::frame::Fault;
 const REFUSED: u64 = 2;
 /// QUIC reports a TLS alert as the sum of this code and the alert's number.
 const FIRST_ALERT_CODE: u64 = 0x100;
-/// From `bad_certificate` to `certificate_unknown`, `unknown_ca`, `access_denied`, `decrypt_error`
-/// and `certificate_required`. Other alerts are faults of another kind, for example an unknown
-/// protocol.
+/// The TLS alerts about certificates: `bad_certificate` to `certificate_unknown`, `unknown_ca`,
+/// `access_denied`, `decrypt_error` and `certificate_required`. Other alerts are faults of another
+/// kind, for example an unknown protocol.
 const CERTIFICATE_ALERTS: [u64; 9] = [42, 43, 44, 45, 46, 48, 49, 51, 116];
 
 /// Why a connection failed or could not be made.
@@ -33,8 +33,8 @@ pub enum TransportError {
     /// A certificate could not be made or used. Report this.
     #[error("a certificate could not be made or used: {0}")]
     Making(String),
-    /// A throw-away certificate gives no protection, and other machines can reach this address. Use
-    /// certificates.
+    /// No certificates are configured, so the connection is not authenticated, but other machines
+    /// can reach this address. Configure certificates.
     #[error("{0} is not a loopback address: use certificates")]
     NotLoopback(SocketAddr),
     /// The socket could not be opened. Choose another address, or find the process that uses it.
@@ -56,8 +56,8 @@ pub enum TransportError {
     /// The name in this address does not exist. Correct it.
     #[error("cannot connect to {0}: this name does not exist")]
     UnknownName(String),
-    /// One side does not accept the other's certificate, or got none. Use certificates of one
-    /// authority.
+    /// One side does not accept the other's certificate, or received none. Use certificates from
+    /// the same CA on both sides.
     #[error("certificate not accepted: {0}")]
     Untrusted(String),
     /// Another node responded. Correct the addresses.

@@ -1,5 +1,7 @@
-//! Reads frames from a QUIC stream piece by piece. Partial frames are kept, so that a dropped
-//! future loses nothing.
+//! Reads frames from a QUIC stream piece by piece. The reader stores a partial frame, so that a
+//! dropped future loses nothing.
+//!
+//! A frame is a 4-byte length prefix followed by that many bytes.
 //!
 //! Invariants
 //!  FRAME-READER-1. The buffer of a frame is allocated once: growing buffers would fragment memory.
@@ -7,8 +9,9 @@
 //!      Test: `a_frame_has_one_buffer`.
 //!  FRAME-READER-2. Every future is cancel-safe.
 //!
-//! Bounds: `FRAME_BYTES_MAX` per frame, and [`STEP_BYTES`] taken from quinn at once: many short
-//! frames then need the connection's lock only once, and no more is copied before other tasks run.
+//! Bounds: `FRAME_BYTES_MAX` per frame, and [`STEP_BYTES`] per read from quinn. That is large
+//! enough to get many short frames while locking the connection once, and small enough that copying
+//! does not starve other tasks.
 
 use std::future::pending;
 use std::pin::pin;
@@ -23,7 +26,8 @@ use crate::wire::frame::{self, Fault, LENGTH_BYTES};
 /// Bytes read at once.
 pub(super) const STEP_BYTES: usize = 64 << 10;
 
-/// A frame without its length prefix, split after the `head_bytes` of its reader.
+/// A frame without its length prefix. `head` holds the first `head_bytes` bytes (see
+/// [`FrameReader::new`]), and `body` the rest.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Frame {
     pub(super) head: Vec<u8>,
@@ -41,8 +45,8 @@ pub(super) enum Step {
     End,
 }
 
-/// Polls a future once, and returns its result if it is ready. A caller that wants to wait polls
-/// again, so no wake-up is needed.
+/// Polls a future once, and returns its result if it is ready. No waker is registered: a caller
+/// that wants to wait must poll again with a real waker.
 pub(super) fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(result) => Some(result),
@@ -50,7 +54,7 @@ pub(super) fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     }
 }
 
-/// The result of a future. Without one, waits for ever.
+/// Awaits an optional future. `None` never completes, which disables a branch of `select!`.
 pub(crate) async fn result_of<T>(future: Option<impl Future<Output = T>>) -> T {
     match future {
         Some(future) => future.await,
@@ -108,16 +112,17 @@ impl FrameReader {
         }
     }
 
-    /// Reads until a frame is complete or [`STEP_BYTES`] were read.
+    /// Makes one step: reads up to [`STEP_BYTES`] if the buffer is empty, and adds the buffered
+    /// bytes to the current frame.
     pub(super) async fn read_some(&mut self) -> Result<Step, TransportError> {
         if self.prefix_filled == LENGTH_BYTES {
-            // Check again: an invalid length stays invalid.
+            // If an earlier call rejected the length, fail again instead of waiting for data.
             self.length()?;
         }
         if self.unprocessed.is_empty() && !self.read_chunk().await? {
             return Ok(Step::End);
         }
-        self.take_some()
+        self.assemble_buffered()
     }
 
     /// Waits for data. Returns false if the other side has finished after a frame.
@@ -142,8 +147,7 @@ impl FrameReader {
         self.length().map(Some)
     }
 
-    /// Returns true if the whole length prefix has arrived. Otherwise all received bytes are
-    /// consumed.
+    /// Moves received bytes into the length prefix. Returns true if the prefix is complete.
     fn fill_prefix(&mut self) -> bool {
         let prefix = self
             .unprocessed
@@ -153,7 +157,8 @@ impl FrameReader {
         self.prefix_filled == LENGTH_BYTES
     }
 
-    /// The next frame, if it has arrived completely and is short.
+    /// The next frame, if it has arrived completely. Never waits, and gives up once an incomplete
+    /// frame has more than [`STEP_BYTES`].
     pub(super) fn try_next(&mut self) -> Result<Option<Frame>, TransportError> {
         loop {
             let Some(step) = poll_once(self.read_some()) else { return Ok(None) };
@@ -166,7 +171,7 @@ impl FrameReader {
     }
 
     /// Moves the received bytes into the current frame, without reading from the QUIC stream.
-    pub(super) fn take_some(&mut self) -> Result<Step, TransportError> {
+    pub(super) fn assemble_buffered(&mut self) -> Result<Step, TransportError> {
         if !self.fill_prefix() {
             return Ok(Step::More);
         }
@@ -182,7 +187,8 @@ impl FrameReader {
         Ok(Step::Frame(std::mem::take(&mut self.frame)))
     }
 
-    /// The length of the current frame.
+    /// Decodes the length of the current frame. Stops the QUIC stream if the length is over the
+    /// limit.
     fn length(&mut self) -> Result<usize, TransportError> {
         frame::length(self.prefix).map_err(|fault| {
             // Stops the sender, because the frame is rejected. Fails only if the stream has ended.

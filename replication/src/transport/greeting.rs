@@ -1,14 +1,16 @@
-//! The first bytes of a connection, by which both sides identify each other.
+//! The greeting: the first bytes of a connection, with which each side identifies itself.
 //!
-//! After the TLS handshake, a calling node opens the control stream and sends its number and
-//! version; the other node responds with its own. A client gets the number on a QUIC stream of its
-//! own. The caller waits for this response, which shows that it was accepted.
+//! After the TLS handshake, a calling node opens the *control stream*, which later carries all
+//! protocol messages but heartbeats and log data. It sends its node number and protocol version
+//! there, and the other node responds with its own. A client sends no greeting, and receives the
+//! node's on a unidirectional QUIC stream. In both cases the caller waits for the node's greeting,
+//! which shows that the connection was accepted.
 //!
 //! Invariants
-//!  GREETING-1. With certificates, the number in the certificate counts. A different number in the
-//!      greeting is refused. Test: `a_node_cannot_impersonate_another` in `tests/quic.rs`.
-//!  GREETING-2. Only the holder of a node's certificate can connect as a node.
-//!      Test: `a_client_cannot_connect_as_a_node` in `tests/quic.rs`.
+//!  GREETING-1. With certificates, the node number in the certificate is authoritative. A different
+//!  number in the greeting is refused. Test: `a_node_cannot_impersonate_another` in
+//!  `tests/quic.rs`. GREETING-2. Only the holder of a node's certificate can connect as a node.
+//!  Test: `a_client_cannot_connect_as_a_node` in `tests/quic.rs`.
 //!
 //! Bounds: [`GREETING_BYTES`] are read. Without certificates, only the greeting identifies a node.
 
@@ -30,10 +32,10 @@ use crate::wire::frame::Fault;
 
 /// Error code for closing a connection that is not accepted.
 const REFUSED: VarInt = VarInt::from_u32(1);
-/// Follows the node's number; the version comes next.
+/// Identifies a greeting. It is located between the node number and the version.
 const MAGIC: [u8; 7] = *b"cairnlg";
 /// The protocol version of this build. The newer of two nodes speaks the older version, so that a
-/// cluster can be upgraded node by node. It refuses versions that are too old.
+/// cluster can be upgraded node by node. Versions below [`VERSION_MIN`] are refused.
 const VERSION: u8 = 9;
 const VERSION_MIN: u8 = 4;
 const GREETING_BYTES: usize = 16;
@@ -53,7 +55,7 @@ pub(super) struct Acceptor {
     pub(super) own: Option<NodeId>,
     /// The receive window if the caller is a node.
     pub(super) peer_window_bytes: u64,
-    /// Counts the new connection.
+    /// Counts the new connection against the endpoint's limit.
     pub(super) permit: OwnedSemaphorePermit,
     /// Limits the connections of clients.
     pub(super) clients: Arc<Semaphore>,
@@ -87,7 +89,7 @@ pub(super) fn certificate_of(connection: &Connection) -> Option<CertificateDer<'
     chain.into_iter().next()
 }
 
-/// The protocol of a connection, and the number of its log.
+/// The ALPN protocol of a connection, and the number of its log. A server can host several logs.
 fn protocol_of(connection: &Connection) -> Option<(Vec<u8>, u32)> {
     let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     split_protocol(&data.protocol?)
@@ -131,7 +133,7 @@ pub(super) async fn call_peer(
     send.write_all(&greeting(Some(own))).await.map_err(TransportError::of_write)?;
     let Greeting { node, version } = read_greeting(&mut receive).await?;
     match node {
-        // A node with a throw-away certificate may not know its own number, and then sends none.
+        // A node without configured certificates may not know its own number, and then sends none.
         None if verification == Verification::None => {}
         Some(found) if found == wanted => {}
         found => return Err(refuse_other_node(found)),
@@ -220,6 +222,7 @@ async fn accept_client(
     written.map_err(TransportError::of_write)?;
     // Fails only if the client does not read it.
     let _ = stream.finish();
+    // Clients do not send their version, so it is 0 here.
     Ok(Accepted::Client(ClientConnection::new(connection, 0, Some(permits))))
 }
 

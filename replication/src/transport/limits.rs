@@ -1,5 +1,8 @@
 //! Limits for the memory and time of connections, and their translation to quinn's settings.
 //!
+//! A *window* is QUIC's flow-control limit on bytes in flight. A *lane* is a bidirectional QUIC
+//! stream between a client and a node.
+//!
 //! Invariants
 //!  QUIC-LIMITS-1. Between nodes, a QUIC stream that is not read never blocks another one of the
 //!      connection: the connection's window is the sum of their windows. The same holds for lanes
@@ -7,8 +10,8 @@
 //!      Test: `streams_do_not_share_windows`.
 //!
 //! Bounds: a connection between nodes buffers at most ([`DATA_STREAMS_MAX`] + 1) windows of
-//! received bytes and one more of sent bytes. The server sets the limit of a client's connection;
-//! the client buffers one window for each lane.
+//! received bytes and one more of sent bytes. The server chooses how much it buffers for each
+//! client. A client buffers one window for each lane.
 //!
 //! Units: bytes, milliseconds.
 
@@ -18,24 +21,25 @@ use std::time::Duration;
 use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 
-/// Open QUIC streams for batches of one side: one in use, and those being reset.
+/// The number of QUIC streams for log data that a node may have open to a peer: one in use, and
+/// older ones that are being reset.
 pub(super) const DATA_STREAMS_MAX: u32 = 3;
 const WINDOW_BYTES_MIN: u64 = 4 << 20;
 /// The window of a client's connection, and of a caller that has not identified itself as a node.
 pub(crate) const CLIENT_WINDOW_BYTES_MIN: u64 = 16 << 10;
 /// More than any network needs, and less than a QUIC integer can hold.
 const WINDOW_BYTES_MAX: u64 = 1 << 32;
-/// UDP payload of a packet, for networks with frames of 9000 bytes and for one machine. Probes find
-/// out what the path accepts; a packet costs about the same at any length. quinn passes ten of them
-/// to the system at once, which accepts 65,507 bytes: a larger payload would be lost without an
-/// error.
+/// The largest UDP payload, for jumbo frames and for loopback. MTU discovery finds out what the
+/// path supports. Large packets are better, because a packet costs about the same at any size. But
+/// quinn passes ten packets to the kernel in one call, which is limited to 65,507 bytes: larger
+/// packets would be dropped silently.
 pub(super) const PACKET_BYTES_MAX: u16 = 6550;
 /// The accepting side acknowledges after this many packets, or after [`ACK_DELAY`]. quinn's default
 /// is every second packet.
 const PACKETS_PER_ACK: u32 = 10;
 const ACK_DELAY: Duration = Duration::from_millis(4);
 /// quinn's default for the bytes that a new connection sends without an acknowledgement: less than
-/// two long packets.
+/// two packets of the largest size.
 const INITIAL_WINDOW_BYTES_MIN: u64 = 12_000;
 /// Range for the round trip that a connection assumes before it has measured one. The upper end is
 /// quinn's default, which is meant for the internet.
@@ -44,7 +48,8 @@ const INITIAL_ROUND_TRIP_MS_MAX: u64 = 333;
 const IDLE_MS_MAX: u64 = 3_600_000;
 const HANDSHAKE_MS_MIN: u64 = 2000;
 const LANES_MAX: u32 = 1 << 16;
-/// Heartbeats take less than 100 bytes, and old ones are useless.
+/// Datagrams carry only heartbeats, which are under 100 bytes and soon stale, so a small buffer is
+/// enough.
 const DATAGRAM_BUFFER_BYTES: usize = 64 << 10;
 
 /// Limits of connections. The defaults suit nodes in one building on a gigabit network.
@@ -62,13 +67,14 @@ pub struct Limits {
     pub client_keep_alive_ms: u64,
     /// A connection ends after this long without any packet.
     pub idle_ms: u64,
-    /// Most clients connected at once. Connections of other nodes do not count.
+    /// Maximum number of connected clients. Connections of other nodes do not count.
     pub connections_max: usize,
-    /// Most lanes open at once on a client's connection.
+    /// Maximum number of open lanes on a client's connection.
     pub lanes_max: u32,
     /// Requested buffer size for each direction of the socket.
     pub udp_buffer_bytes: usize,
-    /// Pass several packets to the system at once. Some networks do not support it.
+    /// Use generic segmentation offload, which passes several packets to the kernel at once. Some
+    /// networks do not support it.
     pub gso: bool,
 }
 
@@ -99,7 +105,7 @@ impl Limits {
         self.bandwidth_bytes_per_second.saturating_mul(self.round_trip_ms) / 1000
     }
 
-    /// What a new connection sends without an acknowledgement: two fifths of the bandwidth-delay
+    /// The initial congestion window: two fifths of the bandwidth-delay
     /// product.
     fn initial_window_bytes(&self) -> u64 {
         (self.bandwidth_delay_bytes() / 5 * 2).clamp(INITIAL_WINDOW_BYTES_MIN, self.window_bytes())
@@ -118,12 +124,12 @@ impl Limits {
     }
 
     /// quinn's settings for connecting to a node as a node.
-    pub(super) fn for_calling_peers(&self) -> Arc<TransportConfig> {
+    pub(super) fn peer_config(&self) -> Arc<TransportConfig> {
         self.for_calling(self.keep_alive_ms, self.connection_window_bytes())
     }
 
     /// quinn's settings for connecting to a node as a client.
-    pub(super) fn for_calling_servers(&self) -> Arc<TransportConfig> {
+    pub(super) fn client_config(&self) -> Arc<TransportConfig> {
         // A slow reader must not block responses on other lanes.
         let window_bytes = self.window_bytes() * u64::from(self.lanes_max.clamp(1, LANES_MAX));
         self.for_calling(self.client_keep_alive_ms, window_bytes)
@@ -133,8 +139,9 @@ impl Limits {
         // The node opens no bidirectional streams.
         let mut config = self.transport(0, window_bytes);
 
-        // Only the connecting side requests fewer acknowledgements. If a node requested that from a
-        // client with a small window, it would have to wait for each acknowledgement.
+        // Only the connecting side requests fewer acknowledgements. A node may have a small send
+        // window for a client. If that client delayed its acknowledgements, the node would stall
+        // after each window.
         let mut acknowledging = AckFrequencyConfig::default();
         acknowledging
             .ack_eliciting_threshold(VarInt::from_u32(PACKETS_PER_ACK))
@@ -145,9 +152,9 @@ impl Limits {
         Arc::new(config)
     }
 
-    /// quinn's settings for accepting connections. Little is sent before the caller is known. The
-    /// caller sends keep-alives.
-    pub(super) fn for_being_called(&self) -> Arc<TransportConfig> {
+    /// quinn's settings for accepting connections. The receive window is small until the caller has
+    /// identified itself. Only the caller sends keep-alives.
+    pub(super) fn server_config(&self) -> Arc<TransportConfig> {
         Arc::new(self.transport(self.lanes_max.max(1), CLIENT_WINDOW_BYTES_MIN))
     }
 
@@ -172,7 +179,8 @@ impl Limits {
             .max_concurrent_uni_streams(VarInt::from_u32(DATA_STREAMS_MAX))
             .stream_receive_window(var_int(self.window_bytes()))
             .receive_window(var_int(receive_window))
-            // One more window: acknowledged bytes count until their whole buffer is acknowledged.
+            // One extra window, because quinn counts a buffer against this limit until all of it is
+            // acknowledged.
             .send_window(self.connection_window_bytes() + self.window_bytes())
             .max_idle_timeout(Some(IdleTimeout::from(idle)))
             // Determines when the first lost packet is sent again.
@@ -211,6 +219,6 @@ mod tests {
             idle_ms: u64::MAX,
             ..Limits::default()
         };
-        let _config = (limits.for_calling_servers(), limits.for_being_called());
+        let _config = (limits.client_config(), limits.server_config());
     }
 }

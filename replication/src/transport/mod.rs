@@ -2,9 +2,10 @@
 //!
 //! - [`Endpoint`] is a socket that connects and accepts connections.
 //! - [`PeerConnection`] carries messages between two nodes.
-//! - [`ClientConnection`] connects a client and a node; each [`Lane`] on it carries frames.
+//! - [`ClientConnection`] connects a client and a node; each [`Lane`] on it is a bidirectional QUIC
+//!   stream that carries frames.
 //! - [`Security`] holds the certificates, and [`make_development_certificates`] writes them.
-//! - [`certificates_in`] reports when certificates end.
+//! - [`certificates_in`] reports when certificates expire.
 //! - [`Limits`] bounds memory and time.
 //!
 //! Early data (0-RTT) and resumed sessions are never used, because a third party could replay them.

@@ -1,13 +1,13 @@
-//! Resolves names for callers that connect often and have little time for each attempt.
+//! A DNS cache for callers that connect often and have a short timeout for each attempt.
 //!
-//! Keeps the last result for each name. If a name server is down, a lookup takes seconds; it
-//! continues when the caller stops waiting, and its result is used next time.
+//! If a name server is down, a lookup takes seconds. So the lookup continues in the background when
+//! the caller stops waiting, and the next call uses its result.
 //!
 //! Invariants
-//!  RESOLVER-1. A caller waits for a lookup only if no address is known.
+//!  RESOLVER-1. A caller waits more than 100 ms for a lookup only if no address is cached.
 //!      Test: `an_answer_that_came_late_is_had_next_time`.
 //!  RESOLVER-2. Every address of a name gets its turn. Test: `each_address_has_its_turn`.
-//!  RESOLVER-3. A failure of the resolver is not taken for a name that does not exist.
+//!  RESOLVER-3. A failure of the resolver is not mistaken for a name that does not exist.
 //!      Test: `only_the_resolver_knows_a_name`.
 //!
 //! Bounds: one lookup at a time for each name, and one name for each configured node or server.
@@ -24,10 +24,10 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout};
 
-/// Time to wait for a new lookup if an older one has found addresses.
-const FRESH_MAX: Duration = Duration::from_millis(100);
+/// How long to wait for a new lookup before falling back to cached addresses.
+const REFRESH_WAIT_MAX: Duration = Duration::from_millis(100);
 /// An address that did not respond is tried after the others for this long.
-const SILENT_MAX: Duration = Duration::from_secs(10);
+const UNRESPONSIVE_PENALTY: Duration = Duration::from_secs(10);
 
 /// Why no address was found.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,35 +49,38 @@ pub(crate) struct Names {
 #[derive(Debug, Default)]
 struct Name {
     is_lookup_running: AtomicBool,
-    found: watch::Sender<Found>,
+    found: watch::Sender<Resolution>,
 }
 
 #[derive(Debug, Default)]
-struct Found {
+struct Resolution {
     addresses: Vec<SocketAddr>,
     /// Why the last lookup failed.
     failure: Option<NameError>,
     last_responder: Option<SocketAddr>,
     /// When each address that did not respond was tried.
-    silent_since: HashMap<SocketAddr, Instant>,
+    unresponsive_since: HashMap<SocketAddr, Instant>,
 }
 
-impl Found {
+impl Resolution {
     /// The addresses in the order to try: first those without a recent failure, and of these IPv4
-    /// before IPv6. Otherwise the order starts after the address that responded last.
-    fn in_turn(&self) -> Vec<SocketAddr> {
+    /// before IPv6. Within these groups, the order is round-robin, starting after the address that
+    /// responded last.
+    fn in_connect_order(&self) -> Vec<SocketAddr> {
         let mut addresses = self.addresses.clone();
         if let Some(index) =
             addresses.iter().position(|address| Some(*address) == self.last_responder)
         {
             addresses.rotate_left(index + 1);
         }
-        let is_silent = |address: &SocketAddr| {
-            self.silent_since.get(address).is_some_and(|since| since.elapsed() < SILENT_MAX)
+        let is_unresponsive = |address: &SocketAddr| {
+            self.unresponsive_since
+                .get(address)
+                .is_some_and(|since| since.elapsed() < UNRESPONSIVE_PENALTY)
         };
         // IPv4 first: many servers listen on IPv4 only, and a closed IPv6 port may give no
         // response.
-        addresses.sort_by_key(|address| (is_silent(address), address.is_ipv6()));
+        addresses.sort_by_key(|address| (is_unresponsive(address), address.is_ipv6()));
         addresses
     }
 }
@@ -100,26 +103,26 @@ impl Names {
             let found = spawn_blocking(move || look_up(&name)).await;
             found.unwrap_or_else(|error| Err(NameError::Failed(error.to_string())))
         };
-        self.find_by(address, wait, lookup).await
+        self.find_with_lookup(address, wait, lookup).await
     }
 
     /// Records that an address of `host:port` has not responded, so far.
-    pub(crate) fn note_silent(&self, address: &str, target: SocketAddr) {
+    pub(crate) fn mark_unresponsive(&self, address: &str, target: SocketAddr) {
         self.update_quietly(address, |found| {
-            found.silent_since.insert(target, Instant::now());
+            found.unresponsive_since.insert(target, Instant::now());
         });
     }
 
     /// Records that an address of `host:port` has responded.
-    pub(crate) fn note_responded(&self, address: &str, target: SocketAddr) {
+    pub(crate) fn mark_responsive(&self, address: &str, target: SocketAddr) {
         self.update_quietly(address, |found| {
-            found.silent_since.remove(&target);
+            found.unresponsive_since.remove(&target);
             found.last_responder = Some(target);
         });
     }
 
     /// Changes what is known of a name, without waking the callers that wait for a lookup.
-    fn update_quietly(&self, address: &str, update: impl FnOnce(&mut Found)) {
+    fn update_quietly(&self, address: &str, update: impl FnOnce(&mut Resolution)) {
         self.name(address).found.send_if_modified(|found| {
             update(found);
             false
@@ -136,7 +139,7 @@ impl Names {
         Arc::clone(known.entry(address.to_owned()).or_default())
     }
 
-    async fn find_by(
+    async fn find_with_lookup(
         &self,
         address: &str,
         wait: Duration,
@@ -161,12 +164,12 @@ impl Names {
         }
 
         let has_addresses = !found.borrow().addresses.is_empty();
-        let wait = if has_addresses { FRESH_MAX } else { wait };
+        let wait = if has_addresses { REFRESH_WAIT_MAX } else { wait };
         let has_timed_out = timeout(wait, found.changed()).await.is_err();
 
         let found = found.borrow();
         if !found.addresses.is_empty() {
-            Ok(found.in_turn())
+            Ok(found.in_connect_order())
         } else if has_timed_out {
             Err(NameError::Failed("its name was not found in time".to_owned()))
         } else {
@@ -213,7 +216,7 @@ mod tests {
         let address: SocketAddr = "10.0.0.1:7".parse().expect("an address");
         let failed = |text: &str| Err(NameError::Failed(text.to_owned()));
         let find = |seconds, answer: Result<Vec<SocketAddr>, NameError>| {
-            names.find_by("node:7", WAIT, async move {
+            names.find_with_lookup("node:7", WAIT, async move {
                 sleep(Duration::from_secs(seconds)).await;
                 answer
             })
@@ -223,8 +226,8 @@ mod tests {
         assert_eq!(find(0, failed("asked twice")).await, Ok(vec![address]));
         let asked = Instant::now();
         assert_eq!(find(9, Ok(Vec::new())).await, Ok(vec![address]), "as it was");
-        assert!(asked.elapsed() <= FRESH_MAX);
-        let none = names.find_by("none:7", WAIT, async { Err(NameError::Unknown) });
+        assert!(asked.elapsed() <= REFRESH_WAIT_MAX);
+        let none = names.find_with_lookup("none:7", WAIT, async { Err(NameError::Unknown) });
         assert_eq!(none.await, Err(NameError::Unknown));
     }
 
@@ -248,13 +251,14 @@ mod tests {
             ["10.0.0.1:7", "10.0.0.2:7", "10.0.0.3:7"].map(|a| a.parse().expect("an address"));
         assert!(!names.has_several("nodes:7"));
         for first in [0, 1, 2, 0] {
-            let found = names.find_by("nodes:7", WAIT, async move { Ok(all.to_vec()) }).await;
+            let found =
+                names.find_with_lookup("nodes:7", WAIT, async move { Ok(all.to_vec()) }).await;
             let next = found.expect("it has addresses")[0];
             assert_eq!(next, all[first]);
-            names.note_responded("nodes:7", next);
+            names.mark_responsive("nodes:7", next);
         }
-        names.note_silent("nodes:7", all[1]);
-        let found = names.find_by("nodes:7", WAIT, async move { Ok(all.to_vec()) }).await;
+        names.mark_unresponsive("nodes:7", all[1]);
+        let found = names.find_with_lookup("nodes:7", WAIT, async move { Ok(all.to_vec()) }).await;
         assert_eq!(found, Ok(vec![all[2], all[0], all[1]]), "one was called in vain");
         assert!(names.has_several("nodes:7"));
     }

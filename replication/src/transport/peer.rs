@@ -1,19 +1,21 @@
-//! The connection of two nodes.
+//! A connection between two nodes.
 //!
-//! Heartbeats and their responses are datagrams. Pieces of the log use a unidirectional QUIC stream
-//! for each replication flow: a *data stream*. All other messages use the *control stream*.
+//! Heartbeats and their responses are datagrams. Log data uses a *data stream*, a unidirectional
+//! QUIC stream. There is one for each *flow*, a consecutive range of the log that a leader sends to
+//! a follower; a newer flow supersedes the previous one. All other messages use the bidirectional
+//! *control stream*.
 //!
 //! Invariants
-//!  PEER-CONNECTION-1. Heartbeats and control messages never wait for pieces of the log: they have
+//!  PEER-CONNECTION-1. Heartbeats and control messages never wait for log data: they have
 //!      a higher priority and separate windows, and are read first.
 //!      Test: `heartbeats_overtake_a_large_batch` in `tests/quic.rs`.
-//!  PEER-CONNECTION-2. Control messages arrive in order, and so do the pieces of one flow.
+//!  PEER-CONNECTION-2. Control messages arrive in order, and so do the batches of one flow.
 //!      Test: `messages_keep_their_order` in `tests/quic.rs`.
 //!  PEER-CONNECTION-3. The connection is closed after a malformed message.
 //!
 //! Bounds: one frame of at most `FRAME_BYTES_MAX` is assembled per stream. The rest stays in
-//! quinn's windows until it is received, which slows the sender. The layer above limits what is
-//! queued for sending.
+//! quinn's windows until it is received, which slows the sender. The replication protocol limits
+//! what is queued for sending.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -41,9 +43,9 @@ const CONTROL_PRIORITY: i32 = 1;
 const HAND_OVER_VERSION: u8 = 5;
 /// The first version that supports [`Message::About`] and [`Message::Clock`].
 const ABOUT_VERSION: u8 = 6;
-/// The first version that supports [`Message::Lineages`], and the request of that name.
+/// The first version that supports [`Message::Lineages`], and the client request `Lineages`.
 pub(crate) const LINEAGES_VERSION: u8 = 6;
-/// The first version that supports streams.
+/// The first version that supports named streams of records.
 pub(crate) const STREAMS_VERSION: u8 = 7;
 /// The first version that supports several logs.
 pub(crate) const LOGS_VERSION: u8 = 8;
@@ -53,11 +55,11 @@ const CLOSED: VarInt = VarInt::from_u32(0);
 /// Error code for closing a connection after a malformed message.
 const FAULT: VarInt = VarInt::from_u32(2);
 
-/// Error code for refusing a second server with the number of a connected node. The reason is the
-/// address of the connected one.
+/// Error code for refusing a server whose node number is already used by a connected server. The
+/// close reason contains the address of that connected server.
 const NUMBER_TAKEN: VarInt = VarInt::from_u32(3);
 
-/// The connection of two nodes. Clones share it. Dropping the last one closes it, and data in
+/// A connection between two nodes. Clones share it. Dropping the last one closes it, and data in
 /// flight is lost.
 #[derive(Clone, Debug)]
 pub struct PeerConnection {
@@ -68,7 +70,7 @@ pub struct PeerConnection {
 struct Inner {
     connection: Connection,
     peer: NodeId,
-    /// The protocol version in use.
+    /// The protocol version of the other node.
     version: u8,
     control: Arc<Writer>,
     data: Arc<Writer>,
@@ -128,7 +130,8 @@ impl PeerConnection {
         self.inner.peer
     }
 
-    /// When the other node's certificate is valid. `None` for a throw-away certificate.
+    /// The validity period of the other node's certificate. `None` if it has no certificate that
+    /// names a node.
     pub(crate) fn certificate(&self) -> Option<CertificateStatus> {
         let certificate = greeting::certificate_of(&self.inner.connection)?;
         let node = node_of(&certificate)?;
@@ -136,14 +139,12 @@ impl PeerConnection {
     }
 
     /// Queues a message without blocking. After the connection has ended, messages are dropped.
-    /// Pieces of the log in a newer flow end the previous flow.
+    /// Batches of a newer flow cancel the previous flow.
     pub fn send(&self, message: Message) {
         match message {
-            Message::Batches { flow: stream, .. } => {
-                self.inner.data.send(stream, encode_batches(message))
-            }
+            Message::Batches { flow, .. } => self.inner.data.send(flow, encode_batches(message)),
             Message::Heartbeat { .. } | Message::Heard { .. } => self.send_datagram(&message),
-            // An older node would close the connection.
+            // Drop messages that an older node does not support: it would close the connection.
             Message::HandOver if self.inner.version < HAND_OVER_VERSION => {}
             Message::About(_) | Message::Clock { .. } if self.inner.version < ABOUT_VERSION => {}
             Message::Lineages { .. } if self.inner.version < LINEAGES_VERSION => {}
@@ -153,9 +154,10 @@ impl PeerConnection {
 
     fn send_datagram(&self, message: &Message) {
         let frame = frame::encode(message);
-        // A datagram has its own length.
+        // A datagram needs no length prefix.
         match self.inner.connection.send_datagram(frame[LENGTH_BYTES..].to_vec().into()) {
             Ok(()) | Err(SendDatagramError::ConnectionLost(_)) => {}
+            // The datagram is too large, or datagrams are not supported.
             Err(_) => self.inner.control.send(ONLY_FLOW, vec![frame]),
         }
     }
@@ -219,7 +221,8 @@ impl PeerConnection {
         self.inner.connection.stats().path.current_mtu
     }
 
-    /// How often long packets seemed to get lost. Packets are then short for a minute.
+    /// How often quinn has detected that the path drops large packets. It then uses small packets
+    /// for a minute.
     #[must_use]
     pub fn black_holes(&self) -> u64 {
         self.inner.connection.stats().path.black_holes_detected
@@ -236,7 +239,7 @@ impl Receiving {
     async fn next(&mut self, connection: &Connection) -> Result<Message, TransportError> {
         loop {
             tokio::task::consume_budget().await;
-            // In this order, so that pieces of the log come last.
+            // `biased` polls in this order, so that log data is read last.
             tokio::select! {
                 biased;
                 datagram = connection.read_datagram() => {
@@ -284,17 +287,17 @@ fn encode_batches(mut message: Message) -> Vec<Vec<u8>> {
 
 fn decode_data(frame: Frame) -> Result<Message, TransportError> {
     match frame::decode(&frame.head)? {
-        Message::Batches { flow: stream, after, end, commit_lsn, bytes } => {
+        Message::Batches { flow, after, end, commit_lsn, bytes } => {
             assert!(bytes.is_empty(), "the head ends where the batches begin");
-            Ok(Message::Batches { flow: stream, after, end, commit_lsn, bytes: frame.body })
+            Ok(Message::Batches { flow, after, end, commit_lsn, bytes: frame.body })
         }
-        _ => Err(out_of_place(&frame.head)),
+        _ => Err(unexpected_kind_error(&frame.head)),
     }
 }
 
 fn decode_control(frame: &[u8]) -> Result<Message, TransportError> {
     match frame::decode(frame)? {
-        Message::Batches { .. } => Err(out_of_place(frame)),
+        Message::Batches { .. } => Err(unexpected_kind_error(frame)),
         message => Ok(message),
     }
 }
@@ -302,12 +305,12 @@ fn decode_control(frame: &[u8]) -> Result<Message, TransportError> {
 fn decode_datagram(datagram: &[u8]) -> Result<Message, TransportError> {
     match frame::decode(datagram)? {
         message @ (Message::Heartbeat { .. } | Message::Heard { .. }) => Ok(message),
-        _ => Err(out_of_place(datagram)),
+        _ => Err(unexpected_kind_error(datagram)),
     }
 }
 
-/// A message that must not arrive on this stream.
-fn out_of_place(frame: &[u8]) -> TransportError {
+/// The error for a message of a kind that is not allowed on the channel where it arrived.
+fn unexpected_kind_error(frame: &[u8]) -> TransportError {
     TransportError::Frame(Fault::Kind(frame.first().copied().unwrap_or(0)))
 }
 

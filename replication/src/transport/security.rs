@@ -2,12 +2,17 @@
 //! Several nodes with different settings can run in one process, so no global cryptography provider
 //! is installed.
 //!
+//! The *authority* is the certificate authority (CA) in `ca.pem`. A *throw-away certificate* is a
+//! self-signed one that a server generates if none is configured; with it, the other side is not
+//! verified. A server can host several logs, numbered from 1, and the ALPN protocol name selects
+//! the log of a connection.
+//!
 //! Invariants
-//!  SECURITY-1. With certificates, a server must have one of the same authority for
-//!      `node-N.cairnlog`, valid for servers, and a caller must have one of that authority, valid
-//!      for clients. Tests: `certificates_of_another_authority_are_refused`,
-//!      `connections_without_a_certificate_are_refused` in `tests/quic.rs`.
-//!  SECURITY-2. Debug output and errors never contain a key.
+//!  SECURITY-1. With certificates, both sides must present a certificate from the same authority.
+//!  The server's must be for `node-N.cairnlog` and allow server authentication; the caller's must
+//!  allow client authentication. Tests: `certificates_of_another_authority_are_refused`,
+//!  `connections_without_a_certificate_are_refused` in `tests/quic.rs`. SECURITY-2. Debug output
+//!  and errors never contain a key.
 //!
 //! Bounds: a file has at most [`FILE_BYTES_MAX`].
 
@@ -42,10 +47,10 @@ pub(super) const CLIENT_NAME: &str = "client.cairnlog";
 pub(super) const PEER_PROTOCOL: &[u8] = b"cairnlog-peer/1";
 /// Protocol between a client and a node.
 pub(super) const CLIENT_PROTOCOL: &[u8] = b"cairnlog-client/1";
-/// Stands between the name of a protocol and the number of the log. The names for log 1 have
+/// Separates the ALPN protocol name from the log number. The names for log 1 have
 /// neither the separator nor a number.
 const LOG_SEPARATOR: &str = "/log-";
-/// The greatest number of a log.
+/// The highest log number.
 pub(crate) const LOG_MAX: u32 = 24;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -74,7 +79,7 @@ pub(super) fn node_name(node: NodeId) -> String {
 pub(super) fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     let parsed = webpki::EndEntityCert::try_from(certificate).ok()?;
     let mut nodes = parsed.valid_dns_names().filter_map(|name| {
-        // DNS names have no case.
+        // DNS names are case-insensitive.
         let name = name.to_ascii_lowercase();
         let number = name.strip_prefix("node-")?.strip_suffix(".cairnlog")?;
         let node = NodeId::new(number.parse().ok()?)?;
@@ -100,10 +105,10 @@ pub struct Security {
     provider: Arc<CryptoProvider>,
     chain: Vec<CertificateDer<'static>>,
     key: Arc<PrivateKeyDer<'static>>,
-    /// `None`: a throw-away certificate or none, the other side is not verified.
+    /// The trusted authorities. `None` if the other side is not verified.
     roots: Option<Arc<RootCertStore>>,
-    /// When the authority is valid. Of several, the one that ends last: the others are being
-    /// replaced.
+    /// The validity period of the authority. If `ca.pem` has several, this is the one that expires
+    /// last, because the others are being rotated out.
     authority: Option<CertificateStatus>,
 }
 
@@ -116,8 +121,8 @@ impl fmt::Debug for Security {
 }
 
 impl Security {
-    /// A key that stays the same across restarts of a node. With it, the node can notify others
-    /// that a connection from before a restart is over.
+    /// The key for QUIC stateless resets. It is derived from the private key, so that after a
+    /// restart the node can still notify peers that their old connections are dead.
     pub(super) fn reset_key(&self) -> hmac::Key {
         let own = hmac::Key::new(hmac::HMAC_SHA256, self.key.secret_der());
         hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(&own, b"cairnlog reset").as_ref())
@@ -214,7 +219,8 @@ impl Security {
         self.chain.first().and_then(node_of)
     }
 
-    /// When the certificate and its authority are valid. Empty for a throw-away certificate.
+    /// The validity periods of the certificate and its authority. Empty for a throw-away
+    /// certificate.
     pub(crate) fn certificates(&self) -> Vec<CertificateStatus> {
         if self.is_throw_away() {
             return Vec::new();
@@ -229,7 +235,7 @@ impl Security {
     }
 
     /// TLS settings for accepting connections.
-    pub(super) fn for_being_called(&self) -> Result<ServerConfig, TransportError> {
+    pub(super) fn server_config(&self) -> Result<ServerConfig, TransportError> {
         let builder = ServerConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(crypto_error)?;
@@ -308,7 +314,7 @@ impl Security {
     }
 }
 
-/// TLS settings for a server of HTTP with the certificate in a folder.
+/// TLS settings for an HTTPS server with the certificate in a folder.
 ///
 /// # Errors
 /// As for [`Security::from_folder`].
@@ -317,8 +323,8 @@ pub fn https_settings(folder: &Path) -> Result<Arc<ServerConfig>, TransportError
     Security::from_folder(folder)?.for_https().map(Arc::new)
 }
 
-/// Verifies that the other side is a node. A calling node compares the number after the handshake,
-/// before it sends anything. A client accepts every node.
+/// Verifies that the other side is a node. A calling node checks the node number after the
+/// handshake, before it sends anything. A client accepts every node.
 #[derive(Debug)]
 struct NodeVerifier {
     provider: Arc<CryptoProvider>,
@@ -337,7 +343,7 @@ impl ServerCertVerifier for NodeVerifier {
         let Some(roots) = &self.roots else { return Ok(ServerCertVerified::assertion()) };
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
-        // Includes the purpose: a client's certificate is not valid for servers.
+        // This also checks the extended key usage, so a client certificate is rejected.
         rustls::client::verify_server_cert_signed_by_trust_anchor(
             &parsed,
             roots,
@@ -383,6 +389,7 @@ fn provider() -> Arc<CryptoProvider> {
 
 fn read_file(file: &Path) -> Result<Vec<u8>, TransportError> {
     let mut bytes = Vec::new();
+    // Read one byte more than the limit, to detect a file that is too large.
     let read =
         File::open(file).and_then(|opened| opened.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     match read {

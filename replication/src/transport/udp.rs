@@ -1,8 +1,8 @@
-//! The UDP socket under quinn. quinn's own socket makes more system calls, which take 6 % of the
-//! time of a lone append.
+//! A UDP socket that replaces the one in quinn. quinn's socket makes more system calls, which cost
+//! 6% of the latency of a single append. The differences:
 //!
-//! - This socket waits only for packets. quinn's also waits until it is writable, so each packet
-//!   that has left wakes the thread.
+//! - This socket normally polls only for readability. quinn's also polls for writability, so each
+//!   sent packet wakes the thread.
 //! - A read that returns fewer packets than there are buffers has emptied the socket. quinn's
 //!   socket reads once more to find out.
 //! - The buffers are large. If the system grants smaller ones, transfers are slower, and the server
@@ -28,9 +28,11 @@ pub(super) struct QuicSocket {
     /// Registered for readability.
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
-    /// Registered for writability, from the first send that would block on.
+    /// A duplicate of the socket that is registered for writability. It is set by the first send
+    /// that returns `WouldBlock`.
     writer: OnceLock<AsyncFd<UdpSocket>>,
-    /// The descriptor for `writer`. It is opened at the start, because later none may be free.
+    /// The descriptor for `writer`. It is duplicated up front, because the process may be out of
+    /// file descriptors later.
     spare: Mutex<Option<UdpSocket>>,
 }
 
@@ -39,14 +41,14 @@ impl QuicSocket {
     pub(super) fn new(socket: UdpSocket) -> io::Result<QuicSocket> {
         let state = UdpSocketState::new((&socket).into())?;
         let spare = Mutex::new(Some(socket.try_clone()?));
-        let socket = watch(socket, Interest::READABLE)?;
+        let socket = register_with_runtime(socket, Interest::READABLE)?;
         Ok(QuicSocket { socket, state, writer: OnceLock::new(), spare })
     }
 
     /// From now on, sending waits until the socket is writable.
     fn register_writer(&self) -> io::Result<()> {
         if let Some(spare) = self.spare.lock().take() {
-            let _ = self.writer.set(watch(spare, Interest::WRITABLE)?);
+            let _ = self.writer.set(register_with_runtime(spare, Interest::WRITABLE)?);
         }
         Ok(())
     }
@@ -84,7 +86,7 @@ pub(super) fn open(
 }
 
 #[allow(deprecated, reason = "its successor is unsafe; a std socket keeps its descriptor open")]
-fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+fn register_with_runtime(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     AsyncFd::with_interest(socket, interest)
 }
 
@@ -115,6 +117,7 @@ impl AsyncUdpSocket for QuicSocket {
             let mut ready = ready!(self.socket.poll_read_ready(context))?;
             match self.state.recv(self.socket.get_ref().into(), buffers, meta) {
                 Ok(packets) => {
+                    // A short read has drained the socket, so skip the read that would block.
                     if packets < buffers.len().min(meta.len()) {
                         ready.clear_ready();
                     }

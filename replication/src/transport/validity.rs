@@ -1,4 +1,4 @@
-//! When certificates are valid, and the warnings before they end.
+//! The validity periods of certificates, and the warnings before they expire.
 //!
 //! Units: milliseconds since 1970.
 
@@ -14,19 +14,19 @@ use super::security::Security;
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// Warnings begin this long before the end.
+/// Warnings begin this long before a certificate expires.
 const WARNING_MS: u64 = 30 * DAY_MS;
 
-/// A certificate, and when it is valid.
+/// A certificate and its validity period.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateStatus {
     /// `own` for `cert.pem`, `authority` for `ca.pem`, or `node-N` for the certificate of a
     /// connected node.
     pub certificate: String,
-    /// The certificate is valid from then on, in milliseconds since 1970.
+    /// The start of the validity period (`notBefore`), in milliseconds since 1970.
     pub starts_ms: u64,
-    /// The certificate is valid until then, in milliseconds since 1970.
+    /// When the certificate expires (`notAfter`), in milliseconds since 1970.
     pub ends_ms: u64,
 }
 
@@ -37,66 +37,72 @@ impl CertificateStatus {
         certificate: &CertificateDer<'_>,
     ) -> Option<CertificateStatus> {
         let parsed = EndEntityCert::try_from(certificate).ok()?;
-        // webpki has no access to the dates, but its errors name them, and it checks them first.
+        // webpki does not expose the dates. So verify the certificate at time 0 and at the maximum
+        // time, and read the dates from the errors. webpki checks dates before anything else.
         let error_at = |seconds| {
             let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             parsed.verify_for_usage(&[], &[], &[], time, KeyUsage::client_auth(), None, None).err()
         };
         let starts_ms = match error_at(0)? {
-            Error::CertNotValidYet { not_before, .. } => in_ms(not_before),
+            Error::CertNotValidYet { not_before, .. } => to_unix_ms(not_before),
             // Valid since 1970 or before.
             _ => 0,
         };
         let Error::CertExpired { not_after, .. } = error_at(u64::MAX)? else { return None };
-        Some(CertificateStatus { certificate: name.into(), starts_ms, ends_ms: in_ms(not_after) })
+        Some(CertificateStatus {
+            certificate: name.into(),
+            starts_ms,
+            ends_ms: to_unix_ms(not_after),
+        })
     }
 
-    /// When both certificates are valid.
+    /// The period in which both certificates are valid.
     pub(super) fn intersect(self, other: CertificateStatus) -> CertificateStatus {
         let starts_ms = self.starts_ms.max(other.starts_ms);
         CertificateStatus { starts_ms, ends_ms: self.ends_ms.min(other.ends_ms), ..self }
     }
 
-    /// Whether it is the certificate in `cert.pem`. Other nodes refuse connections with it if it is
-    /// not valid today. They do not look at the dates of an authority.
+    /// Whether this is the certificate in `cert.pem`. Other nodes refuse connections outside its
+    /// validity period. They do not check the dates of the certificate authority.
     #[must_use]
     pub fn is_own(&self) -> bool {
         self.certificate == "own"
     }
 
-    /// Whether the certificate is valid today.
+    /// Whether the certificate is currently valid.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         (self.starts_ms..=self.ends_ms).contains(&now_ms())
     }
 
-    /// The days until the certificate ends, if it is valid and these are 30 or fewer.
+    /// The days left, if the certificate is valid and expires within 30 days. `None` otherwise.
     #[must_use]
     pub fn ends_in_days(&self) -> Option<u64> {
         let left_ms = self.ends_ms.saturating_sub(now_ms());
         (self.is_valid() && left_ms <= WARNING_MS).then_some(left_ms / DAY_MS)
     }
 
-    /// A sentence for an operator, if the certificate is not valid today, or ends within 30 days.
+    /// A sentence for an operator, if the certificate is not currently valid, or expires within 30
+    /// days.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let now_ms = now_ms();
         let problem = if now_ms < self.starts_ms {
-            let wait = in_words(self.starts_ms - now_ms);
+            let wait = format_duration(self.starts_ms - now_ms);
             format!("is not valid yet: it starts in {wait}. Check the clock of this machine")
         } else if now_ms > self.ends_ms {
-            format!("ended {} ago: replace it", in_words(now_ms - self.ends_ms))
+            format!("ended {} ago: replace it", format_duration(now_ms - self.ends_ms))
         } else if self.ends_in_days().is_some() {
-            format!("ends in {}: replace it", in_words(self.ends_ms - now_ms))
+            format!("ends in {}: replace it", format_duration(self.ends_ms - now_ms))
         } else {
             return None;
         };
-        let whose = match &self.certificate[..] {
+        let subject = match &self.certificate[..] {
             "own" => "the certificate in cert.pem".to_owned(),
             "authority" => "the authority in ca.pem".to_owned(),
             node => format!("the certificate of {}", node.replace('-', " ")),
         };
-        Some(format!("{whose} {problem}"))
+        Some(format!("{subject} {problem}"))
     }
 }
 
@@ -108,7 +114,7 @@ pub fn certificates_in(folder: &Path) -> Result<Vec<CertificateStatus>, Transpor
     Ok(Security::from_folder(folder)?.certificates())
 }
 
-fn in_words(ms: u64) -> String {
+fn format_duration(ms: u64) -> String {
     if ms >= 2 * DAY_MS {
         format!("{} days", ms / DAY_MS)
     } else if ms >= 2 * HOUR_MS {
@@ -119,10 +125,10 @@ fn in_words(ms: u64) -> String {
 }
 
 fn now_ms() -> u64 {
-    in_ms(UnixTime::now())
+    to_unix_ms(UnixTime::now())
 }
 
-fn in_ms(time: UnixTime) -> u64 {
+fn to_unix_ms(time: UnixTime) -> u64 {
     time.as_secs().saturating_mul(1000)
 }
 
@@ -141,11 +147,11 @@ mod tests {
             let mut params = CertificateParams::new(vec!["node-1.cairnlog".to_owned()]).unwrap();
             params.not_before = date_time_ymd(from.0, from.1, from.2);
             params.not_after = date_time_ymd(until.0, until.1, until.2);
-            let in_ms = |seconds: i64| u64::try_from(seconds).unwrap() * 1000;
+            let to_unix_ms = |seconds: i64| u64::try_from(seconds).unwrap() * 1000;
             let expected = CertificateStatus {
                 certificate: "own".to_owned(),
-                starts_ms: in_ms(params.not_before.unix_timestamp()),
-                ends_ms: in_ms(params.not_after.unix_timestamp()),
+                starts_ms: to_unix_ms(params.not_before.unix_timestamp()),
+                ends_ms: to_unix_ms(params.not_after.unix_timestamp()),
             };
             let own = params.self_signed(&key).unwrap();
             assert_eq!(CertificateStatus::of("own", own.der()), Some(expected.clone()));
@@ -180,7 +186,7 @@ mod tests {
             assert_eq!(certificate.warning().as_deref(), Some(text));
         }
         assert!(warning(in_days(2), in_days(90)).unwrap().contains("not valid yet"));
-        let of = |whose| CertificateStatus { certificate: String::from(whose), ..status(0, 0) };
+        let of = |subject| CertificateStatus { certificate: String::from(subject), ..status(0, 0) };
         assert!(of("node-2").warning().unwrap().starts_with("the certificate of node 2 ended"));
         assert!(of("authority").warning().unwrap().starts_with("the authority in ca.pem ended"));
     }

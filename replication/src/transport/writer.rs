@@ -1,20 +1,21 @@
 //! The sending half of a connection between nodes.
 //!
-//! Data belongs to a *flow*, and each flow has a QUIC stream of its own. If nothing waits and the
-//! windows have free space, the queueing task writes to the stream directly: the data then passes
-//! only one other task, quinn's. Otherwise a task of the writer writes it when there is space.
+//! Data belongs to a *flow*, a numbered sequence of bytes with a QUIC stream of its own. A flow
+//! with a higher number supersedes the previous one. If the queue is empty and flow control allows
+//! it, the caller writes to the stream directly, which saves a task switch. Otherwise the data is
+//! queued, and the writer's background task sends it.
 //!
 //! Invariants
 //!  QUIC-WRITER-1. The bytes of one flow leave in order.
 //!      Test: `messages_keep_their_order` in `tests/quic.rs`.
-//!  QUIC-WRITER-2. Either the state or the writer's task owns the stream. While the task owns it,
-//!      or data waits, no other task writes. Asserted in `next_piece`.
+//!  QUIC-WRITER-2. Either `WriterState` or the background task owns the stream. No caller writes
+//!  directly while the task owns the stream or data is queued. Asserted in `next_piece`.
 //!  QUIC-WRITER-3. Queueing data of a newer flow resets the stream of the previous flow and drops
-//!      its waiting data. Test: `a_newer_stream_ends_the_older_one` in `tests/quic.rs`.
+//!  its waiting data. Test: `a_newer_stream_ends_the_older_one` in `tests/quic.rs`.
 //!
-//! Bounds: none of its own. The layer above limits the unacknowledged bytes of a leader.
+//! Bounds: none of its own. The replication protocol limits the unacknowledged bytes of a leader.
 //!
-//! Threads: any may queue. The lock is held only while quinn stores the data.
+//! Threads: any thread may queue data. The lock is held only while quinn stores the data.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -26,7 +27,7 @@ use tokio::sync::Notify;
 use super::frames::poll_once;
 
 /// Error code for resetting a stream that is no longer needed.
-pub(super) const GIVEN_UP: VarInt = VarInt::from_u32(1);
+pub(super) const ABANDONED: VarInt = VarInt::from_u32(1);
 
 /// The only flow of a writer that was started with an open stream.
 pub(super) const ONLY_FLOW: u64 = 0;
@@ -48,7 +49,7 @@ struct WriterState {
     idle_stream: Option<SendStream>,
     waiting: VecDeque<Vec<u8>>,
     /// The flow that the other side no longer reads.
-    refused_flow: Option<u64>,
+    stopped_flow: Option<u64>,
     has_connection_ended: bool,
 }
 
@@ -67,8 +68,8 @@ enum Attempt {
 }
 
 impl Writer {
-    /// Writes [`ONLY_FLOW`] to an open stream. Without a stream, opens a unidirectional one for
-    /// each flow.
+    /// Creates a writer and spawns its task. If `stream` is given, it carries the single flow
+    /// [`ONLY_FLOW`]. Otherwise the writer opens a unidirectional stream for each flow.
     pub(super) fn start(connection: Connection, stream: Option<SendStream>) -> Arc<Writer> {
         let flow = stream.is_some().then_some(ONLY_FLOW);
         let state = WriterState { flow, idle_stream: stream, ..WriterState::default() };
@@ -84,7 +85,7 @@ impl Writer {
         let mut guard = self.state.lock();
         let state = &mut *guard;
         let is_outdated = state.flow.is_some_and(|current| flow < current);
-        if state.has_connection_ended || state.refused_flow == Some(flow) || is_outdated {
+        if state.has_connection_ended || state.stopped_flow == Some(flow) || is_outdated {
             return;
         }
 
@@ -93,7 +94,7 @@ impl Writer {
             state.waiting.clear();
             if let Some(mut stream) = state.idle_stream.take() {
                 // Fails only if the stream has already ended.
-                let _ = stream.reset(GIVEN_UP);
+                let _ = stream.reset(ABANDONED);
             }
         }
 
@@ -104,10 +105,10 @@ impl Writer {
                 Attempt::Done => return,
                 Attempt::Partial(rest) => pieces = rest,
                 Attempt::Failed => {
-                    // The stream was stopped or the connection has ended. The task finds out when
-                    // it has data.
+                    // The other side has stopped the stream, or the connection has ended. Drop the
+                    // rest of this flow.
                     state.idle_stream = None;
-                    state.refused_flow = Some(flow);
+                    state.stopped_flow = Some(flow);
                     return;
                 }
             }
@@ -136,7 +137,7 @@ impl Writer {
                 Err(WriteError::ConnectionLost(_)) => break,
                 Err(_) => {
                     owned = None;
-                    self.state.lock().refused_flow = Some(flow);
+                    self.state.lock().stopped_flow = Some(flow);
                 }
             }
         }
@@ -147,19 +148,20 @@ impl Writer {
         state.idle_stream = None;
     }
 
-    /// Takes the next piece and its flow, and moves the stream to `owned` if it was idle. If no
-    /// piece waits, the stream becomes idle.
+    /// Pops the next piece and returns it with its flow. Moves the stream to `owned`, so that the
+    /// task can write the piece. If the queue is empty, moves the stream back to the shared state,
+    /// so that callers can write directly again.
     fn next_piece(&self, owned: &mut Option<OwnedStream>) -> Option<(u64, Vec<u8>)> {
         let mut state = self.state.lock();
         if let Some(outdated) = owned
             && Some(outdated.flow) != state.flow
         {
             // Fails only if the stream has already ended.
-            let _ = outdated.stream.reset(GIVEN_UP);
+            let _ = outdated.stream.reset(ABANDONED);
             *owned = None;
         }
         let flow = state.flow?;
-        if state.refused_flow == Some(flow) {
+        if state.stopped_flow == Some(flow) {
             state.waiting.clear();
         }
 

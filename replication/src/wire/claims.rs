@@ -1,7 +1,10 @@
-//! Requests about claims that have a holder, as JSON in the frame of requests about streams.
+//! Requests about claims, sent as JSON in a `Request::Streams`.
+//!
+//! A *claim* is a lease that gives one worker a range of a stream's records. Its *holder* is a
+//! token that distinguishes it from later claims of the same records.
 //!
 //! Servers and clients before [`CLAIMS_VERSION`] refuse unknown fields. So the JSON of a [`Claim`]
-//! stays as they know it, and [`HeldClaim`] carries the newer fields beside it.
+//! cannot change, and [`HeldClaim`] carries the newer fields beside it.
 
 use cairnlog_engine::Lsn;
 use cairnlog_engine::format::consumer::NAME_BYTES_MAX;
@@ -19,12 +22,14 @@ const QUOTED_CHARS: usize = 32;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ClaimRequest {
-    /// Gets records for a worker: a [`HeldClaim`], or `null` if there is no work for `wait_ms`.
+    /// Claims records for a worker. Returns a [`HeldClaim`], or `null` if there is no work for
+    /// `wait_ms`.
     TakeClaim { wanted: ClaimOptions, wait_ms: u64 },
-    /// Keeps a claim for `seconds` more: whether the worker still holds it.
+    /// Renews a claim for `seconds`. Returns whether the worker still holds it.
     RenewClaim { held: HeldClaim, seconds: u64 },
-    /// The leader of `epoch` asks for earlier claims after the first `skip`: a [`ClaimsPage`].
-    /// A request for the empty page at the end confirms that all claims have arrived.
+    /// The new leader of `epoch` fetches the claims of a former leader, skipping the first `skip`.
+    /// Returns a [`ClaimsPage`]. A request for the empty page at the end confirms that all claims
+    /// have arrived.
     PassClaims { epoch: u64, skip: usize },
 }
 
@@ -62,9 +67,10 @@ pub(crate) struct PassedClaim {
     pub(crate) held: HeldClaim,
     /// The time until the claim expires. `None` if it has ended.
     pub(crate) left_ms: Option<u64>,
-    /// The time that a partial commit grants.
+    /// The duration of the lease. Committing a part of the records renews it for this long.
     pub(crate) length_ms: u64,
-    /// Records before this number are given out one by one.
+    /// Records below this sequence number were in a claim that failed, and are handed out one at a
+    /// time.
     pub(crate) failed_to: u64,
 }
 

@@ -1,11 +1,12 @@
 //! Puts messages between nodes into frames.
 //!
 //! A frame has the length of the rest (4 bytes), the kind of message (4), and its fields, as
-//! [`Message`](crate::protocol::message::Message) declares them. `layout` has the bytes of each
-//! type of field.
+//! [`Message`](crate::protocol::message::Message) declares them. `layout` defines the encoding of
+//! each field type.
 //!
 //! Invariants
-//!  FRAME-1. Every message decodes to itself. Test: `every_message_comes_back`.
+//!  FRAME-1. Every message survives a round trip through the encoding. Test:
+//!  `every_message_comes_back`.
 //!  FRAME-2. No input causes a panic, and every decoded message encodes to the same bytes.
 //!      Tests: `any_bytes`, and fuzzing.
 //!  FRAME-3. Nodes of released versions understand every frame. Test: `frame_bytes_stay`.
@@ -23,7 +24,7 @@ pub const LENGTH_BYTES: usize = 4;
 /// The longest frame: the largest batch, and space for the fields before it.
 pub const FRAME_BYTES_MAX: usize = (32 << 20) + (64 << 10);
 
-/// The length of a frame, from its first bytes, without the length prefix.
+/// Decodes the length prefix of a frame. The length excludes the prefix itself.
 ///
 /// # Errors
 /// [`Fault::Field`] if the length exceeds [`FRAME_BYTES_MAX`]. Close the connection.
@@ -64,6 +65,7 @@ pub fn decode(frame: &[u8]) -> Result<Message, Fault> {
     let mut decoder = Decoder::new(frame);
     let message = decoder.take()?;
 
+    // The layout cannot express this rule: digests must be sorted by segment, starting at `from`.
     if let Message::Digests { from, digests } = &message {
         let is_ascending = digests.is_sorted_by(|a, b| a.segment < b.segment);
         let starts_too_early = digests.first().is_some_and(|digest| digest.segment < *from);

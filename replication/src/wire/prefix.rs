@@ -1,6 +1,7 @@
-//! The request with which a node reads the records below a prefix through the leader, because it
-//! has no copy of the log or lags. It is JSON in a `Request::Streams`. The response locates the
-//! records, and the node then gets their content with ordinary reads of the log.
+//! The request to scan the records of all streams whose names start with a prefix. A node sends it
+//! to the leader if its own copy of the log is missing or lags. It is JSON in a `Request::Streams`.
+//! The response locates the records, and the node then gets their content with ordinary reads of
+//! the log.
 
 use cairnlog_engine::Lsn;
 use serde::{Deserialize, Serialize};
@@ -17,15 +18,17 @@ pub(crate) enum PrefixRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Scan {
-    /// The start of the names of their streams.
+    /// The prefix of the stream names.
     pub(crate) prefix: String,
     /// The first LSN. 0: the oldest one of the log.
     pub(crate) from: Lsn,
-    /// A mark of the lineage in which the reader got `from`. 0: unknown.
+    /// A short id of the log's history (lineage) at the time the reader got `from`, to detect a
+    /// restore or rollback since then. 0 if unknown.
     pub(crate) lineage: u32,
-    /// Most records to return. 0 only checks whether the log still has the records at `from`.
+    /// Maximum number of records to return. 0 only checks whether the log still has the records at
+    /// `from`.
     pub(crate) records_max: usize,
-    /// Most bytes of the records together. A single record may be longer.
+    /// Maximum total size of the records. A single record may be longer.
     pub(crate) bytes_max: usize,
 }
 
@@ -34,7 +37,7 @@ pub(crate) struct Scan {
 pub(crate) struct Scanned<R> {
     /// False if retention, a rollback or a restore has removed records at `from`.
     pub(crate) is_kept: bool,
-    /// A mark of the lineage of the log.
+    /// A short id of the log's current history.
     pub(crate) lineage: u32,
     /// Committed records, in the order of the log.
     pub(crate) records: Vec<R>,

@@ -1,9 +1,13 @@
 //! Requests of clients and the responses of nodes, with their numbers and fields on the network.
 //! `request_codec` puts them into frames.
 //!
+//! In `layout!`, the number before a variant is its tag on the wire, and `as` selects the encoding
+//! of a field. An *epoch* is like a Raft term. A *lineage* is one history of the log; a restore or
+//! a forced recovery starts a new one.
+//!
 //! A client and a node share *lanes*: bidirectional QUIC streams that carry frames. The first
-//! request on a lane sets its use. A lane for appending carries any number of appends, and their
-//! responses come in order. Every other request has a lane of its own.
+//! request on a lane determines what the lane is used for. A lane for appending carries any number
+//! of appends, and their responses come in order. Every other request has a lane of its own.
 //!
 //! | request | responses |
 //! | --- | --- |
@@ -38,10 +42,10 @@ use crate::wire::streams::{StreamRefusal, StreamRequest};
 
 pub use crate::protocol::message::ADDRESS_BYTES_MAX;
 
-/// Most records of a request or response.
+/// Maximum number of records in a request or response.
 pub const RECORDS_MAX: usize = 65_536;
-/// Most idempotent appends of one producer without a response. The leader remembers the LSNs of
-/// this many appends.
+/// Maximum number of idempotent appends that one producer may have in flight. The leader remembers
+/// the LSNs of this many appends.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 1024;
 /// Longest text in a response, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4096;
@@ -49,7 +53,7 @@ pub const TEXT_BYTES_MAX: usize = 4096;
 pub(super) const JSON_BYTES_MAX: usize = FRAME_BYTES_MAX - 8;
 
 layout! {
-    /// How far a record must have got before its append is acknowledged. Each level includes the
+    /// How durable a record must be before its append is acknowledged. Each level includes the
     /// ones before it.
     #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
     pub enum Ack: u8 {
@@ -77,12 +81,12 @@ layout! {
     /// Which records a reader sees.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Visibility: u8 {
-        /// Committed records, which never leave the log.
+        /// Committed records, which are never rolled back.
         0 => Committed,
         /// All committed records: every record whose append was acknowledged at `quorum` before
         /// this read began. Only the leader can serve the read.
         2 => Linearizable,
-        /// Records that are durable on the node that serves the read. They may leave the log if
+        /// Records that are durable on the node that serves the read. They may be truncated if
         /// another node takes over.
         1 => Durable,
     }
@@ -125,17 +129,17 @@ layout! {
             from: Option<Lsn>,
             /// The LSN to stop before.
             to: Option<Lsn>,
-            /// Most records to send.
+            /// Maximum number of records to send.
             count: Option<u64>,
-            /// Wait until this node has all records before this LSN, for reading what was written
-            /// elsewhere.
+            /// Wait until this node has all records before this LSN, to read one's own writes from
+            /// another node.
             min_lsn: Option<Lsn>,
             /// Which records to send.
             visibility: Visibility,
             /// Wait for new records at the end.
             follows: bool,
         },
-        /// Asks for the next number of a producer.
+        /// Asks for the next sequence number of a producer.
         37 => NextSequence {
             /// The producer.
             producer_id: u128,
@@ -212,7 +216,7 @@ layout! {
             /// Its address for clients.
             address: String as Text<ADDRESS_BYTES_MAX>,
         },
-        /// A JSON text.
+        /// A JSON document.
         67 => Json(String as Text<JSON_BYTES_MAX>),
         /// The log of the node, and its lineages.
         72 => Lineages(Lineages),
@@ -254,16 +258,17 @@ layout! {
     /// The reason of a failure.
     #[derive(Clone, Debug, PartialEq, Eq)]
     pub enum Reason: u8 {
-        /// Another node leads, or no known one. With the leader's number and address.
+        /// This node is not the leader. Contains the leader's number and address, if they are
+        /// known.
         0 => NotLeading(Option<(NodeId, String)> as Option<(NodeId, Text<ADDRESS_BYTES_MAX>)>),
         /// The next record would get this LSN, not the expected one.
         1 => Unexpected(Lsn),
-        /// The producer is no longer known and did not start at 0, or the LSNs of these old appends
-        /// are no longer known.
+        /// The producer is unknown and its sequence number is not 0, or the append is a retry that
+        /// is too old for its LSNs to be remembered.
         2 => UnknownProducer,
-        /// Records of the producer before these are missing: the log expects this number next. They
-        /// were never sent, or they were lost. Records acknowledged at `quorum` are lost only if an
-        /// operator let a node continue without the others.
+        /// The producer's sequence numbers have a gap: the log expects this number next. The
+        /// missing records were never sent, or were lost. Records acknowledged at `quorum` are lost
+        /// only if an operator let a node continue without the others.
         9 => Gap(u64),
         /// The record was trimmed, or does not exist yet. The node has the records of this range.
         3 => OutOfRange(LsnRange),
@@ -294,8 +299,8 @@ layout! {
     }
 }
 
-/// The bytes of a [`StreamPlace`]: the range of sequence numbers, the LSN of the newest record, and
-/// the number of the request.
+/// The encoding of a [`StreamPlace`]: the range of sequence numbers, the LSN of the newest record,
+/// and the number of the request.
 struct StreamPlaceLayout;
 
 /// Encodes a [`StreamPlace`] without the number of a request.

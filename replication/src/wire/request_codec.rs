@@ -1,10 +1,11 @@
 //! Puts requests and responses into frames.
 //!
-//! The frames are those of `frame`, with other kinds, so that a frame on the wrong lane is refused.
-//! `request` declares the kinds and fields.
+//! A frame has the same format as between nodes (see `frame`): length, kind, fields. The kinds do
+//! not overlap, so a frame sent on the wrong *lane* (QUIC stream) is refused. `request` declares
+//! the kinds and fields.
 //!
 //! Invariants
-//!  CODEC-1. Every message decodes to itself, except for texts that were cut.
+//!  CODEC-1. Every message survives a round trip, except that long strings are truncated.
 //!      Tests: `every_message_comes_back`, `texts_are_cut`.
 //!  CODEC-2. No input causes a panic, and every decoded message encodes to the same bytes.
 //!      Tests: `any_bytes`, and fuzzing.
@@ -54,7 +55,7 @@ pub fn append_frame_bytes<R: AsRef<[u8]>>(records: &[R]) -> usize {
         .fold(APPEND_HEADER_BYTES, usize::saturating_add)
 }
 
-/// The name of the feature that a request needs, if servers without streams do not support it.
+/// The name of the feature that a request needs, if the oldest servers lack that feature.
 /// `frame` includes its length prefix.
 pub(crate) fn newer_feature(frame: &[u8]) -> Option<&'static str> {
     match *frame.get(LENGTH_BYTES)? {
@@ -109,7 +110,7 @@ pub fn decode_request(frame: &[u8]) -> Result<Request, Fault> {
     Ok(request)
 }
 
-/// Encodes a response as a frame with its length. Long texts are cut.
+/// Encodes a response as a frame with its length. Long strings are truncated.
 ///
 /// Never fails: a response over the limits becomes a frame that every client refuses.
 #[must_use]

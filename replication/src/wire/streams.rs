@@ -1,5 +1,9 @@
-//! Requests about streams, their responses, and refusals. All are JSON in their frames, so that
+//! Requests about streams, their responses, and their errors. All are JSON in their frames, so that
 //! they can gain fields.
+//!
+//! A *stream* is a named sequence of records within a log, and a cluster can have several logs. A
+//! *claim* is a lease that gives one worker a range of a stream's records. In the description of a
+//! request, the type after the colon is that of the response.
 
 use std::time::Duration;
 
@@ -12,7 +16,7 @@ use super::request::{JSON_BYTES_MAX, RECORDS_MAX};
 use crate::layout::{Checked, Text, UpTo, layout};
 use crate::setters::setters;
 
-/// Most streams in one response.
+/// Maximum number of streams in one response.
 pub(crate) const LISTED_MAX: usize = 10_000;
 
 layout! {
@@ -35,7 +39,7 @@ pub enum StreamRequest {
         /// Its name.
         stream: String,
     },
-    /// Describe a stream, and note that it is used: a `StreamInfo`.
+    /// Describe a stream, and record that it was accessed: a `StreamInfo`.
     Look {
         /// Its name.
         stream: String,
@@ -58,7 +62,7 @@ pub enum StreamRequest {
         /// Begin after this name.
         #[serde(default)]
         after: Option<String>,
-        /// Most streams in the response.
+        /// Maximum number of streams in the response.
         max: usize,
     },
     /// The consumers of the whole log: `ConsumerInfo`s.
@@ -74,7 +78,7 @@ pub enum StreamRequest {
     /// Change the limits of a log: a [`LogChange`].
     SetLog(LogLimits),
     /// Get records for a worker: a [`Claim`], or `null` if there is no work for `wait_ms`. A retry
-    /// locks other records.
+    /// claims different records.
     Claim {
         /// What the worker wants.
         wanted: ClaimOptions,
@@ -83,7 +87,7 @@ pub enum StreamRequest {
     },
     /// Renew a claim for this many seconds. The response is whether the worker still holds it.
     KeepClaim(Claim, u64),
-    /// The claims of the stream with this name, each with the milliseconds until it ends.
+    /// The claims of the stream with this name, each with the milliseconds until it expires.
     OpenClaims(String),
 }
 
@@ -93,7 +97,7 @@ pub enum StreamRequest {
 #[non_exhaustive]
 pub struct ClaimOptions {
     pub(crate) consumer: String,
-    /// The start of the names of the streams, or the whole name of one.
+    /// The prefix of the stream names, or the full name of a stream if `is_stream` is set.
     pub(crate) prefix: String,
     pub(crate) is_stream: bool,
     /// Get at most this many records. Default: 1,000.
@@ -147,13 +151,14 @@ pub struct Claim {
     /// The sequence number after the last record.
     pub to: u64,
     /// The number of the first record. If it is above `from`, the records between them were removed
-    /// before the consumer had them.
+    /// before the consumer could process them.
     pub first: u64,
     /// How often the first record was given to a worker, this time included. After a crash of the
     /// leader, the count starts again at 1.
     pub attempt: u32,
     /// Whether the first record was alone in a claim that expired. A record that has only failed
-    /// together with others may be innocent. Always false from a server of version 0.1.0.
+    /// together with others may not be the cause of the failure. Always false from a server of
+    /// version 0.1.0.
     #[serde(skip)]
     pub has_failed_alone: bool,
     /// Distinguishes this claim from later claims of the same records, so that a late worker cannot
@@ -237,11 +242,12 @@ pub struct Committed {
 pub struct StreamRead {
     /// The name of the stream.
     pub stream: String,
-    /// Its id, if records of it were read before. Another stream may have the name now.
+    /// Its id, if records of it were read before. This detects that the stream was deleted and
+    /// created again.
     pub id: Option<Lsn>,
     /// The first record.
     pub from: StreamStart,
-    /// Most records to send.
+    /// Maximum number of records to send.
     pub count: Option<u64>,
     /// Wait until the node has all records of the log before this LSN.
     pub min_lsn: Option<Lsn>,
@@ -273,7 +279,7 @@ pub struct StreamReadBegins {
     pub first_sequence: u64,
 }
 
-/// Why a server refuses something about streams.
+/// Why a server rejected a request about streams.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamRefusal {
     /// The error; `None` if this version does not support its kind.

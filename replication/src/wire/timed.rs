@@ -1,10 +1,11 @@
-//! An append to streams whose response includes the time of the records. A node sends it when it
-//! forwards an append of a front end to the leader.
+//! An append to streams whose response includes the time of the records. A node sends this *timed
+//! request* when it forwards an append from an API such as HTTP to the leader.
 //!
-//! The enums `Request` and `Response` are released and exhaustive, so this request is not a variant
-//! of its own. Its frame is that of `Request::AppendToStreams` with the kind [`TIMED_KIND`], and
-//! the response is a [`TimedAppended`] in a `Response::Json`. A leader that does not know the time
-//! responds as to the plain request. Only the first request of a lane may have this kind.
+//! The enums `Request` and `Response` are public and exhaustive, so a new variant would be a
+//! breaking change. Instead, the frame is that of `Request::AppendToStreams` with the kind
+//! [`TIMED_KIND`], and the response is a [`TimedAppended`] in a `Response::Json`. A leader that
+//! does not know the time sends the plain response. Only the first request on a *lane* (a client's
+//! QUIC stream) may have this kind.
 
 use std::ops::Range;
 
@@ -31,25 +32,25 @@ pub(crate) enum ResponseFormat {
 }
 
 /// Turns the frame of an append to streams, with its length, into the timed request.
-pub(crate) fn request_time(frame: &mut [u8]) {
+pub(crate) fn convert_to_timed(frame: &mut [u8]) {
     replace_kind(&mut frame[LENGTH_BYTES..], PLAIN_KIND, TIMED_KIND);
 }
 
 /// Whether a frame, with its length, is the timed request.
-pub(crate) fn requests_time(frame: &[u8]) -> bool {
+pub(crate) fn is_timed(frame: &[u8]) -> bool {
     frame[LENGTH_BYTES..].starts_with(&TIMED_KIND.to_le_bytes())
 }
 
 /// Turns the timed request, without its length, into the plain one. Returns false for any other
 /// frame, and leaves that frame unchanged.
-pub(crate) fn take_time_request(frame: &mut [u8]) -> bool {
+pub(crate) fn convert_to_plain(frame: &mut [u8]) -> bool {
     replace_kind(frame, TIMED_KIND, PLAIN_KIND)
 }
 
-/// Returns the responses that the first frame of a lane requests. The frame, without its length,
-/// becomes a plain request.
+/// Returns the response format that the first frame of a lane asks for, and converts the frame to a
+/// plain request. `frame` excludes the length prefix.
 pub(crate) fn take_response_format(frame: &mut [u8]) -> ResponseFormat {
-    if take_time_request(frame) { ResponseFormat::Timed } else { ResponseFormat::Plain }
+    if convert_to_plain(frame) { ResponseFormat::Timed } else { ResponseFormat::Plain }
 }
 
 fn replace_kind(frame: &mut [u8], old_kind: u32, new_kind: u32) -> bool {
@@ -156,7 +157,7 @@ mod tests {
     #[test]
     fn timed_bytes_stay() {
         let mut frame = encode_request(&request());
-        request_time(&mut frame);
+        convert_to_timed(&mut frame);
         let timed = TimedAppended::add_time(response(), 9);
         let Response::Json(text) = timed else { panic!("{timed:?}") };
         assert_kept("timed", [("TimedAppend", frame), ("TimedAppended", text.into_bytes())]);
@@ -165,12 +166,12 @@ mod tests {
     #[test]
     fn a_timed_request_becomes_the_plain_one() {
         let mut frame = encode_request(&request());
-        assert!(!take_time_request(&mut frame[LENGTH_BYTES..]));
-        request_time(&mut frame);
-        assert!(requests_time(&frame));
-        assert!(take_time_request(&mut frame[LENGTH_BYTES..]));
+        assert!(!convert_to_plain(&mut frame[LENGTH_BYTES..]));
+        convert_to_timed(&mut frame);
+        assert!(is_timed(&frame));
+        assert!(convert_to_plain(&mut frame[LENGTH_BYTES..]));
         assert_eq!(decode_request(&frame[LENGTH_BYTES..]), Ok(request()));
-        assert!(!take_time_request(&mut [44]), "the frame is shorter than a kind");
+        assert!(!convert_to_plain(&mut [44]), "the frame is shorter than a kind");
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::wire::frame::LENGTH_BYTES;
 use crate::wire::request::{Outcome, Request, Response};
 use crate::wire::request_codec::{decode_response, encode_request, newer_feature};
 use crate::wire::streams::StreamRefusal;
-use crate::wire::timed::{TIMED_VERSION, requests_time, take_time_request};
+use crate::wire::timed::{TIMED_VERSION, convert_to_plain, is_timed};
 
 impl Cluster {
     /// Sends one request on its own lane and returns the response.
@@ -62,8 +62,8 @@ impl Cluster {
         mut frame: Vec<u8>,
         deadline: Instant,
     ) -> Result<Response, ClientError> {
-        if requests_time(&frame) && lane.version() < TIMED_VERSION {
-            take_time_request(&mut frame[LENGTH_BYTES..]);
+        if is_timed(&frame) && lane.version() < TIMED_VERSION {
+            convert_to_plain(&mut frame[LENGTH_BYTES..]);
         }
         self.check_version(address, &frame)?;
         lane.send(frame);

@@ -1,6 +1,9 @@
 //! Sends requests to other nodes over the existing connections, and matches the responses to them.
 //! The caller sets the time limit, because a node may never respond. `types` defines the messages.
-//! Late responses are measured, also those that arrive after their time limit.
+//!
+//! The requests are those of the *voters*, the members of the small Raft group that grants epochs.
+//! The latency of slow responses is measured, even if they arrive after their time limit, so that
+//! the voters can adapt their timeouts.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,7 +19,7 @@ use crate::protocol::delays::Delays;
 use crate::protocol::message::Message;
 use crate::protocol::node_id::NodeId;
 
-/// The number of unanswered requests whose late responses are recognized.
+/// The maximum number of unanswered requests whose send time is remembered.
 const UNANSWERED_MAX: usize = 256;
 
 /// Sends a message to a node. False if it is not connected.
@@ -31,7 +34,7 @@ pub(super) enum RequestError {
     /// The node may have received the request.
     #[error("the node did not respond in time")]
     Late,
-    /// The node has another voter, or has not opened it yet.
+    /// The node has replaced the addressed voter, or has not opened it yet.
     #[error("the node does not have this voter at the moment")]
     NotNow,
     /// The response cannot be decoded.
@@ -43,7 +46,7 @@ pub(super) enum RequestError {
 pub struct Exchange {
     send: SendMessage,
     waiting: Mutex<Waiting>,
-    /// Time 0 of `Waiting::delays`.
+    /// The origin of all times in milliseconds.
     started: Instant,
 }
 
@@ -58,7 +61,7 @@ struct Waiting {
 }
 
 struct Waiter {
-    /// The node whose response counts.
+    /// The node that the request was sent to. Responses from other nodes are ignored.
     node: NodeId,
     sender: oneshot::Sender<Vec<u8>>,
 }
@@ -86,8 +89,8 @@ impl Exchange {
     /// connected.
     #[must_use]
     pub fn new(send: impl Fn(NodeId, Message) -> bool + Send + Sync + 'static) -> Exchange {
-        // Random, so that a response to an earlier process of this node matches no request of this
-        // one.
+        // Start at a random number, so that a response to a request from before a restart matches
+        // no new request. The shift leaves room to count up without overflow.
         let first = getrandom::u64().expect("the system has random numbers") >> 1;
         let waiting = Waiting { last_number: first, ..Waiting::default() };
         Exchange { send: Box::new(send), waiting: Mutex::new(waiting), started: Instant::now() }
@@ -97,7 +100,7 @@ impl Exchange {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// How long recent responses took, if they were late. Zero otherwise.
+    /// The estimated latency of recent slow responses. Zero if none was slow.
     pub(super) fn delay(&self) -> Duration {
         let mut waiting = self.waiting.lock();
         waiting.delays.expire(self.now_ms());
@@ -111,9 +114,9 @@ impl Exchange {
         request: &VoterRequest,
         time_limit: Duration,
     ) -> Result<VoterResponse, RequestError> {
-        let bytes = serde_json::to_vec(request).expect("questions can be written");
+        let bytes = serde_json::to_vec(request).expect("requests are serializable");
         let (sender, receiver) = oneshot::channel();
-        let number = self.register(Waiter { node, sender });
+        let number = self.register_request(Waiter { node, sender });
         let _pending = PendingRequest { exchange: self, number };
 
         if !(self.send)(node, Message::ControlRequest { number, bytes }) {
@@ -126,7 +129,7 @@ impl Exchange {
     }
 
     /// Assigns a number to a new request.
-    fn register(&self, waiter: Waiter) -> u64 {
+    fn register_request(&self, waiter: Waiter) -> u64 {
         let mut waiting = self.waiting.lock();
         waiting.last_number += 1;
         let number = waiting.last_number;
@@ -157,7 +160,7 @@ impl Exchange {
     }
 
     pub(super) fn respond(&self, to: NodeId, number: u64, response: &VoterResponse) {
-        let bytes = serde_json::to_vec(response).expect("answers can be written");
+        let bytes = serde_json::to_vec(response).expect("responses are serializable");
         // If the node is no longer connected, it no longer waits for the response.
         let _ = (self.send)(to, Message::ControlResponse { number, bytes });
     }

@@ -1,14 +1,18 @@
 //! The state machine for openraft: the register, and its snapshot in the file `register.json`.
 //!
+//! The *register* is the versioned value that records the newest epoch of the record log, its
+//! leader, and the members. "The log" in this file is openraft's own log of changes to the
+//! register.
+//!
 //! The log contains all changes since the snapshot. A new snapshot is written to a temporary file,
 //! synced and renamed, so a crash leaves the old or the new one. Opening fails if the snapshot
 //! cannot be read.
 //!
-//! openraft builds a snapshot while it installs another one.
+//! openraft may build a snapshot while it installs another one, so writes of snapshots can race.
 //!
 //! Invariants
 //!  REGISTER-MACHINE-1. Snapshots are written one after the other, and an older one never replaces
-//!      a newer one. openraft removes the log up to the newest.
+//!      a newer one. openraft purges the log up to the newest snapshot.
 //!      Test: `an_older_snapshot_never_replaces_a_newer_one`.
 
 use std::fs::File;
@@ -43,6 +47,7 @@ struct MachineState {
     applied: Option<LogId<u64>>,
     membership: StoredMembership<u64, u64>,
     held: RegisterValue,
+    /// The newest snapshot on disk.
     saved: Option<SnapshotFile>,
 }
 
@@ -94,8 +99,8 @@ impl Machine {
         self.state.lock().held.clone()
     }
 
-    /// Writes a snapshot durably, in a thread that may block. Returns the newest snapshot, which
-    /// may be another one (REGISTER-MACHINE-1).
+    /// Writes a snapshot durably, in a thread that may block. If a newer snapshot is already on
+    /// disk, returns that one and writes nothing (REGISTER-MACHINE-1).
     async fn save(&self, saved: SnapshotFile) -> io::Result<SnapshotFile> {
         let _writing = self.writing.lock().await;
         let newest = self.state.lock().saved.clone();
@@ -106,14 +111,16 @@ impl Machine {
         }
 
         let folder = self.folder.clone();
-        let written = tokio::task::spawn_blocking(move || write(&folder, &saved).map(|()| saved));
+        let written = tokio::task::spawn_blocking(move || {
+            write_snapshot_file(&folder, &saved).map(|()| saved)
+        });
         let saved = written.await.map_err(io::Error::other)??;
         self.state.lock().saved = Some(saved.clone());
         Ok(saved)
     }
 }
 
-fn write(folder: &Path, saved: &SnapshotFile) -> io::Result<()> {
+fn write_snapshot_file(folder: &Path, saved: &SnapshotFile) -> io::Result<()> {
     let mut file = File::create(folder.join(TEMPORARY_NAME))?;
     file.write_all(&serde_json::to_vec(saved)?)?;
     file.sync_all()?;
@@ -138,6 +145,7 @@ impl MachineState {
                 self.membership = StoredMembership::new(Some(entry.log_id), membership);
                 false
             }
+            // Compare-and-set: a change applies only to the version that it was based on.
             EntryPayload::Normal(change) if change.version == self.held.version => {
                 self.held = RegisterValue { version: change.version + 1, ..change };
                 true

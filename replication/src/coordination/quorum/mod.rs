@@ -1,6 +1,9 @@
 //! A register that the nodes store themselves, replicated with Raft: [`QuorumStore`].
 //!
-//! The consensus is that of the crate openraft. Its log and votes are stored by the engine, in a
+//! The *register* is the value that records the newest epoch of the log, its leader, and the
+//! members. A *voter* is a node's member in the Raft group that replicates the register.
+//!
+//! The crate openraft implements the consensus. Its log and votes are stored by the engine, in a
 //! directory beside the log. Its messages use the existing connections between nodes. It replicates
 //! only the [`Register`](super::Register), so records never wait for it. The leader of the voters
 //! need not be the leader of the log, and preferably is another node, so that one failure does not
@@ -8,7 +11,8 @@
 //!
 //! - `store`: the voter of this node, and access to the register.
 //! - `voter_config`: the participating nodes, and time limits that depend on their distance.
-//! - `voter_files`: the identity of this node's voter and its files, with their damage.
+//! - `voter_files`: the identity of this node's voter and its files, and the detection of
+//!   corruption.
 //! - `machine`: the state machine with the register and its snapshots.
 //! - `exchange`: requests and responses between nodes.
 //! - `network`: the messages of openraft, sent through the exchange.

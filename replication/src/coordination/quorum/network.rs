@@ -1,4 +1,7 @@
 //! Sends the messages of openraft to other voters, and translates the responses and errors.
+//!
+//! A *voter* is a node's member in the small Raft group that grants epochs. Its id is openraft's
+//! node id, and differs from the number of the node that runs it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +61,7 @@ impl VoterConnection {
         }
     }
 
-    fn remote<E: std::error::Error>(&self, error: RaftError<u64, E>) -> RpcError<E> {
+    fn remote_error<E: std::error::Error>(&self, error: RaftError<u64, E>) -> RpcError<E> {
         RPCError::RemoteError(RemoteError::new(self.voter_id, error))
     }
 }
@@ -82,7 +85,7 @@ impl RaftNetwork<Types> for VoterConnection {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RpcError> {
         match self.request(VoterRequest::Append(self.voter_id, rpc), &option).await? {
-            VoterResponse::Append(response) => response.map_err(|error| self.remote(error)),
+            VoterResponse::Append(response) => response.map_err(|error| self.remote_error(error)),
             _ => Err(rpc_error(RequestError::Malformed)),
         }
     }
@@ -93,7 +96,7 @@ impl RaftNetwork<Types> for VoterConnection {
         option: RPCOption,
     ) -> Result<InstallSnapshotResponse<u64>, RpcError<InstallSnapshotError>> {
         match self.request(VoterRequest::Snapshot(self.voter_id, rpc), &option).await? {
-            VoterResponse::Snapshot(response) => response.map_err(|error| self.remote(error)),
+            VoterResponse::Snapshot(response) => response.map_err(|error| self.remote_error(error)),
             _ => Err(rpc_error(RequestError::Malformed)),
         }
     }
@@ -104,7 +107,7 @@ impl RaftNetwork<Types> for VoterConnection {
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RpcError> {
         match self.request(VoterRequest::Vote(self.voter_id, rpc), &option).await? {
-            VoterResponse::Vote(response) => response.map_err(|error| self.remote(error)),
+            VoterResponse::Vote(response) => response.map_err(|error| self.remote_error(error)),
             _ => Err(rpc_error(RequestError::Malformed)),
         }
     }

@@ -1,27 +1,33 @@
 //! The voter of this node, and access to the register through the leader of the voters.
 //!
+//! - The *register* is the value that records the newest epoch of the log, its leader, and the
+//!   members.
+//! - A *voter* is a node's member in the Raft group that replicates the register. To *retire* a
+//!   voter is to set its files aside and join again under a new id.
+//! - A *witness* is a node that votes but stores no records.
+//! - A *lineage* is one history of the log. An *incarnation* is the unique id of a data directory.
+//!
 //! The voter joins the others when this node becomes a member. While this node leads the log, it
-//! hands the leadership of the voters to another one. This file handles requests; `maintenance` has
-//! the task that opens and maintains the voter.
+//! hands the leadership of the voters to another node. This file handles requests; `maintenance`
+//! has the task that opens and maintains the voter.
 //!
 //! Invariants
 //!  QUORUM-STORE-1. Only members may vote. With a witness, all configured nodes may.
 //!      Test: `a_wiped_node_votes_again` in `tests/quorum.rs`.
-//!  QUORUM-STORE-2. A voter ignores requests to other voters: an earlier directory of this node may
-//!      have given votes that this voter does not know. Test: `a_voter_ignores_requests_to_others`.
-//!  QUORUM-STORE-3. A voter votes in one lineage only, because its log contains entries that the
-//!      voters of another lineage never wrote.
-//!      Test: `a_witness_of_an_older_cluster_starts_over` in `tests/pair.rs`.
-//!  QUORUM-STORE-4. An unreadable voter is retired only after 10 failed attempts, and only if the
-//!      others have a leader and can accept a new voter. Test: `an_unreadable_voter_is_retried`.
-//!  QUORUM-STORE-5. No node creates a register if another member may have one.
-//!      Test: `a_manual_cluster_changes_to_quorum` in `tests/quorum.rs`.
-//!  QUORUM-STORE-6. A voter whose folder was removed while it ran may have forgotten votes. It is
-//!      retired too, as soon as the others have a leader.
-//!      Test: `a_voter_without_its_folder_is_replaced`.
-//!  QUORUM-STORE-7. A leader that never had what this voter has committed was elected by voters
-//!      that were restored from older copies. They continue without that history, so this voter is
-//!      retired too. Test: `a_voter_with_an_abandoned_history_is_replaced`.
+//!  QUORUM-STORE-2. A voter ignores requests addressed to another voter id: an earlier voter of
+//!  this node may have cast votes that this voter does not know. Test:
+//!  `a_voter_ignores_requests_to_others`. QUORUM-STORE-3. A voter votes in one lineage only,
+//!  because its log contains entries that the voters of another lineage never wrote. Test:
+//!  `a_witness_of_an_older_cluster_starts_over` in `tests/pair.rs`. QUORUM-STORE-4. An unreadable
+//!  voter is retired only after 10 failed attempts, and only if the others have a leader and can
+//!  accept a new voter. Test: `an_unreadable_voter_is_retried`. QUORUM-STORE-5. No node creates a
+//!  register if another member may have one. Test: `a_manual_cluster_changes_to_quorum` in
+//!  `tests/quorum.rs`. QUORUM-STORE-6. A voter whose folder was removed while it ran may have
+//!  forgotten votes. It is retired too, as soon as the others have a leader. Test:
+//!  `a_voter_without_its_folder_is_replaced`. QUORUM-STORE-7. If a leader lacks entries that this
+//!  voter has committed, the other voters were restored from older copies. They continue without
+//!  those entries, so this voter is retired too. Test:
+//!  `a_voter_with_an_abandoned_history_is_replaced`.
 //!
 //! `voter_config` limits the time of requests to other nodes, and `timing` lets these limits back
 //! off. The caller limits the time of requests to the register.
@@ -51,10 +57,11 @@ use crate::protocol::node_id::NodeId;
 
 /// Maximum pause before the next attempt to find the leader of the voters.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// A node that has just become leader of the voters delays its own request. So another node gets
-/// the epoch, and one failure does not stop both leaders.
+/// A node that has just become leader of the voters delays its own request. Another node then wins
+/// the epoch and leads the log, so one failure does not take out both leaders.
 const LEADER_DELAY: Duration = Duration::from_millis(30);
-/// A new cluster has voters after this time. It is shorter than the time limit of the callers.
+/// How long a request waits for this node to learn of any voters. That is enough for a new cluster,
+/// and shorter than the callers' timeout, so that they get a helpful error.
 const VOTELESS_MAX: Duration = Duration::from_millis(1500);
 
 /// A register that the nodes store themselves.
@@ -98,7 +105,7 @@ impl QuorumStore {
         match message {
             Message::ControlRequest { number, bytes } => {
                 let shared = Arc::clone(&self.shared);
-                // The task ends with its response.
+                // Detach the task: it ends once it has responded.
                 drop(tokio::spawn(async move {
                     if let Ok(request) = serde_json::from_slice(&bytes) {
                         let response = shared.handle_request(from, request).await;
@@ -205,7 +212,7 @@ impl Shared {
     /// The configuration whose time limits fit the measured delays.
     fn measured_config(&self) -> VoterConfig {
         let delay = self.exchange.delay();
-        // Distant nodes always have a delay, which their configured interval tolerates.
+        // Ignore delays up to the configured heartbeat interval: they are normal for distant nodes.
         let tolerated = Duration::from_millis(self.voter_config.heartbeat_ms());
         let delay = if delay > tolerated { delay.min(DELAY_MAX) } else { Duration::ZERO };
         self.voter_config.with_delay(delay)
@@ -216,7 +223,7 @@ impl Shared {
     }
 
     /// Time limit of a request for which the leader of the voters may have to reach a majority.
-    fn slow_request_max(&self) -> Duration {
+    fn quorum_request_timeout(&self) -> Duration {
         5 * self.request_max()
     }
 
@@ -226,21 +233,21 @@ impl Shared {
         &self,
         request: &VoterRequest,
     ) -> Result<VoterResponse, StoreError> {
-        let mut opened = self.voter.subscribe();
-        let mut has_waited = false;
+        let mut voter_updates = self.voter.subscribe();
+        let mut is_retry = false;
         let started = Instant::now();
         loop {
-            let voter = opened.wait_for(Option::is_some).await.map(|voter| voter.clone());
+            let voter = voter_updates.wait_for(Option::is_some).await.map(|voter| voter.clone());
             let Ok(Some(voter)) = voter else {
                 return Err(StoreError("this node is shutting down".to_owned()));
             };
 
             let mut metrics = voter.raft.server_metrics();
-            let current = leader(&metrics.borrow_and_update());
-            let response = match current {
+            let current_leader = leader(&metrics.borrow_and_update());
+            let response = match current_leader {
                 None => VoterResponse::NotNow,
                 Some(node) if node == self.voter_config.node => {
-                    if has_waited {
+                    if is_retry {
                         sleep(LEADER_DELAY).await;
                     }
                     self.handle_as_leader(&voter, node, request).await
@@ -264,7 +271,7 @@ impl Shared {
                             `--coordination manual`";
                 return Err(StoreError(text.to_owned()));
             }
-            has_waited = true;
+            is_retry = true;
             // Try again when the leader may have changed, and after the interval in any case.
             if let Ok(Err(_)) = timeout(RETRY_INTERVAL, metrics.changed()).await {
                 // The voter has ended and is being reopened.
@@ -284,7 +291,8 @@ impl Shared {
             {
                 VoterResponse::NotNow
             }
-            VoterRequest::Append(_, rpc) if voter.is_abandoned_by(&rpc) => VoterResponse::NotNow,
+            // QUORUM-STORE-7.
+            VoterRequest::Append(_, rpc) if voter.detect_abandonment(&rpc) => VoterResponse::NotNow,
             VoterRequest::Append(_, rpc) => {
                 VoterResponse::Append(voter.raft.append_entries(rpc).await)
             }
@@ -296,6 +304,8 @@ impl Shared {
         }
     }
 
+    /// Handles a request that is meant for the leader of the voters. If this voter does not lead,
+    /// the response says so.
     async fn handle_as_leader(
         &self,
         voter: &Voter,
@@ -315,8 +325,8 @@ impl Shared {
         }
     }
 
-    /// Handles the request of node `from` that its voter `voter_id` may vote. `lineage` is the one
-    /// in which that voter has voted before.
+    /// Handles the request of node `from` to add its voter `voter_id` to the group. `lineage` is
+    /// the lineage in which that voter has voted before.
     async fn admit_voter(
         &self,
         leader: &Voter,

@@ -1,7 +1,10 @@
 //! The types for openraft, and the messages between nodes.
 //!
-//! Their names appear in the JSON that is stored and sent. Nodes of neighbouring versions must be
-//! able to read it.
+//! A *voter* is a node's member in the Raft group that replicates the *register*, the value that
+//! records the newest epoch of the log and its members. A *lineage* is one history of the log.
+//!
+//! The names of variants and fields appear in the JSON that is stored and sent. Other versions must
+//! be able to read that JSON, so the names cannot change.
 
 use std::io::Cursor;
 
@@ -23,13 +26,14 @@ openraft::declare_raft_types!(
         SnapshotData = Cursor<Vec<u8>>
 );
 
-/// The content of the register with its version. The text is empty before the first change. As an
-/// entry of the log, it replaces the register if that still has this version. The response to the
-/// entry is whether it had.
+/// The content of the register with its version. `register` is empty before the first change.
+///
+/// As an entry of the Raft log, this is a compare-and-set: it replaces the register if the register
+/// is still at `version`. Applying the entry returns whether it did.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RegisterValue {
     pub(super) version: u64,
-    /// As [`Register::to_json`](crate::coordination::Register::to_json) has it.
+    /// The output of [`Register::to_json`](crate::coordination::Register::to_json).
     pub(super) register: String,
 }
 
@@ -44,11 +48,11 @@ pub(super) enum VoterRequest {
     Read,
     /// To the leader of the voters: change the register.
     Change(RegisterValue),
-    /// To the leader of the voters: let this voter vote for my node, whose directory has this
-    /// incarnation.
+    /// To the leader of the voters: add the sender's voter to the group.
     Sit {
         /// The id of the voter.
         seat: u64,
+        /// The unique id of the sender's data directory, in hexadecimal.
         incarnation: String,
         /// The lineage in which this voter has voted before. `None` if it is new.
         #[serde(default)]
@@ -66,15 +70,15 @@ pub(super) enum VoterResponse {
     Held(RegisterValue),
     /// Whether the register was changed, or the voter was added.
     Changed(bool),
-    /// This voter has votes of another lineage, so it cannot vote here.
+    /// The voter that asks to join has voted in another lineage, and is rejected.
     Strange,
-    /// The node does not have this voter, does not lead the voters, or is not sure that it does. It
-    /// also refuses a voter of a node that may not vote. Try again.
+    /// Try again later. The node does not run the addressed voter, does not lead the voters, or
+    /// cannot confirm its leadership; or the node that asks to join may not vote.
     NotNow,
     /// Like [`VoterResponse::NotNow`], in response to a read: the node follows another leader.
     /// Older versions send [`VoterResponse::NotNow`].
     Led,
-    /// Like [`VoterResponse::NotNow`], in response to a request to vote: the node knows no voters.
+    /// Like [`VoterResponse::NotNow`], in response to a request to join: the node knows no voters.
     /// Older versions send [`VoterResponse::NotNow`].
     Voteless,
 }

@@ -1,8 +1,9 @@
-//! The nodes that store the register, and the time limits between them.
+//! The configuration of this node's *voter*, its member in the small Raft group that grants epochs:
+//! which nodes take part, and the timeouts between them.
 //!
-//! Each heartbeat needs its response before the next one. So the limits leave time for slow disks,
-//! and grow with the round trip. Tests: `distant_nodes_elect_a_leader` in `tests/weather.rs`,
-//! `d18_nodes_on_slow_disks_elect_a_leader` in the tests of the command line.
+//! openraft drops a response that takes longer than one heartbeat interval. So the limits leave
+//! time for slow disks, and grow with the round trip. Tests: `distant_nodes_elect_a_leader` in
+//! `tests/weather.rs`, `d18_nodes_on_slow_disks_elect_a_leader` in the tests of the command line.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -25,12 +26,13 @@ const HANDOVER_MIN: Duration = Duration::from_secs(2);
 pub struct VoterConfig {
     /// This node.
     pub node: NodeId,
-    /// The incarnation of its log directory.
+    /// The unique id of this node's log directory.
     pub incarnation: u128,
     /// All configured nodes.
     pub nodes: BTreeSet<NodeId>,
-    /// The node that stores no log, if there is one. Then all nodes vote, even if their directories
-    /// do not count at the moment: with only two voters, none may fail.
+    /// The node that stores no log, if there is one. With a witness, all configured nodes vote,
+    /// even those that are not currently members: a group of only two voters would tolerate no
+    /// failure.
     pub witness: Option<NodeId>,
     /// Maximum round-trip time to the farthest node.
     pub round_trip: Duration,

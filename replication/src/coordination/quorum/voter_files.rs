@@ -1,9 +1,12 @@
-//! The identity of this node's voter and its files: opens them, and detects damage.
+//! Finds and opens the files of this node's voter, and detects corruption.
+//!
+//! A *voter* is a node's member in the small Raft group that grants epochs. The *incarnation* is
+//! the unique id of a node's log directory.
 //!
 //! The id of the first voter follows from the incarnation of the log directory, so that all nodes
-//! of a new cluster know it. A damaged voter may have forgotten votes. It is retired, and the next
-//! voter gets a random id and must join like that of a new node. If the disk cannot read a file,
-//! the caller decides how long to wait for it.
+//! of a new cluster know it. A damaged voter may have forgotten votes. It is *retired*: its folder
+//! is renamed, and its successor gets a random id and must ask to join the group. If the disk
+//! cannot read a file, the caller decides how long to wait for it.
 //!
 //! Invariants
 //!  VOTER-FILES-1. Only corrupt or missing data retires a voter at once.
@@ -43,7 +46,7 @@ pub(super) fn first_voter_id(incarnation: u128) -> u64 {
 }
 
 impl VoterId {
-    /// Finds the existing voter, or creates one.
+    /// Finds the existing voter's folder in the directory `control`, or creates one.
     ///
     /// # Errors
     /// Errors of the file system.
@@ -62,6 +65,7 @@ impl VoterId {
         }
 
         let number = if was_retired {
+            // `RandomState` has a random seed, so this is a random id.
             RandomState::new().hash_one(incarnation)
         } else {
             first_voter_id(incarnation)
@@ -76,9 +80,9 @@ impl VoterId {
     /// # Errors
     /// Errors of the file system.
     pub(super) fn retire(self) -> io::Result<()> {
-        let mut kept = self.folder.clone().into_os_string();
-        kept.push(RETIRED_SUFFIX);
-        std::fs::rename(&self.folder, kept)?;
+        let mut retired_path = self.folder.clone().into_os_string();
+        retired_path.push(RETIRED_SUFFIX);
+        std::fs::rename(&self.folder, retired_path)?;
         sync_parent(&self.folder)
     }
 }
@@ -112,8 +116,8 @@ pub(super) struct VoterFiles {
 pub(super) enum OpenFailure {
     /// The disk cannot read a part of the files.
     Unreadable,
-    /// Another error that passes or that an operator must fix, for example a full disk or missing
-    /// permissions.
+    /// Any other error: a transient one, or one that an operator must fix, for example a full disk
+    /// or missing permissions.
     Other,
 }
 
@@ -131,19 +135,20 @@ pub(super) fn open(voter_config: &VoterConfig) -> Result<VoterFiles, OpenFailure
     let voter_id = VoterId::find(&voter_config.folder, voter_config.incarnation).map_err(other)?;
 
     let mut config = Config::with_segment_bytes(SEGMENT_BYTES);
+    // Turn off error-correction data and background scrubbing, and keep the cache small.
     config.parity = false;
     config.scrub_bytes_per_second = 0;
     config.hot_bytes_max = 64 << 10;
 
     let log = RaftLog::open(voter_id.folder.join("log"), config);
     let machine = Machine::open(&voter_id.folder);
-    let log = log.map_err(|error| fault_of_log(&error));
+    let log = log.map_err(|error| classify_log_error(&error));
     let fault = match (log, machine) {
         (Ok((log, _)), Ok(machine)) => {
             return Ok(VoterFiles { voter_id: voter_id.number, log, machine });
         }
         (Err(fault), _) => fault,
-        (Ok(_), Err(error)) => fault_of_machine(&error),
+        (Ok(_), Err(error)) => classify_snapshot_error(&error),
     };
     match fault {
         Fault::Retry(why) => Err(why),
@@ -154,7 +159,7 @@ pub(super) fn open(voter_config: &VoterConfig) -> Result<VoterFiles, OpenFailure
     }
 }
 
-fn fault_of_log(error: &RaftLogError) -> Fault {
+fn classify_log_error(error: &RaftLogError) -> Fault {
     match error {
         RaftLogError::Open(OpenError::Superblock { fault: Unreadable, .. }) => {
             Fault::Retry(OpenFailure::Unreadable)
@@ -176,7 +181,7 @@ fn fault_of_log(error: &RaftLogError) -> Fault {
     }
 }
 
-fn fault_of_machine(error: &io::Error) -> Fault {
+fn classify_snapshot_error(error: &io::Error) -> Fault {
     match error.kind() {
         io::ErrorKind::InvalidData => Fault::Damage,
         _ if is_of_the_medium(error) => Fault::Retry(OpenFailure::Unreadable),
@@ -207,8 +212,8 @@ mod tests {
         let second = VoterId::find(&control, 5).unwrap();
         assert_ne!(second.number, first.number);
         assert_eq!(VoterId::find(&control, 5).unwrap(), second);
-        let kept = control.join("seat-0000000000000005.damaged/a file");
-        assert_eq!(std::fs::read(kept).unwrap(), b"kept");
+        let retired_path = control.join("seat-0000000000000005.damaged/a file");
+        assert_eq!(std::fs::read(retired_path).unwrap(), b"kept");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! The register as JSON, as every store keeps it.
+//! The JSON encoding that all stores use for the *register*: the value that records the newest
+//! epoch (Raft's term), its leader, and the members.
 
 use std::collections::BTreeMap;
 
@@ -36,9 +37,11 @@ impl Register {
 struct RegisterJson {
     /// Version of the format: [`FORMAT_VERSION`].
     version: u32,
+    /// Identifies the history of the log. This and the other 128-bit ids are in hexadecimal.
     lineage_id: String,
     epoch: u64,
     leader: u64,
+    /// Identifies the leader's data directory.
     leader_incarnation: String,
     leader_nonce: String,
     active: bool,
@@ -48,7 +51,9 @@ struct RegisterJson {
 /// A set of members. The newest set comes first.
 #[derive(Debug, Serialize, Deserialize)]
 struct MembersJson {
+    /// The epoch in which this membership took effect.
     since: u64,
+    /// For each member's node number, the incarnation (unique id) of its data directory.
     directories: BTreeMap<u64, String>,
     lost: Vec<u64>,
 }

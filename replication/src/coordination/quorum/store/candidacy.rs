@@ -1,5 +1,6 @@
-//! Decides when this node's voter may campaign. openraft would otherwise campaign without end, and
-//! each attempt is a write.
+//! Decides when this node's voter may campaign. A *voter* is a node's member in the small Raft
+//! group that grants epochs, and an *elector* is a node that should have a voter. Left alone,
+//! openraft campaigns forever, and each attempt writes to disk.
 //!
 //! Invariants
 //!  CANDIDACY-1. A voter that cannot be elected stops campaigning, because each attempt adds log
@@ -16,7 +17,8 @@ use crate::coordination::quorum::exchange::RequestError;
 use crate::coordination::quorum::types::{VoterRequest, VoterResponse};
 use crate::protocol::members::Members;
 
-/// After this time without a leader, the voter campaigns only if enough others could vote for it.
+/// After this time without a leader, the voter campaigns only if enough others could vote for
+/// it.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 /// Interval of the checks whether enough others could vote for the voter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,50 +26,50 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Whether this node's voter may campaign.
 #[derive(Debug)]
 pub(super) struct Candidacy {
-    check_at: Instant,
+    next_check_at: Instant,
 }
 
 impl Default for Candidacy {
     fn default() -> Candidacy {
-        Candidacy { check_at: Instant::now() + LEADERLESS_MAX }
+        Candidacy { next_check_at: Instant::now() + LEADERLESS_MAX }
     }
 }
 
 impl Candidacy {
-    /// Allows or forbids the voter to campaign, if this node should have a vote.
+    /// Enables or disables campaigning, on a node that should have a vote.
     pub(super) async fn update_as_elector(
         &mut self,
         shared: &Shared,
         voter: &Voter,
-        known: &Members,
+        members: &Members,
     ) {
         if !is_among_voters(voter) || voter.has_leader() {
-            self.check_at = Instant::now() + LEADERLESS_MAX;
+            self.next_check_at = Instant::now() + LEADERLESS_MAX;
             voter.raft.runtime_config().elect(true);
-        } else if Instant::now() >= self.check_at {
-            self.check_at = Instant::now() + CHECK_INTERVAL;
-            let campaigns = shared.may_be_elected(known).await;
-            voter.raft.runtime_config().elect(campaigns);
+        } else if Instant::now() >= self.next_check_at {
+            self.next_check_at = Instant::now() + CHECK_INTERVAL;
+            let may_campaign = shared.may_be_elected(members).await;
+            voter.raft.runtime_config().elect(may_campaign);
         }
     }
 
-    /// Allows or forbids the voter to campaign, if this node should have no vote. Such a voter does
-    /// not notice that its leader is gone, so it checks the other voters regularly.
+    /// Enables or disables campaigning, on a node that should no longer have a vote. Such a voter
+    /// does not notice that its leader is gone, so it checks the other voters regularly.
     pub(super) async fn update_as_outsider(
         &mut self,
         shared: &Shared,
         voter: &Voter,
-        known: &Members,
+        members: &Members,
     ) {
         if !is_among_voters(voter) {
-            self.check_at = Instant::now() + LEADERLESS_MAX;
+            self.next_check_at = Instant::now() + LEADERLESS_MAX;
             voter.raft.runtime_config().elect(false);
-        } else if Instant::now() >= self.check_at {
-            self.check_at = Instant::now() + CHECK_INTERVAL;
+        } else if Instant::now() >= self.next_check_at {
+            self.next_check_at = Instant::now() + CHECK_INTERVAL;
             // A removed voter may still be needed if the others have no leader either.
-            let campaigns =
-                !shared.others_have_a_leader().await && shared.may_be_elected(known).await;
-            voter.raft.runtime_config().elect(campaigns);
+            let may_campaign =
+                !shared.others_have_a_leader().await && shared.may_be_elected(members).await;
+            voter.raft.runtime_config().elect(may_campaign);
         }
     }
 }
@@ -101,7 +103,8 @@ impl Shared {
     pub(super) async fn others_have_a_leader(&self) -> bool {
         let electors = self.voter_config.electors(&self.members.borrow());
         for other in electors.into_iter().filter(|other| *other != self.voter_config.node) {
-            let read = self.exchange.request(other, &VoterRequest::Read, self.slow_request_max());
+            let read =
+                self.exchange.request(other, &VoterRequest::Read, self.quorum_request_timeout());
             if matches!(read.await, Ok(VoterResponse::Held(_))) {
                 return true;
             }

@@ -1,5 +1,10 @@
 //! The task that opens this node's voter, keeps the set of voters equal to the members, and retires
 //! the voter if it may have forgotten votes. `store` lists the invariants.
+//!
+//! A *voter* is a node's member in the Raft group that replicates the *register*, the value that
+//! records the newest epoch of the log and its members. To *retire* a voter is to set its files
+//! aside and join again under a new id. A *witness* is a node that votes but stores no records. A
+//! *lineage* is one history of the log, and an *incarnation* is the unique id of a data directory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,7 +36,7 @@ const HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// Pause before the voter is reopened after an error.
 pub(super) const REOPEN_PAUSE: Duration = Duration::from_secs(1);
 /// Pause before a voter whose folder is gone is retired. If the whole directory of the log is gone,
-/// the server ends meanwhile.
+/// the server exits during this pause.
 const LOST_PAUSE: Duration = Duration::from_secs(3);
 /// Number of read errors in a row after which the voter is retired.
 pub(super) const READ_FAILURES_MAX: u32 = 10;
@@ -40,10 +45,11 @@ const ENTRIES_KEPT: u64 = 1000;
 /// Maximum number of entries in a message. An entry has a few hundred bytes.
 const PAYLOAD_ENTRIES: u64 = 16;
 
-/// Why the maintenance of a voter ended.
+/// Why a running voter has to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum VoterEnd {
-    /// The voter could not write, has lost its folder, or was abandoned.
+enum StopReason {
+    /// The voter could not write, has lost its folder, or has committed entries that the other
+    /// voters have lost.
     Failed,
     /// The node is a witness whose voter belongs to another lineage.
     OtherLineage,
@@ -53,7 +59,7 @@ enum VoterEnd {
 
 /// The result of [`Shared::join_voters`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Joining {
+enum JoinOutcome {
     /// The voter has joined, or the next maintenance tries again.
     NotRefused,
     /// The leader of the voters reports that the voter belongs to another lineage.
@@ -70,10 +76,12 @@ impl Shared {
             read_failures = if is_unreadable { read_failures + 1 } else { 0 };
 
             let must_retire = match opened {
-                Ok((voter, log)) => match self.run_until_end(&voter, log).await {
-                    VoterEnd::NeedsOtherTimeouts => continue,
-                    VoterEnd::OtherLineage => true,
-                    VoterEnd::Failed => voter.is_abandoned() || self.is_lost(&voter).await,
+                Ok((voter, log)) => match self.run_until_stopped(&voter, log).await {
+                    StopReason::NeedsOtherTimeouts => continue,
+                    StopReason::OtherLineage => true,
+                    StopReason::Failed => {
+                        voter.is_abandoned() || self.wait_if_folder_lost(&voter).await
+                    }
                 },
                 // QUORUM-STORE-4. Only a leader of the other voters can accept a new voter.
                 Err(OpenFailure::Unreadable) => {
@@ -92,11 +100,12 @@ impl Shared {
     }
 
     /// Makes the voter available, maintains it until it has to end, and closes it.
-    async fn run_until_end(&self, voter: &Voter, log: RaftLog<Types>) -> VoterEnd {
+    async fn run_until_stopped(&self, voter: &Voter, log: RaftLog<Types>) -> StopReason {
         self.voter.send_replace(Some(voter.clone()));
         let end = self.maintain(voter).await;
         self.voter.send_replace(None);
 
+        // This fails only if the voter's task has panicked, and then it has stopped too.
         let _ = voter.raft.shutdown().await;
         // Closing the log waits for the disk, and the event loop shares this thread.
         let _ = tokio::task::spawn_blocking(move || drop(log)).await;
@@ -111,9 +120,10 @@ impl Shared {
         let _ = tokio::task::spawn_blocking(retire).await;
     }
 
-    /// Whether the folder of the voter is gone. If so, waits until the others can accept a new
-    /// voter. A single node has no others, and no votes to forget.
-    async fn is_lost(&self, voter: &Voter) -> bool {
+    /// Returns false at once if the voter's folder exists. Otherwise waits until the other voters
+    /// can accept a replacement, and returns true. A single node always gets false: it has voted
+    /// for no other node.
+    async fn wait_if_folder_lost(&self, voter: &Voter) -> bool {
         if voter.machine.has_folder().await || self.voter_config.nodes.len() == 1 {
             return false;
         }
@@ -125,10 +135,10 @@ impl Shared {
     }
 
     /// Maintains the voter until it has to end.
-    async fn maintain(&self, voter: &Voter) -> VoterEnd {
+    async fn maintain(&self, voter: &Voter) -> StopReason {
         let mut timing = Timing::new(Instant::now());
         let mut members = self.members.subscribe();
-        let mut hand_over_at = Instant::now();
+        let mut next_handover_at = Instant::now();
         let mut candidacy = Candidacy::default();
         while voter.raft.metrics().borrow().running_state.is_ok()
             && !voter.is_abandoned()
@@ -138,9 +148,9 @@ impl Shared {
             let _ = timeout(MAINTENANCE_INTERVAL, members.changed()).await;
 
             if voter.has_leader() {
-                timing.note_leader(Instant::now());
+                timing.add_time_with_leader(Instant::now());
             } else {
-                timing.note_no_leader(Instant::now());
+                timing.add_time_without_leader(Instant::now());
             }
             let intervals = Intervals {
                 current_ms: voter.heartbeat_ms(),
@@ -148,56 +158,59 @@ impl Shared {
                 measured_ms: self.measured_config().heartbeat_ms(),
             };
             if timing.needs_restart(intervals) {
-                return VoterEnd::NeedsOtherTimeouts;
+                return StopReason::NeedsOtherTimeouts;
             }
             if intervals.is_backed_off() && voter.leads() {
-                // The other voters may run with shorter timeouts. An error ends the loop.
+                // Send an extra heartbeat, because the other voters may run with shorter timeouts.
+                // If this fails, openraft has stopped, which the loop condition detects.
                 let _ = voter.raft.trigger().heartbeat().await;
             }
 
-            let known = members.borrow_and_update().clone();
+            let known_members = members.borrow_and_update().clone();
             let VoterConfig { node, incarnation, .. } = self.voter_config;
-            let may_vote = self.voter_config.witness.is_some() || known.counts(node, incarnation);
+            let may_vote =
+                self.voter_config.witness.is_some() || known_members.counts(node, incarnation);
             if may_vote {
-                candidacy.update_as_elector(self, voter, &known).await;
-                let joining = self.join_voters(voter, &known).await;
-                if joining == Joining::OtherLineage && self.voter_config.is_witness() {
-                    return VoterEnd::OtherLineage;
+                candidacy.update_as_elector(self, voter, &known_members).await;
+                let joining = self.join_voters(voter, &known_members).await;
+                if joining == JoinOutcome::OtherLineage && self.voter_config.is_witness() {
+                    return StopReason::OtherLineage;
                 }
             } else {
-                candidacy.update_as_outsider(self, voter, &known).await;
+                candidacy.update_as_outsider(self, voter, &known_members).await;
             }
             if voter.leads() {
-                voter.finish_change().await;
-                self.remove_voters(voter, &known).await;
+                voter.finish_membership_change().await;
+                self.remove_voters(voter, &known_members).await;
             }
 
             let leads_both = self.leads_log.load(Ordering::Relaxed) && voter.leads();
             // While the voters are slow, the election after a handover would take too long.
-            if leads_both && !intervals.is_backed_off() && Instant::now() >= hand_over_at {
+            if leads_both && !intervals.is_backed_off() && Instant::now() >= next_handover_at {
                 let handover = voter.hand_over(self.voter_config.handover_max()).await;
                 if handover == Handover::TimedOut {
-                    hand_over_at = Instant::now() + HANDOVER_PAUSE;
+                    next_handover_at = Instant::now() + HANDOVER_PAUSE;
                 }
             }
         }
-        VoterEnd::Failed
+        StopReason::Failed
     }
 
     /// Whether the node with this number should keep its voter.
     fn should_keep_vote(&self, node: u64, members: &Members) -> bool {
         let Some(node) = NodeId::new(node) else { return false };
         // Keep members even if the witness was configured without them.
-        let counts = self.voter_config.is_witness() && members.directories.contains_key(&node);
-        counts || self.voter_config.electors(members).contains(&node)
+        let is_member_known_to_witness =
+            self.voter_config.is_witness() && members.directories.contains_key(&node);
+        is_member_known_to_witness || self.voter_config.electors(members).contains(&node)
     }
 
     /// Removes voters of nodes that should no longer vote.
-    async fn remove_voters(&self, voter: &Voter, known: &Members) {
+    async fn remove_voters(&self, voter: &Voter, known_members: &Members) {
         let voters = voter.voters();
         // A witness does not learn the members. With a witness, the configured nodes vote.
-        let is_unknown = known.is_empty() && self.voter_config.witness.is_none();
-        if is_unknown || voters.values().all(|node| self.should_keep_vote(*node, known)) {
+        let is_unknown = known_members.is_empty() && self.voter_config.witness.is_none();
+        if is_unknown || voters.values().all(|node| self.should_keep_vote(*node, known_members)) {
             return;
         }
 
@@ -250,20 +263,21 @@ impl Shared {
     }
 
     /// Makes this node's voter one of the voters, if it is not.
-    async fn join_voters(&self, voter: &Voter, members: &Members) -> Joining {
+    async fn join_voters(&self, voter: &Voter, members: &Members) -> JoinOutcome {
         let voters = voter.voters();
         // A removed voter is not notified of its removal. It only notices that it has no leader.
         if voters.contains_key(&voter.voter_id) && voter.has_leader() {
-            return Joining::NotRefused;
+            return JoinOutcome::NotRefused;
         }
 
         let VoterConfig { node, incarnation, .. } = self.voter_config;
         let is_new = voters.is_empty() && voter.voter_id == first_voter_id(incarnation);
         let may_initialize = is_new && members.counts(node, incarnation);
+        // The membership of a new cluster dates from epoch 0.
         if may_initialize && members.since.get() == 0 {
             // All nodes of a new cluster initialize it with the same members.
             voter.initialize(members).await;
-            return Joining::NotRefused;
+            return JoinOutcome::NotRefused;
         }
 
         let request = VoterRequest::Sit {
@@ -275,9 +289,9 @@ impl Shared {
         // The count includes this node.
         let mut nodes_without_voters = 1;
         for other in electors.iter().filter(|other| **other != node) {
-            match self.exchange.request(*other, &request, self.slow_request_max()).await {
-                Ok(VoterResponse::Changed(true)) => return Joining::NotRefused,
-                Ok(VoterResponse::Strange) => return Joining::OtherLineage,
+            match self.exchange.request(*other, &request, self.quorum_request_timeout()).await {
+                Ok(VoterResponse::Changed(true)) => return JoinOutcome::NotRefused,
+                Ok(VoterResponse::Strange) => return JoinOutcome::OtherLineage,
                 Ok(VoterResponse::Voteless) => nodes_without_voters += 1,
                 _ => {}
             }
@@ -289,6 +303,6 @@ impl Shared {
         if may_initialize && is_lowest && nodes_without_voters == electors.len() {
             voter.initialize(members).await;
         }
-        Joining::NotRefused
+        JoinOutcome::NotRefused
     }
 }

@@ -1,4 +1,5 @@
-//! Decides when this node's voter restarts with other timeouts.
+//! Decides when this node's voter restarts with different timeouts. A *voter* is a node's member in
+//! the small Raft group that grants epochs.
 //!
 //! openraft drops each response that takes longer than a heartbeat interval, and cannot change the
 //! interval while it runs. On a starved machine, the voters would never elect a leader. So a voter
@@ -20,11 +21,14 @@ use tokio::time::Instant;
 /// over sooner, and one slow voter does not slow down the others.
 const LEADERLESS_MAX: Duration = Duration::from_millis(1500);
 
-/// The longest delay that the timeouts follow. Responses may take twice as long.
+/// The longest delay that the timeouts adapt to. The heartbeat interval is twice the delay, so
+/// responses may take up to 2 s.
 pub(super) const DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// The range of the election timeout. No voter votes for another leader before its end.
+/// The range of the election timeout. After a heartbeat, a voter rejects other candidates until the
+/// upper end of this range has passed.
 pub(super) fn election_timeouts_ms(heartbeat_ms: u64, configured_ms: u64) -> Range<u64> {
+    // Normally 2 to 3.5 heartbeat intervals.
     let configured = configured_ms.saturating_mul(2)..configured_ms.saturating_mul(7) / 2;
     // The configured range tolerates a heartbeat that is late by one interval. A leader that has
     // backed off sends additional heartbeats, so its followers need no such margin.
@@ -53,8 +57,8 @@ impl Intervals {
 #[derive(Debug)]
 pub(super) struct Timing {
     checked_at: Instant,
-    /// The time without a leader, less the time with one. A leader that lasts only for a moment
-    /// does not reset it.
+    /// The time without a leader minus the time with one, capped at [`LEADERLESS_MAX`]. It drains
+    /// gradually, so a short-lived leader does not reset it.
     leaderless: Duration,
 }
 
@@ -63,12 +67,12 @@ impl Timing {
         Timing { checked_at: now, leaderless: Duration::ZERO }
     }
 
-    pub(super) fn note_leader(&mut self, now: Instant) {
+    pub(super) fn add_time_with_leader(&mut self, now: Instant) {
         self.leaderless = self.leaderless.saturating_sub(now - self.checked_at);
         self.checked_at = now;
     }
 
-    pub(super) fn note_no_leader(&mut self, now: Instant) {
+    pub(super) fn add_time_without_leader(&mut self, now: Instant) {
         self.leaderless = LEADERLESS_MAX.min(self.leaderless + (now - self.checked_at));
         self.checked_at = now;
     }
@@ -76,7 +80,8 @@ impl Timing {
     /// Whether the voter should restart with the measured interval.
     pub(super) fn needs_restart(&self, intervals: Intervals) -> bool {
         let Intervals { current_ms, configured_ms, measured_ms } = intervals;
-        // The measured interval is two delays, so responses take most of the current one, or more.
+        // The measured interval is twice the response time. If it exceeds 1.5 current intervals,
+        // responses take more than three quarters of the current interval.
         let is_too_short =
             self.leaderless >= LEADERLESS_MAX && measured_ms > current_ms.saturating_mul(3) / 2;
         let is_too_long =
@@ -97,9 +102,9 @@ mod tests {
     fn only_a_voter_without_a_leader_backs_off() {
         let start = Instant::now();
         let mut timing = Timing::new(start);
-        timing.note_leader(start + LEADERLESS_MAX);
+        timing.add_time_with_leader(start + LEADERLESS_MAX);
         assert!(!timing.needs_restart(intervals(400, 3000)));
-        timing.note_no_leader(start + 2 * LEADERLESS_MAX);
+        timing.add_time_without_leader(start + 2 * LEADERLESS_MAX);
         assert!(timing.needs_restart(intervals(400, 3000)));
         assert!(!timing.needs_restart(intervals(400, 550)), "responses still arrive in time");
     }

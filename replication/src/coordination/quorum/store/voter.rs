@@ -1,4 +1,5 @@
-//! The voter of this node, as openraft runs it.
+//! A wrapper around openraft for this node's *voter*: its member in the Raft group that replicates
+//! the *register*, the value that records the newest epoch of the log and its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::protocol::members::Members;
 use crate::protocol::node_id::NodeId;
 
 /// A leader of the voters that has had no response from a majority for this time, or for three
-/// heartbeat intervals, no longer counts as one.
+/// heartbeat intervals, is no longer considered a leader.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// The result of [`Voter::hand_over`].
@@ -38,7 +39,7 @@ pub(super) struct Voter {
     pub(super) raft: Raft<Types>,
     pub(super) machine: Machine,
     pub(super) voter_id: u64,
-    /// Whether the other voters continue without what this one has committed.
+    /// Whether the other voters have lost entries that this voter has committed.
     is_abandoned: Arc<AtomicBool>,
 }
 
@@ -48,7 +49,7 @@ impl std::fmt::Debug for Voter {
     }
 }
 
-/// The node whose voter leads the others, as far as this one knows.
+/// The node that runs the leader of the voters, according to `metrics`.
 pub(super) fn leader(metrics: &RaftServerMetrics<u64, u64>) -> Option<NodeId> {
     let node = metrics.membership_config.membership().get_node(&metrics.current_leader?)?;
     NodeId::new(*node)
@@ -64,7 +65,7 @@ impl Voter {
     }
 
     /// Waits until `node` no longer leads the voters, as far as this one knows. There may be no new
-    /// leader yet. Waits forever if this voter ends, because that says nothing about the others.
+    /// leader yet. Never returns if this voter stops, because `node` may still lead.
     pub(super) async fn wait_for_another_leader_than(&self, node: NodeId) {
         let mut metrics = self.raft.server_metrics();
         if metrics.wait_for(|metrics| leader(metrics) != Some(node)).await.is_err() {
@@ -90,7 +91,8 @@ impl Voter {
         self.raft.config().heartbeat_interval
     }
 
-    /// The lineage in which this voter has voted. `None` if its log is empty.
+    /// The lineage (the id of the log's history) for which this voter has voted, in hexadecimal.
+    /// `None` if its log is empty.
     pub(super) fn lineage(&self) -> Option<String> {
         let is_new = self.raft.metrics().borrow().last_log_index.is_none();
         let register = Register::from_json(&self.machine.held().register).unwrap_or_default();
@@ -117,12 +119,13 @@ impl Voter {
 
     /// Completes a change of the voters that an earlier leader left unfinished. Until then,
     /// decisions need majorities of both sets.
-    pub(super) async fn finish_change(&self) {
+    pub(super) async fn finish_membership_change(&self) {
         let config = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow();
             metrics.membership_config.membership().get_joint_config().clone()
         };
+        // Two or more sets mean a joint consensus, and the last set is the target.
         if let [_, .., last] = &config[..] {
             // The next maintenance tries again.
             let _ = self.raft.change_membership(last.clone(), false).await;
@@ -146,8 +149,8 @@ impl Voter {
         if self.raft.ensure_linearizable().await.is_err() {
             return VoterResponse::NotNow;
         }
-        // A leader that has restarted resumes its term, and openraft then lets it read before it
-        // has applied its last change again.
+        // A restarted leader resumes its term, and openraft then allows a read before the log is
+        // replayed. So wait until the last entry is applied.
         let last_index = self.raft.metrics().borrow().last_log_index;
         let waiting = self.raft.wait(Some(2 * Duration::from_millis(self.heartbeat_ms())));
         match waiting.applied_index_at_least(last_index, "read").await {
@@ -179,10 +182,11 @@ impl Voter {
         self.raft.change_membership(voter_ids, false).await.is_ok()
     }
 
-    /// Whether a leader sends other entries instead of those that this voter has committed. If so,
-    /// marks the voter as abandoned. Raft excludes that, and openraft checks it only in debug
+    /// Marks the voter as abandoned, and returns true, if the leader's entries conflict with
+    /// entries that this voter has committed. That happens only if other voters were restored from
+    /// older copies. Raft assumes that it cannot happen, and openraft checks it only in debug
     /// builds.
-    pub(super) fn is_abandoned_by(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
+    pub(super) fn detect_abandonment(&self, rpc: &AppendEntriesRequest<Types>) -> bool {
         let is_outdated = rpc.vote < self.raft.metrics().borrow().vote;
         if is_outdated {
             return false;
@@ -190,6 +194,8 @@ impl Voter {
         let Some(applied) = self.machine.applied() else { return false };
 
         let mut sent = rpc.prev_log_id.iter().chain(rpc.entries.iter().map(RaftLogId::get_log_id));
+        // Log ids compare by term first. A greater id at an applied index is from a later term, so
+        // it would overwrite a committed entry.
         let is_abandoned = sent.any(|sent| sent.index <= applied.index && *sent > applied);
         self.is_abandoned.fetch_or(is_abandoned, Ordering::Relaxed);
         is_abandoned
@@ -206,8 +212,8 @@ impl Voter {
         metrics.state == ServerState::Follower && metrics.current_leader.is_some()
     }
 
-    /// Hands the leadership of the voters to another one, so that one failure does not stop the
-    /// leaders of both the log and the voters.
+    /// Hands the leadership of the voters to another voter, so that one failure does not take out
+    /// the leaders of both the log and the voters.
     pub(super) async fn hand_over(&self, time_limit: Duration) -> Handover {
         if !self.has_caught_up_follower() {
             return Handover::NoSuccessor;
