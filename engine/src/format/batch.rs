@@ -4,6 +4,12 @@
 //! and verifies their checksums. `recovery` and `wal::scan` decide whether a batch continues the
 //! log.
 //!
+//! A batch is a header, its records, its runs, and padding to a block boundary. A *run* is an entry
+//! at the end of a batch that assigns consecutive records to one producer or stream. An epoch is
+//! the term of one leader, and an *epoch start* is the batch without records that opens it. A *lost
+//! range* is a marker batch that a repair writes in place of records that it cannot recover. A
+//! log's *level* is the set of format features that it may use.
+//!
 //! Invariants
 //!  BATCH-1. In a header that decodes, `length` is a multiple of 512, is at most `LENGTH_MAX`, and
 //!      has space for the payload. A caller may allocate that much.
@@ -15,7 +21,7 @@ use std::ops::Range;
 
 use super::bytes::{checksum, round_up, to_u32, to_u64, to_usize};
 use super::layout::{Decoder, Layout, encode, put};
-use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, are_counts};
+use super::limits::{BLOCK_BYTES_MIN, COUNT_MAX, all_below_count_max};
 use super::stream_runs::is_of_streams;
 use super::version::{
     Fault, LEVEL_MIN, LEVEL_STREAMS, MAGIC_BATCH, VERSION, VERSION_LOST_RANGE, VERSION_MIN,
@@ -149,6 +155,7 @@ impl BatchHeader {
         }
 
         let version = decoder.take()?;
+        // Peek at the kind, because the supported versions depend on it.
         let is_lost = decoder.clone().take() == Ok(Kind::LostRange);
         let is_supported = if is_lost {
             (VERSION_MIN..=VERSION_LOST_RANGE).contains(&version)
@@ -164,14 +171,10 @@ impl BatchHeader {
         header.lost = if is_lost { Some(decoder.take()?) } else { None };
         let rest = decoder.bytes(decoder.left())?;
         let reserved_is_zero = fields[RESERVED_AT] == 0 && rest.iter().all(|b| *b == 0);
-        if reserved_is_zero && header.fields_are_possible() {
-            Ok(header)
-        } else {
-            Err(Fault::Field)
-        }
+        if reserved_is_zero && header.fields_are_valid() { Ok(header) } else { Err(Fault::Field) }
     }
 
-    fn fields_are_possible(&self) -> bool {
+    fn fields_are_valid(&self) -> bool {
         let length = to_usize(u64::from(self.length));
         let payload_bytes = to_usize(u64::from(self.payload_bytes));
         let prefix_bytes = to_usize(u64::from(self.record_count)) * RECORD_PREFIX_BYTES;
@@ -181,7 +184,7 @@ impl BatchHeader {
             && HEADER_BYTES + payload_bytes <= length
             && prefix_bytes + run_bytes <= payload_bytes
             && self.base_lsn >= Lsn::FIRST
-            && are_counts([self.base_lsn.get(), self.offset, self.segment])
+            && all_below_count_max([self.base_lsn.get(), self.offset, self.segment])
             && (1..COUNT_MAX).contains(&self.epoch.get())
             && self.durable_lsn <= self.base_lsn
             && self.commit_lsn <= self.base_lsn
@@ -189,7 +192,7 @@ impl BatchHeader {
             && self.lost.is_none_or(|lost| {
                 lost.end_lsn >= self.base_lsn
                     && lost.end_offset >= self.bytes_end()
-                    && are_counts([lost.end_lsn.get(), lost.end_offset])
+                    && all_below_count_max([lost.end_lsn.get(), lost.end_offset])
             })
     }
 
@@ -227,8 +230,8 @@ pub fn batch_bytes(payload_bytes: usize, block_bytes: usize) -> usize {
     round_up(HEADER_BYTES + payload_bytes, block_bytes)
 }
 
-/// The level that an intact batch states. Batches state only levels above [`LEVEL_STREAMS`], so
-/// this is [`LEVEL_MIN`] for all others.
+/// The level of an intact batch. Only levels above [`LEVEL_STREAMS`] are stored, in the version
+/// field, so this returns [`LEVEL_MIN`] for all other batches.
 pub(crate) fn level_of(batch: &[u8]) -> u8 {
     batch.get(VERSION_AT).copied().filter(|version| *version > LEVEL_STREAMS).unwrap_or(LEVEL_MIN)
 }
@@ -238,8 +241,9 @@ pub(crate) fn finish(batch: &mut [u8], payload_bytes: usize, header: &mut BatchH
     finish_for(LEVEL_MIN, batch, payload_bytes, header)
 }
 
-/// Completes a batch in place. `batch` has [`HEADER_BYTES`] of space, the payload, and zeros up to
-/// whole blocks. Sets the lengths and checksums in `header`, writes it, and returns its checksum.
+/// Completes a batch in place. `batch` consists of [`HEADER_BYTES`] reserved for the header, the
+/// payload, and zeros up to whole blocks. Sets the lengths and checksums in `header`, writes it,
+/// and returns its checksum.
 pub(crate) fn finish_for(
     level: u8,
     batch: &mut [u8],
@@ -298,7 +302,7 @@ pub fn producer_runs(header: &BatchHeader, batch: &[u8]) -> Vec<ProducerRun> {
     runs(header, batch).filter(|run| !is_of_streams(run)).collect()
 }
 
-/// All runs of an intact batch, also those of streams.
+/// All runs of an intact batch, including those of streams.
 pub(crate) fn runs<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
@@ -318,7 +322,8 @@ pub(crate) fn runs<'a>(
         })
 }
 
-/// The runs of the records `within` a batch, cut to that range and counted from its start.
+/// The runs of the records `within` a batch, clipped to that range, with record indexes relative to
+/// its start.
 pub(crate) fn runs_within(
     header: &BatchHeader,
     batch: &[u8],
@@ -326,21 +331,21 @@ pub(crate) fn runs_within(
 ) -> Vec<ProducerRun> {
     let start = to_u32(within.start);
     let end = to_u32(within.end);
-    let mut cut_runs = Vec::new();
+    let mut clipped_runs = Vec::new();
     for run in runs(header, batch) {
-        let cut_start = run.first_record.max(start);
-        let cut_end = (run.first_record + run.record_count).min(end);
-        if cut_start < cut_end {
-            let skipped_records = u64::from(cut_start - run.first_record);
-            cut_runs.push(ProducerRun {
+        let clipped_start = run.first_record.max(start);
+        let clipped_end = (run.first_record + run.record_count).min(end);
+        if clipped_start < clipped_end {
+            let skipped_records = u64::from(clipped_start - run.first_record);
+            clipped_runs.push(ProducerRun {
                 producer_id: run.producer_id,
                 first_sequence: run.first_sequence.saturating_add(skipped_records),
-                first_record: cut_start - start,
-                record_count: cut_end - cut_start,
+                first_record: clipped_start - start,
+                record_count: clipped_end - clipped_start,
             });
         }
     }
-    cut_runs
+    clipped_runs
 }
 
 layout! {

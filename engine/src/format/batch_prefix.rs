@@ -1,5 +1,5 @@
-//! Shortens a batch to its first records, for cutting a copied log between two records of one
-//! batch.
+//! Shortens a batch to its first records, so that a copy of a log can end at an LSN in the middle
+//! of a batch.
 
 use super::batch::{
     BatchHeader, HEADER_BYTES, ProducerRun, Records, batch_bytes, finish_for, level_of, runs,
@@ -37,6 +37,7 @@ pub fn prefix(batch: &[u8], lsn: Lsn, block_bytes: u32) -> Result<Vec<u8>, Fault
         records_end = records.next_in(batch)?.ok_or(Fault::Field)?.end;
     }
 
+    // Runs assign records to producers and streams. Shorten them to the records that are kept.
     let mut run_bytes = Vec::new();
     for run in runs(&header, batch).filter(|run| run.first_record < kept_records) {
         let record_count = run.record_count.min(kept_records - run.first_record);

@@ -1,4 +1,5 @@
-//! Blocks of files: a magic number, the version, the fields of a structure, zeros, and a checksum.
+//! Helpers that the on-disk structures share. Most structures are stored as one block: a magic
+//! number, the version, the fields of a structure, zeros, and a checksum.
 
 use std::ops::Range;
 
@@ -15,8 +16,8 @@ pub(crate) fn checksum(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }
 
-/// The checksum of a block that contains its own checksum at `checksum_at`: over all other bytes,
-/// with padding.
+/// The checksum of a block that contains its own checksum at `checksum_at`: it covers all other
+/// bytes, including padding.
 pub(crate) fn block_checksum(block: &[u8], checksum_at: usize) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&block[..checksum_at]);
@@ -57,7 +58,7 @@ pub(crate) fn open_block<T: Layout>(block: &[u8], bytes: usize, magic: u32) -> R
     open_block_of(&[VERSION], block, bytes, magic)
 }
 
-/// Like [`open_block`], for a structure with these versions.
+/// Like [`open_block`], but accepts any of `versions`.
 pub(crate) fn open_block_of<T: Layout>(
     versions: &[u16],
     block: &[u8],

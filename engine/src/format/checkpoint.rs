@@ -3,6 +3,9 @@
 //! Layout: FORMAT.md, "Checkpoints". `format::table` decodes the content of the engine's own
 //! checkpoints.
 //!
+//! A checkpoint is a snapshot of some state at one LSN, so that recovery need not replay earlier
+//! records. A checksum for each *piece* of 64 KiB lets a reader verify the content as it streams.
+//!
 //! Invariants
 //!  PIECE-1. A piece of another checkpoint, or from another position in this one, is refused. Its
 //!      checksum covers the identity of the checkpoint and the number of the piece.
@@ -104,9 +107,9 @@ impl CheckpointHeader {
     /// The [`Fault`] that makes the header invalid.
     pub fn decode(block: &[u8]) -> Result<CheckpointHeader, Fault> {
         let header: CheckpointHeader = open_block(block, HEADER_BYTES, MAGIC_CHECKPOINT)?;
-        let is_possible = (1..COUNT_MAX).contains(&header.lsn.get())
+        let is_valid = (1..COUNT_MAX).contains(&header.lsn.get())
             && header.epoch.get().max(header.content_bytes) < COUNT_MAX / 2;
-        if is_possible { Ok(header) } else { Err(Fault::Field) }
+        if is_valid { Ok(header) } else { Err(Fault::Field) }
     }
 
     /// Length of the file.

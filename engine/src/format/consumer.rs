@@ -1,20 +1,20 @@
-//! The position of a consumer: how far a reader with a name has read.
+//! The position of a consumer: how far a named reader has read, like a committed offset in Kafka.
 //!
 //! Its file has two blocks that are written alternately. Layout: FORMAT.md, "Consumers".
 
 use super::bytes::{open_block, put_block, seal_block};
-use super::limits::are_counts;
+use super::limits::all_below_count_max;
 use super::version::{Fault, MAGIC_CONSUMER, VERSION};
-use crate::Lsn;
+use crate::{Lsn, layout};
 
 /// Bytes of one block, and the distance between the blocks.
 pub const BLOCK_BYTES: usize = 4096;
 /// The longest name, in bytes.
 pub const NAME_BYTES_MAX: usize = 1024;
-const CHECKSUM_AT: usize = BLOCK_BYTES - 4;
-const NAME_BYTES_AT: usize = 6;
-const SEQUENCE_AT: usize = 8;
-const NAME_AT: usize = 56;
+const CHECKSUM_OFFSET: usize = BLOCK_BYTES - 4;
+const NAME_LEN_OFFSET: usize = 6;
+const SEQUENCE_OFFSET: usize = 8;
+const NAME_OFFSET: usize = 56;
 /// A disk writes this many bytes completely or not at all.
 const SECTOR_BYTES: usize = 512;
 
@@ -36,40 +36,58 @@ pub struct ConsumerPosition {
     pub name: String,
 }
 
+layout! {
+    /// The fields of a [`ConsumerPosition`] that are stored between the name's length and the name.
+    struct StoredNumbers {
+        sequence: u64,
+        log_id: u128,
+        next_lsn: Lsn,
+        time_ms: u64,
+        truncations: u64,
+    }
+}
+
 /// Whether a consumer can have this name.
 pub(crate) fn is_name(name: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control)
 }
 
-/// Whether an invalid block is a torn first write to a blank file: some of its sectors are blank,
-/// and its sequence number is not greater than 1. A block that has all of its sectors is damaged
-/// instead.
+/// Whether an invalid block is the result of a torn first write to a zeroed file, rather than of
+/// damage. That is the case if its header is blank, or if its sequence number is 1 and a sector is
+/// missing.
 pub(crate) fn is_torn_first_write(block: &[u8]) -> bool {
     let is_blank = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
-    let Some(header) = block.get(..NAME_AT).filter(|header| !is_blank(header)) else {
+    let Some(header) = block.get(..NAME_OFFSET) else { return true };
+    if is_blank(header) {
         return true;
-    };
-    if header[SEQUENCE_AT..][..8] != 1_u64.to_le_bytes() {
+    }
+    if header[SEQUENCE_OFFSET..][..8] != 1_u64.to_le_bytes() {
         return false;
     }
     if block.len() < BLOCK_BYTES {
         return true;
     }
-    let name_bytes = u16::from_le_bytes([header[NAME_BYTES_AT], header[NAME_BYTES_AT + 1]]);
-    let name_end = NAME_AT + usize::from(name_bytes).min(NAME_BYTES_MAX);
+    let name_len = u16::from_le_bytes([header[NAME_LEN_OFFSET], header[NAME_LEN_OFFSET + 1]]);
+    let name_end = NAME_OFFSET + usize::from(name_len).min(NAME_BYTES_MAX);
     // No byte of a name is zero, so a blank sector within the name was not written.
-    block[..name_end].chunks(SECTOR_BYTES).any(is_blank) || is_blank(&block[CHECKSUM_AT..])
+    block[..name_end].chunks(SECTOR_BYTES).any(is_blank) || is_blank(&block[CHECKSUM_OFFSET..])
 }
 
 impl ConsumerPosition {
     /// Encodes the block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_BYTES && is_name(&self.name));
-        let name_bytes = u16::try_from(self.name.len()).expect("a name has at most 1024 bytes");
-        let numbers = (self.sequence, self.log_id, self.next_lsn, self.time_ms, self.truncations);
-        put_block(MAGIC_CONSUMER, VERSION, &(name_bytes, numbers), block, CHECKSUM_AT);
-        block[NAME_AT..][..self.name.len()].copy_from_slice(self.name.as_bytes());
-        seal_block(block, CHECKSUM_AT);
+        let name_len = u16::try_from(self.name.len()).expect("a name has at most 1024 bytes");
+        let numbers = StoredNumbers {
+            sequence: self.sequence,
+            log_id: self.log_id,
+            next_lsn: self.next_lsn,
+            time_ms: self.time_ms,
+            truncations: self.truncations,
+        };
+        put_block(MAGIC_CONSUMER, VERSION, &(name_len, numbers), block, CHECKSUM_OFFSET);
+        block[NAME_OFFSET..][..self.name.len()].copy_from_slice(self.name.as_bytes());
+        seal_block(block, CHECKSUM_OFFSET);
     }
 
     /// Decodes a block.
@@ -77,19 +95,20 @@ impl ConsumerPosition {
     /// # Errors
     /// The [`Fault`] that makes the block invalid.
     pub fn decode(block: &[u8]) -> Result<ConsumerPosition, Fault> {
-        let (name_bytes, numbers): (u16, _) = open_block(block, BLOCK_BYTES, MAGIC_CONSUMER)?;
-        let (sequence, log_id, next_lsn, time_ms, truncations): (u64, _, Lsn, _, u64) = numbers;
-        let name_bytes = usize::from(name_bytes);
-        if name_bytes > NAME_BYTES_MAX {
+        let (name_len, numbers): (u16, StoredNumbers) =
+            open_block(block, BLOCK_BYTES, MAGIC_CONSUMER)?;
+        let StoredNumbers { sequence, log_id, next_lsn, time_ms, truncations } = numbers;
+        let name_len = usize::from(name_len);
+        if name_len > NAME_BYTES_MAX {
             return Err(Fault::Field);
         }
         let name =
-            str::from_utf8(&block[NAME_AT..][..name_bytes]).map_err(|_| Fault::Field)?.to_owned();
-        let is_possible = is_name(&name)
-            && are_counts([sequence, next_lsn.get(), truncations])
+            str::from_utf8(&block[NAME_OFFSET..][..name_len]).map_err(|_| Fault::Field)?.to_owned();
+        let is_valid = is_name(&name)
+            && all_below_count_max([sequence, next_lsn.get(), truncations])
             && next_lsn >= Lsn::FIRST;
         let position = ConsumerPosition { sequence, log_id, next_lsn, time_ms, truncations, name };
-        if is_possible { Ok(position) } else { Err(Fault::Field) }
+        if is_valid { Ok(position) } else { Err(Fault::Field) }
     }
 }
 

@@ -2,6 +2,10 @@
 //! batches.
 //!
 //! Layout: FORMAT.md, "Digest and parity".
+//!
+//! The *digest* is a BLAKE3 hash that is computed when a segment is complete. It detects records
+//! that have changed even though their checksums are valid. A *run* is an entry at the end of a
+//! batch that assigns consecutive records to one producer or stream.
 
 use super::batch::{BatchHeader, ProducerRun, Records, producer_runs};
 use super::bytes::to_u32;
@@ -14,15 +18,15 @@ use super::version::Fault;
 pub(crate) struct DigestWriter {
     hasher: blake3::Hasher,
     /// Bytes that are not hashed yet. BLAKE3 hashes long inputs several times faster.
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 /// The buffer is hashed as soon as it has this many bytes.
-const GATHERED_BYTES: usize = 128 << 10;
+const BUFFER_BYTES: usize = 128 << 10;
 
 impl DigestWriter {
     pub(crate) fn new() -> DigestWriter {
-        DigestWriter { hasher: blake3::Hasher::new(), gathered: Vec::new() }
+        DigestWriter { hasher: blake3::Hasher::new(), buffer: Vec::new() }
     }
 
     /// Adds an intact batch. Batches without records do not count.
@@ -48,15 +52,15 @@ impl DigestWriter {
                 &to_u32(range.len()).to_le_bytes(),
                 &batch[range],
             ] {
-                self.gathered.extend_from_slice(part);
+                self.buffer.extend_from_slice(part);
             }
             if let Some((stream_id, sequence)) = streams.at(index) {
-                self.gathered.extend_from_slice(&stream_id.to_le_bytes());
-                self.gathered.extend_from_slice(&sequence.to_le_bytes());
+                self.buffer.extend_from_slice(&stream_id.to_le_bytes());
+                self.buffer.extend_from_slice(&sequence.to_le_bytes());
             }
-            if self.gathered.len() >= GATHERED_BYTES {
-                self.hasher.update(&self.gathered);
-                self.gathered.clear();
+            if self.buffer.len() >= BUFFER_BYTES {
+                self.hasher.update(&self.buffer);
+                self.buffer.clear();
             }
             index += 1;
         }
@@ -64,14 +68,15 @@ impl DigestWriter {
     }
 
     pub(crate) fn finish(mut self) -> Digest {
-        self.hasher.update(&self.gathered);
+        self.hasher.update(&self.buffer);
         *self.hasher.finalize().as_bytes()
     }
 }
 
 /// Finds the run of each record of a batch, in the order of the records.
 struct RunsByRecord {
-    /// The runs that have not ended yet, the last one first. They do not overlap.
+    /// The runs that have not ended yet, in reverse order, so that the current run is at the end.
+    /// They do not overlap.
     remaining: Vec<ProducerRun>,
 }
 
@@ -84,9 +89,11 @@ impl RunsByRecord {
     /// The id of the run that contains the record `index`, and the record's sequence number. The
     /// index must not be less than in the previous call.
     fn at(&mut self, index: u32) -> Option<(u128, u64)> {
+        // Drop the runs that end before this record.
         while self.remaining.pop_if(|run| run.first_record + run.record_count <= index).is_some() {}
         let run = self.remaining.last().filter(|run| run.first_record <= index)?;
         let sequence = u64::from(index - run.first_record);
+        // The sequence number comes from disk, so an overflow must not panic.
         Some((run.producer_id, run.first_sequence.wrapping_add(sequence)))
     }
 }

@@ -1,10 +1,13 @@
 //! An epoch of the log, as checkpoints and the superblock list it.
+//!
+//! An epoch is the term of one leader, and an *epoch start* is the batch without records that opens
+//! it. Replicas compare their lists of epochs to find where their logs diverge.
 
 use super::batch::EpochStart;
-use super::limits::are_counts;
+use super::limits::all_below_count_max;
 use crate::{Epoch, Lsn, layout};
 
-/// Maximum number of epochs in a checkpoint. They take 5 MiB there.
+/// Maximum number of epochs in a checkpoint. That many entries occupy 5 MiB.
 pub(crate) const EPOCHS_MAX: usize = 1 << 16;
 
 layout! {
@@ -38,8 +41,8 @@ impl EpochEntry {
     }
 
     /// Whether all fields have possible values.
-    pub(crate) fn is_possible(&self) -> bool {
-        are_counts([self.epoch.get(), self.lsn.get(), self.segment, self.offset])
+    pub(crate) fn is_valid(&self) -> bool {
+        all_below_count_max([self.epoch.get(), self.lsn.get(), self.segment, self.offset])
             && self.epoch > Epoch::NONE
             && self.lsn >= Lsn::FIRST
     }

@@ -1,7 +1,12 @@
-//! Fork files: the records that a truncation discarded.
+//! Fork files: copies of the records that a truncation removed from the log, kept so that an
+//! operator can still recover them.
 //!
 //! A fork has a header block and then the batches exactly as they were in the segments. Layout:
 //! FORMAT.md, "Forks".
+//!
+//! The *cut* is the truncation point; it *voids* the batches after it, up to a given epoch. A
+//! *lineage* identifies an unbroken succession of leaders; a forced promotion starts a new one. An
+//! *incarnation* is the random id of one replica's directory.
 
 use super::bytes::{open_block, parse_number, put_block};
 use super::limits::{COUNT_MAX, block_bytes_are_possible};
@@ -42,8 +47,8 @@ layout! {
         pub lsn: Lsn,
         /// The first LSN after the discarded records.
         pub end_lsn: Lsn,
-        /// The newest epoch that the cut made void. If a fork of this LSN and epoch exists, the
-        /// next epoch without one.
+        /// The newest epoch that the cut made void. If a fork with this LSN and epoch already
+        /// exists, the next unused epoch is stored instead, so that the file name is unique.
         pub epoch: Epoch,
         /// The segment that contained the first batch.
         pub segment: u64,
@@ -80,12 +85,12 @@ impl ForkHeader {
             header.offset,
             header.content_bytes,
         ];
-        let is_possible = Lsn::FIRST <= header.lsn
+        let is_valid = Lsn::FIRST <= header.lsn
             && header.lsn <= header.end_lsn
             && counts.iter().all(|number| *number < COUNT_MAX / 2)
             && block_bytes_are_possible(header.block_bytes)
             && header.content_bytes.is_multiple_of(u64::from(header.block_bytes));
-        if is_possible { Ok(header) } else { Err(Fault::Field) }
+        if is_valid { Ok(header) } else { Err(Fault::Field) }
     }
 }
 

@@ -7,12 +7,12 @@ pub(crate) const BLOCK_BYTES_MIN: u32 = 512;
 /// Smallest and largest segment.
 pub(crate) const SEGMENT_BYTES: std::ops::RangeInclusive<u64> = (64 << 10)..=(4 << 30);
 
-/// Every counter, LSN, offset and segment number is below this. So the sum of two of them cannot
-/// overflow.
+/// Every counter, LSN, offset and segment number is below this limit, so the sum of two of them
+/// cannot overflow.
 pub(crate) const COUNT_MAX: u64 = u64::MAX / 2;
 
 /// Whether all numbers are below [`COUNT_MAX`].
-pub(crate) fn are_counts<const N: usize>(numbers: [u64; N]) -> bool {
+pub(crate) fn all_below_count_max<const N: usize>(numbers: [u64; N]) -> bool {
     numbers.iter().all(|number| *number < COUNT_MAX)
 }
 

@@ -1,5 +1,9 @@
-//! Packed segments: the content of a sealed segment in compressed frames. Objects of backups have
-//! the same frames.
+//! The format of *packed* (compressed) segments. The uncompressed (*plain*) segment is split into
+//! *frames* of up to 64 KiB, which are compressed separately so that a read can start anywhere.
+//! Backup objects use the same frames.
+//!
+//! A packed file contains a header, the frames, a table of the frames, Reed-Solomon *parity* for
+//! repairs, and a *tail* with spare copies of the table and the header.
 //!
 //! Layout: FORMAT.md, "Packed segments" and "Backups". `crate::segment::packed` reads such a file,
 //! `crate::segment::rewriter` writes it.
@@ -79,18 +83,19 @@ layout! {
 
 /// Bytes of a table entry.
 const ENTRY_BYTES: usize = 32;
-/// Where the frames of an object of a backup start.
+/// The offset of the first frame in a backup object: after the magic number and the length.
 const OBJECT_FRAMES_AT: u64 = 12;
 
-/// Whether a file of this length may be a packed one. The length of a packed file is never a power
-/// of two, and that of most plain segments is.
+/// Whether a file of this length may be a packed one. Most plain segments have a length that is a
+/// power of two. A packed file is padded so that its length never is, which rules out most plain
+/// files without a read.
 pub(crate) fn may_be_packed(bytes: u64) -> bool {
     bytes > to_u64(HEADER_BYTES)
         && bytes.is_multiple_of(to_u64(HEADER_BYTES))
         && !bytes.is_power_of_two()
 }
 
-/// Where a file of this length has its header: at the start, and twice at the end.
+/// The offsets of the header's copies in a file of this length: the first block, and the last two.
 pub(crate) fn header_offsets(file_bytes: u64) -> [u64; 3] {
     let before_end = |blocks| file_bytes.saturating_sub(blocks * to_u64(HEADER_BYTES));
     [0, before_end(1), before_end(2)]
@@ -109,14 +114,14 @@ impl PackedHeader {
     /// The [`Fault`] that makes the header invalid.
     pub fn decode(block: &[u8]) -> Result<PackedHeader, Fault> {
         let header: PackedHeader = open_block(block, HEADER_BYTES, MAGIC_PACKED)?;
-        let is_possible = (1..COUNT_MAX).contains(&header.segment)
+        let is_valid = (1..COUNT_MAX).contains(&header.segment)
             && SEGMENT_BYTES.contains(&header.segment_bytes)
             && header.parity_at <= parity::DATA_BYTES_MAX
             && header.table_at >= to_u64(HEADER_BYTES)
             && header.table_at < header.parity_at
             && to_u64(header.table_bytes()) <= header.parity_at - header.table_at
             && header.removed == [0; 40];
-        if is_possible { Ok(header) } else { Err(Fault::Field) }
+        if is_valid { Ok(header) } else { Err(Fault::Field) }
     }
 
     /// Where the parity ends and the tail starts.
@@ -171,7 +176,7 @@ fn decode_frames(
 
     let mut previous_end = 0;
     for frame in &frames {
-        if frame.offset < previous_end || !frame.is_possible(plain_bytes, stored_range) {
+        if frame.offset < previous_end || !frame.is_valid(plain_bytes, stored_range) {
             return Err(Fault::Field);
         }
         previous_end = frame.end().ok_or(Fault::Field)?;
@@ -179,7 +184,7 @@ fn decode_frames(
     Ok(frames)
 }
 
-/// Compresses an object of a backup: magic number, length, frames and their table.
+/// Compresses a backup object. The result consists of magic number, length, frames and their table.
 ///
 /// # Errors
 /// If zstd cannot allocate memory.
@@ -250,7 +255,7 @@ impl Frame {
         Ok(frame)
     }
 
-    /// The part of the segment, from the bytes in the packed file.
+    /// Verifies and decompresses the stored bytes of this frame.
     ///
     /// # Errors
     /// The [`Fault`] of these bytes.
@@ -271,7 +276,7 @@ impl Frame {
         self.offset.checked_add(self.plain_bytes.into())
     }
 
-    fn is_possible(&self, plain_bytes: u64, stored_range: &Range<u64>) -> bool {
+    fn is_valid(&self, plain_bytes: u64, stored_range: &Range<u64>) -> bool {
         let stored_end = self.place.checked_add(self.bytes.into());
         (1..=to_u32(FRAME_BYTES)).contains(&self.plain_bytes)
             && (1..=self.plain_bytes).contains(&self.bytes)

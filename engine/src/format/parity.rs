@@ -2,6 +2,12 @@
 //!
 //! Layout: FORMAT.md, "Digest and parity". `crate::segment::parity` computes the parity.
 //!
+//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
+//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
+//! units. A table with a checksum for each unit locates the damage. A segment's *digest* is a hash
+//! of its records. A *packed* (compressed) segment contains its parity instead of having a separate
+//! file.
+//!
 //! Invariants
 //!  PARITYFILE-1. Header and checksums are stored at both ends of the file, so that damage at one
 //!      position does not make the parity units useless.
@@ -27,7 +33,7 @@ pub const HEADER_BYTES: usize = 4096;
 const CHECKSUM_AT: usize = HEADER_BYTES - 4;
 const CHECKSUM_BYTES: usize = 4;
 /// The most bytes that one file protects. A packed segment is longer than a plain one if its
-/// records do not get shorter.
+/// records do not compress, hence the factor of 2.
 pub(crate) const DATA_BYTES_MAX: u64 = 2 * *super::limits::SEGMENT_BYTES.end();
 
 /// The file name of the parity file of a segment.
@@ -135,8 +141,9 @@ layout! {
     }
 }
 
-/// The sizes by which this version divides segments. They are stored after the header.
-fn division() -> [u32; 3] {
+/// The unit size, slab size and parity ratio of this version. They are stored after the header's
+/// fields, and a file with other values is rejected.
+fn geometry() -> [u32; 3] {
     [UNIT_BYTES, SLAB_UNITS, UNITS_PER_PARITY].map(to_u32)
 }
 
@@ -144,7 +151,7 @@ impl ParityHeader {
     /// Encodes the header block.
     pub(crate) fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == HEADER_BYTES);
-        let [unit_bytes, slab_units, units_per_parity] = division();
+        let [unit_bytes, slab_units, units_per_parity] = geometry();
         let fields = (self.clone(), unit_bytes, slab_units, units_per_parity);
         put_block(MAGIC_PARITY, VERSION, &fields, block, CHECKSUM_AT);
     }
@@ -156,16 +163,16 @@ impl ParityHeader {
     pub fn decode(block: &[u8]) -> Result<ParityHeader, Fault> {
         let (header, unit_bytes, slab_units, units_per_parity): (ParityHeader, u32, u32, u32) =
             open_block(block, HEADER_BYTES, MAGIC_PARITY)?;
-        let is_possible = (1..COUNT_MAX).contains(&header.segment)
+        let is_valid = (1..COUNT_MAX).contains(&header.segment)
             && (1..=DATA_BYTES_MAX).contains(&header.segment_bytes)
-            && [unit_bytes, slab_units, units_per_parity] == division();
-        if is_possible { Ok(header) } else { Err(Fault::Field) }
+            && [unit_bytes, slab_units, units_per_parity] == geometry();
+        if is_valid { Ok(header) } else { Err(Fault::Field) }
     }
 }
 
-/// The checksum of a unit: 4 bytes of its BLAKE3 hash. A CRC would miss the replacement of one
-/// structure by another if each contains its own valid CRC. Rebuilding would then damage other
-/// units.
+/// The checksum of a unit: 4 bytes of its BLAKE3 hash. A CRC would not do: blocks that end with
+/// their own CRC all have the same CRC, so replacing one such block by another would go unnoticed.
+/// Rebuilding from the wrong block would then corrupt other units.
 fn unit_checksum(bytes: &[u8]) -> u32 {
     let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
     u32::from_le_bytes([a, b, c, d])

@@ -2,6 +2,10 @@
 //!
 //! Layout: FORMAT.md, "Segments".
 //!
+//! A segment is *sealed* once it is complete. Its footer then holds a sparse index of its batches,
+//! followed by the *trailer*, a block that summarizes the segment. A batch's *link* is the checksum
+//! that the next batch must refer to.
+//!
 //! Invariants
 //!  SEGMENTFORMAT-1. The end of the batches (`data_end`) depends only on the segment's length and
 //!      block size. So every replica starts the next segment at the same position.
@@ -11,7 +15,7 @@
 
 use super::bytes::{block_is_valid, checksum, parse_number, put_block, round_up, to_u64, to_usize};
 use super::layout::{Decoder, Layout, put};
-use super::limits::{COUNT_MAX, are_counts};
+use super::limits::{COUNT_MAX, all_below_count_max};
 use super::version::{Fault, MAGIC_SEGMENT, MAGIC_TRAILER, VERSION, VERSION_MIN};
 use crate::{Epoch, Lsn, layout};
 
@@ -37,10 +41,11 @@ pub fn parse_file_name(name: &str) -> Option<u64> {
 /// The end of the space for batches. The footer starts there.
 #[must_use]
 pub fn data_end(segment_bytes: u64, block_bytes: u32) -> u64 {
+    // `+ 1` allows for a partial interval at the end.
     let entries_max = to_usize(segment_bytes / INDEX_INTERVAL_BYTES) + 1;
     let block_bytes = to_usize(u64::from(block_bytes));
     let index_bytes = round_up(entries_max * INDEX_ENTRY_BYTES, block_bytes);
-    // The trailer has one block.
+    // The footer consists of the index and one block for the trailer.
     segment_bytes - to_u64(index_bytes + block_bytes)
 }
 
@@ -82,7 +87,7 @@ impl SegmentHeader {
     /// # Errors
     /// The [`Fault`] that makes the header invalid.
     pub fn decode(block: &[u8]) -> Result<SegmentHeader, Fault> {
-        let (version, header): (u16, SegmentHeader) = read_start(block, MAGIC_SEGMENT)?;
+        let (version, header): (u16, SegmentHeader) = decode_unverified(block, MAGIC_SEGMENT)?;
         let block_bytes = to_usize(u64::from(header.block_bytes));
         if !super::block_bytes_are_possible(header.block_bytes) {
             return Err(Fault::Field);
@@ -92,11 +97,11 @@ impl SegmentHeader {
             return Err(Fault::Checksum);
         }
         check_version(version)?;
-        if header.is_possible() { Ok(header) } else { Err(Fault::Field) }
+        if header.is_valid() { Ok(header) } else { Err(Fault::Field) }
     }
 
     /// Whether all fields have possible values.
-    pub(crate) fn is_possible(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         (1..COUNT_MAX).contains(&self.segment)
             && (1..COUNT_MAX).contains(&self.base_lsn.get())
             && self.prev_end_offset < COUNT_MAX
@@ -156,19 +161,19 @@ impl Trailer {
     /// The [`Fault`] that makes the trailer invalid. The segment then counts as not sealed, and can
     /// be scanned.
     pub fn decode(block: &[u8]) -> Result<Trailer, Fault> {
-        let (version, trailer): (u16, Trailer) = read_start(block, MAGIC_TRAILER)?;
+        let (version, trailer): (u16, Trailer) = decode_unverified(block, MAGIC_TRAILER)?;
         if !block_is_valid(block, CHECKSUM_AT) {
             return Err(Fault::Checksum);
         }
         check_version(version)?;
-        if trailer.is_possible() { Ok(trailer) } else { Err(Fault::Field) }
+        if trailer.is_valid() { Ok(trailer) } else { Err(Fault::Field) }
     }
 
     /// Whether all fields have possible values.
-    pub(crate) fn is_possible(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         self.base_lsn >= Lsn::FIRST
             && self.base_lsn <= self.end_lsn
-            && are_counts([
+            && all_below_count_max([
                 self.end_lsn.get(),
                 self.end_offset,
                 self.segment,
@@ -183,8 +188,9 @@ fn check_version(version: u16) -> Result<(), Fault> {
     if (VERSION_MIN..=VERSION).contains(&version) { Ok(()) } else { Err(Fault::Version(version)) }
 }
 
-/// Checks the length and the magic number. Returns the version and the fields.
-fn read_start<T: Layout>(block: &[u8], magic: u32) -> Result<(u16, T), Fault> {
+/// Checks the length and the magic number, and returns the version and the fields. The caller
+/// verifies the checksum.
+fn decode_unverified<T: Layout>(block: &[u8], magic: u32) -> Result<(u16, T), Fault> {
     if block.len() < STRUCTURE_BYTES {
         return Err(Fault::Short);
     }

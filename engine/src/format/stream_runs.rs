@@ -1,7 +1,8 @@
-//! What a batch states about its records besides their producers: streams, operations on streams,
-//! and appends.
+//! How a batch records which streams its records belong to, which records are operations on streams
+//! (such as create or delete), and which records were appended atomically.
 //!
-//! Stored as runs, like those of producers, under ids that no producer can have. Layout: FORMAT.md,
+//! A *run* is an entry at the end of a batch that assigns consecutive records to one producer.
+//! Streams reuse these entries, with reserved ids that no producer can have. Layout: FORMAT.md,
 //! "Streams".
 
 use super::batch::{BatchHeader, ProducerRun, runs};
@@ -55,10 +56,12 @@ pub(crate) fn is_of_streams(run: &ProducerRun) -> bool {
     is_reserved(run.producer_id)
 }
 
-/// The key `stream` in the JSON of an operation, with the end of the preceding value.
+/// The key `stream` in the JSON of an operation, including the closing quote of the preceding
+/// value.
 const STREAM_KEY: &[u8] = br#"","stream":"#;
 
-/// What an append does for the free space of a disk, the least helpful kind first.
+/// How an append affects disk space, which decides whether it is accepted on a nearly full disk.
+/// The variants are ordered from least to most helpful for freeing space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SpaceUse {
     /// Records, or operations that are of neither kind below.
@@ -69,7 +72,7 @@ pub(crate) enum SpaceUse {
     Frees,
 }
 
-/// The kind of the least helpful record of an append.
+/// Classifies an append by its least helpful record.
 pub(crate) fn space_use<R: AsRef<[u8]>>(records: &[R], runs: &[ProducerRun]) -> SpaceUse {
     let operations = runs.iter().filter(|run| StreamRun::of(run) == Some(StreamRun::Operations));
     if operations.map(|run| run.record_count as usize).sum::<usize>() != records.len() {
@@ -92,7 +95,7 @@ fn space_use_of_operation(record: &[u8]) -> SpaceUse {
 }
 
 impl StreamRun {
-    /// The meaning of a run; `None` if it is one of a producer.
+    /// The meaning of a run; `None` if it is an ordinary producer run.
     #[must_use]
     pub fn of(run: &ProducerRun) -> Option<StreamRun> {
         match split_id(run.producer_id) {
@@ -107,7 +110,8 @@ impl StreamRun {
         }
     }
 
-    /// The run for these records of an append.
+    /// Builds a run with this meaning that covers `record_count` records from the index
+    /// `first_record`.
     #[must_use]
     pub fn over(self, first_record: u32, record_count: u32) -> ProducerRun {
         let (producer_id, first_sequence) = match self {
@@ -121,8 +125,9 @@ impl StreamRun {
     }
 }
 
-/// The run for the first records of a stream that their own append creates. `creator` is the index
-/// of the creating record in the append.
+/// Builds the run for records of a stream that is created in the same append. The stream's id is
+/// the LSN of the creating record, which is not known yet. `creator` is the index of the creating
+/// record in the append.
 pub(crate) fn of_created(
     creator: u32,
     first_sequence: u64,
@@ -133,7 +138,8 @@ pub(crate) fn of_created(
     ProducerRun { producer_id, first_sequence, first_record, record_count }
 }
 
-/// The run as it is stored, once its append is assigned the LSNs from `first_lsn` on.
+/// Resolves a `CREATED` run to the real stream id, once its append has been assigned the LSNs from
+/// `first_lsn` on. Other runs are returned unchanged.
 pub(crate) fn placed(run: ProducerRun, first_lsn: Lsn) -> ProducerRun {
     match split_id(run.producer_id) {
         (CREATED, creator) => {
@@ -162,8 +168,8 @@ pub(crate) fn streams_of(header: &BatchHeader, batch: &[u8]) -> Vec<(LsnRange, L
     runs(header, batch).filter_map(of_stream).collect()
 }
 
-/// Moves a cut back so that it splits no append: returns the start of the append that a cut at
-/// `lsn` would split, or else `lsn`.
+/// Moves a truncation point back so that it splits no append: returns the start of the append that
+/// a cut at `lsn` would split, or else `lsn`.
 pub(crate) fn whole_appends(header: &BatchHeader, batch: &[u8], lsn: Lsn) -> Lsn {
     let split = runs(header, batch).find(|run| {
         let first = header.base_lsn.plus(run.first_record.into());

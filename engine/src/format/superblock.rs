@@ -3,11 +3,19 @@
 //! This module encodes one copy. The file `superblock` has two, [`COPY_BYTES`] apart.
 //! `crate::directory::superblock` chooses the valid copy and orders the writes. Layout: FORMAT.md,
 //! "Superblock".
+//!
+//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
+//! Old data after the cut is *void*: it is ignored even if its checksums are valid. A *fork* is a
+//! file that preserves the records that a truncation removed from the log. An *incarnation* is the
+//! random id of one replica's directory. A *lineage* identifies an unbroken succession of leaders;
+//! a forced promotion starts a new one. A log's *level* is the set of format features that it may
+//! use. A batch's *link* is the checksum that the next batch must refer to. The *cell* is a small
+//! value that the application stores durably.
 
 use super::batch::EpochStart;
 use super::bytes::{open_block_of, put_block, seal_block, to_u32, to_usize};
 use super::layout::{Decoder, Layout, Malformed, Sink, put};
-use super::limits::{COUNT_MAX, are_counts};
+use super::limits::{COUNT_MAX, all_below_count_max};
 use super::segment::Trailer;
 use super::version::{
     Fault, LEVEL_MIN, LEVEL_STREAMS, MAGIC_SUPERBLOCK, VERSION, VERSION_LEVEL, is_high_level,
@@ -143,7 +151,7 @@ layout! {
 }
 
 layout! {
-    /// Truncations, for readers in other processes.
+    /// A summary of the truncations so far, from which readers in other processes detect a new one.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
     pub struct Truncations {
         /// Number of truncations in this directory. Installed snapshots and discarded damage count
@@ -197,7 +205,7 @@ layout! {
         pub sequence: u64 as After<2>,
         /// The identity of the log on every replica. It never changes.
         pub log_id: u128,
-        /// The line of leaders. It changes when an operator forces a promotion.
+        /// The id of the lineage. It changes when an operator forces a promotion.
         pub lineage_id: u128,
         /// The identity of this directory.
         pub incarnation: u128,
@@ -207,7 +215,8 @@ layout! {
         pub promised_epoch: Epoch,
         /// Block size of the directory.
         pub block_bytes: u32,
-        /// The `inflight_bytes_max` of the last writer. The length of the cell is before it.
+        /// The `inflight_bytes_max` of the last writer. On disk, the 4 bytes before this field hold
+        /// the length of the cell.
         pub inflight_bytes_max: u64 as After<4>,
         /// LSN of the oldest record kept.
         pub first_lsn: Lsn,
@@ -230,8 +239,8 @@ layout! {
         pub promised_to: LeaderId,
         /// The position before the oldest segment kept.
         pub beginning: StoredLogStart,
-        /// Data loss that was not yet repaired from another replica. The kind of the cut is before
-        /// it.
+        /// Data loss that was not yet repaired from another replica. On disk, the kind of the cut
+        /// is stored in the 4 bytes before this field.
         pub missing: Missing as After<4>,
     }
 }
@@ -258,7 +267,7 @@ struct FirstEpoch;
 layout! {
     impl Layout<Option<EpochEntry>> for FirstEpoch as EpochEntry {
         |first| first.unwrap_or_default(),
-        |first| Ok(Some(first).filter(EpochEntry::is_possible))
+        |first| Ok(Some(first).filter(EpochEntry::is_valid))
     }
 }
 
@@ -288,6 +297,7 @@ impl Superblock {
     pub(crate) fn encode(&self, requirements: Requirements, block: &mut [u8]) {
         let Requirements { level, packing } = requirements;
         assert!(block.len() == COPY_BYTES && self.cell.len() <= CELL_BYTES_MAX);
+        // Without packing, a level below `VERSION_LEVEL` is stored as the version itself.
         let version = if packing { VERSION_LEVEL } else { VERSION_LEVEL.min(level.into()) };
         put_block(MAGIC_SUPERBLOCK, version, self, block, CHECKSUM_AT);
         if version == VERSION_LEVEL {
@@ -315,6 +325,7 @@ impl Superblock {
             let is_packed_low_level =
                 flags == FLAG_PACKED && [LEVEL_MIN, LEVEL_STREAMS].contains(&level);
             if flags > FLAG_PACKED || !(is_packed_low_level || is_high_level(level.into())) {
+                // A newer engine wrote this. Report its level and flags as the unsupported version.
                 return Err(Fault::Version(u16::from_le_bytes([level, flags])));
             }
         }
@@ -322,20 +333,20 @@ impl Superblock {
         let cell_bytes: u32 = Decoder::new(&block[CELL_LENGTH_AT..]).take()?;
         superblock.cell.truncate(to_usize(cell_bytes.into()));
         superblock.cut.kind = Decoder::new(&block[CUT_KIND_AT..]).take()?;
-        let is_possible = to_usize(cell_bytes.into()) <= CELL_BYTES_MAX && superblock.is_possible();
-        if is_possible { Ok(superblock) } else { Err(Fault::Field) }
+        let is_valid = to_usize(cell_bytes.into()) <= CELL_BYTES_MAX && superblock.is_valid();
+        if is_valid { Ok(superblock) } else { Err(Fault::Field) }
     }
 
-    fn is_possible(&self) -> bool {
+    fn is_valid(&self) -> bool {
         let Superblock { cut, restore, truncations, beginning, missing, .. } = self;
         let lsns =
             [cut.lsn, restore.end_lsn, truncations.last_lsn, beginning.state_lsn, missing.end_lsn];
         let epochs =
             [self.promised_epoch, cut.epoch, restore.epoch, beginning.epoch, missing.epoch];
-        are_counts(lsns.map(Lsn::get))
-            && are_counts(epochs.map(Epoch::get))
-            && are_counts([self.sequence, self.start_counter, truncations.count])
-            && are_counts([cut.segment, cut.offset, beginning.offset])
+        all_below_count_max(lsns.map(Lsn::get))
+            && all_below_count_max(epochs.map(Epoch::get))
+            && all_below_count_max([self.sequence, self.start_counter, truncations.count])
+            && all_below_count_max([cut.segment, cut.offset, beginning.offset])
             && (1..COUNT_MAX).contains(&self.first_segment)
             && (1..COUNT_MAX).contains(&self.first_lsn.get())
             && (cut.kind == CutKind::Suffix || cut.is_pending())

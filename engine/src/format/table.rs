@@ -5,6 +5,9 @@
 //!
 //! A table has 152 bytes for each of at most 2^26 segments, and 80 bytes for each of at most
 //! `EPOCHS_MAX` epochs.
+//!
+//! A *sealed* segment is complete and no longer written to. Its *trailer* is the block at its end
+//! that summarizes it. An epoch is the term of one leader.
 
 use super::bytes::{to_u64, to_usize};
 use super::layout::{Decoder, Layout, put};
@@ -96,7 +99,7 @@ fn decode_entry(decoder: &mut Decoder<'_>, log_id: u128) -> Result<TableEntry, F
         index_checksum,
     };
     let (has_digest, digest): (u32, Digest) = decoder.take()?;
-    if !header.is_possible() || !trailer.is_possible() || has_digest > 1 {
+    if !header.is_valid() || !trailer.is_valid() || has_digest > 1 {
         return Err(Fault::Field);
     }
     Ok(TableEntry { header, trailer, digest: (has_digest == 1).then_some(digest) })
@@ -105,8 +108,8 @@ fn decode_entry(decoder: &mut Decoder<'_>, log_id: u128) -> Result<TableEntry, F
 /// Decodes a table of the log `log_id`.
 ///
 /// # Errors
-/// [`Fault::Short`] or [`Fault::Field`]. The checksums of the checkpoint were correct, so the table
-/// is not from this engine.
+/// [`Fault::Short`] or [`Fault::Field`]. The checkpoint's checksums have already been verified, so
+/// such a table is not damaged: this engine did not write it.
 pub(crate) fn decode(
     bytes: &[u8],
     log_id: u128,
@@ -130,9 +133,9 @@ pub(crate) fn decode(
         epochs.push(decoder.take()?);
     }
 
-    let is_possible = epochs.iter().all(EpochEntry::is_possible)
+    let is_valid = epochs.iter().all(EpochEntry::is_valid)
         && epochs.is_sorted_by(|older, newer| older.epoch < newer.epoch && older.lsn <= newer.lsn);
-    if is_possible { Ok((entries, epochs)) } else { Err(Fault::Field) }
+    if is_valid { Ok((entries, epochs)) } else { Err(Fault::Field) }
 }
 
 #[cfg(test)]

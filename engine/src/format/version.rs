@@ -1,10 +1,14 @@
 //! Magic numbers, the format version, and the reasons to refuse a structure.
 //!
+//! A *lost range* is a marker batch that a repair writes in place of records that it cannot
+//! recover. A *packed* segment is compressed.
+//!
 //! The engine reads the versions [`VERSION_MIN`]`..=`[`VERSION`], in lost ranges also version 2,
 //! and in the superblock also versions 3 and 4. It refuses newer files and does not change them.
 //!
-//! A level says what a log may contain, and includes all lower ones. It rises with the first use.
-//! Superblocks and batches state it, so that engines without it refuse the log.
+//! A log's *level* says which features it may use, and each level includes the lower ones. The
+//! level is raised when a feature is first used. Superblocks (the log's metadata) and batches
+//! record it, so that an older engine refuses the log instead of misreading it.
 
 use super::layout::Malformed;
 
@@ -20,9 +24,9 @@ pub const VERSION_MIN: u16 = 1;
 
 /// The level of a log that has records only.
 pub(crate) const LEVEL_MIN: u8 = 1;
-/// The log has streams.
+/// The level of a log that contains named streams.
 pub(crate) const LEVEL_STREAMS: u8 = 3;
-/// The log has a list of logs.
+/// The level of a log that contains a list of further logs.
 pub(crate) const LEVEL_LOGS: u8 = 4;
 
 /// Whether a version of a batch, or of the level in a superblock, is a supported level above
@@ -83,7 +87,8 @@ pub enum Fault {
     /// The digest over the records differs from the one taken when the segment was sealed.
     #[error("the records differ from the sealed ones (digest mismatch)")]
     Digest,
-    /// Void: at or after a cut, and of an epoch that the cut discarded.
+    /// Lies at or after an unfinished truncation, and belongs to an epoch that the truncation
+    /// discarded.
     #[error("discarded by a truncation")]
     Void,
 }

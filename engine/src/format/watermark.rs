@@ -1,10 +1,11 @@
-//! The watermark: how far this node knows its log to be durable.
+//! The watermark: the LSN up to which this node knows its log to be durable. (It is not Kafka's
+//! high watermark.) Recovery uses it to tell a torn final write from the loss of durable records.
 //!
-//! The file `watermark` has two blocks that are written alternately. A lost block loses evidence
-//! for recovery but no records, so no append waits for it. Layout: FORMAT.md, "Watermark".
+//! The file `watermark` has two blocks that are written alternately. Losing a block loses no
+//! records, so no append waits for these writes. Layout: FORMAT.md, "Watermark".
 
 use super::bytes::{open_block, put_block};
-use super::limits::are_counts;
+use super::limits::all_below_count_max;
 use super::version::{Fault, MAGIC_WATERMARK, VERSION};
 use crate::{Epoch, Lsn, layout};
 
@@ -26,7 +27,7 @@ layout! {
         pub durable_lsn: Lsn,
         /// Every record below this LSN was committed.
         pub commit_lsn: Lsn,
-        /// Link of the last durable batch.
+        /// The checksum that the batch after the last durable one must refer to.
         pub checksum: u32,
     }
 }
@@ -44,8 +45,8 @@ impl Watermark {
     /// The [`Fault`] that makes the block invalid.
     pub fn decode(block: &[u8]) -> Result<Watermark, Fault> {
         let watermark: Watermark = open_block(block, BLOCK_BYTES, MAGIC_WATERMARK)?;
-        let is_possible = are_counts([watermark.sequence, watermark.durable_lsn.get()]);
-        if is_possible { Ok(watermark) } else { Err(Fault::Field) }
+        let is_valid = all_below_count_max([watermark.sequence, watermark.durable_lsn.get()]);
+        if is_valid { Ok(watermark) } else { Err(Fault::Field) }
     }
 }
 
