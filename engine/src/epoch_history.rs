@@ -1,7 +1,14 @@
 //! The epochs of the log, and where each of them started.
 //!
-//! Owns [`EpochHistory`], which two replicas compare to find where their logs diverge. It follows
-//! from the log: the engine's checkpoint lists the epochs, and an open adds those of later batches.
+//! Two replicas compare their [`EpochHistory`] to find where their logs diverge. The history is
+//! derived from the log: the engine's checkpoint (the *table of segments*) lists the epochs, and an
+//! open adds those of later batches.
+//!
+//! An epoch is the term of one leader, and an *epoch start* is the batch without records that opens
+//! it. A *lost range* is a marker batch that a repair writes in place of records that it cannot
+//! recover. A *cut* is a truncation point, which the superblock records until the truncation is
+//! finished. Old data after the cut is *void*: it is ignored even if its checksums are valid.
+//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt.
 //!
 //! Invariants
 //!  EPOCHS-1. Epochs and LSNs increase, even in a forged log. Test: `only_growing_epochs`.
@@ -76,17 +83,19 @@ impl EpochHistory {
         self.entries.iter().rev().find(|entry| entry.epoch == epoch)
     }
 
-    /// Adds a batch that continues the log. A newer epoch without an epoch start shows that its
-    /// start was lost. A lost range shows nothing, because it was written long after its epoch.
+    /// Adds a batch that continues the log. If an ordinary batch has a newer epoch, the start of
+    /// that epoch was lost. The epoch of a lost range is ignored, because a repair wrote that batch
+    /// later.
     pub(crate) fn note(&mut self, header: &BatchHeader, batch: &[u8]) {
         let Some(start) = EpochStart::decode(header, batch) else {
             if header.lost.is_none() && header.epoch > self.last() {
-                self.lose(header.epoch);
+                self.forget_through(header.epoch);
             }
             return;
         };
 
         let BatchHeader { epoch, base_lsn: lsn, segment, offset, .. } = *header;
+        // Ignore an epoch start that goes backwards (EPOCHS-1).
         if epoch <= self.last() || self.entries.back().is_some_and(|last| last.lsn > lsn) {
             return;
         }
@@ -109,24 +118,25 @@ impl EpochHistory {
             return true;
         }
         if let Ok(file) = open_segment(disk, header.segment, Access::Read) {
-            let before_walk = self.clone();
-            if self.walk(header, extent, &file, progress).is_ok() {
+            let before_scan = self.clone();
+            if self.scan_epoch_starts(header, extent, &file, progress).is_ok() {
                 return true;
             }
             if let Ok(parity) = Parity::open_sealed(disk, header, extent.end_lsn) {
-                *self = before_walk;
-                if self.walk(header, extent, &rebuilt(file, parity), progress).is_ok() {
+                *self = before_scan;
+                if self.scan_epoch_starts(header, extent, &rebuilt(file, parity), progress).is_ok()
+                {
                     return true;
                 }
             }
         }
-        self.lose(extent.last_epoch);
+        self.forget_through(extent.last_epoch);
         false
     }
 
     /// Reads the header of each batch, until the last epoch of the segment has started. Only
     /// batches without records are verified, because only epoch starts matter.
-    fn walk(
+    fn scan_epoch_starts(
         &mut self,
         header: &SegmentHeader,
         extent: &Extent,
@@ -137,6 +147,7 @@ impl EpochHistory {
         let mut window = Window::direct(Arc::clone(file));
         let mut offset = chain.offset;
         while offset < extent.end_offset && self.last() < extent.last_epoch {
+            // A range of one byte checks only the block at `offset`.
             let batch = window.recognize(&chain, offset, offset + 1)?;
             let batch = batch.ok_or(io::ErrorKind::InvalidData)?;
             let bytes = if batch.record_count == 0 {
@@ -148,20 +159,22 @@ impl EpochHistory {
                 return Err(io::ErrorKind::InvalidData.into());
             }
             self.note(&batch, bytes);
+            // Advance by at least one block, whatever the header says.
             offset = batch.end_offset().max(offset + u64::from(chain.block_bytes));
             progress();
         }
         Ok(())
     }
 
-    /// Notes that epochs up to this one may have started where the log is unreadable.
-    pub(crate) fn lose(&mut self, epoch: Epoch) {
+    /// Records that epochs up to `epoch` may have started where the log is unreadable. Forgets all
+    /// known epochs, because the history must not have gaps (EPOCHS-2).
+    pub(crate) fn forget_through(&mut self, epoch: Epoch) {
         self.newest_unknown = self.last().max(epoch);
         self.entries.clear();
     }
 
     /// Adds older epochs from a second examination of the log, in which more of it was readable.
-    /// Known epochs stay, because newer ones may have been added since.
+    /// The entries already known are kept, because some may be newer than that examination.
     pub(crate) fn complete(&mut self, found: EpochHistory) {
         let Some(oldest) = self.entries.front() else {
             if found.last() >= self.newest_unknown {
@@ -350,7 +363,7 @@ mod tests {
     fn what_was_mended_is_known_again() {
         let history = |lost: u64, starts: &[(u64, u64)]| {
             let mut history = EpochHistory::default();
-            history.lose(Epoch::new(lost));
+            history.forget_through(Epoch::new(lost));
             for (epoch, lsn) in starts {
                 let (header, bytes) = batch(*epoch, *lsn);
                 history.note(&header, &bytes);

@@ -1,7 +1,16 @@
 //! Recovery: restores a log after a crash so that it accepts appends, and returns a verdict.
 //!
-//! Owns the decision table ([`decide`], RECOVERY.md). `recovery::examine` reads the directory, and
-//! `recovery::cut` removes what follows the end of the log. `log::open` calls them in this order.
+//! The *verdict* is recovery's conclusion: the log is clean, has a torn tail, is damaged, or has
+//! lost durable records. Each batch contains the checksum of its predecessor, so the batches form a
+//! *chain*. A `Chain` value is a position in that chain: what the next batch must match. *Evidence*
+//! is anything on disk that proves that records were once durable. A header after the end is
+//! *recognized* if it is valid and belongs to this log at that address. A *cut* is a truncation
+//! point, which the superblock records until the truncation is finished. Old data after the cut is
+//! *void*: it is ignored even if its checksums are valid.
+//!
+//! This file holds the decision table ([`decide`], RECOVERY.md), which yields the verdict.
+//! `recovery::examine` reads the directory, and `recovery::cut` removes what follows the end of the
+//! log. `log::open` calls them in this order.
 //!
 //! Invariants
 //!  RECOVERY-1. A tail counts as torn only if it lies after all evidence of durability, and within
@@ -16,7 +25,8 @@
 //!      spans two processes, so it cannot be asserted. Test: `crash_during_recovery`.
 //!
 //! The content of a file never makes an assertion of this module or its children fail. Each
-//! assertion repeats a check that the code has already made, and that reports bad bytes as damage.
+//! assertion repeats a check that the code has already made, and that earlier check reports bad
+//! bytes as damage.
 
 mod cut;
 mod examine;
@@ -72,13 +82,13 @@ pub(crate) struct TailFacts {
     recognized: u64,
     /// Distance from the end to the start of the farthest recognized header, in bytes of the log.
     farthest_bytes: u64,
-    /// The most bytes that a writer has in flight.
+    /// The writer's limit on bytes that are written but not yet durable.
     inflight_bytes_max: u64,
 }
 
 impl TailFacts {
-    /// Where an operator has to look: at the file that does not continue the log, or else at the
-    /// end of the chain.
+    /// The location of the damage, for the operator: the file that does not continue the log, or
+    /// else the end of the chain.
     fn damage(&self) -> Corruption {
         let lsn = self.lsn;
         match self.suspect {

@@ -1,12 +1,17 @@
 //! Scrubs sealed segments: gives each a digest and parity, and later finds and repairs damage
 //! before a reader does. The scrub thread also packs old segments (`packing`).
 //!
-//! Owns the scrub of an open log: its rounds, its turn and its findings. `segment` scrubs one
-//! segment, and `pace` limits the rate. `offline::repair` works on logs that no process has open.
+//! A *sealed* segment is complete, and no longer written to. A segment's *digest* is a hash of its
+//! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
+//! segment that has both is *protected*. To *pack* a segment is to compress it.
+//!
+//! This file holds the scrub thread and its *rounds*, each of which checks all sealed segments.
+//! `segment` scrubs one segment, and `pace` limits the rate. `offline::repair` works on logs that
+//! no process has open.
 //!
 //! Invariants
-//!  SCRUB-1. Parity is computed only from batches that were verified in the same pass, so damage is
-//!      never protected. Test: `a_damaged_segment_gets_no_parity`.
+//!  SCRUB-1. Parity is computed only from batches that were verified in the same pass, so parity
+//!      never preserves damage. Test: `a_damaged_segment_gets_no_parity`.
 //!  SCRUB-2. Records that differ from those whose digest was computed are damage, even with valid
 //!      checksums. They get no new parity. Test: `d12_changed_records_are_detected`.
 //!  SCRUB-3. A damaged segment is replaced only by a file that was synced and read back.
@@ -20,7 +25,7 @@
 //! `scrub_bytes_per_second`.
 //! Threads: the scrub thread, and callers that request a scrub. They take turns: the *turn* is the
 //! lock `Scrub::turn`. A log without threads scrubs only on request.
-//! Crash: temporary files, which the next open removes.
+//! Crash: may leave temporary files, which the next open removes.
 
 mod pace;
 mod packing;
@@ -43,7 +48,7 @@ use crate::{ChangeError, Corruption, Fault, IoFailure, Log, Lsn, ReadError};
 const NICE: i32 = 19;
 /// Bytes that the scrub reads at once.
 const PIECE_BYTES: usize = 32 << 10;
-/// Pause before the scrub takes its turn while a repair or a truncation waits for it.
+/// How long the scrub holds back when a repair or a truncation is waiting for the turn.
 const YIELD_PAUSE: Duration = Duration::from_millis(10);
 /// Pause between two checks for work.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,15 +65,15 @@ impl LogShared {
         let _ = rustix::process::nice(NICE);
         let interval = Duration::from_secs(self.config.scrub_interval_seconds);
         let mut round_ended = Instant::now();
-        let mut list_due_ms = 0;
+        let mut next_listing_ms = 0;
         while !self.threads.is_stopping() {
             self.protect_all();
             let now_ms = self.disk.elapsed_ms();
-            if now_ms >= list_due_ms {
-                self.find_missing();
+            if now_ms >= next_listing_ms {
+                self.detect_missing_files();
                 // After an error, the previous estimate stays.
                 let _ = self.estimate_packing();
-                list_due_ms = now_ms + LIST_INTERVAL_MS;
+                next_listing_ms = now_ms + LIST_INTERVAL_MS;
             }
             if round_ended.elapsed() >= interval {
                 self.scrub_all();
@@ -77,6 +82,7 @@ impl LogShared {
             if self.pack_next() {
                 continue;
             }
+            // Sleep until there is new work or the interval has passed, then clear the signal.
             self.scrub.signal.wait_timeout(POLL_INTERVAL);
             self.scrub.signal.take();
         }
@@ -102,7 +108,7 @@ impl LogShared {
     /// One round over every sealed segment.
     pub(crate) fn scrub_all(&self) {
         for segment in self.segments.all() {
-            // A round can take days.
+            // A round can take days, so newly sealed segments must not wait for its end.
             self.protect_all();
             if self.has_threads {
                 self.pack_next();
@@ -137,7 +143,7 @@ impl LogShared {
             // The file is gone, but the log did not drop it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if self.is_missing(segment) {
-                    self.note_missing(segment);
+                    self.record_missing_file(segment);
                 }
             }
             // The disk is full, or a block is unreadable.
@@ -151,13 +157,14 @@ impl LogShared {
             self.counters.lock().damage_found += 1;
         }
         if !self.segments.has(segment) {
+            // The segment was dropped meanwhile, so its damage no longer matters.
             self.scrub.forget(segment.number());
         }
     }
 
     /// Finds sealed segments whose files another program has removed, long before the next round
     /// would.
-    fn find_missing(&self) {
+    fn detect_missing_files(&self) {
         let Ok(names) = self.disk.names() else { return };
         let present: BTreeSet<u64> =
             names.iter().filter_map(|name| parse_file_name(name)).collect();
@@ -167,7 +174,7 @@ impl LogShared {
                 continue;
             }
             if segment.is_sealed() && self.is_missing(&segment) {
-                self.note_missing(&segment);
+                self.record_missing_file(&segment);
             }
         }
     }
@@ -179,12 +186,12 @@ impl LogShared {
         is_gone && self.segments.has(segment)
     }
 
-    fn note_missing(&self, segment: &Arc<Segment>) {
+    fn record_missing_file(&self, segment: &Arc<Segment>) {
         self.note_damage(segment, segment.damage(0, Fault::Missing));
     }
 
-    /// Records the error that a reader got from a sealed segment at or before `lsn`, unless damage
-    /// of that segment is known.
+    /// Records a reader's error as damage of the sealed segment in which it occurred, unless that
+    /// segment is already known to be damaged. `lsn` is the record that the reader wanted.
     pub(crate) fn note_unread(&self, lsn: Lsn, error: &ReadError) {
         let segment = match error {
             ReadError::Corrupt(corruption) => self.segments.get(corruption.segment),
@@ -198,7 +205,9 @@ impl LogShared {
         }
         match error {
             ReadError::Corrupt(corruption) => self.note_damage(&segment, corruption.clone()),
-            ReadError::Missing { .. } if self.is_missing(&segment) => self.note_missing(&segment),
+            ReadError::Missing { .. } if self.is_missing(&segment) => {
+                self.record_missing_file(&segment)
+            }
             ReadError::Missing { .. } => {}
             _ => {
                 let damage = segment.damage(0, Fault::Unreadable);
@@ -207,14 +216,14 @@ impl LogShared {
         }
     }
 
-    /// Takes the turn for a repair or a truncation, before the scrub gets it again. Fails if the
-    /// disk does not respond to the thread that has the turn.
+    /// Acquires the turn for a repair or a truncation, with priority over the scrub. Fails if the
+    /// thread that holds the turn is stuck on an unresponsive disk.
     pub(crate) fn take_scrub_turn(&self) -> Result<MutexGuard<'_, ()>, IoFailure> {
         self.scrub.wanted.fetch_add(1, Ordering::SeqCst);
         let turn = self.lock_in_time(&self.scrub.turn, &self.scrub.answered_ms);
         self.scrub.wanted.fetch_sub(1, Ordering::SeqCst);
         let turn = turn?;
-        self.note_scrub_progress();
+        self.report_scrub_progress();
         Ok(turn)
     }
 
@@ -224,7 +233,7 @@ impl LogShared {
             self.threads.stopping.wait_timeout(YIELD_PAUSE);
         }
         let turn = self.lock_in_time(&self.scrub.turn, &self.scrub.answered_ms)?;
-        self.note_scrub_progress();
+        self.report_scrub_progress();
         Ok(turn)
     }
 
@@ -236,8 +245,9 @@ impl LogShared {
         open_segment(&*self.disk, segment.number(), Access::Read)
     }
 
-    /// Shows threads that wait for the turn that the disk still responds to its holder.
-    fn note_scrub_progress(&self) {
+    /// Records that the holder of the turn is making progress, so that waiting threads do not time
+    /// out.
+    fn report_scrub_progress(&self) {
         self.scrub.answered_ms.store(self.disk.running_ms(), Ordering::Relaxed);
     }
 }
@@ -246,7 +256,7 @@ impl Log {
     /// Reads every sealed segment, repairs damage that parity covers, and returns when it is done.
     /// It reads at most [`Config::scrub_bytes_per_second`](crate::Config::scrub_bytes_per_second),
     /// and less while records are appended. If that rate is 0, it does not pause. [`Log::stats`]
-    /// and [`Log::damage`] have the result.
+    /// and [`Log::damage`] report the result.
     ///
     /// # Errors
     /// [`ChangeError::Poisoned`].

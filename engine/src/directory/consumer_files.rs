@@ -1,17 +1,19 @@
 //! The files with the positions of consumers.
 //!
-//! Owns `*.consumer`. Readers in any process write them, and the writer of the log reads them
-//! before it trims. What a position means is in `consumer`. Layout: FORMAT.md, "Consumers".
+//! Each consumer has one `*.consumer` file with two blocks, which are written alternately. Readers
+//! in any process write these files. The log's writer reads them before it trims old segments, so
+//! that it keeps the records that are still needed. What a position means is in `consumer`. Layout:
+//! FORMAT.md, "Consumers".
 //!
-//! Crash: the block that was being written may be torn; the other one has the position before it.
-//! A file whose first write did not finish is not a consumer yet: it is not listed, does not delay
-//! a trim, and the next open completes it.
+//! Crash: the block that was being written may be torn; the other block holds the previous
+//! position. A file whose first write did not finish is not a consumer yet: it is not listed, does
+//! not delay a trim, and the next open completes it.
 
 use std::io;
 use std::sync::Arc;
 
 use crate::directory::file_names::{Name, classify, consumer_name};
-use crate::directory::files::{DirectoryInDoubt, are_blank, read_blocks, remove_if_there};
+use crate::directory::files::{DirectoryInDoubt, is_all_zeros, read_blocks, remove_if_there};
 use crate::directory::superblock::read_both;
 use crate::disk::{Access, Aligned, Disk, DiskFile};
 use crate::format::Truncations;
@@ -53,7 +55,8 @@ pub(crate) fn file_name(name: &str) -> String {
 }
 
 impl PositionFile {
-    /// Opens and locks the file. If it has no position in this log, stores the position `initial`.
+    /// Opens and locks the file. If it holds no position for this log, stores the position
+    /// `initial`.
     pub(crate) fn open(disk: &dyn Disk, mut initial: ConsumerPosition) -> io::Result<Opened> {
         let name = file_name(&initial.name);
         let file = match disk.create(&name, FILE_BYTES) {
@@ -62,7 +65,7 @@ impl PositionFile {
             }
             created => created?,
         };
-        // Another process may have removed it before it was locked.
+        // Another process may have removed the file between the open and the lock.
         if !file.try_lock()? || !disk.has_file(&name, &*file) {
             return Ok(Opened::InUse);
         }
@@ -71,13 +74,14 @@ impl PositionFile {
             Stored::Position(position) if position.log_id == initial.log_id => {
                 return Ok(Opened::File(PositionFile { file, position }));
             }
-            // A new log has replaced the old one in this directory.
+            // The position belongs to an earlier log in this directory. Continue its sequence
+            // numbers, so that the new position counts as the newer block.
             Stored::Position(old) => initial.sequence = old.sequence,
             Stored::Unfinished => {
                 // Sectors of an earlier attempt, mixed with those of this one, would look like
                 // damage. The zeros also make the length durable.
                 file.write_durable_at(&Aligned::zeroed(2 * BLOCK_BYTES), 0)?;
-                // Sync first, so that a file with a position always has a durable name.
+                // Sync first, so that a file with a position always has a durable directory entry.
                 sync_directory(disk)?;
             }
             Stored::Damaged(fault) => return Ok(Opened::Damaged(fault)),
@@ -98,15 +102,15 @@ impl PositionFile {
     }
 }
 
-/// Syncs the directory. A failure is marked with [`DirectoryInDoubt`], because it concerns the
-/// names of the log's segments too.
+/// Syncs the directory. A failure is marked with [`DirectoryInDoubt`], because it also puts the
+/// directory entries of the log's segments in doubt.
 fn sync_directory(disk: &dyn Disk) -> io::Result<()> {
     disk.sync_directory().map_err(|error| io::Error::other(DirectoryInDoubt(error)))
 }
 
 /// The newest valid block, or why there is none.
 fn read(file: &dyn DiskFile) -> io::Result<Stored> {
-    let blocks = read_both(file, BLOCK_BYTES, decode_unless_blank)?;
+    let blocks = read_both(file, BLOCK_BYTES, decode_block)?;
     let is_readable = !blocks.contains(&Err(Fault::Unreadable));
 
     let mut positions = Vec::new();
@@ -128,19 +132,20 @@ fn read(file: &dyn DiskFile) -> io::Result<Stored> {
 }
 
 /// Decodes a block; `None` if nothing was written to it.
-fn decode_unless_blank(block: &[u8]) -> Result<Option<ConsumerPosition>, Fault> {
-    if block.len() == BLOCK_BYTES && are_blank(block) {
+fn decode_block(block: &[u8]) -> Result<Option<ConsumerPosition>, Fault> {
+    if block.len() == BLOCK_BYTES && is_all_zeros(block) {
         return Ok(None);
     }
     ConsumerPosition::decode(block).map(Some)
 }
 
-/// Whether a file without a valid block is what a crash leaves of its creation. The initial
-/// position goes to the second block, and the first commit goes to the first block.
+/// Whether a file without a valid block was left by a crash during its creation, rather than
+/// damaged later. The initial position goes to the second block, and the first commit goes to the
+/// first block.
 fn is_unfinished(file: &dyn DiskFile) -> io::Result<bool> {
     let bytes = read_blocks(file, 0, 2 * BLOCK_BYTES)?;
     let (first_block, second_block) = bytes.split_at(bytes.len().min(BLOCK_BYTES));
-    Ok(are_blank(first_block) && is_torn_first_write(second_block))
+    Ok(is_all_zeros(first_block) && is_torn_first_write(second_block))
 }
 
 /// Reads the consumer file with this file name.
@@ -158,7 +163,7 @@ pub(crate) fn read_all(
             continue;
         }
         match read_file(disk, &name) {
-            // It was removed meanwhile.
+            // The file was removed after the listing.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
             Ok(Stored::Position(position)) => positions.push((name, Ok(position))),
@@ -171,9 +176,10 @@ pub(crate) fn read_all(
 
 /// The LSN at which a consumer continues.
 ///
-/// If the log was truncated once since the position was written, the consumer continues at the cut
-/// at the latest, because the records after the cut were replaced. After several truncations the
-/// lowest cut is unknown, so it continues at the oldest record.
+/// If the log was truncated once since the position was written, the consumer resumes no later than
+/// the truncation point, because the records from there on were replaced. Only the latest
+/// truncation point is stored, so after several truncations the consumer restarts at the oldest
+/// record.
 pub(crate) fn resume_lsn(position: &ConsumerPosition, truncations: &Truncations) -> Lsn {
     match truncations.count.saturating_sub(position.truncations) {
         0 => position.next_lsn,
@@ -201,7 +207,8 @@ pub(crate) fn oldest_lsn(
     Ok(oldest_lsn)
 }
 
-/// Moves the consumers that no reader uses back to the cut of the newest truncation.
+/// Rewinds the stored positions after a truncation; see [`resume_lsn`]. Skips consumers that a
+/// reader currently has open.
 pub(crate) fn note_truncation(
     disk: &dyn Disk,
     log_id: u128,

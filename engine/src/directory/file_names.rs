@@ -1,5 +1,11 @@
-//! The file names in a log's directory. Other names are reported and left alone. Names never come
-//! from records or users.
+//! Builds and classifies the names of the files in a log's directory. Files with other names are
+//! reported and left alone. No name is taken from a record or from user input.
+//!
+//! The *superblock* is the file with the log's identity and durable metadata. The *watermark* is a
+//! small file that records up to which LSN the log was durable (it is not Kafka's high watermark).
+//! A *fork* is a file that preserves the records that a truncation removed from the log. *Parity*
+//! is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A *lineage*
+//! identifies an unbroken succession of leaders; a forced promotion starts a new one.
 
 use crate::format::bytes::parse_number;
 use crate::format::checkpoint::{self, Kind};
@@ -14,7 +20,7 @@ pub(crate) enum Name {
     Segment(u64),
     /// A dropped segment, kept for reuse.
     Spare(u64),
-    /// A checkpoint at this LSN, of the engine or the embedder.
+    /// A checkpoint at this LSN, of the engine or of the application that embeds it.
     Checkpoint(Kind, Lsn),
     /// A checkpoint of another replica at this LSN, for installing a snapshot.
     Transfer(Lsn),
@@ -26,7 +32,7 @@ pub(crate) enum Name {
     Fork(Lsn, Epoch),
     /// Reserved space for a fork.
     Reserve,
-    /// The position of a consumer. The number comes from its name.
+    /// The position of a consumer. The number is a hash of the consumer's name.
     Consumer(u128),
     /// The index of the streams in this part of the log.
     StreamIndex(Lsn, Lsn),
@@ -40,17 +46,17 @@ pub(crate) const SUPERBLOCK_FILE_NAME: &str = "superblock";
 pub(crate) const WATERMARK_FILE_NAME: &str = "watermark";
 /// The file that reserves space for a fork.
 pub(crate) const RESERVE_FILE_NAME: &str = "fork.reserve";
-/// The file in which a server notes the lineages of the log.
+/// The file in which a server records the lineages of the log.
 const LINEAGES_FILE_NAME: &str = "lineages";
-/// The file in which a server notes the addresses of its backups.
+/// The file in which a server records the addresses of its backups.
 const BACKUPS_FILE_NAME: &str = "backups.json";
 const TRANSFER_SUFFIX: &str = ".transfer";
 const SPARE_SUFFIX: &str = ".spare";
 const CONSUMER_SUFFIX: &str = ".consumer";
 const STREAM_INDEX_SUFFIX: &str = ".streams";
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
-/// Suffix of a segment that the scrub is repairing. It differs from [`TEMPORARY_SUFFIX`], because a
-/// truncation may write the same segment at the same time.
+/// Suffix of a segment that the scrub (the background check) is repairing. It differs from
+/// [`TEMPORARY_SUFFIX`], because a truncation may write the same segment at the same time.
 pub(crate) const SCRUB_SUFFIX: &str = ".mend.tmp";
 /// Suffix of a segment that is being repaired with data of other replicas.
 pub(crate) const SEGMENT_REPAIR_SUFFIX: &str = ".splice.tmp";
@@ -63,10 +69,11 @@ pub(crate) fn replaced_name(name: &str, nth: u32) -> String {
     format!("{name}{REPLACED_INFIX}{nth}")
 }
 
-/// Whether `kept` is an old version of the file `name`.
-pub(crate) fn is_replaced(kept: &str, name: &str) -> bool {
-    let is_of_file = kept.strip_prefix(name).is_some_and(|rest| rest.starts_with(REPLACED_INFIX));
-    is_of_file && classify(kept) == Name::Replaced
+/// Whether `candidate` is the name of an old version of the file `name`.
+pub(crate) fn is_replaced(candidate: &str, name: &str) -> bool {
+    let is_of_file =
+        candidate.strip_prefix(name).is_some_and(|rest| rest.starts_with(REPLACED_INFIX));
+    is_of_file && classify(candidate) == Name::Replaced
 }
 
 pub(crate) fn spare_name(number: u64) -> String {
@@ -104,8 +111,8 @@ pub(crate) fn is_unknown(name: &str) -> bool {
 
 /// Whether a directory with only this file counts as empty.
 ///
-/// A server writes the list of its backups again when the file is missing, also while an operator
-/// empties the directory.
+/// `lost+found` belongs to the file system. The list of backups is ignored because a running server
+/// recreates it, even while an operator is emptying the directory.
 #[must_use]
 pub fn leaves_directory_empty(name: &str) -> bool {
     name == "lost+found" || is_backup_list(name)
@@ -126,6 +133,7 @@ fn classify_by_suffix(name: &str) -> Option<Name> {
         TRANSFER_SUFFIX => lsn(stem).map(Name::Transfer),
         CONSUMER_SUFFIX => {
             let number = u128::from_str_radix(stem, 16).ok()?;
+            // The parser also accepts other spellings, such as upper case. Only ours counts.
             (consumer_name(number) == name).then_some(Name::Consumer(number))
         }
         STREAM_INDEX_SUFFIX => {
@@ -168,6 +176,7 @@ fn classify_derived(name: &str) -> Option<Name> {
         Some(number) => Name::Segment(number),
         None => classify(name.strip_suffix(TEMPORARY_SUFFIX)?),
     };
+    // The engine never creates temporary versions of the kinds in the first arm.
     match unfinished {
         Name::Spare(_) | Name::Reserve | Name::Consumer(_) | Name::Temporary | Name::Foreign => {
             None

@@ -1,13 +1,13 @@
-//! Whole files of a log's directory: creating, replacing, keeping and removing them, and reading
-//! them from a failing disk.
+//! File operations for a log's directory: creating and replacing files atomically, saving copies of
+//! files before they are replaced, removing files, and reading from a failing disk.
 //!
-//! Does not decide what is written, nor which copy of an old file is kept.
+//! The callers decide what to write, and which old files to save.
 //!
 //! Invariants
 //!  FILES-1. A file has its final name only after its content is durable.
 //!      Test: `a_power_cut_leaves_the_old_or_the_new_file`.
 //!
-//! Crash: a temporary file, which the next open removes.
+//! Crash: may leave a temporary file, which the next open removes.
 
 use std::any::Any;
 use std::collections::BTreeSet;
@@ -22,9 +22,9 @@ use crate::format::{to_u64, to_usize};
 /// Bytes that [`copy`] reads and writes at once.
 const COPY_BYTES: usize = 1 << 20;
 /// Size of each read if part of the file is unreadable.
-const KEEP_BLOCK_BYTES: usize = 4096;
+const FALLBACK_BLOCK_BYTES: usize = 4096;
 
-/// A sync of the directory failed, so it is unknown which names are durable.
+/// A sync of the directory failed, so it is unknown which directory entries are durable.
 #[derive(Debug, thiserror::Error)]
 #[error("sync of the directory: {0}")]
 pub(crate) struct DirectoryInDoubt(pub(crate) io::Error);
@@ -46,7 +46,7 @@ pub(crate) fn read_blocks(file: &dyn DiskFile, offset: u64, bytes: usize) -> io:
 }
 
 /// Whether all bytes are zero, as in a block that was never written or was cleared.
-pub(crate) fn are_blank(bytes: &[u8]) -> bool {
+pub(crate) fn is_all_zeros(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte == 0)
 }
 
@@ -77,7 +77,7 @@ impl<'a> NewFile<'a> {
         let temporary_name = format!("{name}{suffix}");
         remove_if_there(disk, &temporary_name)?;
         let file = disk.create(&temporary_name, bytes).inspect_err(|_| {
-            // On a full disk a part of the file exists.
+            // A full disk may leave a partial file. Remove it, but report the original error.
             let _ = remove_if_there(disk, &temporary_name);
         })?;
         Ok(NewFile { disk, file, name: name.to_owned(), temporary_name, is_temporary: true })
@@ -123,7 +123,7 @@ impl Deref for NewFile<'_> {
 impl Drop for NewFile<'_> {
     fn drop(&mut self) {
         if self.is_temporary {
-            // Best effort: the next open removes it.
+            // Best effort: if this fails, the next open of the log removes the file.
             let _ = remove_if_there(self.disk, &self.temporary_name);
         }
     }
@@ -134,9 +134,10 @@ impl Drop for NewFile<'_> {
 pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::Result<()> {
     let file = match disk.open(name, Access::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        other => LenientFile::new(other?, KEEP_BLOCK_BYTES),
+        other => LenientFile::new(other?, FALLBACK_BLOCK_BYTES),
     };
-    let copy_name = free_name(disk, name)?;
+    let copy_name = unused_copy_name(disk, name)?;
+    // Allocate at least one byte, even if the original is empty.
     let new = NewFile::create(disk, &copy_name, file.len()?.max(1))?;
     copy(&file, &**new)?;
     new.publish()?;
@@ -145,13 +146,14 @@ pub(crate) fn keep(disk: &dyn Disk, name: &str, kept: &mut Vec<String>) -> io::R
 }
 
 /// Copies the content of a file. The length of a truncated file may not be a whole number of
-/// blocks; zeros fill up the copy.
+/// blocks; the copy is then padded with zeros.
 pub(crate) fn copy(source: &dyn DiskFile, target: &dyn DiskFile) -> io::Result<()> {
     let bytes = source.len()?;
     let mut offset = 0;
     let mut buffer = Aligned::zeroed(COPY_BYTES);
     while offset < bytes {
         buffer.fill(0);
+        // `max(1)` makes the loop advance by a block even if the read returns nothing.
         let filled = source.read_direct_at(&mut buffer, offset)?.max(1);
         let filled = filled.next_multiple_of(target.direct_block_bytes());
         target.write_at(&buffer[..filled], offset)?;
@@ -160,10 +162,11 @@ pub(crate) fn copy(source: &dyn DiskFile, target: &dyn DiskFile) -> io::Result<(
     Ok(())
 }
 
-/// Gives a file a second name, so that it survives when the caller replaces it. Copies it if the
-/// file system has no hard links. The caller must not modify the file afterwards.
-pub(crate) fn keep_original(disk: &dyn Disk, name: &str) -> io::Result<()> {
-    match disk.link(name, &free_name(disk, name)?) {
+/// Hard-links a file under a second name, so that it survives when the caller replaces it. Copies
+/// the file instead if the file system has no hard links. The caller must not modify the file
+/// afterwards.
+pub(crate) fn preserve_original(disk: &dyn Disk, name: &str) -> io::Result<()> {
+    match disk.link(name, &unused_copy_name(disk, name)?) {
         Ok(()) => disk.sync_directory(),
         Err(_) => keep(disk, name, &mut Vec::new()),
     }
@@ -172,12 +175,12 @@ pub(crate) fn keep_original(disk: &dyn Disk, name: &str) -> io::Result<()> {
 /// Renames a file to an unused name for old versions, and returns that name. The caller syncs the
 /// directory.
 pub(crate) fn rename_aside(disk: &dyn Disk, name: &str) -> io::Result<String> {
-    let new_name = free_name(disk, name)?;
+    let new_name = unused_copy_name(disk, name)?;
     disk.rename(name, &new_name).map(|()| new_name)
 }
 
 /// The first unused name for a copy of the file.
-fn free_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
+fn unused_copy_name(disk: &dyn Disk, name: &str) -> io::Result<String> {
     let existing: BTreeSet<String> = disk.list()?.into_iter().map(|entry| entry.name).collect();
     let mut names = (1..).map(|nth| replaced_name(name, nth));
     Ok(names.find(|name| !existing.contains(name)).expect("names do not run out"))
@@ -216,7 +219,7 @@ impl DiskFile for LenientFile {
             return Ok(filled);
         }
 
-        // Read each block alone, to get those that are readable.
+        // Retry block by block, so that one bad block does not lose the others.
         let end = self.file.len()?.min(offset + to_u64(bytes.len()));
         let mut block = Aligned::zeroed(self.block_bytes);
         bytes.fill(0);

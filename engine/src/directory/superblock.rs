@@ -1,8 +1,12 @@
-//! The superblock file: two copies, one after the other.
+//! The superblock file, which holds the log's identity and the metadata that must survive any
+//! crash. It contains two copies, so that a torn write cannot destroy both.
 //!
-//! Owns the file `superblock` and the order of its writes. A change writes copy 0, syncs, writes
-//! copy 1, syncs, and is acknowledged after both. At open the newer valid copy wins, and the other
-//! one is rewritten before the first change. Does not interpret the fields.
+//! The *requirements* are the format features that an engine must support to open the log: a
+//! feature *level*, and whether segments may be compressed (*packed*).
+//!
+//! This module fixes the order of the writes. A change writes copy 0, syncs, writes copy 1, syncs,
+//! and is acknowledged after both. At open the newer valid copy wins, and the other one is
+//! rewritten before the first change. The meaning of the fields is left to the callers.
 //!
 //! Invariants
 //!  SUPERBLOCK-1. At least one copy on disk is valid at any time. Test: `a_torn_copy_is_survived`.
@@ -71,8 +75,8 @@ impl SuperblockStore {
         Ok(SuperblockStore { file, current, is_second_copy_stale: false, requirements })
     }
 
-    /// Rewrites a damaged or older copy. If the disk refuses the write, or may read an old version
-    /// of the file, writes both copies to a new file.
+    /// Rewrites a damaged or older copy. If the disk rejects the write, or if reads of the file may
+    /// return stale content, writes both copies to a new file.
     pub(crate) fn mend(&mut self, disk: &dyn Disk) -> Result<(), OpenError> {
         if self.file.may_read_old_copies() {
             *self = SuperblockStore::create_with(disk, self.current.clone(), self.requirements)?;
@@ -132,6 +136,7 @@ impl SuperblockStore {
             return Ok(());
         }
         let previous = std::mem::replace(&mut self.requirements, requirements);
+        // No field changes, but rewriting both copies stores the new requirements.
         let written = self.change(|_| ());
         if written.is_err() {
             // This matters if the disk is full. After other errors, the store is not used again.
@@ -176,6 +181,8 @@ impl SuperblockStore {
         }
         match self.write_copy(1).map_err(failed) {
             Err(failure) if failure.is_full() => {
+                // Copy 0 is durable and has the higher sequence number, so the change has taken
+                // effect.
                 self.is_second_copy_stale = true;
                 Ok(())
             }
@@ -190,10 +197,11 @@ impl SuperblockStore {
     }
 }
 
-/// Both copies; each is valid or has a fault.
+/// The result of decoding each of the two copies.
 pub(crate) type Copies = [Result<Superblock, Fault>; 2];
 
-/// Reads both copies, bypassing the page cache. An unreadable copy has a fault too.
+/// Reads both copies, bypassing the page cache. An unreadable copy is returned as
+/// [`Fault::Unreadable`].
 ///
 /// # Errors
 /// Only errors that are not about the file itself, such as a lack of memory.
@@ -201,7 +209,7 @@ pub(crate) fn read_copies(file: &dyn DiskFile) -> io::Result<Copies> {
     read_both(file, COPY_BYTES, Superblock::decode)
 }
 
-/// Like [`read_copies`], for any structure that a file has twice.
+/// Like [`read_copies`], for any structure that is stored twice at the start of a file.
 pub(crate) fn read_both<T>(
     file: &dyn DiskFile,
     bytes: usize,
@@ -229,7 +237,8 @@ fn requirements_in(file: &dyn DiskFile) -> Requirements {
     combined
 }
 
-/// The newest valid copy. Fails if neither copy is valid, or if a newer version wrote one of them.
+/// The newest valid copy. Fails if neither copy is valid, or if a newer version of the engine wrote
+/// one of them.
 fn newest(copies: &Copies) -> Result<Superblock, OpenError> {
     for copy in copies {
         if let Err(Fault::Version(version)) = *copy {
@@ -242,7 +251,7 @@ fn newest(copies: &Copies) -> Result<Superblock, OpenError> {
             return Ok(newest.clone());
         }
         [Ok(valid), Err(_)] | [Err(_), Ok(valid)] => return Ok(valid.clone()),
-        // An unreadable copy may be readable later, and valid.
+        // Prefer to report `Unreadable`: that copy may be valid, and a later read may succeed.
         [Err(_), Err(Fault::Unreadable)] => Fault::Unreadable,
         [Err(first), Err(_)] => *first,
     };

@@ -1,7 +1,9 @@
-//! The watermark file: two blocks that are written alternately.
+//! The watermark file, which records up to which LSN this node's log was durable. (It is not
+//! Kafka's high watermark.)
 //!
-//! Owns the file `watermark`. It is only evidence for recovery: no append waits for it, and losing
-//! it loses no record. Layout: FORMAT.md, "Watermark".
+//! Recovery uses the watermark to tell a torn final write from the loss of durable records. No
+//! append waits for the file, and losing it loses no record. Its two blocks are written
+//! alternately. Layout: FORMAT.md, "Watermark".
 //!
 //! Crash: the block that was being written may be torn; the other one is intact.
 
@@ -32,8 +34,8 @@ pub(crate) struct WatermarkStore {
 impl WatermarkStore {
     /// Opens the file, or replaces it by a new one.
     ///
-    /// The file is replaced if it is missing or too short, if reads may return an old version of
-    /// it, or if it has an unreadable block, which may not accept writes either.
+    /// The file is replaced if it is missing or too short, if reads may return stale content, or if
+    /// it has an unreadable block, which may not accept writes either.
     pub(crate) fn open(disk: &dyn Disk) -> io::Result<WatermarkStore> {
         let mut last_known = None;
         match disk.open(FILE_NAME, Access::Write) {
@@ -47,6 +49,7 @@ impl WatermarkStore {
                 }
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            // The file is missing or too short.
             _ => {}
         }
         WatermarkStore::create(disk, last_known)
@@ -90,7 +93,8 @@ impl WatermarkStore {
     }
 
     /// The encoded next block and its offset. The sequence number advances only after a successful
-    /// write: a failed write may have torn this block, so the next one must spare the other block.
+    /// write: a failed write may have torn this block, so the next write must go to the same block
+    /// and leave the intact one alone.
     fn next_block(&self, mut watermark: Watermark) -> (Aligned, u64) {
         watermark.sequence = self.sequence + 1;
         let mut block = Aligned::zeroed(BLOCK_BYTES);
@@ -99,7 +103,7 @@ impl WatermarkStore {
     }
 }
 
-/// Both blocks; each is valid or has a fault.
+/// The result of decoding each of the two blocks.
 pub(crate) type Blocks = [Result<Watermark, Fault>; 2];
 
 fn newest(blocks: Blocks) -> Option<Watermark> {

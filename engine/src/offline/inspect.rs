@@ -1,9 +1,16 @@
 //! Shows the content of a log's files, damaged or not.
 //!
-//! Owns [`inspect`]. It never writes. It shows the fault of everything that it cannot decode, and
-//! continues at the next valid block.
+//! [`inspect`] never writes. For anything that it cannot decode, it reports the reason (a
+//! [`Fault`]), and continues at the next valid block.
 //!
-//! Bounds: one window of memory.
+//! The *superblock* is the file with the log's identity and durable metadata. The *watermark* is a
+//! small file that records up to which LSN the log was durable (it is not Kafka's high watermark).
+//! A segment is *sealed* once it is complete and has a footer: an index of its batches, and a
+//! summary block called the *trailer*. *Parity* is Reed-Solomon data from which damaged parts of a
+//! segment can be rebuilt. A *fork* is a file that preserves the records that a truncation removed
+//! from the log.
+//!
+//! Bounds: memory for one read buffer.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -66,7 +73,8 @@ pub enum Inspected {
         /// Whether its body matches its checksum.
         body_is_whole: bool,
     },
-    /// A damaged area before a valid batch. Its bytes are not a batch of this position.
+    /// A damaged area before a valid batch. Its bytes are not a valid batch, or belong at another
+    /// position.
     Damage(Corruption),
     /// A checkpoint.
     Checkpoint {
@@ -134,7 +142,7 @@ pub fn inspect_on(
     }
 
     let mut visitor = Visitor { visit, is_done: false };
-    inspect_roots(disk, &mut visitor).map_err(failed)?;
+    inspect_superblock_and_watermark(disk, &mut visitor).map_err(failed)?;
     for entry in &entries {
         if visitor.is_done {
             break;
@@ -156,12 +164,14 @@ struct Visitor<'a> {
 
 impl Visitor<'_> {
     fn show(&mut self, item: Inspected) {
-        self.is_done = self.is_done || (self.visit)(item).is_break();
+        if !self.is_done {
+            self.is_done = (self.visit)(item).is_break();
+        }
     }
 }
 
 /// Shows both copies of the superblock and both blocks of the watermark.
-fn inspect_roots(disk: &dyn Disk, visitor: &mut Visitor<'_>) -> io::Result<()> {
+fn inspect_superblock_and_watermark(disk: &dyn Disk, visitor: &mut Visitor<'_>) -> io::Result<()> {
     for (copy, content) in (0..).zip(superblock_copies(disk)?) {
         visitor.show(Inspected::Superblock { copy, content });
     }
@@ -192,6 +202,7 @@ fn inspect_entry(disk: &dyn Disk, entry: &Entry, visitor: &mut Visitor<'_>) -> i
     let read_header_block =
         || read_blocks(&*disk.open(&entry.name, Access::Read)?, 0, HEADER_BYTES);
     let content = match classify(&name) {
+        // These two files were shown first.
         Name::Superblock | Name::Watermark => return Ok(()),
         Name::Segment(number) => return inspect_segment(disk, number, bytes, visitor),
         Name::Checkpoint(..) => {
@@ -228,9 +239,10 @@ fn inspect_segment(
 
     let header = read_header(&*file, block_bytes)?;
     let block_bytes = u64::from(block_bytes);
-    let last_block = (plain_bytes / block_bytes * block_bytes).saturating_sub(block_bytes);
-    let trailer = Trailer::decode(&read_blocks(&*file, last_block, to_usize(block_bytes))?);
-    // Without a valid header of this segment, its content is stale, and no damage is shown.
+    let last_block_offset = (plain_bytes / block_bytes * block_bytes).saturating_sub(block_bytes);
+    let trailer = Trailer::decode(&read_blocks(&*file, last_block_offset, to_usize(block_bytes))?);
+    // A file without a valid header for this segment holds stale content, which is not reported as
+    // damage.
     let is_started = header.as_ref().is_ok_and(|header| header.segment == number);
     let data_end = header.as_ref().map_or(plain_bytes, |header| header.data_end().min(plain_bytes));
     visitor.show(Inspected::Segment { number, bytes: file_bytes, header, trailer });
@@ -250,6 +262,7 @@ fn inspect_segment(
                 if let Some(damage) = damage.take() {
                     visitor.show(Inspected::Damage(damage));
                 }
+                // Advance by at least one block, whatever the header says.
                 offset = header.end_offset().max(offset + block_bytes);
                 lsn = header.end_lsn();
                 visitor.show(Inspected::Batch { header, body_is_whole });

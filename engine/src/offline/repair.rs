@@ -1,18 +1,25 @@
 //! Repair: makes a damaged log usable again, at an operator's request.
 //!
-//! Owns the entry points and their report. `survey` finds the valid parts of a log, and `salvage`
-//! reads them. `plan` decides what to do, and `rebuild` writes the new files. A torn tail needs no
-//! repair: the next open removes it.
+//! This file holds the entry points and their report. `survey` finds the valid parts of a log, and
+//! `salvage` reads them. `plan` decides what to do, and `rebuild` writes the new files. A torn tail
+//! needs no repair: the next open removes it.
+//!
+//! The *superblock* is the file with the log's identity and durable metadata. Its *user cell* is a
+//! small value that the application stores there. An *incarnation* is the random id of one
+//! replica's directory. *Parity* is Reed-Solomon data from which damaged parts of a segment can be
+//! rebuilt. A *lost range* is a marker batch that a repair writes in place of records that it
+//! cannot recover. The *verdict* is recovery's conclusion: the log is clean, has a torn tail, is
+//! damaged, or has lost durable records.
 //!
 //! Invariants
 //!  REPAIR-1. Planning changes nothing. A repair keeps a copy of every file that it replaces,
 //!      beside the log. Test: `what_is_replaced_is_kept`.
 //!  REPAIR-2. A repaired segment replaces the damaged one only after it was synced and read back. A
 //!      power cut leaves one of the two. Test: `a_power_cut_during_a_repair`.
-//!  REPAIR-3. LSNs of lost records are never reused. A control batch marks them, and readers get a
+//!  REPAIR-3. LSNs of lost records are never reused. A lost range marks them, and readers get a
 //!      typed error. Test: `lost_records_are_an_error_and_the_rest_is_served`.
 //!
-//! Crash: the next repair does the rest.
+//! Crash: running the repair again completes it.
 
 mod new_superblock;
 mod plan;
@@ -37,8 +44,8 @@ pub use salvage::{Salvage, Salvaged};
 #[non_exhaustive]
 pub enum RepairStep {
     /// Make a new superblock from the segments, because both copies are damaged. The user cell is
-    /// lost, the directory gets a new incarnation, and it promises an epoch greater than any that
-    /// was found.
+    /// lost, the directory gets a new incarnation, and its promised epoch is set above every epoch
+    /// that was found.
     RebuildSuperblock,
     /// Rebuild a segment from parity. Nothing is lost.
     MendSegment {
@@ -51,7 +58,7 @@ pub enum RepairStep {
         /// The segment.
         segment: u64,
     },
-    /// Replace damaged records by a control batch. Readers get an error for them.
+    /// Replace damaged records by a batch that marks them as lost. Readers get an error for them.
     GiveUp {
         /// The segment they were in.
         segment: u64,
@@ -60,16 +67,17 @@ pub enum RepairStep {
         /// The records; empty if only a batch without records is damaged.
         lsns: LsnRange,
     },
-    /// Rename a damaged file: a checkpoint, which an older one or the log replaces, or a file in
-    /// the position of the next segment.
+    /// Rename a damaged file, so that the log ignores it. It is either a checkpoint, whose content
+    /// can be recovered from an older checkpoint or from the log, or a file that occupies the name
+    /// of the next segment.
     SetAside {
         /// The file.
         name: String,
     },
-    /// Accept that a replica has lost records which it did not fetch from others. It counts towards
-    /// quorums again. Records that it acknowledged may be on no other replica.
+    /// Accept that a replica has lost records which it did not fetch from others. The replica then
+    /// counts towards quorums again. Records that it acknowledged may be on no other replica.
     AcceptLoss {
-        /// Records below it had been durable.
+        /// Records below this LSN had been durable.
         end_lsn: Lsn,
     },
     /// End the log at this position, because the directory is a copy that was made while the log
@@ -157,7 +165,8 @@ impl RepairReport {
     }
 }
 
-/// Why a log could not be repaired. Nothing was changed, or the next repair continues.
+/// Why a log could not be repaired. Either nothing was changed, or running the repair again
+/// continues where it stopped.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RepairError {
@@ -188,17 +197,17 @@ pub fn repair(directory: &Path, confirmed: bool) -> Result<RepairReport, RepairE
 /// # Errors
 /// As for [`repair`].
 pub fn repair_on(disk: &dyn Disk, confirmed: bool) -> Result<RepairReport, RepairError> {
-    run(disk, Subject::Original, Mode::of(confirmed))
+    run(disk, DirectoryKind::Original, Mode::of(confirmed))
 }
 
 /// Like [`repair`], for a directory that was copied while its log was written. Such a copy lacks
 /// the newest records, or parts of them. The log then ends before the first missing record, without
 /// a lost range.
 ///
-/// Do not use it for an original: records after the first damage leave the log, and their LSNs are
-/// used again.
+/// Do not use it for an original: records after the first damage are truncated, and their LSNs are
+/// reused.
 ///
-/// With `has_others`, the copied log is one of several replicas. The copy then does not count as
+/// Set `has_others` if the copied log is one of several replicas. The copy then does not count as
 /// the replica that was copied, but as one that has lost records; see
 /// [`Replica::missing`](crate::Replica::missing).
 ///
@@ -221,18 +230,19 @@ pub fn repair_copy_on(
     has_others: bool,
     confirmed: bool,
 ) -> Result<RepairReport, RepairError> {
-    let subject = if has_others { Subject::CopyOfReplica } else { Subject::CopyOfOnlyLog };
-    run(disk, subject, Mode::of(confirmed))
+    let kind =
+        if has_others { DirectoryKind::CopyOfReplica } else { DirectoryKind::CopyOfStandaloneLog };
+    run(disk, kind, Mode::of(confirmed))
 }
 
 /// The kind of directory that is repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Subject {
+enum DirectoryKind {
     /// The directory that the log was written in.
     Original,
-    /// A copy that was made while the log was written, of a log without other replicas.
-    CopyOfOnlyLog,
-    /// A copy that was made while the log was written, of one of several replicas.
+    /// A copy that was made while the log was written, where the log has no other replicas.
+    CopyOfStandaloneLog,
+    /// A copy that was made while the log was written, where the log is one of several replicas.
     CopyOfReplica,
 }
 
@@ -248,7 +258,7 @@ impl Mode {
     }
 }
 
-fn run(disk: &dyn Disk, subject: Subject, mode: Mode) -> Result<RepairReport, RepairError> {
+fn run(disk: &dyn Disk, kind: DirectoryKind, mode: Mode) -> Result<RepairReport, RepairError> {
     let _lock = match mode {
         Mode::CarryOut => Some(take_lock(disk)?),
         Mode::PlanOnly => {
@@ -258,11 +268,11 @@ fn run(disk: &dyn Disk, subject: Subject, mode: Mode) -> Result<RepairReport, Re
     };
 
     let mut plan = Plan::make(disk)?;
-    if subject != Subject::Original {
+    if kind != DirectoryKind::Original {
         plan.end_before_loss(disk)?;
     }
     // A copy of a replica fetches the lost records from the other replicas.
-    plan.accepts_loss = subject != Subject::CopyOfReplica;
+    plan.accepts_loss = kind != DirectoryKind::CopyOfReplica;
 
     let mut report = plan.report();
     if mode == Mode::CarryOut {

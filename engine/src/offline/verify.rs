@@ -1,10 +1,18 @@
 //! Verifies a log without changing it.
 //!
-//! Owns [`verify`]. It reads every batch of every segment, bypassing the page cache, and checks its
-//! checksums, its chain and its address. It compares footers with batches, and reports the verdict
-//! of recovery. It continues after damage as far as it can.
+//! The *verdict* is recovery's conclusion: the log is clean, has a torn tail, is damaged, or has
+//! lost durable records. A segment is *sealed* once it is complete and has a footer: an index of
+//! its batches, and a summary block called the *trailer*. A segment's *digest* is a hash of its
+//! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
+//! *fork* is a file that preserves the records that a truncation removed from the log. An *extent*
+//! summarizes a segment's batches: where they end, their count and their times.
 //!
-//! Bounds: one window of memory.
+//! [`verify`] reads every batch of every segment, bypassing the page cache. It checks the batch's
+//! checksums, its link to the previous batch, and that it lies at the address that it states. It
+//! compares footers with batches, reports the verdict of recovery, and continues after damage as
+//! far as it can.
+//!
+//! Bounds: memory for one read buffer.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -40,14 +48,14 @@ pub struct VerifyReport {
     pub segments: u64,
     /// Valid batches.
     pub batches: u64,
-    /// Records in them.
+    /// Records in the valid batches.
     pub records: u64,
-    /// Their length in bytes.
+    /// The total length of the valid batches, in bytes.
     pub bytes: u64,
     /// All damage except that in `verdict`. If parity can rebuild a damaged range, readers do not
     /// notice it: see `notes`.
     pub damage: Vec<Corruption>,
-    /// Checkpoint files, the engine's and the embedder's.
+    /// Checkpoint files, of both the engine and the application.
     pub checkpoints: u64,
     /// Parity files.
     pub parity_files: u64,
@@ -125,7 +133,7 @@ pub fn verify_on(
         notes: found.notes,
         writer_lives,
     };
-    note_superblock(disk, &mut report)?;
+    check_superblock_copies(disk, &mut report)?;
 
     let total_bytes: u64 = found.segments.iter().map(|s| s.extent().end_offset).sum();
     let mut done_bytes = 0;
@@ -134,7 +142,8 @@ pub fn verify_on(
             progress(done_bytes + bytes, total_bytes);
         });
         if writer_lives && superblock_of(disk)?.first_segment > segment.number() {
-            // The writer may have reused the file.
+            // The writer trimmed this segment meanwhile and may have recycled its file, so any
+            // damage found in it is spurious.
             report.damage.retain(|damage| damage.segment != segment.number());
             report.notes.push(format!("segment {}: dropped during the check", segment.number()));
         } else if let Err(error) = verified {
@@ -149,13 +158,13 @@ pub fn verify_on(
     }
 
     verify_files(disk, &superblock, &entries, &found.segments, &mut report);
-    verify_after_damage(disk, &superblock, &entries, &mut report)
+    count_records_after_damage(disk, &superblock, &entries, &mut report)
         .map_err(|error| IoFailure::new("verify", &disk.describe(), error))?;
     Ok(report)
 }
 
 /// Adds a note for each damaged copy of the superblock.
-fn note_superblock(disk: &dyn Disk, report: &mut VerifyReport) -> Result<(), OpenError> {
+fn check_superblock_copies(disk: &dyn Disk, report: &mut VerifyReport) -> Result<(), OpenError> {
     let failed = |error| IoFailure::new("read", superblock::FILE_NAME, error);
     let file = disk.open(superblock::FILE_NAME, Access::Read).map_err(failed)?;
     for (number, copy) in superblock::read_copies(&*file).map_err(failed)?.iter().enumerate() {
@@ -185,7 +194,8 @@ fn verify_segment(
 
     let on_batch = |batch: &BatchHeader, bytes: &[u8]| {
         extent.extend(batch);
-        // Lengths in a valid batch are right, unless its writer was wrong.
+        // This fails only if the record lengths in a batch with valid checksums are inconsistent,
+        // which would take a bug in its writer.
         let _ = digest.add(batch, bytes);
         report.lost.extend(batch.lost.map(|lost| batch.base_lsn..lost.end_lsn));
         report.batches += 1;
@@ -197,10 +207,11 @@ fn verify_segment(
     window.scan_past_damage(&mut chain, expected.end_offset, on_batch, on_damage)?;
 
     if !damage.is_empty() {
-        // A footer cannot be compared with damaged batches.
+        // The scanned extent is incomplete, so use the expected one. This keeps `check_footer` from
+        // reporting the same damage again.
         extent = expected;
     } else if segment.is_sealed() {
-        // The table and the parity each have the digest from the time of sealing.
+        // The engine's checkpoint and the parity each store the digest from the time of sealing.
         let known = [segment.digest(), segment.digest_in_parity(disk)?];
         let digest = digest.finish();
         if known.iter().flatten().any(|known| *known != digest) {
@@ -305,8 +316,9 @@ fn check_footer(
     Ok(())
 }
 
-/// Counts the valid records after damage that ended the examination.
-fn verify_after_damage(
+/// Recovery stops at the damage in its verdict. This adds a note for each segment with valid
+/// records after that point.
+fn count_records_after_damage(
     disk: &dyn Disk,
     superblock: &Superblock,
     entries: &[Entry],

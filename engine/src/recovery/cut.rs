@@ -1,9 +1,16 @@
 //! Removes everything after the end of the log, so that no later recovery finds it valid.
 //!
-//! Owns steps 2 and 3 of a truncation (RECOVERY.md, "Truncate"): record the cut, remove files, zero
-//! blocks, sync. `log::open` records that the cut is finished with its next change of the
-//! superblock. Does not decide that a tail is torn, and does not copy discarded records
-//! (`segment::fork`).
+//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
+//! Old data after the cut is *void*: it is ignored even if its checksums are valid. The *watermark*
+//! is a small file that records up to which LSN the log was durable (it is not Kafka's high
+//! watermark). *Leftovers* are blocks after the end of the log that start with a header of this
+//! log. A *sealed* segment is complete and has a footer, whose last block is the *trailer*. In this
+//! file, `found` is the result of examining the directory.
+//!
+//! This module performs steps 2 and 3 of a truncation (RECOVERY.md, "Truncate"): record the cut,
+//! remove files, zero blocks, sync. `log::open` records that the cut is finished with its next
+//! change of the superblock. `recovery` decides whether a tail is torn, and `segment::fork` saves
+//! the discarded records.
 //!
 //! Invariants
 //!  CUT-1. The superblock records a cut before a torn tail is zeroed, before a file is removed or
@@ -23,7 +30,7 @@ use super::examine::read_trailer;
 use super::renew::{OldFile, renew_last};
 use super::{BlockAddress, Examined, verdict_of};
 use crate::directory::file_names::{Name, classify};
-use crate::directory::files::{are_blank, read_blocks, remove_if_there, rename_aside};
+use crate::directory::files::{is_all_zeros, read_blocks, remove_if_there, rename_aside};
 use crate::directory::superblock::SuperblockStore;
 use crate::directory::watermark::WatermarkStore;
 use crate::disk::{Access, Aligned, Disk, DiskFile, Entry};
@@ -43,9 +50,9 @@ const ZERO_BYTES: usize = 1 << 20;
 
 /// Removes everything after the end of the log.
 ///
-/// After an unfinished cut, all of it is removed or zeroed. Otherwise only the blocks that start
-/// like a batch or header of this log are zeroed. If the last segment has unreadable blocks after
-/// the end, that segment is rewritten.
+/// If a cut is unfinished, all data after the cut is removed or zeroed. Otherwise only the blocks
+/// that start like a batch or header of this log are zeroed. If the last segment has unreadable
+/// blocks after the end, that segment is rewritten.
 pub(crate) fn finish_cut(
     disk: &dyn Disk,
     superblock: &mut SuperblockStore,
@@ -60,7 +67,7 @@ pub(crate) fn finish_cut(
 
     let was_pending = superblock.current().cut.is_pending();
     if let Verdict::TornTail { segment, offset, lsn, .. } = *verdict {
-        // No batch so far has a greater epoch.
+        // No batch has an epoch above the promised one, so the cut voids the whole tail.
         let epoch = superblock.current().promised_epoch;
         // A torn tail before an unfinished cut keeps the kind of that cut.
         let kind = superblock.current().cut.kind;
@@ -90,7 +97,8 @@ pub(crate) fn finish_cut(
     zero_leftovers(disk, found)
 }
 
-/// Renames the files that are about to be removed, because a damaged file may be the only copy.
+/// Renames the files after the cut instead of letting them be removed, because even a damaged file
+/// may hold the only copy of some records.
 fn rename_after_cut(
     disk: &dyn Disk,
     superblock: &Superblock,
@@ -103,7 +111,7 @@ fn rename_after_cut(
         let result = match classify(name) {
             // The renamed files and the fresh segment need this disk space.
             Name::Spare(_) | Name::Reserve => remove_if_there(disk, name),
-            Name::Segment(number) if number > last && is_blank(disk, name) => {
+            Name::Segment(number) if number > last && is_zeroed_file(disk, name) => {
                 remove_if_there(disk, name)
             }
             Name::Segment(number) if number > last => rename_aside(disk, name).map(drop),
@@ -121,14 +129,14 @@ fn rename_after_cut(
     Ok(())
 }
 
-/// Whether a file contains only zeros, like a prepared segment that was never started.
-fn is_blank(disk: &dyn Disk, name: &str) -> bool {
+/// Whether a file contains only zeros, like a preallocated segment that was never written to.
+fn is_zeroed_file(disk: &dyn Disk, name: &str) -> bool {
     let Ok(file) = disk.open(name, Access::Read) else { return false };
     let mut offset = 0;
     loop {
         match read_blocks(&*file, offset, ZERO_BYTES) {
             Ok(bytes) if bytes.is_empty() => return true,
-            Ok(bytes) if are_blank(&bytes) => offset += to_u64(bytes.len()),
+            Ok(bytes) if is_all_zeros(&bytes) => offset += to_u64(bytes.len()),
             _ => return false,
         }
     }
@@ -151,7 +159,8 @@ fn remove_after_cut(
         let is_void = match classify(&entry.name) {
             Name::Segment(number) => number > last,
             Name::Parity(number) => number > last || (number == last && !is_sealed),
-            // A table that reaches the cut may list segments whose numbers are used again.
+            // A checkpoint of the segment list at or after the cut may describe segments whose
+            // numbers will be reused.
             Name::Checkpoint(Kind::Segments, lsn) => lsn >= superblock.cut.lsn || installs_snapshot,
             // This checkpoint came with an installed snapshot.
             Name::Checkpoint(Kind::State, lsn) if lsn == superblock.beginning.state_lsn => false,
@@ -166,8 +175,8 @@ fn remove_after_cut(
     disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))
 }
 
-/// Whether a reader has the file open. Releases the lock at once: new readers only read what is
-/// before the cut, and must not wait.
+/// Whether a reader has the file open. Readers hold a shared lock, so this tries the exclusive
+/// lock. It unlocks immediately: new readers only read what is before the cut, and must not wait.
 fn has_readers(file: &dyn DiskFile) -> io::Result<bool> {
     if !file.try_lock_exclusive()? {
         return Ok(true);
@@ -178,7 +187,7 @@ fn has_readers(file: &dyn DiskFile) -> io::Result<bool> {
 
 /// Whether the file may have been sealed before the cut, and a reader has it open. Such a reader
 /// expects the batches that the footer describes.
-fn has_readers_of_footer(file: &dyn DiskFile, header: &SegmentHeader) -> io::Result<bool> {
+fn is_sealed_and_being_read(file: &dyn DiskFile, header: &SegmentHeader) -> io::Result<bool> {
     let trailer = read_trailer(file, header.segment_bytes, header.block_bytes);
     let was_sealed = match if_readable(trailer)? {
         Some(trailer) => trailer.is_some(),
@@ -189,8 +198,8 @@ fn has_readers_of_footer(file: &dyn DiskFile, header: &SegmentHeader) -> io::Res
 }
 
 /// Zeroes the active segment from the end of the log on, including the footer. Rewrites the segment
-/// to a fresh file instead if a reader has a sealed one open, if the old file is kept, or if a
-/// block is unreadable and may stay so.
+/// to a fresh file instead if the old file must be preserved, is compressed, has an unreadable
+/// block, or was sealed and is still open in a reader.
 fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
     let Some(last) = found.segments.last() else { return Ok(()) };
     let Some(file) = last.writer() else { return Ok(()) };
@@ -202,7 +211,7 @@ fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure
     }
     if PackedFile::of(&*file).is_some()
         || found.is_unreadable(number)
-        || has_readers_of_footer(&*file, &last.header).map_err(failed)?
+        || is_sealed_and_being_read(&*file, &last.header).map_err(failed)?
     {
         return renew_last(disk, found, OldFile::Discard);
     }
@@ -216,9 +225,9 @@ fn zero_after_cut(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure
     file.sync().map_err(failed)
 }
 
-/// Writes the end of the log to both blocks of the watermark, after an unfinished cut. When the cut
-/// is finished it no longer voids older blocks, so each of them must be right without it. The end
-/// may be before the cut, if a power failure removed a torn tail.
+/// Writes the end of the log to both blocks of the watermark, after an unfinished cut. Both blocks
+/// are needed because a finished cut no longer voids a stale block. `end_lsn` may be below the cut,
+/// if a power failure removed a torn tail.
 pub(crate) fn lower_watermark(
     disk: &dyn Disk,
     superblock: &Superblock,
@@ -230,6 +239,7 @@ pub(crate) fn lower_watermark(
     let mut store = WatermarkStore::open(disk).map_err(failed)?;
     for _ in 0..watermark::BLOCK_COUNT {
         let lowered = Watermark {
+            // The store assigns the sequence number.
             sequence: 0,
             log_id: superblock.log_id,
             epoch: superblock.promised_epoch,
@@ -281,7 +291,7 @@ pub(crate) fn read_back(disk: &dyn Disk, found: &Examined) -> Result<(), IoFailu
             .open(&name, Access::Read)
             .and_then(|file| read_blocks(&*file, *offset, length))
             .map_err(|error| IoFailure::new("read", &name, error))?;
-        if block.len() < length || !are_blank(&block) {
+        if block.len() < length || !is_all_zeros(&block) {
             let error =
                 io::Error::other("a block does not return the zeros that were written to it");
             return Err(IoFailure::new("read", &name, error));

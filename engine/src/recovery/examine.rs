@@ -1,9 +1,19 @@
-//! Examines a directory: which segments exist, where the chain of batches ends, and which evidence
-//! there is about that position. Only reads, bypassing the page cache.
+//! The read-only first phase of recovery. It finds out which segments exist, where the log ends,
+//! and whether anything on disk proves that the log was once longer. Such proof is called
+//! *evidence*. All reads bypass the page cache.
 //!
-//! Owns [`examine`]. Sealed segments come from the engine's checkpoint (`sealed`). Of the other
-//! segments it reads header and footer (`ends`), and it scans the batches only of those without a
-//! valid footer. Then it searches the blocks after the end (`search`, `unreadable`).
+//! Each batch contains the checksum of its predecessor, so the batches form a *chain*. A `Chain`
+//! value is a position in that chain: what the next batch must match. A segment is *sealed* once it
+//! is complete and has a footer: an index of its batches, and a summary block called the *trailer*.
+//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
+//! Old data after the cut is *void*: it is ignored even if its checksums are valid. The *watermark*
+//! is a small file that records up to which LSN the log was durable (it is not Kafka's high
+//! watermark). A segment file is *started* once a header or a batch has been written to it. The
+//! *decision table* in `recovery` turns the facts collected here into a verdict.
+//!
+//! [`examine`] takes the sealed segments from the engine's checkpoint (`sealed`). For the other
+//! segments it reads the header and the footer (`ends`), and it scans the batches only if there is
+//! no valid footer. Then it searches the blocks after the end (`search`, `unreadable`).
 //!
 //! Invariants, all asserted in `assert_consistent`
 //!  EXAMINE-1. The segments have consecutive numbers from the first segment of the superblock on.
@@ -13,7 +23,7 @@
 //!  EXAMINE-3. Trimmed files precede the log. Unused files, leftovers and unreadable blocks follow
 //!      it. So removing or zeroing them never affects a record of the log.
 //!
-//! Bounds: one window of memory; every length is checked before it is used.
+//! Bounds: memory for one read buffer; every length is checked before it is used.
 
 mod ends;
 mod sealed;
@@ -80,7 +90,8 @@ enum FileOutcome {
 pub(crate) struct Examination {
     /// The access with which unsealed segments are opened.
     pub(crate) access: Access,
-    /// Whether unreadable blocks count as damage, because other replicas have the records.
+    /// Whether unreadable blocks count as damage, rather than as an I/O error. A replica sets this
+    /// if it can fetch the records from other replicas.
     pub(crate) gives_up: bool,
     /// Whether a missing segment counts as damage, because no other replica has it.
     pub(crate) is_only_copy: bool,
@@ -110,8 +121,8 @@ pub(crate) fn examine(
 
     let mut evidence_lsn = evidence(superblock, watermark).max(table.evidence_lsn);
     if superblock.restore.end_lsn > Lsn::NONE {
-        // While records of a split batch still have to be appended again, everything before the
-        // cut counts as durable.
+        // A truncation has split a batch, and the records that it keeps have not been appended
+        // again yet. Until then, everything before the cut counts as durable.
         evidence_lsn = evidence_lsn.max(superblock.cut.lsn);
     }
 
@@ -203,15 +214,15 @@ impl Examiner<'_> {
         let Some(chain_end) = self.accept_files()? else { return Ok(()) };
 
         if let Err(error) = self.search_after_end(&chain_end) {
-            self.handle_read_error(self.found.end.segment, error)?;
+            self.fail_or_record_damage(self.found.end.segment, error)?;
         }
         self.check_unreadable()?;
         self.check_missing(chain_end.next_segment);
         self.check_version(&chain_end)
     }
 
-    /// Adds the segments after the listed ones, as long as they continue the log. Returns `None`
-    /// if a read error has ended the examination, and was recorded as damage.
+    /// Adds the segments that follow those in the checkpoint, as long as they continue the log.
+    /// Returns `None` if a read error has ended the examination, and was recorded as damage.
     fn accept_files(&mut self) -> Result<Option<ChainEnd>, IoFailure> {
         let mut number = self.superblock.first_segment + self.found.segments_listed;
         let mut scan_end = None;
@@ -225,8 +236,9 @@ impl Examiner<'_> {
                     break;
                 }
                 Err(error) => {
+                    // An unreadable file may simply end the log. Otherwise the error comes back.
                     if let Err(error) = self.end_before_unreadable(number, 0, error) {
-                        self.handle_read_error(number, error)?;
+                        self.fail_or_record_damage(number, error)?;
                         return Ok(None);
                     }
                     rejected = Some(RejectedFile { segment: number, fault: Fault::Unreadable });
@@ -261,8 +273,9 @@ impl Examiner<'_> {
     }
 
     /// Handles a failed read of a segment. An open for writing fails with the error. A reader
-    /// reports damage instead, if the error is about the file.
-    fn handle_read_error(&mut self, segment: u64, error: io::Error) -> Result<(), IoFailure> {
+    /// reports damage instead, if the error is specific to the file (as opposed to, say, a lack of
+    /// memory).
+    fn fail_or_record_damage(&mut self, segment: u64, error: io::Error) -> Result<(), IoFailure> {
         if self.access == Access::Write || !is_of_the_file(&error) {
             return Err(IoFailure::new("read", &file_name(segment), error));
         }
@@ -301,7 +314,7 @@ impl Examiner<'_> {
         let Some(trailer) = trailer.filter(|t| t.base_lsn == header.base_lsn) else {
             return self.scan(header, file).map(FileOutcome::Scanned);
         };
-        self.find_epochs(&header, &Extent::sealed(&trailer));
+        self.load_epochs(&header, &Extent::sealed(&trailer));
         self.accept_sealed(TableEntry { header, trailer, digest: None }, file_bytes);
         if let Some(segment) = self.found.segments.last_mut() {
             segment.header_is_derived = header_source == HeaderSource::Estimated;
@@ -309,15 +322,17 @@ impl Examiner<'_> {
         Ok(FileOutcome::Sealed)
     }
 
-    /// Finds the epochs that start in a sealed segment.
-    fn find_epochs(&mut self, header: &SegmentHeader, extent: &Extent) {
+    /// Adds the epochs that start in a sealed segment to the history, or adds a note if they are
+    /// unreadable.
+    fn load_epochs(&mut self, header: &SegmentHeader, extent: &Extent) {
         if !self.found.epochs.read_segment(self.disk, header, extent, &|| ()) {
             let note = format!("segment {}: unreadable epoch starts", header.segment);
             self.found.notes.push(note);
         }
     }
 
-    /// Whether a segment continues the log. For the oldest segment, only the LSN can be compared.
+    /// Whether a segment continues the log. The oldest segment has no predecessor, so only its
+    /// first LSN can be compared.
     fn continues_in(&self, header: &SegmentHeader) -> bool {
         if self.found.segments.is_empty() {
             return header.base_lsn == self.superblock.first_lsn
@@ -357,7 +372,7 @@ impl Examiner<'_> {
         let mut index = Index::default();
         let mut durable_lsn = self.found.newest_durable_lsn;
         let mut before_loss = self.found.before_loss;
-        // The end of the last batch that is not a lost range.
+        // The end of the last batch that is not a lost range (a repair's marker for lost records).
         let mut intact_end = before_loss.unwrap_or_else(|| previous_end.position());
         let epochs = &mut self.found.epochs;
         let scanned = Window::direct(Arc::clone(&file)).scan(&mut chain, |batch, bytes| {

@@ -2,6 +2,12 @@
 //!
 //! The invariants of `recovery::examine` hold for the result.
 //!
+//! Readers in other processes and the offline tools use this instead of a full recovery. An
+//! *examination* is one read-only pass over the directory. The *verdict* is recovery's conclusion:
+//! the log is clean, has a torn tail, is damaged, or has lost durable records. The *superblock* is
+//! the file with the log's identity and durable metadata. The *watermark* is a small file that
+//! records up to which LSN the log was durable (it is not Kafka's high watermark).
+//!
 //! Bounds: [`ATTEMPTS_MAX`] examinations, [`REFRESH_INTERVAL`] apart.
 
 use std::path::Path;
@@ -51,7 +57,7 @@ pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
         let superblock = superblock_of(disk)?;
         match observe_once(disk, superblock.clone()) {
             Ok(mut state) if state.verdict.is_loss() && state.writer_lives => {
-                if chain_has_grown(disk, &state.found)? {
+                if log_has_grown(disk, &state.found)? {
                     // The batches that were found after the end were written during the
                     // examination.
                     state.verdict = Verdict::Clean;
@@ -68,6 +74,8 @@ pub(crate) fn observe(disk: &dyn Disk) -> Result<DirectoryState, OpenError> {
                 }
             }
             Err(error) => {
+                // Retry only if the superblock has changed, because then a writer may have caused
+                // the error.
                 if !may_retry || superblock_of(disk)? == superblock {
                     return Err(error);
                 }
@@ -99,8 +107,8 @@ pub(crate) fn superblock_of(disk: &dyn Disk) -> Result<Superblock, OpenError> {
     })
 }
 
-/// Whether the chain of batches now continues where the examination found its end.
-fn chain_has_grown(disk: &dyn Disk, found: &Examined) -> Result<bool, OpenError> {
+/// Whether a batch or a segment has been appended since the examination found the end of the log.
+fn log_has_grown(disk: &dyn Disk, found: &Examined) -> Result<bool, OpenError> {
     let Some(last) = found.segments.last() else { return Ok(false) };
     let was_unreadable = matches!(&found.corruption, Some(c) if c.fault == Fault::Unreadable);
     match has_successor(disk, last, &found.end) {

@@ -1,15 +1,18 @@
 //! Rewrites an unsealed segment to a fresh file with the same batches.
 //!
-//! That is needed if readers hold the old file, if the old file must be kept, or if the disk
-//! refuses one of its blocks. Without `O_DIRECT`, an open rewrites all unsealed segments
-//! (RECOVERY.md, the last assumption): after a failed write-back, the page cache may hold bytes
-//! that look clean and are not on disk, and a sync does not report that. Only bytes that are
+//! This is called *renewing* the segment. An *unsealed* segment is one that has no footer yet,
+//! because it was still being written.
+//!
+//! A fresh file is needed if readers hold the old file, if the old file must be kept, or if the
+//! disk cannot read or write one of its blocks. Without `O_DIRECT`, an open rewrites all unsealed
+//! segments (RECOVERY.md, the last assumption): after a failed write-back, the page cache may hold
+//! bytes that look clean and are not on disk, and a sync does not report that. Only bytes that are
 //! written again and synced are known to be durable.
 //!
 //! Invariants
-//!  RENEW-1. The fresh file gets the name of the segment only after it has all batches of the old
-//!      one, was synced, and was read back. Checked in `Rewriter::copy` and `Rewriter::finish`. A
-//!      failure is an error and no assertion, because it depends on what the disk returns.
+//!  RENEW-1. The fresh file replaces the old one only after all batches have been copied, synced
+//!      and read back. Checked in `Rewriter::copy` and `Rewriter::finish`. A failure is an error
+//!      rather than a panic, because it depends on what the disk returns.
 //!
 //! Crash: the segment has its old or its new file.
 
@@ -18,7 +21,7 @@ use std::sync::Arc;
 
 use super::{Examined, verdict_of};
 use crate::IoFailure;
-use crate::directory::files::{NewFile, keep_original};
+use crate::directory::files::{NewFile, preserve_original};
 use crate::disk::{Disk, DiskFile};
 use crate::format::{Cut, file_name};
 use crate::segment::ReadPath;
@@ -35,8 +38,8 @@ pub(crate) enum OldFile {
     Keep,
 }
 
-/// Rewrites each unsealed segment that was read through the page cache, or possibly from an old
-/// copy of its file.
+/// Rewrites each unsealed segment that was read through the page cache, or whose reads may have
+/// returned stale content.
 pub(crate) fn renew_tail(disk: &dyn Disk, found: &mut Examined) -> Result<(), IoFailure> {
     assert!(!verdict_of(found).is_loss(), "RECOVERY-3: a damaged log is not rewritten");
     renew_selected(disk, found, OldFile::Discard, |_, file| {
@@ -70,7 +73,7 @@ fn renew_selected(
         let name = file_name(segment.number());
         let fresh = renew(disk, &segment, file, &name, old_file, &|| ())
             .map_err(|error| IoFailure::new("renew", &name, error))?;
-        found.segments.push(segment.on_file(fresh));
+        found.segments.push(segment.with_file(fresh));
         has_renamed = true;
     }
     if has_renamed {
@@ -103,7 +106,7 @@ pub(crate) fn renew(
     rewriter.finish(header, Sealing::Unsealed, &|_| progress())?;
 
     if old_file == OldFile::Keep {
-        keep_original(disk, name)?;
+        preserve_original(disk, name)?;
     }
     fresh.rename()
 }

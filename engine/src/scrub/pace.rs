@@ -2,6 +2,10 @@
 //!
 //! The rate is `Config::scrub_bytes_per_second` while the log is idle. While records are appended,
 //! the rate is lower, and grows with the number of segments that wait for the scrub.
+//!
+//! The *scrub* is the background thread that verifies old segments, computes their repair data
+//! (*parity*) and compresses (*packs*) them. The scrub's *turn* is the lock that lets one thread at
+//! a time check or rewrite segments.
 
 use std::cell::Cell;
 use std::io;
@@ -15,14 +19,17 @@ use crate::sync::Arc;
 use crate::sync::atomic::Ordering;
 
 /// While records are appended, the scrub runs at its rate divided by this number. An append may
-/// have to wait until a piece is read and checked, and p99 shows it if 1 in 100 appends does.
+/// have to wait while the scrub reads and checks one piece. If 1 in 100 appends waits, the p99
+/// latency rises.
 const BUSY_DIVISOR: u64 = 32;
 
 /// If this many segments wait for parity or packing, the scrub runs at its full rate even while
-/// records are appended. With half as many, it runs at half its rate. So it keeps up with the load.
+/// records are appended. With half as many, it runs at half its rate. This lets the scrub keep up
+/// with any append load.
 const BACKLOG_SEGMENTS: u64 = 256;
 
-/// The longest wait within a pause, after which the scrub checks whether others need its turn.
+/// The longest wait within a pause, after which the scrub checks whether another thread is waiting
+/// for the turn.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 
 /// A file that is read in small pieces at a limited rate, so that other requests do not have to
@@ -38,10 +45,11 @@ pub(super) struct PacedFile<'a> {
 }
 
 impl PacedFile<'_> {
-    /// Reads the next piece, followed by zeros at the end of the file.
+    /// Reads the next piece, and pads it with zeros at the end of the file. Then waits as long as
+    /// the rate limit requires.
     pub(super) fn read(&self, piece: &mut Aligned, offset: u64) -> io::Result<()> {
         let filled = self.file.read_direct_at(piece, offset)?;
-        self.shared.note_scrub_progress();
+        self.shared.report_scrub_progress();
         piece[filled..].fill(0);
         self.pause(to_u64(filled));
         Ok(())
@@ -57,22 +65,27 @@ impl PacedFile<'_> {
         if !self.shared.has_threads || self.shared.config.scrub_bytes_per_second == 0 {
             return;
         }
-        let bytes_per_second = self.current_rate(batches).max(1);
+        // The reduced rate can round down to 0, and is used as a divisor.
+        let bytes_per_second = self.update_rate(batches).max(1);
         let duration =
             Duration::from_micros(read_bytes.saturating_mul(1_000_000) / bytes_per_second);
         self.due.set(self.due.get().max(Instant::now()) + duration);
         self.wait_until_due();
     }
 
-    /// The bytes per second that the scrub may read now. `batches` is the log's number of batches.
-    fn current_rate(&self, batches: u64) -> u64 {
+    /// Returns the bytes per second that the scrub may read now. `batches` is the log's current
+    /// batch count, which is stored so that the next call can detect appends.
+    fn update_rate(&self, batches: u64) -> u64 {
         let full_rate = self.shared.config.scrub_bytes_per_second;
         let is_appending = self.batches.replace(batches) != batches;
-        let unpacked = self.shared.scrub.waiting.load(Ordering::Relaxed);
-        let backlog = self.shared.segments.unprotected_count() + unpacked;
+        let waiting_for_packing = self.shared.scrub.waiting.load(Ordering::Relaxed);
+        let backlog = self.shared.segments.unprotected_count() + waiting_for_packing;
+        // On a full disk, packing frees space, so it should not be slowed down.
         if !is_appending || self.shared.lacks_space.load(Ordering::Acquire) {
             return full_rate;
         }
+        // The rate is proportional to the backlog, between `1 / BUSY_DIVISOR` and all of the full
+        // rate.
         let backlog = backlog.clamp(BACKLOG_SEGMENTS / BUSY_DIVISOR, BACKLOG_SEGMENTS);
         full_rate / BACKLOG_SEGMENTS * backlog
     }
@@ -85,8 +98,8 @@ impl PacedFile<'_> {
             && !remaining.is_zero()
         {
             self.shared.threads.stopping.wait_timeout(remaining.min(WAIT_MAX));
-            // A pause must not look like a disk that hangs.
-            self.shared.note_scrub_progress();
+            // Threads that wait for the turn must not mistake this pause for a hung disk.
+            self.shared.report_scrub_progress();
         }
     }
 
@@ -109,7 +122,7 @@ impl LogShared {
         PacedFile { shared: self, segment, file, due: Cell::new(Instant::now()), batches }
     }
 
-    /// Waits as long as the scrub may take to read this many bytes.
+    /// Sleeps for the time that reading `read_bytes` takes at the scrub's rate.
     pub(crate) fn pace_scrub(
         &self,
         segment: &Arc<Segment>,

@@ -1,20 +1,27 @@
-//! Packs old segments, and unpacks them for a truncation. The log keeps its segments, LSNs and
-//! offsets.
+//! Compresses (*packs*) old segments to save disk space, and makes them *plain* again before a
+//! truncation or a downgrade. Packing changes no segment number, LSN or offset.
 //!
 //! A segment is ready for packing if it is sealed, has its digest, is followed by a committed
 //! record, and is not the newest sealed segment.
 //!
+//! A *sealed* segment is complete, and no longer written to. A segment's *digest* is a hash of its
+//! records. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt.
+//! Packing runs in the scrub, the background check of segments. The scrub's *turn* is the lock that
+//! lets one thread at a time check or rewrite segments. The *superblock* is the file with the log's
+//! identity and durable metadata.
+//!
 //! Invariants
-//!  PACKING-1. The superblock records that there may be packed segments before the first one gets
-//!      its name. Test: `a_power_cut_at_every_operation_of_packing`.
-//!  PACKING-2. A new file gets its name only after it was read back, and the old file keeps its
-//!      parity until that name is durable. Test: `a_power_cut_at_every_operation_of_packing`.
-//!  PACKING-3. The superblock keeps that record until no packed segment is left.
+//!  PACKING-1. The superblock records that there may be packed segments before the first one is
+//!      renamed into place. Test: `a_power_cut_at_every_operation_of_packing`.
+//!  PACKING-2. A new file is renamed into place only after it has been read back, and the old
+//!      file's parity is kept until that rename is durable. Test:
+//!      `a_power_cut_at_every_operation_of_packing`.
+//!  PACKING-3. The superblock keeps its flag for packed segments until no packed segment is left.
 //!      Test: `an_interrupted_unpack_can_be_repeated`.
 //!
 //! Bounds: those of `segment::rewriter`; the pace of the scrub.
 //! Threads: the holder of the scrub's turn.
-//! Crash: the old or the new file, and temporary files that the next open removes.
+//! Crash: leaves the old or the new file, and possibly temporary files that the next open removes.
 
 use std::cell::Cell;
 use std::io;
@@ -43,7 +50,8 @@ const RETRY_MS: u64 = 60_000;
 const SAMPLE_INTERVAL_FRAMES: usize = 16;
 
 impl Log {
-    /// What packing saves, or would save; see [`Config::pack`](crate::Config::pack).
+    /// Statistics on the space that packing saves, or would save; see
+    /// [`Config::pack`](crate::Config::pack).
     #[must_use]
     pub fn archive(&self) -> Archive {
         let scrub = &self.shared.scrub;
@@ -152,13 +160,13 @@ impl LogShared {
         if self.scrub.estimate.lock().is_some_and(|(number, _)| number == segment.number()) {
             return Ok(());
         }
-        let saved = self.saved_by_packing(&segment)?;
+        let saved = self.estimate_saved_bytes(&segment)?;
         *self.scrub.estimate.lock() = Some((segment.number(), saved));
         Ok(())
     }
 
     /// Estimates how many bytes packing saves, by compressing a sample of the segment.
-    fn saved_by_packing(&self, segment: &Arc<Segment>) -> io::Result<u64> {
+    fn estimate_saved_bytes(&self, segment: &Arc<Segment>) -> io::Result<u64> {
         let file = self.open_for_scrub(segment)?;
         let used_bytes = segment.extent().end_offset;
         let mut compressor = Compressor::new(LEVEL)?;
@@ -169,11 +177,12 @@ impl LogShared {
             file.read_direct_at(&mut plain, offset)?;
             sampled_bytes += to_u64(FRAME_BYTES);
             packed_bytes += to_u64(compressor.compress(&plain)?.len());
-            self.note_scrub_progress();
+            self.report_scrub_progress();
             if self.threads.is_stopping() {
                 return Err(io::ErrorKind::Interrupted.into());
             }
         }
+        // `max(1)` avoids a division by zero if nothing was sampled.
         let estimated_bytes = used_bytes * packed_bytes / sampled_bytes.max(1);
         Ok(segment.header.segment_bytes.saturating_sub(estimated_bytes))
     }
@@ -185,9 +194,10 @@ impl LogShared {
             // Another thread has packed the segment.
             return Ok(());
         }
-        if self.saved_by_packing(segment)? < segment.header.segment_bytes / 10 {
-            // Without the estimate, each start of the log would pack this segment in vain.
-            self.segments.leave_plain(segment);
+        if self.estimate_saved_bytes(segment)? < segment.header.segment_bytes / 10 {
+            // The exclusion is not persisted. Without the cheap estimate, every restart would
+            // compress the whole segment only to discard the result.
+            self.segments.exclude_from_packing(segment);
             return Ok(());
         }
 
@@ -195,7 +205,7 @@ impl LogShared {
         let paced = self.paced(segment, &*file);
         let unpaced_bytes = Cell::new(0);
         let progress = |bytes: u64| {
-            self.note_scrub_progress();
+            self.report_scrub_progress();
             unpaced_bytes.set(unpaced_bytes.get() + bytes);
             if unpaced_bytes.get() < to_u64(PIECE_BYTES) {
                 return Ok(());
@@ -204,11 +214,13 @@ impl LogShared {
             if paced.should_continue() { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
         };
 
-        let replace = || self.replace(segment, Arc::clone(&file), Storage::Packed, &progress);
+        let replace = || self.replace_file(segment, Arc::clone(&file), Storage::Packed, &progress);
         match replace() {
-            // Packing frees space, but needs some first, so it borrows the reserve for forks. The
-            // reserve is created again from the space of the old file.
+            // Packing frees space, but first needs some for the new file. So delete the reserve, a
+            // file that preallocates space for saving truncated records, and try again. Maintenance
+            // recreates the reserve from the space that the old file frees.
             Err(error) if is_full(&error) && self.config.fork_reserve_bytes > 0 => {
+                // Keep maintenance from taking the freed space during the second attempt.
                 self.scrub.reserve_taken_until_ms.store(u64::MAX, Ordering::SeqCst);
                 let replaced =
                     remove_if_there(&*self.disk, RESERVE_FILE_NAME).and_then(|()| replace());
@@ -229,7 +241,7 @@ impl LogShared {
             if let Some(parity) = if_whole(segment.parity(&*self.disk))? {
                 file = rebuilt(file, parity);
             }
-            self.replace(segment, file, Storage::Plain, &|_| self.continue_rewrite())
+            self.replace_file(segment, file, Storage::Plain, &|_| self.report_rewrite_progress())
         };
         unpack().map_err(|error| IoFailure::new("unpack", &file_name(segment.number()), error))
     }
@@ -242,20 +254,20 @@ impl LogShared {
         damaged_units: u64,
     ) -> io::Result<Outcome> {
         self.counters.lock().units_damaged += damaged_units;
-        self.replace(segment, rebuilt, Storage::Packed, &|_| self.continue_rewrite())?;
+        self.replace_file(segment, rebuilt, Storage::Packed, &|_| self.report_rewrite_progress())?;
         self.counters.lock().units_mended += damaged_units;
         Ok(Outcome::Intact)
     }
 
     /// The progress callback of a rewrite that is not paced, and is never interrupted.
-    fn continue_rewrite(&self) -> io::Result<()> {
-        self.note_scrub_progress();
+    fn report_rewrite_progress(&self) -> io::Result<()> {
+        self.report_scrub_progress();
         Ok(())
     }
 
     /// Gives a sealed segment a new file, packed or plain. Does nothing if the log drops the
     /// segment meanwhile. The caller has the scrub's turn.
-    fn replace(
+    fn replace_file(
         &self,
         segment: &Arc<Segment>,
         source: Arc<dyn DiskFile>,
@@ -269,7 +281,7 @@ impl LogShared {
         let bytes = file.len()?;
         let saves_too_little = bytes > segment.header.segment_bytes / 10 * 9;
         if is_packed && segment.packed_bytes().is_none() && saves_too_little {
-            self.segments.leave_plain(segment);
+            self.segments.exclude_from_packing(segment);
             return Ok(());
         }
 
@@ -278,10 +290,10 @@ impl LogShared {
         if self.lock_state().closed || !self.segments.has(segment) {
             return Ok(());
         }
-        let allowed = maintenance.superblock.set_packing(true);
-        allowed.map_err(|failure| io::Error::other(self.not_changed(failure)))?;
+        let flag_result = maintenance.superblock.set_packing(true);
+        flag_result.map_err(|failure| io::Error::other(self.not_changed(failure)))?;
 
-        // The old file is not reused, because a program that copies the directory may still read
+        // The old file is not recycled, because a program that copies the directory may still read
         // it. If the new file is gone, a truncation has removed it.
         file.rename().map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => io::ErrorKind::Interrupted.into(),

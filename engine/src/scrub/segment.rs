@@ -2,6 +2,13 @@
 //! parity if it has none.
 //!
 //! The caller holds the scrub's turn. The invariants are listed in `scrub`.
+//!
+//! The *scrub* is the background check of stored segments. A *sealed* segment is complete, and no
+//! longer written to. A segment's *digest* is a hash of its records. *Parity* is Reed-Solomon data
+//! from which damaged parts of a segment can be rebuilt. To *protect* a segment is to compute both.
+//! A segment is divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its
+//! own parity units. A *packed* segment is stored compressed, and a *plain* one uncompressed. The
+//! scrub's *turn* is the lock that lets one thread at a time check or rewrite segments.
 
 use std::io;
 
@@ -57,8 +64,8 @@ impl LogShared {
         }
         let Some(parity) = if_whole(segment.parity(&*self.disk))? else { return Ok(None) };
         let file = self.open_for_scrub(segment)?;
-        let paced = self.paced(segment, parity.protected(&*file));
-        let damaged_units = match compare(&paced, &*file, &parity) {
+        let paced = self.paced(segment, parity.protected_file(&*file));
+        let damaged_units = match compare_with_parity(&paced, &*file, &parity) {
             Comparison::Repairable { damaged_units } => damaged_units,
             Comparison::Unrepairable => return self.check_batches(segment, &file, &parity),
             Comparison::Interrupted => return Ok(Some(Outcome::Interrupted)),
@@ -68,7 +75,7 @@ impl LogShared {
             return self.repair_packed(segment, rebuilt(file, parity), damaged_units).map(Some);
         }
         if damaged_units > 0 {
-            if !self.still_has(segment)? {
+            if !self.is_still_in_log(segment)? {
                 return Ok(Some(Outcome::Interrupted));
             }
             self.counters.lock().units_damaged += damaged_units;
@@ -83,8 +90,9 @@ impl LogShared {
         Ok(Some(Outcome::Intact))
     }
 
-    /// Decides by the batches whether a segment is damaged, if its parity cannot rebuild it.
-    /// Returns `None` if the segment is intact and needs new parity.
+    /// For a segment that differs too much from its parity to be rebuilt: verifies the batches, to
+    /// find out whether the segment or the parity is wrong. Returns `None` if the segment is intact
+    /// and needs new parity.
     fn check_batches(
         &self,
         segment: &Arc<Segment>,
@@ -92,19 +100,20 @@ impl LogShared {
         parity: &Parity,
     ) -> io::Result<Option<Outcome>> {
         Ok(match self.scan_segment(segment, file, None)? {
-            // The parity belongs to other bytes, and is useless.
+            // The records are unchanged, so the parity is stale and must be rewritten.
             Scan::Intact(digest) if digest == parity.header.digest => None,
-            // Only the parity shows that the records have changed, so it stays.
+            // The records have changed although their checksums are valid. Keep the parity, because
+            // it is the only proof of that.
             Scan::Intact(_) => Some(digest_mismatch(segment)),
             Scan::Damaged(corruption) => Some(Outcome::Damaged(corruption)),
             Scan::Interrupted => Some(Outcome::Interrupted),
         })
     }
 
-    /// Whether the log still has the segment, so that the bytes were read from it. Takes the
-    /// maintenance lock, because a truncation writes to files before it changes the table of
-    /// segments.
-    fn still_has(&self, segment: &Arc<Segment>) -> io::Result<bool> {
+    /// Whether the segment is still part of the log. If not, its file may have been recycled, and
+    /// the bytes that were read mean nothing. Takes the maintenance lock, because a truncation
+    /// writes to files before it changes the table of segments.
+    fn is_still_in_log(&self, segment: &Arc<Segment>) -> io::Result<bool> {
         let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
         Ok(self.segments.has(segment))
     }
@@ -136,7 +145,8 @@ impl LogShared {
         if segment.digest().is_some_and(|known| known != digest) {
             return Ok(digest_mismatch(segment));
         }
-        // Without free space, only a plain segment that will be packed gets its digest.
+        // On a full disk, continue only for a plain segment that is going to be packed: packing
+        // frees space, and requires the digest.
         if !has_free_space && (is_packed || !self.config.pack) {
             return Ok(Outcome::Interrupted);
         }
@@ -219,7 +229,7 @@ impl LogShared {
         let name = file_name(segment.number());
         let bytes = segment.header.segment_bytes;
         let file = NewFile::create_with_suffix(&*self.disk, &name, SCRUB_SUFFIX, bytes)?;
-        parity.restore(&**damaged, &**file, &|| self.note_scrub_progress())?;
+        parity.restore(&**damaged, &**file, &|| self.report_scrub_progress())?;
         let _maintenance = self.lock_maintenance_in_time().map_err(io::Error::other)?;
         if !self.segments.has(segment) {
             return Ok(());
@@ -232,7 +242,11 @@ impl LogShared {
 }
 /// Compares a segment with the checksums in its parity, slab by slab. `paced` reads the bytes that
 /// the parity protects.
-fn compare(paced: &PacedFile<'_>, segment: &dyn DiskFile, parity: &Parity) -> Comparison {
+fn compare_with_parity(
+    paced: &PacedFile<'_>,
+    segment: &dyn DiskFile,
+    parity: &Parity,
+) -> Comparison {
     let mut damaged_units = 0;
     let mut piece = Aligned::zeroed(PIECE_BYTES);
     for slab in 0..parity.layout.slabs() {
@@ -254,7 +268,7 @@ fn compare(paced: &PacedFile<'_>, segment: &dyn DiskFile, parity: &Parity) -> Co
     Comparison::Repairable { damaged_units }
 }
 
-/// Offset and length of each piece of a slab. Pieces are whole units.
+/// Offset and length of each piece of a slab. Each piece consists of complete units.
 fn pieces_of(layout: Layout, slab: usize) -> impl Iterator<Item = (u64, usize)> {
     let start = to_u64(slab * SLAB_BYTES);
     pieces(start..start + to_u64(layout.data_units(slab) * UNIT_BYTES), PIECE_BYTES)

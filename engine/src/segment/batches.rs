@@ -1,7 +1,13 @@
 //! Reads the batches of a segment in order, through a buffer that slides over the file.
 //!
-//! A [`Window`] can bypass the page cache, because recovery and verify must see the disk. `cursor`
-//! builds on it for readers of records. `assembler` verifies bytes that its caller has read.
+//! A [`Window`] can bypass the page cache, because recovery and verification must see what is
+//! really on disk. `cursor` builds on the window for readers of records. `assembler` verifies bytes
+//! that its caller has read.
+//!
+//! Each batch contains the checksum of its predecessor, so the batches form a *chain*. A `Chain`
+//! value is a position in that chain: what the next batch must match. A `Fault` says why bytes are
+//! not a valid batch. Functions that return `io::Result<Result<_, _>>` use the outer error for a
+//! failed read, and the inner error for bytes that were read but are invalid.
 //!
 //! Invariants
 //!  BATCHES-1. A failed read returns an error, and never raises a signal: no file is mapped into
@@ -30,10 +36,10 @@ pub(crate) use cursor::{Cursor, ReadMode, read_batch, read_failed};
 
 /// Bytes read at once when the page cache is bypassed.
 const SCAN_BYTES: u64 = 1 << 20;
-/// Bytes read at once through the page cache. A piece of this size stays in the processor's cache
-/// until its batches are verified.
+/// Bytes read at once through the page cache. This much data stays in the CPU cache until its
+/// batches are verified.
 const PIECE_BYTES: u64 = 128 << 10;
-/// If a read took longer, the data was not in memory.
+/// A read that takes longer than this is assumed to have missed the page cache.
 const CACHED_READ_TIME_MAX: Duration = Duration::from_micros(200);
 /// Bytes requested ahead, to keep the disk busy.
 const PREFETCH_BYTES: u64 = 16 << 20;
@@ -76,14 +82,14 @@ pub(crate) struct Window {
     start: u64,
     /// Number of valid bytes in `buffer`.
     filled: usize,
-    /// No read-ahead before this offset: a block before it is unreadable.
+    /// Read-ahead is disabled below this offset, because a large read that ended here has failed.
     no_readahead_before: u64,
-    /// The end of what was prefetched.
-    prefetched_end: u64,
+    /// The offset up to which prefetching has been requested so far.
+    prefetched_until: u64,
     /// Nothing is prefetched from this offset on.
-    prefetch_end: u64,
+    prefetch_limit: u64,
     /// Whether a read had to wait for the disk. Only then is prefetching worth its cost.
-    has_waited: bool,
+    has_missed_cache: bool,
 }
 
 /// Why a scan stopped.
@@ -116,7 +122,8 @@ impl Window {
             ReadPath::Direct => SCAN_BYTES,
             ReadPath::PageCache => PIECE_BYTES,
         };
-        // A small file needs no large buffer. If the length is unknown, the read reports the error.
+        // A small file needs no large buffer. An error of `len` can be ignored here: the first read
+        // will report the problem.
         let piece_bytes = file.len().map_or(bytes_max, |bytes| bytes.clamp(1, bytes_max));
         Window {
             file,
@@ -126,13 +133,14 @@ impl Window {
             start: 0,
             filled: 0,
             no_readahead_before: 0,
-            prefetched_end: 0,
-            prefetch_end: 0,
-            has_waited: false,
+            prefetched_until: 0,
+            prefetch_limit: 0,
+            has_missed_cache: false,
         }
     }
 
-    /// The bytes from `offset`, which is a block boundary. Fewer only at the end of the file.
+    /// Returns `bytes` bytes starting at `offset`, which must be a block boundary. The result is
+    /// shorter only at the end of the file.
     pub(crate) fn get(&mut self, offset: u64, bytes: usize) -> io::Result<&[u8]> {
         let end = offset + to_u64(bytes);
         if offset < self.start || end > self.start + to_u64(self.filled) {
@@ -155,10 +163,12 @@ impl Window {
             }
             match self.read(offset, read_bytes) {
                 Err(error) if is_of_the_file(&error) => {
+                    // The bad block may lie in the read-ahead only. Retry below with just the
+                    // requested bytes.
                     self.no_readahead_before = offset + to_u64(read_bytes);
                 }
                 result => {
-                    self.has_waited |= started.elapsed() > CACHED_READ_TIME_MAX;
+                    self.has_missed_cache |= started.elapsed() > CACHED_READ_TIME_MAX;
                     return result;
                 }
             }
@@ -167,10 +177,11 @@ impl Window {
     }
 
     fn read(&mut self, offset: u64, bytes: usize) -> io::Result<()> {
+        // Reuse the buffer, unless its size is wrong or returned records still refer to it.
         if self.buffer.len() != bytes || Arc::get_mut(&mut self.buffer).is_none() {
             self.buffer = Arc::new(Aligned::zeroed(bytes));
         }
-        let buffer = Arc::get_mut(&mut self.buffer).expect("not shared");
+        let buffer = Arc::get_mut(&mut self.buffer).expect("a shared buffer was replaced above");
         self.start = offset;
         // If the read fails, the buffer holds nothing valid.
         self.filled = 0;
@@ -178,21 +189,22 @@ impl Window {
         Ok(())
     }
 
+    /// Asks the kernel to load the data after `offset`, once a read has missed the page cache.
     fn prefetch(&mut self, offset: u64) {
-        let end = (offset + PREFETCH_BYTES).min(self.prefetch_end);
-        // Whole steps, so that every start is at a page boundary.
-        self.prefetched_end =
-            self.prefetched_end.max(offset / PREFETCH_STEP_BYTES * PREFETCH_STEP_BYTES);
-        while self.has_waited && self.prefetched_end < end {
-            self.file.prefetch(self.prefetched_end, PREFETCH_STEP_BYTES);
-            self.prefetched_end += PREFETCH_STEP_BYTES;
+        let end = (offset + PREFETCH_BYTES).min(self.prefetch_limit);
+        // Round down to a multiple of the step, so that each request starts at a page boundary.
+        self.prefetched_until =
+            self.prefetched_until.max(offset / PREFETCH_STEP_BYTES * PREFETCH_STEP_BYTES);
+        while self.has_missed_cache && self.prefetched_until < end {
+            self.file.prefetch(self.prefetched_until, PREFETCH_STEP_BYTES);
+            self.prefetched_until += PREFETCH_STEP_BYTES;
         }
     }
 
     /// The batch that starts at `offset`, if `accept` accepts its header. The body is not checked.
     ///
-    /// `block_bytes` is the block size of the log, or [`ALIGNMENT`] if that is unknown. Some disks
-    /// cannot read less without the page cache.
+    /// `block_bytes` is the block size of the log, or [`ALIGNMENT`] if that is unknown. The header
+    /// is read as a complete block, because some disks reject smaller direct reads.
     pub(crate) fn batch_at(
         &mut self,
         offset: u64,
@@ -239,9 +251,9 @@ impl Window {
         })
     }
 
-    /// Like [`Window::next_batch`], with bytes that records can keep. Bytes from the page cache
-    /// share the window's buffer, and are not copied.
-    fn next_shared(
+    /// Like [`Window::next_batch`], but returns bytes that can outlive the next read. Bytes from
+    /// the page cache share the window's buffer, and are not copied.
+    fn next_shared_batch(
         &mut self,
         chain: &Chain,
     ) -> io::Result<Result<(BatchHeader, BatchBytes), ScanEnd>> {
@@ -258,15 +270,16 @@ impl Window {
         Ok(Ok((header, BatchBytes::Piece(Arc::clone(&self.buffer), range))))
     }
 
-    /// Like [`Window::next_shared`], but reads from the disk, because this window and the page
+    /// Like [`Window::next_shared_batch`], but reads from the disk, because this window and the page
     /// cache may be older than the batch.
-    fn next_on_disk(
+    fn reread_from_disk(
         &mut self,
         chain: &Chain,
     ) -> io::Result<Result<(BatchHeader, BatchBytes), ScanEnd>> {
+        // Setting `filled` to 0 discards the buffered bytes, which forces a new read.
         let usual_path = std::mem::replace(&mut self.path, ReadPath::Direct);
         self.filled = 0;
-        let next = self.next_shared(chain);
+        let next = self.next_shared_batch(chain);
         if usual_path == ReadPath::PageCache {
             self.path = ReadPath::PageCache;
             self.filled = 0;
@@ -291,8 +304,9 @@ impl Window {
         }
     }
 
-    /// The first header between two offsets that proves that a batch of this segment was written
-    /// there.
+    /// Searches the blocks from `offset` up to `end_offset` for a valid batch header that belongs
+    /// to this segment and to that very offset. The body and the link to the previous batch are not
+    /// checked.
     pub(crate) fn recognize(
         &mut self,
         chain: &Chain,

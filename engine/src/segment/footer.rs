@@ -1,18 +1,22 @@
-//! The footer of a sealed segment: a sparse index of its batches, and the trailer.
+//! The footer that is written when a segment is complete (*sealed*): a sparse index of its batches,
+//! followed by the *trailer*, a block that summarizes the segment.
 //!
 //! The index is derived from the batches. A reader that follows an entry verifies the batch that it
 //! finds.
 //!
+//! An *extent* summarizes a segment's batches: where they end, their count and their times.
+//!
 //! Invariants
-//!  FOOTER-1. Entries ascend in LSN, offset and time. Asserted in `note`.
+//!  FOOTER-1. Entries ascend in LSN, offset and time. Asserted in `add_entry`.
 //!  FOOTER-2. The first batch with records has an entry, so every record is at or after an entry.
 //!
-//! Bounds: one entry for every [`INDEX_INTERVAL_BYTES`] of a segment, the footer, and one piece.
+//! Bounds: one entry for every [`INDEX_INTERVAL_BYTES`] of a segment, the footer, and one read
+//! buffer.
 
 use std::io;
 
 use super::handle::Extent;
-use crate::directory::files::{are_blank, read_blocks};
+use crate::directory::files::{is_all_zeros, read_blocks};
 use crate::disk::{Aligned, DiskFile};
 use crate::format::bytes::{checksum, round_up, to_u32};
 use crate::format::segment::{
@@ -31,12 +35,13 @@ impl Index {
     /// Adds a batch if it has records.
     pub(crate) fn add(&mut self, batch: &BatchHeader) {
         if batch.record_count > 0 {
-            self.note(batch.base_lsn, batch.offset, batch.time_ms);
+            self.add_entry(batch.base_lsn, batch.offset, batch.time_ms);
         }
     }
 
-    /// Adds a batch with records, unless the last entry is in the same interval of the segment.
-    fn note(&mut self, lsn: Lsn, offset: u64, time_ms: u64) {
+    /// Adds an entry for a batch, unless the previous entry lies in the same interval of
+    /// [`INDEX_INTERVAL_BYTES`]. This keeps the index sparse.
+    fn add_entry(&mut self, lsn: Lsn, offset: u64, time_ms: u64) {
         if let Some(last) = self.entries.last() {
             assert!(last.lsn < lsn && last.offset < offset && last.time_ms <= time_ms);
             if offset / INDEX_INTERVAL_BYTES == last.offset / INDEX_INTERVAL_BYTES {
@@ -105,6 +110,7 @@ pub(crate) fn read_index(
         return Ok(None);
     }
     let block_bytes = to_usize(u64::from(header.block_bytes));
+    // Read at least one block, even if the index is empty.
     let mut blocks = read_blocks(file, header.data_end(), round_up(bytes.max(1), block_bytes))?;
     blocks.truncate(bytes);
     Ok(decode_index(trailer, &blocks).ok().map(|entries| Index { entries }))
@@ -132,7 +138,7 @@ pub(crate) fn check_ends(
 
     let Some(index) = index else { return Ok(None) };
     for (offset, length) in pieces(extent.end_offset..header.data_end(), PIECE_BYTES) {
-        if !are_blank(&read_blocks(file, offset, length)?) {
+        if !is_all_zeros(&read_blocks(file, offset, length)?) {
             return Ok(Some((offset, Fault::Field)));
         }
     }
@@ -150,7 +156,7 @@ mod tests {
     fn finds_the_entry_before() {
         let mut index = Index::default();
         for batch in 0..64_u64 {
-            index.note(Lsn::new(10 + batch * 5), 4096 + batch * 8192, 100 + batch);
+            index.add_entry(Lsn::new(10 + batch * 5), 4096 + batch * 8192, 100 + batch);
         }
         assert_eq!(index.find(Lsn::new(9)), None);
         assert_eq!(index.find(Lsn::new(10)).unwrap().offset, 4096);

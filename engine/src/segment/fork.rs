@@ -1,16 +1,18 @@
 //! Writes and checks forks: copies of the records that a truncation discards.
 //!
-//! Owns the files (`format::fork`) and the reserve, a file that keeps disk space for a fork.
-//! `reader` reads their records. Does not decide what is discarded (`log::truncate`).
+//! A truncation may discard the only copy of some records, so it first saves them in a *fork* file
+//! (`format::fork`), which `reader` can read later. The *reserve* is a preallocated file that is
+//! turned into the fork if the disk is full. `log::truncate` decides which records are discarded.
 //!
 //! Invariants
-//!  FORK-1. A fork gets its name after it was synced, and nothing is discarded before that.
+//!  FORK-1. A fork is synced before it is renamed to its final name, and no record is discarded
+//!      before that rename.
 //!      Test: `a_power_cut_at_every_operation_of_a_truncation`.
 //!  FORK-2. A fork never replaces another one, which may be the only copy of its records.
 //!      Test: `two_forks_of_one_position_are_both_kept`.
 //!
-//! Bounds: one piece of memory; a fork is at most `Config::fork_bytes_max` long.
-//! Crash: a temporary file, which the next open removes.
+//! Bounds: one buffer of [`PIECE_BYTES`]; a fork is at most `Config::fork_bytes_max` long.
+//! Crash: may leave a temporary file, which the next open removes.
 
 mod reader;
 
@@ -40,8 +42,8 @@ pub(crate) struct Part {
     pub(crate) offsets: Range<u64>,
 }
 
-/// Writes a fork of these parts, makes it durable, and returns its name. Fills in length and
-/// checksum of the header. Calls `progress` after each piece.
+/// Writes a fork of these parts, makes it durable, and returns its name. Fills in the content
+/// length and the content checksum in the header. Calls `progress` after each piece.
 ///
 /// # Errors
 /// At most a temporary file is left. After a failed sync of the directory, marked by
@@ -120,7 +122,8 @@ fn open(disk: &dyn Disk, lsn: Lsn, epoch: Epoch) -> io::Result<(ForkHeader, Arc<
     Ok((header, file))
 }
 
-/// The first batch of a fork. Some of its records were kept, and have to be appended again.
+/// Reads the first batch of a fork, for a truncation that split this batch. Its records below
+/// `restore.end_lsn` belong in the log, so the caller appends them again.
 ///
 /// # Errors
 /// If the fork is missing or damaged. These records are then lost, unless the fork is restored.
@@ -131,9 +134,10 @@ pub(crate) fn first_batch(
 ) -> Result<(BatchHeader, BatchBytes), IoFailure> {
     let Restore { end_lsn, epoch } = restore;
     let first = ForkReader::open_on(disk, end_lsn, epoch).and_then(|mut fork| fork.next_batch());
-    let is_split = |header: &BatchHeader| (header.base_lsn..header.end_lsn()).contains(&end_lsn);
+    let contains_cut =
+        |header: &BatchHeader| (header.base_lsn..header.end_lsn()).contains(&end_lsn);
     let reason = match first {
-        Ok(Some((header, batch))) if header.log_id == log_id && is_split(&header) => {
+        Ok(Some((header, batch))) if header.log_id == log_id && contains_cut(&header) => {
             return Ok((header, batch));
         }
         Err(ForkError::Io(failure)) => return Err(failure),
@@ -144,7 +148,7 @@ pub(crate) fn first_batch(
     Err(IoFailure::new("restore from", &file_name(end_lsn, epoch), error))
 }
 
-/// Checks that a fork is as it was written.
+/// Verifies the header of a fork and the checksum of its content.
 pub(crate) fn check(disk: &dyn Disk, log_id: u128, lsn: Lsn, epoch: Epoch) -> io::Result<()> {
     let (header, file) = open(disk, lsn, epoch)?;
     if header.log_id != log_id {

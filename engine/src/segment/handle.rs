@@ -2,11 +2,18 @@
 //!
 //! `wal::writer` writes segments, and `log::maintenance` creates and drops them.
 //!
+//! A segment is *sealed* once it is complete and has a footer: an index of its batches, and a
+//! summary block called the *trailer*. A sealed segment later gets a *digest*, a hash of its
+//! records, and *parity*, from which damage can be repaired. A *packed* segment is stored
+//! compressed, and a *plain* one uncompressed. A *retired* segment has been removed from the log,
+//! and its file may be recycled for a new segment.
+//!
 //! Invariants
 //!  SEGMENT-1. A retired segment returns no new handle, so its file is reused only after the last
 //!      reader of this process has finished. Test: `retiring_waits_for_readers`.
 //!  SEGMENT-2. Metadata is returned without waiting for the disk, even while another thread opens
-//!      the file, because some callers must send heartbeats. Test: `a_slow_open_hides_nothing`.
+//!      the file, because some callers also send heartbeats, and must not block. Test:
+//!      `a_slow_open_hides_nothing`.
 //!
 //! Bounds: a sealed segment holds no file descriptor unless it is read.
 //! Threads: any. The lock `handles` is taken before the lock `metadata`. Only `handles` is held
@@ -15,7 +22,7 @@
 use std::io;
 
 use super::footer::{Index, read_index};
-use crate::directory::files::{are_blank, read_blocks};
+use crate::directory::files::{is_all_zeros, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{if_readable, if_whole};
 use crate::format::{BatchHeader, Digest, SegmentHeader, TableEntry, Trailer, file_name, to_usize};
@@ -59,6 +66,7 @@ impl Extent {
         }
         self.end_lsn = batch.end_lsn();
         self.end_offset = batch.end_offset();
+        // A marker for lost records carries the time and epoch of the repair, not of the log.
         if batch.lost.is_none() {
             self.last_time_ms = batch.time_ms;
             self.last_epoch = batch.epoch;
@@ -117,8 +125,8 @@ struct Metadata {
 struct Handles {
     /// `None` if no thread of this process has opened the current file yet.
     file: Option<Weak<dyn DiskFile>>,
-    /// Whether the handle in `file` holds a shared lock; see `mark_as_read`.
-    is_marked: bool,
+    /// Whether the handle in `file` holds a shared lock; see `lock_against_reuse`.
+    holds_shared_lock: bool,
     /// The index of a sealed segment, while `Segments` keeps it in its cache.
     sealed_index: Weak<Index>,
 }
@@ -153,8 +161,8 @@ impl Segment {
         Segment::new(header, metadata, Handles::default())
     }
 
-    /// This segment as an unsealed one that is written through another file.
-    pub(crate) fn on_file(self, file: Arc<dyn DiskFile>) -> Segment {
+    /// Converts this segment into an unsealed one with the same batches, backed by `file`.
+    pub(crate) fn with_file(self, file: Arc<dyn DiskFile>) -> Segment {
         let metadata = self.metadata.into_inner();
         let index = metadata.index.map(Arc::unwrap_or_clone).unwrap_or_default();
         Segment::unsealed(self.header, file, metadata.extent, index)
@@ -219,7 +227,8 @@ impl Segment {
         self.metadata.lock().packed_bytes
     }
 
-    /// Stores the length of the file. A file of another length than the header states is packed.
+    /// Records the length of the file. If it differs from the length in the header, the file is
+    /// packed.
     pub(crate) fn set_file_bytes(&self, bytes: u64) {
         let is_packed = bytes != self.header.segment_bytes;
         self.metadata.lock().packed_bytes = is_packed.then_some(bytes);
@@ -239,7 +248,8 @@ impl Segment {
         self.metadata.lock().has_parity = has_parity;
     }
 
-    /// Notes that another file has the segment's name now. New readers open that file.
+    /// Drops the cached handle and index after the segment's file was replaced, so that new readers
+    /// open the new file.
     pub(crate) fn handle_replaced(&self) {
         let mut handles = self.handles.lock();
         handles.file = None;
@@ -250,7 +260,7 @@ impl Segment {
         self.metadata.lock().trailer.is_some()
     }
 
-    /// Adds a durable batch.
+    /// Adds a batch that has become durable to the index and the extent.
     pub(crate) fn note(&self, batch: &BatchHeader) {
         let mut metadata = self.metadata.lock();
         if let Some(index) = &mut metadata.index {
@@ -285,25 +295,28 @@ impl Segment {
             return Err(io::ErrorKind::NotFound.into());
         }
         if let Some(file) = handles.file.as_ref().and_then(Weak::upgrade) {
-            if !handles.is_marked {
-                // A reader may keep the writer's handle after the log was closed.
+            if !handles.holds_shared_lock {
+                // This is the writer's handle, which holds no lock yet. A reader may keep it after
+                // the log is closed, so it needs the lock too.
                 file.lock_shared()?;
-                handles.is_marked = true;
+                handles.holds_shared_lock = true;
             }
             return Ok(file);
         }
 
         let file = open_segment(disk, self.number(), Access::Read)?;
-        self.mark_as_read(disk, &*file)?;
-        handles.is_marked = true;
+        self.lock_against_reuse(disk, &*file)?;
+        handles.holds_shared_lock = true;
         handles.file = Some(Arc::downgrade(&file));
         Ok(file)
     }
 
     /// Takes a shared lock on the file, which lasts as long as the handle, so that other processes
-    /// and later opens do not reuse the file. Returns `NotFound` if it was reused first.
-    fn mark_as_read(&self, disk: &dyn Disk, file: &dyn DiskFile) -> io::Result<()> {
+    /// and later opens do not reuse the file. Returns `NotFound` if the file has already been
+    /// recycled.
+    fn lock_against_reuse(&self, disk: &dyn Disk, file: &dyn DiskFile) -> io::Result<()> {
         match file.lock_shared() {
+            // The writer holds the exclusive lock, so it is recycling the file.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 return Err(io::ErrorKind::NotFound.into());
             }
@@ -315,9 +328,11 @@ impl Segment {
         let Some(block) = if_readable(block)? else { return Ok(()) };
         match SegmentHeader::decode(&block) {
             Ok(header) if header.segment != self.number() => Err(io::ErrorKind::NotFound.into()),
-            // The file is about to be reused, or the header is damaged.
-            Err(_) if are_blank(&block) => {
+            // A zeroed header means that the file is about to be recycled, or is damaged. It is
+            // only damaged if the segment's name still refers to this file.
+            Err(_) if is_all_zeros(&block) => {
                 let name = file_name(self.number());
+                // Fails with `NotFound` if the name is gone.
                 disk.open(&name, Access::Read)?;
                 if disk.has_file(&name, file) {
                     Ok(())
@@ -331,10 +346,11 @@ impl Segment {
         }
     }
 
-    /// Marks an unsealed segment as read, for a reader in another process.
+    /// Locks the file of an unsealed segment against recycling, on behalf of a reader that does not
+    /// run in the writer's process.
     pub(crate) fn mark_unsealed_as_read(&self, disk: &dyn Disk) -> io::Result<()> {
         let Some(file) = self.writer() else { return Ok(()) };
-        self.mark_as_read(disk, &*file)
+        self.lock_against_reuse(disk, &*file)
     }
 
     /// Releases the writer's handle, because the file is about to be removed.
@@ -362,7 +378,7 @@ impl Segment {
         Ok(index)
     }
 
-    /// Refuses new readers from now on. Returns true if no reader of this process is left.
+    /// Rejects new readers from now on. Returns true if no reader of this process is left.
     pub(crate) fn retire(&self) -> bool {
         // Wait for threads that are opening the file.
         let handles = self.handles.lock();

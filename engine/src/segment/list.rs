@@ -1,7 +1,12 @@
 //! The segments of an open log.
 //!
-//! Maps segment numbers to [`Segment`]. Writing them is the work of `wal::writer`;
-//! `log::maintenance` makes and drops them.
+//! Maps segment numbers to [`Segment`]. `wal::writer` writes the segments, and `log::maintenance`
+//! creates and drops them.
+//!
+//! A segment is *sealed* once it is complete and has a footer: an index of its batches, and a
+//! summary block called the *trailer*. A sealed segment is *protected* once the background check
+//! (the scrub) has computed its *digest*, a hash of its records, and its *parity*, from which
+//! damage can be repaired. A *packed* segment is stored compressed, and a *plain* one uncompressed.
 //!
 //! Invariants
 //!  SEGMENTS-1. The numbers in the table are consecutive. Asserted in `add_to`.
@@ -89,8 +94,9 @@ impl Segments {
         Some(segment)
     }
 
-    /// Replaces all segments by those that a truncation left. Sealed segments that did not change
-    /// stay the same for their readers. The others are retired.
+    /// Updates the table after a truncation, which left the segments in `remaining`. Unchanged
+    /// sealed segments keep their existing entries, so their readers are unaffected. All other old
+    /// entries are retired, which means that they reject new readers.
     pub(crate) fn handle_truncated(&self, remaining: Vec<Segment>) {
         let mut table = self.table.write();
         let end_segment = remaining.last().map_or(0, |last| last.number() + 1);
@@ -107,14 +113,15 @@ impl Segments {
         }
         drop(table);
 
-        // Outside the lock: a reader may be opening one of them and wait for the disk.
+        // Outside the lock: `retire` blocks while a reader is opening the segment's file.
         for segment in changed.values() {
             segment.retire();
         }
     }
 
-    /// Replaces a sealed segment by the one that `entry` describes. Readers that have the old
-    /// segment keep it. Has no effect if the table holds another segment under this number by now.
+    /// Replaces a sealed segment by the one that `entry` describes. Readers that already hold the
+    /// old segment continue to use it. Has no effect if the table holds another segment under this
+    /// number by now.
     pub(crate) fn replace(&self, segment: &Arc<Segment>, entry: TableEntry) {
         let mut table = self.table.write();
         let number = segment.number();
@@ -126,8 +133,8 @@ impl Segments {
         }
     }
 
-    /// Stores the length of the new file of a sealed segment. A plain file that replaces a packed
-    /// one needs parity.
+    /// Records that the file of a sealed segment was replaced by one that is `bytes` long. A packed
+    /// file contains its parity, so a plain file that replaces it needs new parity.
     pub(crate) fn handle_file(&self, segment: &Segment, bytes: u64) {
         let was_packed = segment.packed_bytes().is_some();
         segment.set_file_bytes(bytes);
@@ -161,15 +168,17 @@ impl Segments {
         }
     }
 
-    /// Notes that packing a segment saves too little. The segment needs a parity file instead.
-    pub(crate) fn leave_plain(&self, segment: &Segment) {
+    /// Excludes a segment from packing, because it compresses poorly. As a plain segment, it needs
+    /// a separate parity file.
+    pub(crate) fn exclude_from_packing(&self, segment: &Segment) {
         segment.set_stays_plain();
         if !segment.has_parity() {
             self.unprotected.lock().insert(segment.number());
         }
     }
 
-    /// The first unsealed segment, or the number after the last one if all are sealed.
+    /// The number of the first unsealed segment, or the number after the last one if all are
+    /// sealed.
     pub(crate) fn sealed_end(&self) -> u64 {
         let unsealed = self.unsealed.lock().first().copied();
         unsealed.unwrap_or_else(|| self.last().map_or(0, |segment| segment.number() + 1))
@@ -179,7 +188,7 @@ impl Segments {
         self.table.read().get(&number).cloned()
     }
 
-    /// Whether the table still has this segment under its number.
+    /// Whether this very segment is still in the table: it was neither dropped nor replaced.
     pub(crate) fn has(&self, segment: &Arc<Segment>) -> bool {
         self.get(segment.number()).is_some_and(|current| Arc::ptr_eq(&current, segment))
     }
@@ -217,7 +226,8 @@ impl Segments {
         let table = self.table.read();
         let mut low = *table.first_key_value()?.0;
         let mut high = table.last_key_value()?.0 + 1;
-        // A segment may hold no record, so take the last one whose first LSN is not greater.
+        // Binary search for the last segment that starts at or before `lsn`. It must be the last,
+        // because an empty segment starts at the same LSN as its successor.
         while high - low > 1 {
             let middle = low + (high - low) / 2;
             let segment = table.get(&middle).expect("segment numbers are dense");

@@ -2,6 +2,10 @@
 //!
 //! [`open_segment`] is the one place that knows how a segment is stored. Its callers read the same
 //! bytes at the same offsets from both kinds of file.
+//!
+//! A *packed* segment is stored compressed, and a *plain* one uncompressed. A packed file starts
+//! with a header, and contains a table of its compressed frames and its *parity*: Reed-Solomon data
+//! from which damaged parts of the file can be rebuilt.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +20,8 @@ use crate::format::segment;
 use crate::format::version::MAGIC_SEGMENT;
 use crate::segment::packed::PackedFile;
 
-/// Opens the file of a segment. A packed file reads as the plain file that it stands for.
+/// Opens the file of a segment. Reading a packed file returns the bytes of the uncompressed
+/// segment.
 pub(crate) fn open_segment(
     disk: &dyn Disk,
     number: u64,
@@ -28,10 +33,11 @@ pub(crate) fn open_segment(
         return Ok(Arc::new(packed));
     }
 
-    // No copy of header and table is intact, so read them with the help of parity.
+    // Every copy of the header or of the frame table is damaged, so rebuild them from parity.
     match open_with_parity(&raw, parity_offset) {
         Some(packed) => Ok(Arc::new(packed.with_raw_file(raw))),
-        // Readers find no batch in the raw bytes, and report the damage.
+        // Parity did not help. Return the compressed file as it is: readers will find no valid
+        // batch in it, and will report the damage.
         None => Ok(raw),
     }
 }
@@ -54,7 +60,8 @@ pub(super) fn packed_parity_offset(file: &dyn DiskFile) -> io::Result<Option<u64
         if let Ok(header) = PackedHeader::decode(&block) {
             return Ok(Some(header.parity_at));
         }
-        // This is a plain segment. Its last blocks may hold records that look like a packed header.
+        // This is a plain segment. Do not try the remaining offsets, which are at the end of the
+        // file: a record there could look like a packed header.
         if block.starts_with(&MAGIC_SEGMENT.to_le_bytes()) {
             break;
         }

@@ -1,11 +1,16 @@
-//! Reads a packed segment as the plain file that it stands for: the same bytes at the same offsets.
+//! Presents a packed (compressed) segment as if it were the plain (uncompressed) file, with the
+//! same bytes at the same offsets, so that readers need not know the difference.
 //!
-//! `open` decides whether a file is packed, `parity` rebuilds its damaged units, and `rewriter`
-//! writes packed files.
+//! `open` decides whether a file is packed, `parity` rebuilds damaged parts, and `rewriter` writes
+//! packed files.
+//!
+//! A packed file consists of a header, *frames* of up to 64 KiB that are compressed separately, a
+//! table of the frames, Reed-Solomon *parity* for repairs, and a *tail* with spare copies of the
+//! table and the header.
 //!
 //! Invariants
-//!  PACKEDFILE-1. A damaged frame reads as zeros. Readers find no batch in zeros, so they report or
-//!      rebuild the damage. Test: `damage_of_a_packed_segment`.
+//!  PACKEDFILE-1. A damaged frame reads as zeros. Zeros are not a valid batch, so readers detect
+//!      the damage, and report it or rebuild the data. Test: `damage_of_a_packed_segment`.
 //!
 //! Bounds: the table of frames, 32 KiB for 64 MiB of segment, and two frames.
 
@@ -20,7 +25,7 @@ use crate::format::packed::{Frame, HEADER_BYTES, PackedHeader, header_offsets};
 use crate::format::{to_u64, to_usize};
 use crate::sync::plain::Mutex;
 
-/// A read-only view of a packed file that has the bytes of the plain segment.
+/// A read-only view of a packed file that returns the bytes of the plain segment.
 #[derive(Debug)]
 pub(crate) struct PackedFile {
     raw: Arc<dyn DiskFile>,
@@ -54,8 +59,11 @@ impl PackedFile {
             return None;
         }
 
-        // The first copy of the table may start in the middle of a block.
+        // The header at the start of the file goes with the first copy of the table, and the
+        // headers in the tail go with the second copy.
         let table_offset = if header_offset == 0 { header.table_at } else { header.tail_at() };
+        // Reads must be aligned, but the first copy of the table may start in the middle of a
+        // block.
         let blocks_offset = table_offset / to_u64(HEADER_BYTES) * to_u64(HEADER_BYTES);
         let skipped_bytes = to_usize(table_offset - blocks_offset);
         let blocks_bytes = (skipped_bytes + header.table_bytes()).next_multiple_of(HEADER_BYTES);
@@ -64,7 +72,7 @@ impl PackedFile {
         Some(PackedFile { raw: Arc::clone(raw), header, frames, cache: Mutex::new(None) })
     }
 
-    /// The file with the packed bytes.
+    /// The underlying compressed file.
     pub(super) fn raw(&self) -> &Arc<dyn DiskFile> {
         &self.raw
     }
@@ -111,10 +119,12 @@ impl PackedFile {
         Ok(Some(content))
     }
 
-    /// Fills `bytes` from `offset` on, and returns how many of them the plain file has.
+    /// Fills `bytes` from `offset` on, and returns the number of bytes read, which is smaller only
+    /// at the end of the segment.
     fn read(&self, bytes: &mut [u8], offset: u64, path: ReadPath) -> io::Result<usize> {
         let end = self.header.segment_bytes.min(offset + to_u64(bytes.len()));
         let filled = to_usize(end.saturating_sub(offset));
+        // The gaps between frames, and damaged frames, read as zeros.
         bytes[..filled].fill(0);
 
         let ends_before = |frame: &Frame| frame.end().is_some_and(|end| end <= offset);

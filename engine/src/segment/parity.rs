@@ -1,5 +1,10 @@
 //! Parity of sealed segments: loads it, checks a segment against it, and rebuilds damaged units.
 //!
+//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
+//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
+//! units. A *packed* segment is stored compressed, and a *plain* one uncompressed. The *scrub* is
+//! the background check of stored segments.
+//!
 //! The parity (`format::parity`) is in a file beside a plain segment, and at the end of a packed
 //! one. `writer` computes it, and `rebuilt_file` rebuilds units during reads. `scrub` decides when
 //! parity is written, and replaces damaged segments.
@@ -7,8 +12,8 @@
 //! Invariants
 //!  PARITY-1. A rebuilt unit matches the checksum that was computed when the segment was intact.
 //!      Checked in `rebuild`.
-//!  PARITY-2. A parity file gets its name only after it was synced: the scrub renames it after
-//!      `ParityWriter::finish`.
+//!  PARITY-2. A parity file gets its final name only after it has been synced: the scrub renames it
+//!      after `ParityWriter::finish`.
 //!
 //! Bounds: one slab (4 MiB), its parity, and 8 MiB for the decoder while units are rebuilt.
 //! Crash: a temporary file may be left. The scrub then writes the parity again.
@@ -49,8 +54,9 @@ pub(crate) struct Parity {
     pub(crate) layout: Layout,
     checksums: UnitChecksums,
     pub(crate) header: ParityHeader,
-    /// Whether a copy of the header or the table is damaged, of the parity or of the packed file.
-    is_damaged: bool,
+    /// Whether any copy of the metadata is damaged: the parity's header or checksum table or, in a
+    /// packed file, that file's header or frame table.
+    has_damaged_metadata: bool,
 }
 
 /// The content of a slab, and the numbers of its units that were damaged or unreadable on disk.
@@ -93,8 +99,8 @@ impl Parity {
         Ok(parity)
     }
 
-    /// Like [`Parity::open`], and also fails if the segment had other records when the parity was
-    /// written.
+    /// Like [`Parity::open`], and also fails if the segment held a different range of LSNs when the
+    /// parity was written.
     pub(crate) fn open_sealed(
         disk: &dyn Disk,
         header: &SegmentHeader,
@@ -115,12 +121,13 @@ impl Parity {
         let is_tail_intact = packed.is_some_and(|packed| packed.is_tail_intact());
 
         let mut parity = Parity::load_embedded(raw, start)?;
-        parity.is_damaged |= !is_tail_intact;
+        parity.has_damaged_metadata |= !is_tail_intact;
         Ok(Some(parity))
     }
 
     /// Loads the parity at the offset `start` of a packed file. It protects all bytes before it.
     pub(super) fn load_embedded(raw: Arc<dyn DiskFile>, start: u64) -> Result<Parity, Fault> {
+        // The offset of the parity is also the number of bytes that it protects.
         Parity::load(raw, start, start)
     }
 
@@ -131,12 +138,12 @@ impl Parity {
         let [first, second] = layout.copies().map(|(header_at, table_at)| {
             read_copy(&*file, layout, start + header_at, start + table_at)
         });
-        let is_damaged = first.is_err() || second.is_err();
+        let has_damaged_metadata = first.is_err() || second.is_err();
         let (header, checksums) = first.or(second)?;
         if header.segment_bytes != protected_bytes {
             return Err(Fault::Misplaced);
         }
-        Ok(Parity { file, start, layout, checksums, header, is_damaged })
+        Ok(Parity { file, start, layout, checksums, header, has_damaged_metadata })
     }
 
     /// Whether the parity is inside the packed segment that it protects.
@@ -146,7 +153,7 @@ impl Parity {
 
     /// The file whose bytes the parity protects: the raw file if the parity is embedded, and
     /// otherwise `segment` itself.
-    pub(crate) fn protected<'f>(&self, segment: &'f dyn DiskFile) -> &'f dyn DiskFile {
+    pub(crate) fn protected_file<'f>(&self, segment: &'f dyn DiskFile) -> &'f dyn DiskFile {
         match PackedFile::of(segment) {
             Some(packed) if self.is_embedded() => &**packed.raw(),
             _ => segment,
@@ -156,7 +163,7 @@ impl Parity {
     /// Whether no byte of the parity file is damaged.
     pub(crate) fn is_intact(&self) -> bool {
         let is_slab_intact = |slab| self.read_parity_units(slab).iter().all(Option::is_some);
-        !self.is_damaged && (0..self.layout.slabs()).all(is_slab_intact)
+        !self.has_damaged_metadata && (0..self.layout.slabs()).all(is_slab_intact)
     }
 
     /// The parity units of a slab; `None` for damaged ones.
@@ -175,12 +182,12 @@ impl Parity {
 
     /// Reads a slab of the segment as it is on disk.
     fn read_slab(&self, segment: &dyn DiskFile, slab: usize) -> Slab {
-        let segment = self.protected(segment);
+        let segment = self.protected_file(segment);
         let units = self.layout.data_units(slab);
         let start = to_u64(slab * SLAB_BYTES);
         let mut bytes = Aligned::zeroed(units * UNIT_BYTES);
         if segment.read_direct_at(&mut bytes, start).is_err() {
-            // Read each unit alone, to get those that are readable.
+            // Retry unit by unit, so that one bad sector does not lose the whole slab.
             let mut unit_bytes = Aligned::zeroed(UNIT_BYTES);
             for (unit, target) in bytes.chunks_exact_mut(UNIT_BYTES).enumerate() {
                 unit_bytes.fill(0);
@@ -208,7 +215,7 @@ impl Parity {
         })
     }
 
-    /// Whether the whole segment is undamaged. Calls `progress` before each slab.
+    /// Whether every unit of the segment matches its checksum. Calls `progress` before each slab.
     pub(crate) fn matches(&self, segment: &dyn DiskFile, progress: &dyn Fn()) -> bool {
         for slab in 0..self.layout.slabs() {
             progress();
@@ -227,16 +234,16 @@ impl Parity {
         file: &dyn DiskFile,
         progress: &dyn Fn(),
     ) -> io::Result<()> {
-        let changed = || io::Error::other("the damage grew during the repair");
+        let damage_grew = || io::Error::other("the damage grew during the repair");
         for slab in 0..self.layout.slabs() {
             progress();
-            let content = self.rebuilt_slab(damaged, slab).map_err(|_| changed())?.bytes;
+            let content = self.rebuilt_slab(damaged, slab).map_err(|_| damage_grew())?.bytes;
             let start = to_u64(slab * SLAB_BYTES);
             let end = self.header.segment_bytes.min(start + to_u64(content.len()));
             file.write_at(&content[..to_usize(end - start)], start)?;
         }
         file.sync()?;
-        if self.matches(file, progress) { Ok(()) } else { Err(changed()) }
+        if self.matches(file, progress) { Ok(()) } else { Err(damage_grew()) }
     }
 
     /// Whether each part of the segment is undamaged or can be rebuilt.

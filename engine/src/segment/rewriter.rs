@@ -1,14 +1,22 @@
 //! Writes a segment to a new file, plain or packed, batch by batch.
 //!
-//! The caller passes the batches: from the old file, from its parity, from another replica, or as
-//! lost ranges. After the [`Rewriter`] has finished, the caller gives the file the name of the
-//! segment.
+//! Repair, compression and recovery all replace a segment this way. The caller supplies the
+//! batches, which come from the old file, from its parity (redundant data for repairs) or from
+//! another replica. After the [`Rewriter`] has finished, the caller renames the new file over the
+//! old one.
+//!
+//! A *packed* segment is stored compressed, and a *plain* one uncompressed. A segment is *sealed*
+//! once it is complete and has a footer: an index of its batches, and a summary block called the
+//! *trailer*. A *lost range* is a marker batch that a repair writes in place of records that it
+//! cannot recover. An *extent* summarizes a segment's batches: where they end, their count and
+//! their times.
 //!
 //! Invariants
 //!  REWRITER-1. A finished file was synced and read back.
 //!      Test: `d11_a_lost_write_while_a_segment_is_repaired`.
 //!
-//! Bounds: one piece of [`GATHER_BYTES`], and one batch; for a packed file also those of `packer`.
+//! Bounds: memory for one buffer of [`WRITE_BUFFER_BYTES`] and one batch, plus the buffers of
+//! `packer` for a packed file.
 
 mod packer;
 
@@ -28,7 +36,7 @@ use crate::sync::Arc;
 use crate::wal::scan::Chain;
 
 /// Size of each write.
-const GATHER_BYTES: usize = 1 << 20;
+const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
 /// A segment that is written to a new file.
 #[derive(Debug)]
@@ -38,9 +46,9 @@ pub(crate) struct Rewriter {
     pub(crate) chain: Chain,
     pub(crate) extent: Extent,
     pub(crate) index: Index,
-    /// Bytes to write at `gathered_at`.
-    gathered: Vec<u8>,
-    gathered_at: u64,
+    /// Batches that are not yet written. They belong at `buffer_offset`.
+    buffer: Vec<u8>,
+    buffer_offset: u64,
     /// Compresses what is written; `None` for a plain file.
     packer: Option<Packer>,
 }
@@ -86,7 +94,7 @@ pub(crate) fn rewrite<'a>(
     if rewriter.extent != extent {
         return Err(io::Error::other("the batches differ from those that were sealed"));
     }
-    // An error of `progress` interrupts only the copy.
+    // `progress` may interrupt the copy above, but not this last step, so its errors are ignored.
     rewriter.finish(header, Sealing::Sealed, &|bytes| drop(progress(bytes)))?;
     Ok(file)
 }
@@ -98,8 +106,8 @@ impl Rewriter {
             chain: Chain::at_segment(header, cut),
             extent: Extent::empty(header),
             index: Index::default(),
-            gathered: Vec::new(),
-            gathered_at: 0,
+            buffer: Vec::new(),
+            buffer_offset: 0,
             packer: None,
         }
     }
@@ -128,31 +136,32 @@ impl Rewriter {
         self.extent.extend(header);
         self.chain.advance(header);
 
-        let mut piece_bytes = GATHER_BYTES;
+        let mut piece_bytes = WRITE_BUFFER_BYTES;
         if let Some(packer) = &mut self.packer {
             packer.add_to_digest(header, bytes)?;
-            // With pieces of this length, a reader finds each short batch in a single frame.
+            // Flush at most one compression frame at a time, so that a short batch never spans two
+            // frames and a reader has to decompress only one.
             piece_bytes = FRAME_BYTES;
         }
-        if self.gathered.len() + bytes.len() > piece_bytes {
+        if self.buffer.len() + bytes.len() > piece_bytes {
             self.flush()?;
         }
-        if self.gathered.is_empty() {
-            self.gathered_at = header.offset;
+        if self.buffer.is_empty() {
+            self.buffer_offset = header.offset;
         }
-        self.gathered.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
 
-        // A lost range covers more of the file than its batch.
+        // A lost range is followed by a gap, so the next batch is not contiguous with the buffer.
         if header.end_offset() > header.bytes_end() { self.flush() } else { Ok(()) }
     }
 
-    /// Writes the gathered batches.
+    /// Writes the buffered batches to the file.
     fn flush(&mut self) -> io::Result<()> {
-        if !self.gathered.is_empty() {
-            let mut bytes = Aligned::zeroed(self.gathered.len());
-            bytes.copy_from_slice(&self.gathered);
-            self.gathered.clear();
-            self.write(&bytes, self.gathered_at)?;
+        if !self.buffer.is_empty() {
+            let mut bytes = Aligned::zeroed(self.buffer.len());
+            bytes.copy_from_slice(&self.buffer);
+            self.buffer.clear();
+            self.write(&bytes, self.buffer_offset)?;
         }
         Ok(())
     }
@@ -180,8 +189,8 @@ impl Rewriter {
 
         let is_sealed = sealing == Sealing::Sealed;
         let zeros_end = if is_sealed { header.data_end() } else { header.segment_bytes };
-        let zeros = Aligned::zeroed(GATHER_BYTES);
-        for (offset, length) in pieces(self.extent.end_offset..zeros_end, GATHER_BYTES) {
+        let zeros = Aligned::zeroed(WRITE_BUFFER_BYTES);
+        for (offset, length) in pieces(self.extent.end_offset..zeros_end, WRITE_BUFFER_BYTES) {
             self.write(&zeros[..length], offset)?;
             progress(to_u64(length));
         }
@@ -196,14 +205,15 @@ impl Rewriter {
         };
         file.sync()?;
 
-        let mut read = Extent::empty(header);
+        let mut read_extent = Extent::empty(header);
         let mut chain = Chain::at_segment(header, self.chain.cut);
         Window::direct(Arc::clone(&file)).scan(&mut chain, |batch, _| {
-            read.extend(batch);
+            read_extent.extend(batch);
             progress(batch.length.into());
         })?;
         let index = is_sealed.then_some(&self.index);
-        if read == self.extent && check_ends(&*file, header, &read, index)?.is_none() {
+        if read_extent == self.extent && check_ends(&*file, header, &read_extent, index)?.is_none()
+        {
             return Ok(());
         }
         Err(io::Error::other("the new file differs from what was written"))

@@ -1,6 +1,12 @@
 //! Derives a superblock from the other files, for a directory that has lost both copies.
 //!
-//! Only reads. `repair::rebuild` writes the result.
+//! This module only reads. `repair::rebuild` writes the result.
+//!
+//! The *superblock* holds the log's identity and durable metadata, in two copies. A log cannot be
+//! opened without it. A *trailer* is the summary block at the end of a complete segment. The
+//! *watermark* is a small file that records up to which LSN the log was durable (it is not Kafka's
+//! high watermark). A *lineage* identifies an unbroken succession of leaders; a forced promotion
+//! starts a new one.
 
 use std::io;
 use std::sync::Arc;
@@ -49,19 +55,23 @@ pub(super) fn derive(disk: &dyn Disk) -> Result<Superblock, RepairError> {
         let name = file_name(header.segment);
         epoch = epoch.max(newest.map_err(|error| IoFailure::new("read", &name, error))?);
     }
-    epoch = epoch.max(epoch_beside_segments(disk, first.log_id)?);
+    epoch = epoch.max(newest_epoch_outside_segments(disk, first.log_id)?);
 
     let config =
         Config { log_id: Some(first.log_id), block_bytes: first.block_bytes, ..Config::default() };
     // The earlier leaders are unknown. The superblock gets a new lineage, so that other replicas do
     // not assume that this log has the same history as theirs.
     let fresh = first_superblock(disk, &config)?;
+    // The old promise is lost, so promise an epoch above every epoch that was found.
     let promised_epoch = epoch.next();
     Ok(Superblock { start_counter: 1, promised_epoch, first_lsn, first_segment, ..fresh })
 }
 
 /// The newest epoch in the checkpoints and the watermark.
-pub(super) fn epoch_beside_segments(disk: &dyn Disk, log_id: u128) -> Result<Epoch, RepairError> {
+pub(super) fn newest_epoch_outside_segments(
+    disk: &dyn Disk,
+    log_id: u128,
+) -> Result<Epoch, RepairError> {
     let failed = |error| IoFailure::new("read", &disk.describe(), error);
     let watermark = WatermarkStore::read(disk).map_err(failed)?;
     let watermark = watermark.filter(|watermark| watermark.log_id == log_id);
@@ -76,8 +86,8 @@ pub(super) fn epoch_beside_segments(disk: &dyn Disk, log_id: u128) -> Result<Epo
     Ok(epoch)
 }
 
-/// The first segment of the log, and its first LSN. `first` is the first readable header. The
-/// segments before it are known by their trailers.
+/// The first segment of the log, and its first LSN. `first` is the first readable header. Older
+/// segments, whose headers are damaged, are identified by their trailers.
 fn log_start(
     disk: &dyn Disk,
     entries: &[Entry],
@@ -119,6 +129,7 @@ fn newest_epoch(disk: &dyn Disk, header: &SegmentHeader) -> io::Result<Epoch> {
 
     let file: Arc<dyn DiskFile> = Arc::new(LenientFile::new(file, LENIENT_BLOCK_BYTES));
     let chain = Chain::at_segment(header, Cut::default());
+    // Without a trailer, search all batch headers, including those after damage.
     let mut window = Window::direct(file);
     let mut newest = header.epoch;
     let mut offset = u64::from(header.block_bytes);

@@ -1,6 +1,13 @@
 //! Plans a repair: what is damaged, what can be rebuilt, and which records are lost.
 //!
-//! Only reads. `repair::rebuild` carries out the plan.
+//! Planning only reads. `repair::rebuild` carries out the plan.
+//!
+//! The *survey* is the read-only pass that divides each segment into intact and lost *pieces*. The
+//! *verdict* is recovery's conclusion: the log is clean, has a torn tail, is damaged, or has lost
+//! durable records. *Evidence* is anything on disk that proves that records were once durable. The
+//! *superblock* is the file with the log's identity and durable metadata. A *copy* is a directory
+//! that was copied while its log was being written. Its log is ended early, at a truncation point
+//! (*cut*) before the first missing record.
 
 use super::survey::{Survey, Surveyed, Tail};
 use super::{RepairError, RepairReport, RepairStep, new_superblock};
@@ -123,7 +130,7 @@ impl Plan {
         }
 
         let mut reached_lsn = Lsn::NONE;
-        let mut epoch = new_superblock::epoch_beside_segments(disk, superblock.log_id)?;
+        let mut epoch = new_superblock::newest_epoch_outside_segments(disk, superblock.log_id)?;
         epoch = epoch.max(superblock.promised_epoch);
         for segment in &self.segments {
             reached_lsn = reached_lsn.max(segment.end.lsn);
@@ -131,7 +138,7 @@ impl Plan {
         }
 
         let header = &self.segments[index].header;
-        // Nothing is left of a segment that is lost from its first batch on.
+        // If even the first batch is lost, cut at offset 0, which removes the whole segment.
         let offset = if loss.offset > u64::from(header.block_bytes) { loss.offset } else { 0 };
         let cut = Cut {
             lsn: loss.base_lsn,
@@ -147,7 +154,7 @@ impl Plan {
         Ok(())
     }
 
-    /// The steps of the plan, as not yet carried out.
+    /// Lists the steps of the plan, in a report that says that they have not been carried out yet.
     pub(super) fn report(&self) -> RepairReport {
         let mut steps = Vec::new();
         if self.has_new_superblock() {

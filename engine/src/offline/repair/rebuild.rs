@@ -1,10 +1,17 @@
 //! Writes the new files of a repaired log and replaces the damaged ones.
 //!
-//! Owns the order of a repair. A new file is written, synced and read back. The old file is copied.
-//! Files that were derived from the old one are removed, and then the new one gets its name. A new
-//! superblock comes last, because the log can be opened from then on.
+//! The *superblock* is the file with the log's identity and durable metadata. *Parity* is
+//! Reed-Solomon data from which damaged parts of a segment can be rebuilt. The *table of segments*
+//! is the engine's own checkpoint, which lists the sealed segments. A *lost range* is a marker
+//! batch that a repair writes in place of records that it cannot recover. A *cut* is a truncation
+//! point that the next open carries out.
 //!
-//! Crash: the old or the new file under each name, with copies and temporary files beside them.
+//! The order of the steps makes a repair crash-safe. For each segment, the new file is written,
+//! synced and read back, and a copy of the old file is saved. Next, the files derived from the old
+//! one are removed, and the new file is renamed into place. A new superblock is written last,
+//! because the log can be opened from then on.
+//!
+//! Crash: each name refers to the old or the new file. Copies and temporary files may be left.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +34,8 @@ use crate::{IoFailure, checkpoint};
 /// Carries out a plan. Returns the names under which the replaced files are kept.
 pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, RepairError> {
     let mut kept = Vec::new();
-    // This comes first, because rewriting a segment removes the tables of segments.
+    // This comes first, because rewriting a segment deletes all tables of segments, including
+    // damaged ones that should be preserved.
     for name in &plan.damaged_files {
         let new_name =
             rename_aside(disk, name).map_err(|error| IoFailure::new("put aside", name, error))?;
@@ -50,15 +58,16 @@ pub(super) fn carry_out(disk: &dyn Disk, plan: &Plan) -> Result<Vec<String>, Rep
     } else if plan.early_end.is_some() || plan.clears_data_loss() {
         let mut superblock = SuperblockStore::open(disk)?;
         superblock.mend(disk)?;
-        superblock.change(|superblock| change_superblock(plan, superblock))?;
+        superblock.change(|superblock| apply_to_superblock(plan, superblock))?;
     }
     disk.sync_directory().map_err(|error| IoFailure::new("sync", &disk.describe(), error))?;
     Ok(kept)
 }
 
 /// Records the accepted loss, or the early end of a copied log.
-fn change_superblock(plan: &Plan, superblock: &mut Superblock) {
+fn apply_to_superblock(plan: &Plan, superblock: &mut Superblock) {
     if plan.accepts_loss {
+        // Forget that this replica has lost records, so that it counts towards quorums again.
         superblock.missing = Missing::default();
     }
     if let Some(EarlyEnd { cut, reached_lsn }) = plan.early_end {
@@ -104,6 +113,7 @@ fn rebuild(
     }
     let file = NewFile::create(disk, &name, segment_bytes)?;
     write_pieces(plan, segment, &file)?;
+    // Otherwise a copy of the old file was already saved above.
     if rebuilt_source.is_none() {
         keep(disk, &name, kept)?;
     }
@@ -142,7 +152,7 @@ fn publish(disk: &dyn Disk, file: NewFile<'_>) -> io::Result<()> {
     disk.sync_directory()
 }
 
-/// Writes what is left of a segment, with marks for what is lost.
+/// Writes what is left of a segment, with a lost range in place of each damaged part.
 fn write_pieces(plan: &Plan, segment: &Surveyed, file: &Arc<dyn DiskFile>) -> io::Result<()> {
     let header = &segment.header;
     let mut rewriter = Rewriter::new(Arc::clone(file), header, plan.superblock.cut);

@@ -3,7 +3,10 @@
 //! `repair::survey` decides what is damaged, so a repair marks as lost exactly the records that are
 //! reported as lost here.
 //!
-//! Bounds: one window, one batch, and the survey.
+//! The *survey* is the read-only pass that divides each segment into intact and lost *pieces*. A
+//! *lost range* is a marker batch that a repair writes in place of records that it cannot recover.
+//!
+//! Bounds: one read buffer, one batch, and the result of the survey.
 
 use std::ops::Range;
 use std::path::Path;
@@ -32,12 +35,12 @@ pub enum Salvaged {
 /// other readers.
 #[derive(Debug)]
 pub struct Salvage {
-    /// The parts that were not started yet.
+    /// The parts that remain to be read.
     parts: std::vec::IntoIter<Part>,
     /// Records below this LSN are skipped.
     from: Lsn,
     /// The remaining batches of the current part.
-    reading: Option<Reading>,
+    reading: Option<IntactRange>,
     /// The remaining records of the current batch.
     batch: Option<BatchRecords>,
 }
@@ -52,7 +55,7 @@ struct Part {
 
 /// A range of intact batches that is being read.
 #[derive(Debug)]
-struct Reading {
+struct IntactRange {
     segment: u64,
     window: Window,
     /// The offsets of the batches that were not read yet.
@@ -142,8 +145,11 @@ impl Salvage {
         match piece {
             Piece::Lost(loss) => Some(loss.lsns()),
             Piece::Intact(offsets) => {
-                self.reading =
-                    source.map(|file| Reading { segment, window: Window::direct(file), offsets });
+                self.reading = source.map(|file| IntactRange {
+                    segment,
+                    window: Window::direct(file),
+                    offsets,
+                });
                 None
             }
         }
@@ -159,7 +165,7 @@ impl Salvage {
     }
 }
 
-impl Reading {
+impl IntactRange {
     fn next(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
         let segment = self.segment;
         let offset = self.offsets.start;

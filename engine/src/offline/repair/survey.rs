@@ -1,10 +1,20 @@
 //! Finds everything valid in a damaged log.
 //!
-//! Owns the pass over all segments, which continues after damage. Valid batches keep their
-//! positions, and each damaged part becomes a lost range (`walk`). Only reads, bypassing the page
-//! cache, with the help of parity. `repair::rebuild` writes the result.
+//! A *lost range* is a marker batch that a repair writes in place of records that it cannot
+//! recover. *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A
+//! segment is *sealed* once it is complete and has a footer: an index of its batches, and a summary
+//! block called the *trailer*. The *ends* of a segment are its header and its footer. Each batch
+//! contains the checksum of its predecessor, so the batches form a *chain*. A `Chain` value is a
+//! position in that chain: what the next batch must match. A *cut* is a truncation point, which the
+//! superblock records until the truncation is finished. Old data after the cut is *void*: it is
+//! ignored even if its checksums are valid.
 //!
-//! Bounds: one window, and one entry for each damaged range.
+//! The *survey* is one pass over all segments that continues after damage. Valid batches keep their
+//! positions, and each damaged part becomes a lost range (`walk`). The survey only reads. It
+//! bypasses the page cache, and rebuilds what it can from parity. `repair::rebuild` writes the
+//! result.
+//!
+//! Bounds: one read buffer, and one entry for each damaged range.
 
 mod walk;
 
@@ -16,7 +26,7 @@ use std::sync::Arc;
 use self::walk::{End, Walk};
 use super::RepairError;
 use crate::LsnRange;
-use crate::directory::files::{LenientFile, are_blank, read_blocks};
+use crate::directory::files::{LenientFile, is_all_zeros, read_blocks};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::format::batch::{HEADER_BYTES, Lost};
 use crate::format::{
@@ -42,7 +52,7 @@ pub(crate) enum Piece {
 /// A damaged part of a segment, which a lost range will replace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Loss {
-    /// Where the damage starts, and the batch that marks it.
+    /// The offset at which the damage starts. The marker batch will be written there.
     pub(crate) offset: u64,
     /// The first lost record.
     pub(crate) base_lsn: Lsn,
@@ -148,6 +158,7 @@ impl Survey<'_> {
             }
         }
 
+        // If no file has data, `first - 1` makes the range below empty.
         let last = opened.keys().next_back().copied().unwrap_or(first - 1);
         let mut surveyed: Vec<Surveyed> = Vec::new();
         for number in first..=last {
@@ -166,9 +177,9 @@ impl Survey<'_> {
         let end_lsn = surveyed.last().map_or(self.superblock.first_lsn, |last| last.end.lsn);
         if self.evidence_lsn > end_lsn {
             for (number, _) in self.files.range(last + 1..) {
-                self.check_name(*number)?;
+                self.check_not_renamed(*number)?;
             }
-            surveyed.push(self.lost_at_the_end(last + 1, surveyed.last())?);
+            surveyed.push(self.segment_for_lost_tail(last + 1, surveyed.last())?);
         }
         Ok(surveyed)
     }
@@ -178,8 +189,8 @@ impl Survey<'_> {
         self.tail != Tail::TornAtWorst
     }
 
-    /// Where the segment `number` ends according to the next one. The header of the next segment
-    /// also has the offset. Its first batch does not.
+    /// Where the segment `number` ends according to the next one. The next segment's header gives
+    /// both the LSN and the offset. If that header is damaged, the first batch gives only the LSN.
     fn start_of_next(
         &self,
         number: u64,
@@ -194,8 +205,8 @@ impl Survey<'_> {
         Ok(Some(End { lsn: batch.base_lsn, offset: None, link: batch.prev_checksum }))
     }
 
-    /// A missing segment: all records up to the start of the next one are lost. If the next one is
-    /// missing too, that one accounts for them.
+    /// Surveys a segment whose file is missing: all records up to the start of the next segment are
+    /// lost. If the next segment is missing too, the loss is attributed to that segment instead.
     fn missing_segment(
         &self,
         number: u64,
@@ -204,10 +215,11 @@ impl Survey<'_> {
     ) -> io::Result<Surveyed> {
         let Neighbours { previous, next_start, .. } = neighbours;
         if next_start.is_none() {
-            self.check_name(number)?;
+            self.check_not_renamed(number)?;
         }
 
-        // The segment gets the length of a neighbour. Without one, `derived_header` refuses the 0.
+        // Use the length of a neighbouring segment. If there is none, the length is 0, and
+        // `derived_header` returns an error.
         let later_header = opened.range(number..).next().and_then(|(_, file)| file.header.as_ref());
         let neighbour = later_header.or(previous.map(|previous| &previous.header));
         let segment_bytes = neighbour.map_or(0, |header| header.segment_bytes);
@@ -215,10 +227,10 @@ impl Survey<'_> {
 
         let mut walk = Walk::at(&header, self.superblock.cut);
         match next_start {
-            Some(end) => walk.reach(end).map_err(impossible)?,
-            None => walk.push_empty(),
+            Some(end) => walk.mark_lost_until(end).map_err(impossible)?,
+            None => walk.push_empty_lost_range(),
         }
-        Ok(walk.without_file(header, Sealing::Sealed))
+        Ok(walk.into_segment_without_file(header, Sealing::Sealed))
     }
 
     /// Files after segment `last` in which the log cannot continue: the damaged one, and those of
@@ -238,7 +250,7 @@ impl Survey<'_> {
         Ok(unusable)
     }
 
-    /// The header in a file, whichever segment it names.
+    /// The header in a file, even if it belongs to another segment or log.
     fn header_in(&self, number: u64, block_bytes: u32) -> io::Result<Option<SegmentHeader>> {
         let file = open_segment(self.disk, number, Access::Read)?;
         let source = LenientFile::new(file, to_usize(u64::from(block_bytes)));
@@ -246,16 +258,20 @@ impl Survey<'_> {
     }
 
     /// A new segment that marks the durable records after the last surviving one as lost.
-    fn lost_at_the_end(&self, number: u64, previous: Option<&Surveyed>) -> io::Result<Surveyed> {
+    fn segment_for_lost_tail(
+        &self,
+        number: u64,
+        previous: Option<&Surveyed>,
+    ) -> io::Result<Surveyed> {
         let block_bytes = self.superblock.block_bytes;
-        let possible = |bytes: &u64| segment_bytes_are_possible(*bytes, block_bytes);
-        let longest_file = self.files.values().copied().filter(possible).max();
+        let is_valid_length = |bytes: &u64| segment_bytes_are_possible(*bytes, block_bytes);
+        let longest_file = self.files.values().copied().filter(is_valid_length).max();
         let bytes = previous.map(|previous| previous.header.segment_bytes).or(longest_file);
         let bytes = bytes.unwrap_or(Config::default().segment_bytes);
         let header = self.derived_header(number, previous, bytes)?;
         let mut walk = Walk::at(&header, self.superblock.cut);
-        walk.reach_lsn(self.evidence_lsn).map_err(impossible)?;
-        Ok(walk.without_file(header, Sealing::Unsealed))
+        walk.mark_lost_until_lsn(self.evidence_lsn).map_err(impossible)?;
+        Ok(walk.into_segment_without_file(header, Sealing::Unsealed))
     }
 
     /// Opens a segment file; `None` if it holds no data of this segment.
@@ -282,7 +298,8 @@ impl Survey<'_> {
         if let Ok(parity) = Parity::open(self.disk, log_id, number, segment_bytes) {
             uses_parity = !parity.matches(&*source, &|| ());
             if uses_parity {
-                // Only if needed: this view keeps the parity file open, and 4 MiB in memory.
+                // Use this view only if needed, because it keeps the parity file open, and 4 MiB in
+                // memory.
                 source = rebuilt(source, parity);
             }
         }
@@ -292,7 +309,7 @@ impl Survey<'_> {
         let trailer =
             trailer.filter(|t| t.log_id == log_id && t.segment == number && !cut.voids_trailer(t));
         let is_started = header.is_some() || trailer.is_some();
-        if !is_started && !self.holds_batches(number, &source)? {
+        if !is_started && !self.contains_batches(number, &source)? {
             return Ok(None);
         }
 
@@ -314,11 +331,11 @@ impl Survey<'_> {
         let block_length = u64::from(block_bytes);
         let last = read_blocks(&*file, bytes.saturating_sub(block_length), to_usize(block_length));
         let Ok(last) = last else { return Ok(false) };
-        Ok(are_blank(&last) || read_trailer(&*file, bytes, block_bytes)?.is_some())
+        Ok(is_all_zeros(&last) || read_trailer(&*file, bytes, block_bytes)?.is_some())
     }
 
     /// Whether a file without header and trailer holds a batch of this segment.
-    fn holds_batches(&self, number: u64, source: &Arc<dyn DiskFile>) -> io::Result<bool> {
+    fn contains_batches(&self, number: u64, source: &Arc<dyn DiskFile>) -> io::Result<bool> {
         let chain = self.chain_without_header(number, source.len()?);
         Ok(Window::direct(Arc::clone(source)).next_intact(&chain)?.is_some())
     }
@@ -348,16 +365,18 @@ impl Survey<'_> {
 
         let end = known_end(opened, neighbours.next_start);
         if let Some(end) = end {
-            walk.reach(end).map_err(|reason| impossible(format!("segment {number}: {reason}")))?;
+            walk.mark_lost_until(end)
+                .map_err(|reason| impossible(format!("segment {number}: {reason}")))?;
         } else if is_last {
             let lost_lsn = self.evidence_lsn.max(self.evidence_after(walk.chain(), &mut window)?);
             if lost_lsn > walk.chain().lsn {
                 // If this segment has no space for the lost range, `run` adds another segment.
-                let _ = walk.reach_lsn(lost_lsn);
+                let _ = walk.mark_lost_until_lsn(lost_lsn);
             }
         }
+        // Readers expect at least one batch in each sealed segment.
         if !is_last && walk.is_empty() && end.is_none_or(|end| end.offset.is_none()) {
-            walk.push_empty();
+            walk.push_empty_lost_range();
         }
 
         // The next open handles a footer that is missing after a crash, and a missing header at the
@@ -428,9 +447,9 @@ impl Survey<'_> {
         Ok(chain.recognize(window.get(block_bytes, HEADER_BYTES)?, block_bytes))
     }
 
-    /// Fails if the file of the segment `number` holds another segment of this log. The file was
-    /// probably renamed then, and perhaps nothing is lost.
-    fn check_name(&self, number: u64) -> io::Result<()> {
+    /// Fails if the file of the segment `number` holds another segment of this log. Someone has
+    /// probably renamed the file, so its records should not be declared lost.
+    fn check_not_renamed(&self, number: u64) -> io::Result<()> {
         if self.files.contains_key(&number)
             && let Some(header) = self.header_in(number, self.superblock.block_bytes)?
             && header.log_id == self.superblock.log_id
@@ -450,6 +469,8 @@ impl Survey<'_> {
         previous: Option<&Surveyed>,
         segment_bytes: u64,
     ) -> io::Result<SegmentHeader> {
+        // The oldest segment has no predecessor, so it continues the position before the log's
+        // start.
         let Superblock { log_id, block_bytes, first_lsn: lsn, .. } = *self.superblock;
         let front =
             LogPosition { segment: number - 1, lsn, epoch: Epoch::new(1), ..LogPosition::START };

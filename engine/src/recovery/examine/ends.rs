@@ -1,7 +1,13 @@
 //! Reads the two ends of a segment file: its header and its trailer.
 //!
-//! Parity replaces both if they are damaged. Without parity, a damaged header is derived from the
-//! trailer. Only reads.
+//! If either is damaged, both are rebuilt from parity. Without parity, a damaged header is derived
+//! from the trailer. This module changes nothing on disk.
+//!
+//! The *trailer* is the last block of a complete (*sealed*) segment, and summarizes it. *Parity* is
+//! Reed-Solomon data from which damaged parts of a segment can be rebuilt. A *cut* is a truncation
+//! point, which the superblock records until the truncation is finished. Old data after the cut is
+//! *void*: it is ignored even if its checksums are valid. A segment is *started* once it has a
+//! header or a batch.
 
 use std::io;
 use std::sync::Arc;
@@ -35,8 +41,8 @@ pub(super) enum HeaderSource {
 }
 
 impl Examiner<'_> {
-    /// Reads the ends of the segment `number`, whose plain file has `plain_bytes` bytes. The fault
-    /// says why the file is not a started segment of this log.
+    /// Reads the ends of the segment `number`, which is `plain_bytes` long when uncompressed. The
+    /// inner error says why the file is not a started segment of this log.
     pub(super) fn read_ends(
         &mut self,
         number: u64,
@@ -120,11 +126,12 @@ impl Examiner<'_> {
         if let Some(first) = self.first_batch(&trailer, file) {
             let is_oldest_segment = self.found.segments.is_empty();
             if is_oldest_segment {
-                // There is no previous segment that has this checksum.
+                // There is no previous segment to take this checksum from.
                 header.prev_checksum = first.prev_checksum;
             }
-            // A header is written together with a first batch of records. If the segment begins
-            // with an epoch start, another leader may have created the segment.
+            // If the first batch holds records, the header was written together with it, and has
+            // the same epoch and time. If the first batch opens a new epoch instead, another leader
+            // may have written the header.
             if first.kind == Kind::Records {
                 header.epoch = first.epoch;
                 header.time_ms = first.time_ms;

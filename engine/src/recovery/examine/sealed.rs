@@ -1,7 +1,14 @@
 //! Accepts the sealed segments that the engine's checkpoint lists.
 //!
-//! Opens the file of a listed segment only to find epochs that the checkpoint lacks, or if the
+//! The file of a listed segment is opened only to find epochs that the checkpoint lacks, or if the
 //! length of the file leaves in doubt whether it is packed.
+//!
+//! A *sealed* segment is complete, and no longer written to. The checkpoint, called the *table*,
+//! lists these segments, so that opening a long log does not have to read each of them. A *packed*
+//! segment is stored compressed, and a *plain* one uncompressed. A *cut* is a truncation point,
+//! which the superblock records until the truncation is finished. Old data after the cut is *void*:
+//! it is ignored even if its checksums are valid. An epoch is the term of one leader, and an *epoch
+//! start* is the batch without records that opens it.
 
 use std::io;
 
@@ -17,9 +24,9 @@ use crate::segment::packed::PackedFile;
 use crate::segment::{Extent, Segment};
 
 impl Examiner<'_> {
-    /// Adds the listed segments, up to the first one whose file is missing or has another length.
-    /// The remaining ones are examined one by one. A replica also accepts a missing segment, if it
-    /// can fetch it from other replicas.
+    /// Adds the listed segments, up to the first one whose file is missing or has an unexpected
+    /// length. The remaining ones are examined one by one. A replica also accepts a missing
+    /// segment, if it can fetch it from other replicas.
     pub(super) fn accept_table(&mut self, table: Table) {
         let first = self.superblock.first_segment;
         let has_packed = SuperblockStore::read_requirements(self.disk).packing;
@@ -54,13 +61,14 @@ impl Examiner<'_> {
         let Superblock { cut, first_epoch, .. } = *self.superblock;
         self.found.epochs =
             EpochHistory::of_table(first_epoch, table.epochs, first..end_segment, cut);
-        self.find_older_epochs();
+        self.load_older_epochs();
         self.found.epochs.trim(self.superblock.first_lsn, first);
     }
 
     /// Whether a file with the length of a packed segment is one, and not a plain segment that was
-    /// cut short. Opening each of many packed files would take long, so only a file that has a
-    /// parity file is opened: packed segments contain their parity.
+    /// truncated. Opening every packed file would be slow. A packed segment contains its own parity
+    /// (repair data), so a segment without a separate parity file is assumed to be packed, and only
+    /// the others are opened.
     fn is_packed(&self, number: u64) -> bool {
         let parity_file = self.disk.open(&parity::file_name(number), Access::Read);
         if parity_file.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
@@ -75,15 +83,16 @@ impl Examiner<'_> {
     /// A table omits the epochs before an epoch start that was unreadable when the table was
     /// written. That epoch start may be readable again, and replicas need a common epoch to compare
     /// their logs.
-    fn find_older_epochs(&mut self) {
+    fn load_older_epochs(&mut self) {
         let Superblock { cut, first_epoch, first_lsn, .. } = *self.superblock;
         if !self.found.epochs.may_have_older(first_lsn) {
             return;
         }
+        // Start again from an empty table, and read the epochs from the segments themselves.
         self.found.epochs = EpochHistory::of_table(first_epoch, Vec::new(), 0..0, cut);
         let listed: Vec<_> = self.found.segments.iter().filter_map(Segment::table_entry).collect();
         for TableEntry { header, trailer, .. } in listed {
-            self.find_epochs(&header, &Extent::sealed(&trailer));
+            self.load_epochs(&header, &Extent::sealed(&trailer));
         }
     }
 

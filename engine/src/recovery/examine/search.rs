@@ -2,6 +2,13 @@
 //!
 //! The headers that it recognizes are the input of the decision table: they show that a write was
 //! torn, or that records before them were durable and are now damaged. Only reads.
+//!
+//! A header is *recognized* if it is valid and belongs to this log at the address where it was
+//! found. The decision table in `recovery` turns the collected facts into a verdict. A *cut* is a
+//! truncation point, which the superblock records until the truncation is finished. Old data after
+//! the cut is *void*: it is ignored even if its checksums are valid. Files after the last segment
+//! of the log are called *unused*. Headers after the end are recorded as *leftovers*, to be zeroed
+//! later.
 
 use std::io;
 use std::ops::Range;
@@ -54,8 +61,8 @@ impl Examiner<'_> {
             self.found.unused.push(number);
         }
 
-        // A prepared segment starts with a block of zeros, so a header without its magic number is
-        // not damage by itself.
+        // A preallocated segment starts with a block of zeros, so a header without its magic number
+        // is not damage by itself.
         let facts = &mut self.found.facts;
         if let Some(rejected) = chain_end.rejected
             && recognized_in_last == 0
@@ -66,8 +73,9 @@ impl Examiner<'_> {
         Ok(())
     }
 
-    /// How far the search reaches after the end of the log: twice the window of writes in flight.
-    /// These writes span one window, and a batch that proves the end durable starts in the second.
+    /// How far the search reaches after the end of the log: twice the limit on bytes in flight. A
+    /// crash can tear writes only within that limit. If the end was durable, a batch that proves it
+    /// starts within the same distance again.
     fn search_bytes(&self) -> u64 {
         self.found.facts.inflight_bytes_max.saturating_mul(2)
     }
@@ -75,8 +83,9 @@ impl Examiner<'_> {
     /// Searches a segment file after the end of the log.
     ///
     /// `previous` is where the search of the preceding file started, at least `distance` bytes
-    /// after the end of the log. Returns this lower bound for the first batch of this file. It is
-    /// only a bound, because only the header of a segment says how far its predecessor was used.
+    /// after the end of the log. Returns the corresponding distance for the first batch of this
+    /// file. The distance is a lower bound, because the used length of a segment is known only from
+    /// the header of its successor, which may be missing.
     fn search_unused(
         &mut self,
         end: &Chain,
@@ -105,9 +114,9 @@ impl Examiner<'_> {
         }
 
         self.last_started = self.last_started.max(Some(number));
-        self.recognize(end.lsn, distance);
-        if let Some(durable_lsn) = self.sealed_after_damage(&*file, &header)? {
-            self.recognize(durable_lsn, distance);
+        self.record_header(end.lsn, distance);
+        if let Some(durable_lsn) = self.sealed_end_lsn_after_damage(&*file, &header)? {
+            self.record_header(durable_lsn, distance);
             return Ok(distance);
         }
         let search_end = self.search_bytes().min(chain.data_end);
@@ -144,8 +153,8 @@ impl Examiner<'_> {
     /// How far a file without a valid header is searched.
     ///
     /// If the last segment was nearly full, the writes in flight reach into the next file. Its
-    /// header may be lost while its batches are not. They must be found now, or they look valid
-    /// once the segment is started.
+    /// header may be lost while its batches are not. They must be found now, or they would be
+    /// mistaken for valid batches once the segment is put to use.
     fn search_bytes_without_header(&self, end: &Chain, number: u64) -> u64 {
         if number != end.segment + 1 {
             return SEARCH_BYTES;
@@ -156,12 +165,14 @@ impl Examiner<'_> {
 
     /// The end LSN of a sealed segment, if there is certainly damage before the segment. Nothing
     /// else in the segment matters then, so the rest of a long log is not searched.
-    fn sealed_after_damage(
+    fn sealed_end_lsn_after_damage(
         &self,
         file: &dyn DiskFile,
         header: &SegmentHeader,
     ) -> io::Result<Option<Lsn>> {
         let facts = &self.found.facts;
+        // A header beyond the reach of writes in flight rules out a torn tail. Without such a
+        // header, damage is not certain.
         if facts.farthest_bytes <= facts.inflight_bytes_max {
             return Ok(None);
         }
@@ -177,8 +188,10 @@ impl Examiner<'_> {
     }
 
     /// The LSN below which all records were durable on this disk, according to a batch after the
-    /// end. On a replica, only batches that this directory wrote as leader prove that.
-    fn evidence_of(&self, batch: &BatchHeader) -> Lsn {
+    /// end. On a replica, only batches that this node wrote as leader prove that, because a batch
+    /// states what was durable on its leader's disk. The incarnation is the id of the leader's
+    /// directory.
+    fn durable_lsn_proven_by(&self, batch: &BatchHeader) -> Lsn {
         let superblock = self.superblock;
         if !superblock.is_replicated() {
             return batch.durable_lsn;
@@ -195,7 +208,7 @@ impl Examiner<'_> {
 
     /// Counts a header that starts `distance` bytes after the end of the log, and proves the
     /// records below `durable_lsn` durable.
-    fn recognize(&mut self, durable_lsn: Lsn, distance: u64) {
+    fn record_header(&mut self, durable_lsn: Lsn, distance: u64) {
         let facts = &mut self.found.facts;
         facts.recognized += 1;
         facts.evidence_lsn = facts.evidence_lsn.max(durable_lsn);
@@ -213,7 +226,7 @@ impl Examiner<'_> {
     ) -> io::Result<()> {
         let mut window = Window::direct(Arc::clone(file));
         // Void batches prove nothing, but they have to be zeroed too.
-        let uncut = Chain { cut: Cut::default(), ..chain.clone() };
+        let chain_without_cut = Chain { cut: Cut::default(), ..chain.clone() };
         let block_bytes = u64::from(chain.block_bytes);
 
         let mut offset = offsets.start;
@@ -222,12 +235,12 @@ impl Examiner<'_> {
             match window.get(offset, to_usize(block_bytes)) {
                 Ok(bytes) if bytes.len() < HEADER_BYTES => break,
                 Ok(bytes) => {
-                    if let Some(batch) = uncut.recognize(bytes, offset) {
+                    if let Some(batch) = chain_without_cut.recognize(bytes, offset) {
                         self.found.leftovers.push(block);
                         if !chain.cut.voids(batch.segment, batch.offset, batch.epoch) {
                             self.last_started = self.last_started.max(Some(chain.segment));
                             let distance = distance + (offset - offsets.start);
-                            self.recognize(self.evidence_of(&batch), distance);
+                            self.record_header(self.durable_lsn_proven_by(&batch), distance);
                         }
                     }
                 }

@@ -1,10 +1,19 @@
-//! Decides about unreadable blocks at and after the end of the log.
+//! Decides whether an unreadable block at or after the end of the log is harmless, is damage, or is
+//! an I/O error.
 //!
-//! Owns the rules of RECOVERY.md, "Unreadable blocks". A torn write leaves readable bytes, and an
-//! unreadable block may hide evidence. So a block is ignored only if readable blocks show that
-//! nothing was written there, or after an unfinished cut. Otherwise it is an error, or damage if a
-//! replica can fetch the records. Only reads: `recovery::cut` zeroes the blocks, or has the segment
-//! rewritten.
+//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
+//! Old data after the cut is *void*: it is ignored even if its checksums are valid. *Evidence* is
+//! anything on disk that proves that records were once durable. The *verdict* is recovery's
+//! conclusion: the log is clean, has a torn tail, is damaged, or has lost durable records. The
+//! *chain* is the sequence of valid batches. A segment is *started* once it has a header or a
+//! batch.
+//!
+//! The rules are in RECOVERY.md, "Unreadable blocks". An unreadable block cannot be dismissed as a
+//! torn write, because a torn write leaves readable bytes, and the block may hide evidence. It is
+//! ignored only if readable blocks show that nothing was written there, or if it lies after an
+//! unfinished cut. Otherwise recovery fails with the I/O error or, on a replica that can fetch the
+//! records again, reports damage. This module only reads; `recovery::cut` later zeroes the blocks
+//! or rewrites the segment.
 //!
 //! Invariants
 //!  UNREADABLE-1. If the chain ends at an unreadable block that is not void, the log is damaged,
@@ -16,24 +25,26 @@ use std::io;
 use rustix::io::Errno;
 
 use super::{Examination, Examiner};
-use crate::directory::files::{are_blank, read_blocks};
+use crate::directory::files::{is_all_zeros, read_blocks};
 use crate::disk::DiskFile;
 use crate::format::{file_name, to_usize};
 use crate::recovery::{BlockAddress, decide};
 use crate::segment::Segment;
 use crate::{Fault, IoFailure, Verdict, is_of_the_medium};
 
-/// An unsealed segment has at most two files after it: the one being written, and a prepared one.
+/// An unsealed segment has at most two files after it: the one being written, and a preallocated
+/// one.
 const FILES_AFTER_MAX: usize = 2;
 
 /// What is known about the unreadable blocks that are not void.
 #[derive(Debug)]
 pub(super) struct UnreadableBlocks {
-    /// Whether they count as damage instead of an error.
+    /// Whether these blocks count as damage instead of an error.
     count_as_damage: bool,
-    /// The segment in which the chain ends at an unreadable block, so that the log may continue.
+    /// The segment in which the chain ends at an unreadable block, so that the log may really be
+    /// longer than it appears.
     pub(super) segment_at_end: Option<u64>,
-    /// The error of a block after the end. An error that is not about the medium has precedence.
+    /// The error of a block after the end. An error that is not a media error takes precedence.
     error: Option<io::Error>,
 }
 
@@ -83,8 +94,8 @@ impl Examiner<'_> {
         }
     }
 
-    /// Whether the blocks after an unreadable one can still change the verdict. Otherwise they are
-    /// not read, because a disk may need seconds for each error.
+    /// Whether the blocks after an unreadable one can still change the verdict. If not, the search
+    /// skips them, because a disk may need seconds for each error.
     pub(super) fn needs_blocks_after(&self, unreadable: BlockAddress) -> bool {
         !self.is_discarded(unreadable) && self.unreadable.segment_at_end.is_none()
     }
@@ -93,7 +104,8 @@ impl Examiner<'_> {
         self.superblock.is_discarded(block.segment, block.offset)
     }
 
-    /// Decides about the unreadable blocks, once everything else was read.
+    /// Records damage or returns an error for the unreadable blocks that matter. Call this after
+    /// everything else has been read.
     pub(super) fn check_unreadable(&mut self) -> Result<(), IoFailure> {
         if let Some(segment) = self.unreadable.segment_at_end
             && self.found.corruption.is_none()
@@ -109,7 +121,7 @@ impl Examiner<'_> {
         Ok(())
     }
 
-    /// Decides about the unreadable blocks that the search after the end has found.
+    /// Handles the unreadable blocks that the search after the end has found.
     fn check_unreadable_after_end(&mut self) -> Result<(), IoFailure> {
         let first = self.found.unreadable.iter().copied().find(|block| !self.is_discarded(*block));
         let Some(BlockAddress { segment, offset }) = first else { return Ok(()) };
@@ -125,14 +137,17 @@ impl Examiner<'_> {
         }
 
         let error = self.unreadable.error.take().unwrap_or_else(|| Errno::IO.into());
+        // The block may hide records. That is damage if a replica can fetch them, and otherwise an
+        // I/O error.
         if let Err(error) = self.end_before_unreadable(segment, offset, error) {
-            return self.handle_read_error(segment, error);
+            return self.fail_or_record_damage(segment, error);
         }
         self.record_damage(segment, Fault::Unreadable);
         Ok(())
     }
 
-    /// Reports the unreadable blocks as unused. Those in the last segment have to be zeroed.
+    /// Reports the unreadable blocks as unused. Those in the last segment are added to `leftovers`,
+    /// so that they are zeroed.
     fn ignore_unreadable(&mut self) {
         for block in &self.found.unreadable {
             let BlockAddress { segment, offset } = block;
@@ -161,7 +176,7 @@ impl Examiner<'_> {
     pub(super) fn is_blank(&self, file: &dyn DiskFile, offset: u64) -> bool {
         let length = to_usize(u64::from(self.superblock.block_bytes));
         let block = read_blocks(file, offset, length).unwrap_or_default();
-        block.len() == length && are_blank(&block)
+        block.len() == length && is_all_zeros(&block)
     }
 
     /// Whether a segment has no header or, if that is unreadable, no first batch.

@@ -1,6 +1,12 @@
 //! Verifies a sealed segment that arrives in pieces of any length, and computes its digest.
 //!
-//! Does no I/O: the scrub reads the pieces, and computes the parity from the same bytes.
+//! This module does no I/O: the scrub (the background check of segments) reads the pieces, and
+//! computes the parity from the same bytes.
+//!
+//! A *sealed* segment is complete, and no longer written to. A segment's *digest* is a hash of its
+//! records. Each batch contains the checksum of its predecessor, so the batches form a *chain*. A
+//! `Chain` value is a position in that chain: what the next batch must match. A *lost range* is a
+//! marker batch that a repair writes in place of records that it cannot recover.
 //!
 //! Bounds: one batch, or one piece if that is longer.
 
@@ -14,7 +20,7 @@ use crate::{Corruption, Fault};
 pub(crate) struct Assembler {
     /// The position of the next batch.
     chain: Chain,
-    /// The extent that the footer states.
+    /// Where the batches must end, according to the segment's footer.
     expected: Extent,
     digest: DigestWriter,
     /// The index of the batches so far.
@@ -27,7 +33,7 @@ pub(crate) struct Assembler {
     fault: Option<Fault>,
 }
 
-/// What follows from the batches of an intact segment.
+/// The values computed from the batches of an intact segment.
 pub(crate) struct Assembled {
     pub(crate) digest: Digest,
     pub(crate) index: Index,
@@ -88,7 +94,8 @@ impl Assembler {
 
             self.index.add(&header);
             self.chain.advance(&header);
-            // A lost range is followed by a gap.
+            // A lost range is followed by a gap. Skip the part of the gap that is buffered now, and
+            // leave the remainder to the next call.
             let gap = to_usize(header.end_offset() - header.bytes_end());
             let gap_in_rest = gap.min(rest.len() - length);
             self.skip_bytes = gap - gap_in_rest;
@@ -97,7 +104,7 @@ impl Assembler {
         self.pending.drain(..consumed);
     }
 
-    /// Damage at the position of the next batch.
+    /// Describes a fault at the position of the next batch.
     pub(crate) fn damage(&self, fault: Fault) -> Corruption {
         self.chain.damage(fault)
     }
@@ -112,6 +119,8 @@ impl Assembler {
             && self.chain.lsn == expected.end_lsn
             && (expected.batch_count == 0 || self.chain.checksum == Some(expected.checksum));
         if !ends_as_expected {
+            // Without leftover bytes the file ended early. Otherwise its batches do not end where
+            // the footer says.
             let fault = if self.pending.is_empty() { Fault::Short } else { Fault::Chain };
             return Err(self.damage(fault));
         }

@@ -2,6 +2,11 @@
 //!
 //! A [`Cursor`] reads sealed segments through the page cache, and its records share the buffer that
 //! was read. If a batch is damaged, the cursor rebuilds it from parity in memory.
+//!
+//! A *sealed* segment is complete, and no longer written to. *Parity* is Reed-Solomon data from
+//! which damaged parts of a segment can be rebuilt. Each batch contains the checksum of its
+//! predecessor, so the batches form a *chain*. A `Chain` value is a position in that chain: what
+//! the next batch must match.
 
 use std::io;
 use std::sync::Arc;
@@ -46,7 +51,7 @@ impl Cursor {
         Cursor::at(disk, segment, mode, Chain::at_segment(&segment.header, Cut::default()))
     }
 
-    /// A cursor at a batch at or before `lsn`, as near as the index leads.
+    /// A cursor at a batch at or before `lsn`, as close to `lsn` as the sparse index allows.
     pub(crate) fn near(
         disk: &dyn Disk,
         segment: &Segment,
@@ -57,15 +62,16 @@ impl Cursor {
         let mut chain = Chain::at_segment(&segment.header, Cut::default());
         let extent = segment.extent();
 
-        let leads_to_a_batch = |entry: &IndexEntry| {
+        let is_plausible = |entry: &IndexEntry| {
             (chain.lsn..extent.end_lsn).contains(&entry.lsn)
                 && (chain.offset..extent.end_offset).contains(&entry.offset)
                 && entry.offset.is_multiple_of(u64::from(chain.block_bytes))
         };
-        let entry = index.and_then(|index| index.find(lsn)).filter(leads_to_a_batch);
+        let entry = index.and_then(|index| index.find(lsn)).filter(is_plausible);
         if let Some(entry) = entry {
             chain.lsn = entry.lsn;
             chain.offset = entry.offset;
+            // The previous batch is not read, so the link to it cannot be checked.
             chain.checksum = None;
         }
         Cursor::at(disk, segment, mode, chain)
@@ -86,7 +92,7 @@ impl Cursor {
         };
         let mut window = Window::with_path(file, path);
         if is_sealed {
-            window.prefetch_end = segment.extent().end_offset;
+            window.prefetch_limit = segment.extent().end_offset;
         }
         let segment_bytes = segment.header.segment_bytes;
         Ok(Cursor { chain, window, segment_bytes, is_mending: false })
@@ -116,7 +122,8 @@ impl Cursor {
         self.next_without_repair().map_err(|_| error)
     }
 
-    /// Continues with the help of parity. Returns false if there is none.
+    /// Switches to a view of the segment that rebuilds damage from parity. Returns false if the
+    /// parity or the segment cannot be opened.
     fn switch_to_parity(&mut self, disk: &dyn Disk) -> bool {
         let number = self.chain.segment;
         let parity = Parity::open(disk, self.chain.log_id, number, self.segment_bytes);
@@ -129,9 +136,11 @@ impl Cursor {
     }
 
     fn next_without_repair(&mut self) -> Result<(BatchHeader, BatchBytes), ReadError> {
-        let mut read = self.window.next_shared(&self.chain);
+        let mut read = self.window.next_shared_batch(&self.chain);
         if let Ok(Err(_)) = read {
-            read = self.window.next_on_disk(&self.chain);
+            // The buffer or the page cache may predate the batch, so ask the disk before reporting
+            // damage.
+            read = self.window.reread_from_disk(&self.chain);
         }
         match read {
             Ok(Ok((header, bytes))) => {
@@ -147,7 +156,8 @@ impl Cursor {
 }
 
 /// Reads the batch that starts with the record `lsn`, and is expected at `offset` of its segment.
-/// Reads nothing around it, unless it is not there.
+/// Reads only that batch. If it is not at `offset`, falls back to a search that starts from the
+/// index.
 pub(crate) fn read_batch(
     disk: &dyn Disk,
     segment: &Segment,
@@ -160,9 +170,11 @@ pub(crate) fn read_batch(
     chain.lsn = lsn;
     chain.offset = offset;
     chain.checksum = None;
+    // `OtherProcess` selects the page cache, whatever `mode` is. The next two lines turn off
+    // read-ahead and prefetching.
     let mut cursor = Cursor::at(disk, segment, ReadMode::OtherProcess, chain)?;
     cursor.window.piece_bytes = ALIGNMENT;
-    cursor.window.prefetch_end = 0;
+    cursor.window.prefetch_limit = 0;
     if let Ok(batch) = cursor.next_without_repair() {
         return Ok(batch);
     }

@@ -1,10 +1,11 @@
-//! Reads the records of a fork.
+//! Reads a *fork*: a file that preserves the records that a truncation removed from the log, so
+//! that an operator can still recover them.
 //!
 //! Invariants
 //!  FORKREADER-1. Records are read in order and from intact batches. Damage is an error, and is
 //!      never skipped. Test: `a_fork_contains_the_discarded_records`.
 //!
-//! Bounds: one window and one batch.
+//! Bounds: memory for one read buffer and one batch.
 
 use std::path::Path;
 
@@ -118,14 +119,15 @@ impl ForkReader {
     pub fn next_record(&mut self) -> Result<Option<Record>, ForkError> {
         loop {
             if let Some(batch) = &mut self.batch {
-                // The log has kept the first records of the first batch.
+                // If the truncation split the first batch, the records below `header.lsn` stayed in
+                // the log. Skip them.
                 match batch.next_from(self.header.lsn) {
                     Ok(None) => self.batch = None,
                     Err(corruption) => {
                         let length = batch.header.length;
                         let error = self.refuse(length, corruption.fault);
                         self.batch = None;
-                        self.offset = self.end();
+                        self.offset = self.end_offset();
                         return Err(error);
                     }
                     Ok(record) => return Ok(record),
@@ -136,28 +138,29 @@ impl ForkReader {
         }
     }
 
-    /// The error for a fault in the batch that was read last, which has `length` bytes.
+    /// Builds the error for a fault in the most recently read batch, which is `length` bytes long.
     pub(crate) fn refuse(&self, length: u32, fault: Fault) -> ForkError {
         damaged(&self.name, self.offset - u64::from(length), fault)
     }
 
-    /// Where the batches end.
-    fn end(&self) -> u64 {
+    /// The file offset after the last batch.
+    fn end_offset(&self) -> u64 {
         to_u64(HEADER_BYTES) + self.header.content_bytes
     }
 
     /// The next batch, verified; `None` at the end.
     pub(crate) fn next_batch(&mut self) -> Result<Option<(BatchHeader, BatchBytes)>, ForkError> {
         let offset = self.offset;
-        let end = self.end();
-        // If this call fails, the next one returns `None`.
+        let end = self.end_offset();
+        // Move to the end first, so that after an error the next call returns `None`. On success,
+        // the real offset is set below.
         self.offset = end;
         if offset >= end {
             return Ok(None);
         }
 
         let log_id = self.header.log_id;
-        let accept = |header: &BatchHeader| {
+        let check_header = |header: &BatchHeader| {
             if header.log_id != log_id {
                 return Err(Fault::ForeignLog);
             }
@@ -168,11 +171,12 @@ impl ForkReader {
         };
         let (header, bytes) = self
             .window
-            .intact_batch_at(offset, accept)
+            .intact_batch_at(offset, check_header)
             .map_err(|error| IoFailure::new("read", &self.name, error))?
             .map_err(|fault| damaged(&self.name, offset, fault))?;
 
-        // A fork also contains the gap that follows a lost range.
+        // A batch that marks lost records covers more bytes than its own length, and the fork
+        // contains those bytes too. `max(1)` guarantees that the reader advances.
         let covered_bytes = header.end_offset().saturating_sub(header.offset).max(1);
         self.offset = offset.saturating_add(covered_bytes);
         Ok(Some((header, bytes)))

@@ -1,8 +1,13 @@
 //! Computes the parity units of a slab while its data units arrive one after the other.
 //!
-//! Owns the order of the transforms. The encoder of `reed-solomon-simd` keeps all units of a slab,
-//! which is 4 MiB. Here, a chunk has as many units as there are parity units, and is added to a
-//! running sum.
+//! The encoder of `reed-solomon-simd` holds a whole slab (4 MiB) in memory. To need less, this
+//! encoder calls the crate's transforms directly. It collects a *chunk* of about as many data units
+//! as there are parity units, applies the inverse FFT to the chunk, and XORs the result into a
+//! running sum. One FFT of the final sum yields the parity.
+//!
+//! Parity is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
+//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
+//! units.
 //!
 //! Invariants
 //!  ENCODER-1. The parity equals that of the crate's own encoder.
@@ -15,7 +20,7 @@ use reed_solomon_simd::engine::{Engine as _, Naive, ShardsRefMut};
 
 use crate::format::parity::UNIT_BYTES;
 
-/// The unit of the transforms: 64 bytes.
+/// The element that the transforms operate on.
 type Cell = [u8; 64];
 const UNIT_CELLS: usize = UNIT_BYTES / size_of::<Cell>();
 
@@ -28,13 +33,14 @@ pub(super) struct SlabEncoder {
     parity_units: usize,
     chunk_units: usize,
     added_units: usize,
-    /// The sum of the chunks so far, and the current chunk.
+    /// The first half holds the running sum, and the second half the current chunk.
     cells: Vec<Cell>,
 }
 
 impl SlabEncoder {
     pub(super) fn new(data_units: usize, parity_units: usize) -> SlabEncoder {
-        // The parity of a single data unit is copies of it.
+        // If the slab has a single data unit, each parity unit is a copy of that unit. Otherwise
+        // the FFT needs a power of two.
         let is_single = data_units == 1;
         let chunk_units = if is_single { 1 } else { parity_units.next_power_of_two() };
         let cells = vec![[0; 64]; 2 * chunk_units * UNIT_CELLS];
@@ -63,11 +69,13 @@ impl SlabEncoder {
     /// Transforms the current chunk, and adds it to the sum.
     fn add_chunk(&mut self) {
         let chunk_units = self.chunk_units;
+        // The index of the chunk's first unit. `added_units - 1` is the unit that was added last.
         let start = (self.added_units - 1) / chunk_units * chunk_units;
         let filled = self.added_units - start;
-        // Zeros fill up the last chunk.
+        // The last chunk may be partial; pad it with zeros.
         self.cells[(chunk_units + filled) * UNIT_CELLS..].fill([0; 64]);
         let mut cells = ShardsRefMut::new(2 * chunk_units, UNIT_CELLS, &mut self.cells);
+        // Transform the second half in place, and then XOR it into the first half.
         self.engine.ifft(&mut cells, chunk_units, chunk_units, filled, start + chunk_units);
         xor_within(&mut cells, 0, chunk_units, chunk_units);
     }
@@ -80,6 +88,7 @@ impl SlabEncoder {
         let mut cells = ShardsRefMut::new(2 * chunk_units, UNIT_CELLS, &mut self.cells);
         self.engine.fft(&mut cells, 0, chunk_units, parity_units.min(chunk_units), 0);
         let units = self.cells.chunks_exact(UNIT_CELLS).take(chunk_units);
+        // `cycle` matters only for a single data unit, which is repeated for each parity unit.
         units.cycle().take(parity_units).map(|cells| cells.as_flattened())
     }
 }

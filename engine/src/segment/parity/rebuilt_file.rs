@@ -1,5 +1,10 @@
 //! A read-only view of a damaged segment, which rebuilds damaged units from parity in memory.
 //!
+//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
+//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
+//! units. A packed (compressed) segment *embeds* its parity in its own file. The view lets readers
+//! continue before the file itself is repaired.
+//!
 //! Bounds: one slab (4 MiB).
 
 use std::any::Any;
@@ -18,6 +23,7 @@ use crate::sync::plain::Mutex;
 pub(crate) fn rebuilt(file: Arc<dyn DiskFile>, parity: Parity) -> Arc<dyn DiskFile> {
     match PackedFile::of(&*file) {
         Some(packed) if parity.is_embedded() => {
+            // Embedded parity covers the compressed bytes, so rebuild first, then decompress.
             let raw = RebuiltFile::new(Arc::clone(packed.raw()), parity);
             Arc::new(packed.with_raw_file(Arc::new(raw)))
         }
@@ -45,7 +51,8 @@ impl RebuiltFile {
         RebuiltFile { segment, parity, cache: Mutex::new(None) }
     }
 
-    /// Fills `bytes` from `offset` on, and returns how many of them the file has.
+    /// Fills `bytes` from `offset` on, and returns the number of bytes read, which is smaller only
+    /// at the end of the file.
     fn read(&self, bytes: &mut [u8], offset: u64) -> usize {
         let end = self.parity.header.segment_bytes.min(offset + to_u64(bytes.len()));
         let mut from = offset;
@@ -57,7 +64,7 @@ impl RebuiltFile {
             let mut cache = self.cache.lock();
             let slab = match &mut *cache {
                 Some(slab) if slab.number == number => slab,
-                outdated => outdated.insert(self.load_slab(number)),
+                stale_entry => stale_entry.insert(self.load_slab(number)),
             };
             let source = &slab.bytes[to_usize(from - slab_start)..to_usize(to - slab_start)];
             bytes[to_usize(from - offset)..to_usize(to - offset)].copy_from_slice(source);

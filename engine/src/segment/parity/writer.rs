@@ -2,6 +2,10 @@
 //!
 //! The caller creates the file, and gives it its final name after [`ParityWriter::finish`].
 //!
+//! *Parity* is Reed-Solomon data from which damaged parts of a segment can be rebuilt. A segment is
+//! divided into *units* of 4 KiB, and up to 1024 units form a *slab*, which has its own parity
+//! units. The file also stores a checksum of each unit, to locate damage.
+//!
 //! Bounds: one `SlabEncoder`.
 
 use std::io;
@@ -17,7 +21,8 @@ use crate::format::{Digest, SegmentHeader};
 /// Computes and writes the parity of a segment that is read from start to end.
 pub(crate) struct ParityWriter {
     file: Arc<dyn DiskFile>,
-    /// Where the parity starts in `file`.
+    /// The offset of the parity in `file`: 0 in a separate parity file, and after the data in a
+    /// compressed segment.
     start: u64,
     /// Length of the data that the parity protects.
     protected_bytes: u64,

@@ -1,12 +1,17 @@
 //! Writes a packed file: the compressed frames of a segment, their table, and the parity.
 //!
+//! A *packed* file is the compressed form of a segment. Each *frame* holds up to 64 KiB of the
+//! segment and is compressed separately, so that reads can start anywhere. *Parity* is Reed-Solomon
+//! data from which damaged parts of a segment can be rebuilt. A segment's *digest* is a hash of its
+//! records.
+//!
 //! Bounds: one piece of [`PIECE_BYTES`], the table of frames, and a `ParityWriter`.
 
 use std::io;
 
 use zstd::bulk::Compressor;
 
-use crate::directory::files::are_blank;
+use crate::directory::files::is_all_zeros;
 use crate::disk::{Aligned, DiskFile};
 use crate::format::BatchHeader;
 use crate::format::bytes::to_u32;
@@ -24,9 +29,9 @@ const PIECE_BYTES: usize = 1 << 20;
 pub(super) struct Packer {
     compressor: Compressor<'static>,
     frames: Vec<Frame>,
-    /// Bytes that are not written yet. They belong at the offset `pending_at` of the file.
+    /// Bytes that are not written yet. They belong at the offset `pending_offset` of the file.
     pending: Vec<u8>,
-    pending_at: u64,
+    pending_offset: u64,
     /// The digest of the records so far.
     digest: DigestWriter,
     /// The digest that the records must have, if it is known.
@@ -45,7 +50,7 @@ impl Packer {
             compressor: Compressor::new(LEVEL)?,
             frames: Vec::new(),
             pending: Vec::new(),
-            pending_at: to_u64(HEADER_BYTES),
+            pending_offset: to_u64(HEADER_BYTES),
             digest: DigestWriter::new(),
             expected_digest,
         })
@@ -56,36 +61,38 @@ impl Packer {
         self.digest.add(header, batch).map_err(io::Error::other)
     }
 
-    /// Adds a part of the segment. Zeros need no frame.
+    /// Compresses `bytes`, which belong at `offset` of the segment. Chunks that are all zeros are
+    /// skipped, because gaps between frames read as zeros.
     pub(super) fn add(&mut self, file: &dyn DiskFile, bytes: &[u8], offset: u64) -> io::Result<()> {
         for (plain, offset) in bytes.chunks(FRAME_BYTES).zip((offset..).step_by(FRAME_BYTES)) {
-            if !are_blank(plain) {
+            if !is_all_zeros(plain) {
                 let frame = Frame::pack(
                     &mut self.compressor,
                     plain,
                     offset,
                     &mut self.pending,
-                    self.pending_at,
+                    self.pending_offset,
                 )?;
                 self.frames.push(frame);
             }
         }
-        if self.pending.len() >= PIECE_BYTES { self.write(file) } else { Ok(()) }
+        if self.pending.len() >= PIECE_BYTES { self.write_pending(file) } else { Ok(()) }
     }
 
-    /// Writes the complete blocks of `pending`.
-    fn write(&mut self, file: &dyn DiskFile) -> io::Result<()> {
+    /// Writes the complete blocks in `pending`, and leaves the remainder there. Writes must be
+    /// aligned to blocks of `HEADER_BYTES`.
+    fn write_pending(&mut self, file: &dyn DiskFile) -> io::Result<()> {
         let mut piece = Aligned::zeroed(self.pending.len() / HEADER_BYTES * HEADER_BYTES);
         let rest = self.pending.split_off(piece.len());
         piece.copy_from_slice(&self.pending);
-        file.write_at(&piece, self.pending_at)?;
-        self.pending_at += to_u64(piece.len());
+        file.write_at(&piece, self.pending_offset)?;
+        self.pending_offset += to_u64(piece.len());
         self.pending = rest;
         Ok(())
     }
 
-    /// Completes the file, and opens it as its readers do. Calls `progress` with the length of each
-    /// piece that it reads back.
+    /// Completes the file, and returns it opened for reading, as the uncompressed segment. Calls
+    /// `progress` with the length of each piece that it reads back.
     pub(super) fn finish(
         mut self,
         file: &Arc<dyn DiskFile>,
@@ -98,13 +105,14 @@ impl Packer {
             return Err(io::Error::other("the records differ from those that were sealed"));
         }
 
+        // The segment's header is added after its batches, so the frames are not yet in order.
         self.frames.sort_unstable_by_key(|frame| frame.offset);
-        let table_at = self.pending_at + to_u64(self.pending.len());
+        let table_at = self.pending_offset + to_u64(self.pending.len());
         put_table(&self.frames, &mut self.pending);
-        let data_end = self.pending_at + to_u64(self.pending.len());
+        let data_end = self.pending_offset + to_u64(self.pending.len());
         let parity_at = data_end.next_multiple_of(to_u64(HEADER_BYTES));
-        self.pending.resize(to_usize(parity_at - self.pending_at), 0);
-        self.write(&**file)?;
+        self.pending.resize(to_usize(parity_at - self.pending_offset), 0);
+        self.write_pending(&**file)?;
 
         let header = PackedHeader {
             log_id: segment.log_id,
@@ -113,16 +121,19 @@ impl Packer {
             table_at,
             parity_at,
             frame_count: to_u32(self.frames.len()),
+            // Reserved by the format; must be zero.
             removed: [0; 40],
         };
         let mut block = Aligned::zeroed(HEADER_BYTES);
         header.encode(&mut block);
         file.write_at(&block, 0)?;
+        // The tail, which follows the parity, holds spare copies of the table and the header.
         self.pending = header.tail(&self.frames);
-        self.pending_at = header.tail_at();
-        self.write(&**file)?;
+        self.pending_offset = header.tail_at();
+        self.write_pending(&**file)?;
         file.sync()?;
 
+        // The parity starts at `parity_at`, and protects all `parity_at` bytes before it.
         let mut parity = ParityWriter::new(Arc::clone(file), parity_at, parity_at);
         for (offset, length) in pieces(0..parity_at, PIECE_BYTES) {
             let mut piece = Aligned::zeroed(length);

@@ -1,8 +1,13 @@
 //! Walks over one segment, and divides it into intact and lost pieces.
 //!
+//! A repair copies the intact pieces, and replaces each lost piece by a *lost range*: a marker
+//! batch that tells readers which records are gone. Each batch contains the checksum of its
+//! predecessor, so the batches form a *chain*. A `Chain` value is a position in that chain: what
+//! the next batch must match. A batch's *link* is the checksum that the next batch must refer to.
+//!
 //! Invariants
-//!  WALK-1. The pieces of a segment are in order, do not overlap, and cover it from its first LSN
-//!      to its end. Asserted in `Walk::push_lost`.
+//!  WALK-1. The pieces of a segment are in order, do not overlap, and cover the segment from its
+//!      first LSN to its end. Asserted in `Walk::push_lost`.
 
 use std::io;
 use std::ops::Range;
@@ -81,8 +86,12 @@ impl Walk {
         end
     }
 
-    /// A segment that has no file, so all of it is lost.
-    pub(super) fn without_file(self, header: SegmentHeader, sealing: Sealing) -> Surveyed {
+    /// The result for a segment whose file is missing, so that all of its records are lost.
+    pub(super) fn into_segment_without_file(
+        self,
+        header: SegmentHeader,
+        sealing: Sealing,
+    ) -> Surveyed {
         Surveyed {
             source: None,
             uses_parity: false,
@@ -112,9 +121,9 @@ impl Walk {
         self.chain.checksum = Some(lost.link);
     }
 
-    /// Marks an empty range. The next segment accounts for the lost records, but readers expect a
-    /// batch in each segment.
-    pub(super) fn push_empty(&mut self) {
+    /// Adds a lost range that covers no records. The next segment accounts for the lost records,
+    /// but readers expect a batch in each segment.
+    pub(super) fn push_empty_lost_range(&mut self) {
         let lsn = self.chain.lsn;
         let offset = self.chain.offset;
         let end_offset = offset + u64::from(self.chain.block_bytes);
@@ -122,14 +131,19 @@ impl Walk {
         self.push_lost(Lost { end_lsn: lsn, end_offset, link });
     }
 
-    /// Like [`Walk::reach`], if only the LSN is known.
-    pub(super) fn reach_lsn(&mut self, lsn: Lsn) -> Result<(), String> {
-        self.reach(End { lsn, offset: None, link: self.chain.checksum.unwrap_or_default() })
+    /// Like [`Walk::mark_lost_until`], if only the LSN is known.
+    pub(super) fn mark_lost_until_lsn(&mut self, lsn: Lsn) -> Result<(), String> {
+        self.mark_lost_until(End {
+            lsn,
+            offset: None,
+            link: self.chain.checksum.unwrap_or_default(),
+        })
     }
 
-    /// Moves to the position at which the log continues, and marks everything before it as lost.
-    /// The error says why a lost range cannot lead there.
-    pub(super) fn reach(&mut self, end: End) -> Result<(), String> {
+    /// Advances to `end`, where the log continues, and marks everything in between as lost. Fails
+    /// with an explanation if `end` lies before the current position, or leaves no space for the
+    /// marker.
+    pub(super) fn mark_lost_until(&mut self, end: End) -> Result<(), String> {
         let End { lsn, offset, link } = end;
         let chain = &self.chain;
         let is_reached = chain.lsn == lsn
