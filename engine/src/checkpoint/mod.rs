@@ -1,20 +1,26 @@
 //! Checkpoint files: a state at one LSN, so that recovery does not need earlier records.
 //!
-//! There are two kinds (`format::checkpoint`). The engine lists its sealed segments, so that the
-//! time to open does not depend on the length of the log. The embedder saves its state at an exact
-//! LSN. `log` takes both, and `schedule` decides when. `writer` and `reader` handle one file; this
-//! file lists, selects and removes checkpoints.
+//! A *cut* is a truncation point, which the superblock records until the truncation is finished.
+//! Old data after the cut is *void*: it is ignored even if its checksums are valid.
+//!
+//! There are two kinds (`format::checkpoint`). The engine's own checkpoint, the *table of
+//! segments*, lists the complete (*sealed*) segments, so that the time to open does not depend on
+//! the length of the log. A *state* checkpoint holds the application's state at an exact LSN. `log`
+//! creates both kinds, and `schedule` decides when. `writer` and `reader` handle a single file, and
+//! this module lists, selects and removes checkpoints.
 //!
 //! Invariants
-//!  CHECKPOINT-1. A checkpoint gets its name after it was synced. Older ones are removed only after
-//!      that name is durable, and never the last [`CHECKPOINTS_KEPT_MIN`].
+//!  CHECKPOINT-1. A checkpoint is synced before it is renamed into place. Older ones are removed
+//!      only after that rename is durable, and the newest [`CHECKPOINTS_KEPT_MIN`] are never
+//!      removed.
 //!      Test: `a_power_cut_leaves_the_old_or_the_new`.
 //!  CHECKPOINT-2. Content is returned only after its checksum was verified.
 //!  CHECKPOINT-3. If a write of the content failed, there is no checkpoint, even if `save` returns
 //!      success. Test: `an_error_that_nobody_heard_counts`.
 //!
-//! Crash: a temporary file, which the next open removes; or one checkpoint more than configured.
-//! Bounds: one piece of memory for each writer and reader.
+//! Crash: may leave a temporary file, which the next open removes, or one checkpoint more than
+//! configured.
+//! Bounds: one buffer of 64 KiB for each writer and reader.
 
 mod reader;
 mod schedule;
@@ -40,7 +46,7 @@ pub(crate) use writer::{PieceWriter, Strict, write};
 
 /// The LSNs of all checkpoints of a kind, newest first, valid or not.
 pub(crate) fn list(disk: &dyn Disk, kind: Kind) -> io::Result<Vec<Lsn>> {
-    Ok(of_kind(&disk.list()?, kind))
+    Ok(lsns_of_kind(&disk.list()?, kind))
 }
 
 /// What recovery learns from the checkpoints.
@@ -57,8 +63,8 @@ pub(crate) struct Table {
     pub(crate) notes: Vec<String>,
 }
 
-/// Reads the newest valid table of segments, and finds out what the headers of all checkpoints
-/// prove. Ignores checkpoints that a cut made void.
+/// Reads the newest valid table of segments, and finds the highest LSN that any checkpoint proves
+/// to have been durable. Ignores checkpoints that a cut made void.
 pub(crate) fn newest_table(
     disk: &dyn Disk,
     entries: &[Entry],
@@ -69,13 +75,14 @@ pub(crate) fn newest_table(
     let mut table = Table::default();
     let mut table_lsns = Vec::new();
     for kind in [Kind::Segments, Kind::State] {
-        for lsn in of_kind(entries, kind) {
+        for lsn in lsns_of_kind(entries, kind) {
             // An unreadable or damaged checkpoint proves nothing.
             let opened = CheckpointReader::open(disk, kind, lsn, log_id).ok();
             if opened.as_ref().is_some_and(|reader| cut.voids_state(lsn, reader.header.epoch)) {
                 continue;
             }
-            // A checkpoint of another replica proves nothing about this disk.
+            // A checkpoint that came from another replica with a snapshot proves nothing about this
+            // disk.
             let is_own = kind != Kind::State || lsn > superblock.beginning.state_lsn;
             if opened.is_some() && is_own {
                 table.evidence_lsn = table.evidence_lsn.max(lsn);
@@ -107,7 +114,7 @@ pub(crate) fn newest_table(
 }
 
 /// The LSNs of the checkpoints of a kind in a listing, the newest first.
-fn of_kind(entries: &[Entry], kind: Kind) -> Vec<Lsn> {
+fn lsns_of_kind(entries: &[Entry], kind: Kind) -> Vec<Lsn> {
     let lsn_of = |entry: &Entry| match (classify(&entry.name), entry.kind) {
         (Name::Checkpoint(entry_kind, lsn), EntryKind::File(_)) if entry_kind == kind => Some(lsn),
         _ => None,
@@ -122,8 +129,8 @@ fn of_kind(entries: &[Entry], kind: Kind) -> Vec<Lsn> {
 /// These checkpoints remain:
 /// - The newest `kept`, but at least [`CHECKPOINTS_KEPT_MIN`].
 /// - The newest one at or below `committed_lsn`, because a replica may truncate its log down to
-///   that LSN. If there is none, the oldest one, because after an open a lower LSN may count as
-///   committed.
+///   that LSN. If there is no such checkpoint, the oldest one stays instead, because the known
+///   commit LSN may be lower after a restart.
 /// - Those in `pinned`.
 pub(crate) fn prune(
     disk: &dyn Disk,

@@ -1,4 +1,7 @@
 //! Reads a checkpoint file, and verifies each piece before it returns the content.
+//!
+//! A checkpoint is a snapshot of some state at one LSN. Its content is stored in *pieces* of 64
+//! KiB, each with its own checksum, so that it can be streamed without holding all of it in memory.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -12,7 +15,7 @@ use crate::format::checkpoint::{
 use crate::format::{CheckpointHeader, to_usize};
 use crate::{Fault, Lsn};
 
-/// Attempts to open a checkpoint that is being replaced again and again.
+/// How often to open a checkpoint whose file keeps being replaced during the open.
 const OPEN_ATTEMPTS_MAX: u32 = 4;
 
 /// An open checkpoint, as [`Read`]. Every piece is verified before it is returned.
@@ -41,8 +44,9 @@ impl CheckpointReader {
         let name = file_name(kind, lsn);
         let mut file = disk.open(&name, Access::Read)?;
         for _ in 1..OPEN_ATTEMPTS_MAX {
-            // A file is opened through two descriptors. If a checkpoint replaced it in between,
-            // its length would not match its header.
+            // `Disk::open` opens two file descriptors. If the checkpoint was replaced in between,
+            // they refer to different files, and the length would not match the header. So open it
+            // again unless the name still refers to this file.
             if disk.has_file(&name, &*file) {
                 break;
             }
@@ -89,8 +93,8 @@ impl CheckpointReader {
         self.header.time_ms
     }
 
-    /// Newer checkpoints that were skipped, and what is wrong with each. They stay until newer ones
-    /// replace them.
+    /// Newer checkpoints that were skipped, and what is wrong with each. Their files stay on disk
+    /// until later checkpoints supersede them.
     #[must_use]
     pub fn passed_over(&self) -> &[String] {
         &self.passed_over
@@ -121,7 +125,7 @@ impl CheckpointReader {
         Ok(true)
     }
 
-    /// Adds the checkpoint and the piece to an error that reports damage.
+    /// Adds the checkpoint's LSN and the piece number to an error that reports damage.
     fn describe_fault(&self, error: io::Error) -> io::Error {
         let Some(fault) = fault_of(&error) else { return error };
         let lsn = self.lsn();

@@ -1,10 +1,11 @@
-//! When the next checkpoint of a table or a state is due.
+//! Decides when to take the next checkpoint, of an application's state or of an internal table such
+//! as the list of streams. Frequent checkpoints shorten recovery, but take time themselves.
 //!
-//! A state machine without I/O and clock: the caller reports the length of its log and the time,
-//! and takes the checkpoints. Times are in milliseconds, and only their differences count.
+//! The schedule does no I/O and reads no clock: the caller reports the length of its log and the
+//! time, and takes the checkpoints. Times are in milliseconds, and only their differences count.
 
 /// The pause after a failed checkpoint. It doubles with each further failure, because on a full
-/// disk each attempt writes everything in vain.
+/// disk each attempt writes a lot of data only to fail again.
 const RETRY_MS: u64 = 1000;
 /// The longest pause after a failed checkpoint.
 const RETRY_MS_MAX: u64 = 600_000;
@@ -19,9 +20,9 @@ pub struct CheckpointSchedule {
     /// The pause after a checkpoint is this many times as long as the checkpoint took.
     pause_factor: u64,
     /// Length of the log at the newest checkpoint.
-    taken_bytes: u64,
+    log_bytes_at_last_checkpoint: u64,
     /// When the newest checkpoint was taken.
-    taken_ms: u64,
+    last_checkpoint_at_ms: u64,
     /// No checkpoint is taken before this time.
     paused_until_ms: u64,
     /// The pause after the last attempt if it failed, and otherwise 0.
@@ -29,23 +30,30 @@ pub struct CheckpointSchedule {
 }
 
 impl CheckpointSchedule {
-    /// A schedule by length, which spends at most one part in `share` of the time on checkpoints.
+    /// A schedule with a checkpoint for every `every_bytes` that the log grows. After each
+    /// checkpoint it pauses for `pause_factor` times as long as that checkpoint took, which limits
+    /// the share of time spent on checkpoints.
     #[must_use]
-    pub fn by_bytes(every_bytes: u64, share: u64) -> CheckpointSchedule {
+    pub fn by_bytes(every_bytes: u64, pause_factor: u64) -> CheckpointSchedule {
         CheckpointSchedule {
             every_bytes: Some(every_bytes),
-            pause_factor: share,
+            pause_factor,
             ..CheckpointSchedule::default()
         }
     }
 
-    /// A schedule by length and time. The newest checkpoint was taken at `taken_ms`.
+    /// A schedule by length and time. The newest checkpoint was taken at `last_checkpoint_at_ms`.
     pub(crate) fn new(
         every_bytes: Option<u64>,
         every_ms: Option<u64>,
-        taken_ms: u64,
+        last_checkpoint_at_ms: u64,
     ) -> CheckpointSchedule {
-        CheckpointSchedule { every_bytes, every_ms, taken_ms, ..CheckpointSchedule::default() }
+        CheckpointSchedule {
+            every_bytes,
+            every_ms,
+            last_checkpoint_at_ms,
+            ..CheckpointSchedule::default()
+        }
     }
 
     /// From now on, a checkpoint is also due after this time, if the log has grown.
@@ -57,35 +65,40 @@ impl CheckpointSchedule {
     /// log has not grown enough.
     #[must_use]
     pub fn due_in_ms(&self, bytes: u64, now_ms: u64) -> Option<u64> {
-        let grown_bytes = bytes.abs_diff(self.taken_bytes);
-        if self.every_bytes.is_some_and(|every_bytes| grown_bytes >= every_bytes) {
+        // A length below that of the last checkpoint also means that the log has changed.
+        let changed_bytes = bytes.abs_diff(self.log_bytes_at_last_checkpoint);
+        if self.every_bytes.is_some_and(|every_bytes| changed_bytes >= every_bytes) {
             return Some(self.pause_ms(0, now_ms));
         }
-        if grown_bytes == 0 {
+        if changed_bytes == 0 {
             return None;
         }
         Some(self.pause_ms(self.every_ms?, now_ms))
     }
 
-    /// How long to wait for a checkpoint that is wanted for another reason, and that must be at
-    /// least `least_ms` after the newest one.
+    /// The remaining wait before a checkpoint may be taken, regardless of the log's growth: until
+    /// the current pause is over, and `min_interval_ms` have passed since the last checkpoint.
     #[must_use]
-    pub fn pause_ms(&self, least_ms: u64, now_ms: u64) -> u64 {
-        let age_ms = now_ms.wrapping_sub(self.taken_ms);
-        self.paused_until_ms.saturating_sub(now_ms).max(least_ms.saturating_sub(age_ms))
+    pub fn pause_ms(&self, min_interval_ms: u64, now_ms: u64) -> u64 {
+        // After a restart, the last checkpoint may predate the zero of the caller's clock. Its time
+        // has then wrapped around, and the wrapping subtraction still yields its age.
+        let age_ms = now_ms.wrapping_sub(self.last_checkpoint_at_ms);
+        let remaining_pause_ms = self.paused_until_ms.saturating_sub(now_ms);
+        let remaining_interval_ms = min_interval_ms.saturating_sub(age_ms);
+        remaining_pause_ms.max(remaining_interval_ms)
     }
 
-    /// Records an attempt that began at `begun_ms`, when the log had `bytes` bytes. `is_taken` is
-    /// whether it succeeded.
-    pub fn note(&mut self, bytes: u64, begun_ms: u64, now_ms: u64, is_taken: bool) {
-        if is_taken {
-            self.taken_bytes = bytes;
-            self.taken_ms = now_ms;
+    /// Records an attempt that began at `started_ms`, when the log had `bytes` bytes. A failed
+    /// attempt starts or doubles the pause before a retry.
+    pub fn note(&mut self, bytes: u64, started_ms: u64, now_ms: u64, succeeded: bool) {
+        if succeeded {
+            self.log_bytes_at_last_checkpoint = bytes;
+            self.last_checkpoint_at_ms = now_ms;
             self.retry_ms = 0;
         } else {
             self.retry_ms = (2 * self.retry_ms).clamp(RETRY_MS, RETRY_MS_MAX);
         }
-        let pause_ms = self.pause_factor * now_ms.saturating_sub(begun_ms);
+        let pause_ms = self.pause_factor * now_ms.saturating_sub(started_ms);
         self.paused_until_ms = now_ms + pause_ms.max(self.retry_ms);
     }
 }

@@ -1,7 +1,8 @@
 //! Transfers: checkpoints that came from another replica with a snapshot.
 //!
-//! A transfer keeps a name of its own until the superblock refers to it. Then it is renamed to a
-//! checkpoint.
+//! A received file is stored under a `.transfer` name, so that recovery ignores it. Once the
+//! superblock (the log's durable metadata) records that the snapshot is installed, the file is
+//! renamed to a regular checkpoint.
 
 use std::io;
 
@@ -27,8 +28,9 @@ pub(crate) fn is_there(disk: &dyn Disk, lsn: Lsn) -> io::Result<bool> {
     Ok(disk.list()?.iter().any(|entry| entry.name == transfer_name(lsn)))
 }
 
-/// Renames the transfer at `lsn`, which the superblock refers to, to a checkpoint, unless that was
-/// done before. [`Lsn::NONE`] means that the snapshot came without a checkpoint.
+/// Turns the transfer at `lsn` into a checkpoint by renaming it. The superblock must already refer
+/// to the transfer. Calling this again after a crash is safe. [`Lsn::NONE`] means that the snapshot
+/// came without a checkpoint.
 pub(crate) fn install(disk: &dyn Disk, lsn: Lsn) -> Result<(), IoFailure> {
     if lsn == Lsn::NONE {
         return Ok(());

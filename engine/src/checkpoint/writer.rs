@@ -1,6 +1,9 @@
 //! Writes a checkpoint file atomically, in pieces that each have a checksum.
 //!
 //! The invariants are listed in `checkpoint`.
+//!
+//! A checkpoint is a snapshot of some state at one LSN. The caller's `save` function streams the
+//! content into a temporary file, which is synced and then renamed into place.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -37,7 +40,7 @@ pub(crate) fn write(
 }
 
 /// A writer that remembers a failed write, because its caller may miss the error: a buffered writer
-/// that is dropped without a flush ignores it.
+/// that is dropped without a flush discards the error of its last write.
 pub(crate) struct Strict<W> {
     out: W,
     failed: Option<io::Error>,
@@ -66,6 +69,7 @@ impl<W: Write> Write for Strict<W> {
             Ok(written) => Ok(written),
             Err(error) => {
                 let copy = copy_error(&error);
+                // Callers retry an interrupted write, so that error is not final.
                 if error.kind() != io::ErrorKind::Interrupted {
                     self.failed = Some(error);
                 }
@@ -79,7 +83,7 @@ impl<W: Write> Write for Strict<W> {
     }
 }
 
-/// An error of the same kind and with the same text.
+/// A new error with the same kind and text, because `io::Error` cannot be cloned.
 fn copy_error(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), error.to_string())
 }
@@ -119,7 +123,7 @@ impl PieceWriter {
         Ok(())
     }
 
-    /// Writes the rest and the header, and syncs the file.
+    /// Writes the last piece and the header, and syncs the file.
     pub(crate) fn finish(mut self, header: &mut CheckpointHeader) -> io::Result<()> {
         self.flush_piece()?;
         header.content_bytes = self.content_bytes;
@@ -142,6 +146,7 @@ impl Write for PieceWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
+        // Only the last piece may be partial, so `finish` writes it.
         Ok(())
     }
 }
