@@ -1,4 +1,8 @@
-//! A process with a node for each log: its endpoint, its clients, and their memory.
+//! The server: a process that runs one *node* for each log of a cluster, and serves clients.
+//!
+//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
+//! which holds the streams under one name prefix. A *witness* is a node that votes but stores no
+//! records.
 //!
 //! The crate root re-exports what programs use; this module's own public names are deprecated,
 //! except for [`Coordination`] and [`ServerError`].
@@ -67,11 +71,12 @@ impl Process {
     /// Why a node that is ready in log 1 still waits for another log after its start.
     fn why_other_log_is_not_ready(&self, status: &Status) -> Option<String> {
         let late = self.logs.first_late_log()?;
-        // Until the list of logs is known, a status without them would report that all is well.
+        // Until the list of logs is loaded, `status.logs` is empty, which would wrongly look
+        // healthy.
         if status.streams.is_some() && status.logs.is_empty() {
             return Some("the node still reads the list of logs".to_owned());
         }
-        // A rolling restart must not stop the next node before this one has its copies.
+        // A rolling restart must not stop the next node before this node has caught up in all logs.
         let has_streams = self.node.log().is_some_and(|log| log.has_streams());
         if status.role == Role::Leader || !has_streams {
             return None;

@@ -1,13 +1,16 @@
 //! A single append: its limits and retries. `appender` has pipelines of appends.
 //!
+//! A *producer* is the id under which records get sequence numbers, which make appends idempotent.
+//! An append is *in doubt* if an earlier attempt may have been stored.
+//!
 //! Invariants
 //!  CLIENT-APPEND-1. An append with an unknown outcome is retried only with a sequence number.
 //!      Tests: `an_unknown_append_is_not_repeated`, `a_sequence_makes_a_repeat_safe`.
-//!  CLIENT-APPEND-2. A producer that the client owns has one append at a time, and no further one
-//!      after an append in doubt. Test: `single_appends_share_few_producers`.
+//!  CLIENT-APPEND-2. A producer that the client owns has one append in flight at a time, and is
+//!  discarded after an append in doubt. Test: `single_appends_share_few_producers`.
 //!  CLIENT-APPEND-3. Sequence numbers advance only with accepted appends. Test: `numbers_count_on`.
 //!  CLIENT-APPEND-4. The first append of a producer is retried only if the servers have not
-//!      forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
+//!  forgotten the producer. Test: `a_first_append_in_doubt_is_not_stored_twice`.
 //!
 //! Bounds: those of a frame, and the deadline.
 
@@ -97,7 +100,8 @@ impl AppendHeader {
         Ok(encode_append(self.ack.into(), self.expected_lsn, self.sequence, records))
     }
 
-    /// Offset of the sequence in the frame. Frames without one have the record count there.
+    /// The offset of the sequence in the frame. It is found by encoding an append without a
+    /// sequence and without records, which ends with the record count at that offset.
     pub(super) fn sequence_offset(self) -> usize {
         let no_records: [&[u8]; 0] = [];
         encode_append(self.ack.into(), self.expected_lsn, None, &no_records).len() - COUNT_BYTES
@@ -108,7 +112,8 @@ fn advance(sequence: Sequence, count: usize) -> Sequence {
     Sequence { first: sequence.first.saturating_add(count as u64), ..sequence }
 }
 
-/// What decides whether an append can be retried, and what its errors mean.
+/// The state that determines whether an append can be retried, and whether a failure has an unknown
+/// outcome.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppendAttempt {
     /// `None` if the append is not idempotent.
@@ -213,7 +218,8 @@ pub(super) async fn send_to_leader<T>(
             Err(error) => error,
         };
         if !idempotence.allows_retry(&error) {
-            // An append that belongs to a newer log is never stored here, by any attempt.
+            // If an earlier attempt is in doubt, the outcome is unknown. The exception is a
+            // redirect to a newer log: it proves that no attempt was stored in this log.
             if is_in_doubt && !is_redirect_to_newer_log(&error, cluster.config.log) {
                 return Err(error.with_outcome(Outcome::Unknown));
             }
@@ -222,7 +228,7 @@ pub(super) async fn send_to_leader<T>(
 
         is_in_doubt |= error.outcome() == Outcome::Unknown;
         let paused = cluster.pause(&mut route, error, &mut deadline).await;
-        cluster.note_leader_failed(&target, &route);
+        cluster.handle_leader_failure(&target, &route);
         if let Err(error) = paused {
             return Err(if is_in_doubt { error.with_outcome(Outcome::Unknown) } else { error });
         }

@@ -1,7 +1,8 @@
-//! A pipeline of appends on one lane.
+//! A pipeline of appends on one QUIC stream.
 //!
-//! Owns the two halves that a program holds. Their task, in `task`, sends the frames to the leader
-//! and returns the results.
+//! This file has the two halves that a program holds: one submits appends, and the other receives
+//! their results. A background task, in `task`, sends the frames to the leader and returns the
+//! results.
 //!
 //! Bounds: frames of `in_flight_bytes_max` bytes, or one longer frame; [`APPENDS_IN_FLIGHT_MAX`]
 //! idempotent appends. Results that the caller has not taken stay in memory, about 100 bytes each.
@@ -47,7 +48,7 @@ pub struct AppendSubmitter {
     submissions: mpsc::UnboundedSender<Submission>,
 }
 
-/// The half of an [`Appender`] that has the results.
+/// The half of an [`Appender`] that receives the results.
 #[derive(Debug)]
 pub struct AppendAnswers(mpsc::UnboundedReceiver<AppendResult>);
 
@@ -76,6 +77,7 @@ struct Permits {
 
 impl InFlightBudget {
     fn new(bytes_max: usize, appends_max: usize) -> InFlightBudget {
+        // With a limit of 0, appends would acquire no permits, and nothing would be limited.
         let bytes_max = u32::try_from(bytes_max).unwrap_or(u32::MAX).max(1);
         let byte_permits = usize::try_from(bytes_max).unwrap_or(usize::MAX);
         InFlightBudget {

@@ -1,4 +1,6 @@
-//! Claims: one worker of a consumer processes records of a stream, while the others get other ones.
+//! Distributes the records of streams among the workers of a consumer, as in a work queue. A
+//! *claim* is a lease that gives one worker a range of a stream's records. The streams may be
+//! spread over several logs, each with its own leader.
 //!
 //! Invariants
 //!  CLIENT-CLAIMS-1. A log that is down does not keep a worker from the records of the other logs.
@@ -57,7 +59,7 @@ impl ClaimSource for Client {
     }
 }
 
-/// A claim, and the log that has given it.
+/// A claim, and the log that granted it.
 pub(crate) struct Claimed<'a, S: ClaimSource> {
     pub(crate) claim: S::Claim,
     log: &'a S,
@@ -65,9 +67,9 @@ pub(crate) struct Claimed<'a, S: ClaimSource> {
 
 impl Client {
     /// Gets records of one stream to process. No other worker of the consumer gets them for
-    /// [`ClaimOptions::seconds`]. Append their result together with [`Claim::commit`]: each record
-    /// then has one result, also if workers die or servers fail. Without a commit, the records are
-    /// delivered again. Returns `None` if there is no work for [`ClaimOptions::wait`].
+    /// [`ClaimOptions::seconds`]. Append their result together with [`Claim::commit`]: each result
+    /// is then committed exactly once, even if workers die or servers fail. Without a commit, the
+    /// records are delivered again. Returns `None` if there is no work for [`ClaimOptions::wait`].
     ///
     /// ```no_run
     /// # use cairnlog_replication::{AppendOptions, ClaimOptions, Client, ClientError};
@@ -86,8 +88,8 @@ impl Client {
     /// ```
     ///
     /// # Errors
-    /// No leader was found before the deadline, or a connected server has a version that would
-    /// forget positions.
+    /// No leader was found before the deadline, or a connected server is too old to store the
+    /// positions of consumers.
     pub async fn claim(
         &self,
         wanted: &ClaimOptions,
@@ -133,7 +135,8 @@ impl Client {
             for log in logs {
                 let config = &log.client().cluster.config;
                 let result = if logs.len() == 1 {
-                    // The response has to come before the deadline.
+                    // Wait at most half of the client's deadline, so that the response arrives in
+                    // time.
                     let wait = wait_left.min(config.deadline / 2);
                     Ok(log.request_claim(wanted, wait).await)
                 } else {
@@ -257,7 +260,8 @@ impl Client {
         };
         match self.cluster.request_from_leader(&json_request(request), idempotence, decode).await {
             // A redirect may lead to an older server, which refuses the request without an effect.
-            // If the refusal has another reason, the older request gets it too.
+            // If the request was refused for another reason, the fallback request fails in the same
+            // way.
             Err(ClientError::Final(_)) => Ok(ClaimResponse::Unsupported),
             result => result.map(ClaimResponse::Supported),
         }
@@ -294,7 +298,7 @@ mod tests {
             world.faults = [Fault::BreakAfter, Fault::None, Fault::None].into();
         });
         let config = ClientConfig::new(["a", "b", "c"]);
-        let client = Client::connect_by(config, Box::new(fake.clone())).await.unwrap();
+        let client = Client::connect_with_dialer(config, Box::new(fake.clone())).await.unwrap();
         let wanted = ClaimOptions::of_folder("mailer", "orders/").with_wait(Duration::from_secs(1));
         assert_eq!(client.claim(&wanted).await, Ok(None));
         assert!(

@@ -1,5 +1,9 @@
 //! The servers of a client, and what all of its calls know about them.
 //!
+//! A *route* is the order in which one call tries the servers. A *lane* is a bidirectional QUIC
+//! stream between a client and a node. A *lineage* is one history of a log; a restore or a forced
+//! recovery starts a new one.
+//!
 //! All calls share the last known leader, and one connection for each address. Each call does its
 //! own retries. This file has leaders and routes, `connections` connects and opens lanes,
 //! `requests` sends requests on them, and `deadlines` has the time limits of calls.
@@ -32,8 +36,8 @@ use super::retry::{Backoff, Route};
 use super::suspension::Suspensions;
 use crate::Epoch;
 
-/// Shortest time between two switches to another node of the same name. Without a leader, no other
-/// node is better.
+/// If a DNS name resolves to several nodes, the minimum time between two switches to another of
+/// them. It avoids constant reconnecting while the cluster has no leader.
 const SWITCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// State shared by all clones of a client.
@@ -84,7 +88,7 @@ impl Cluster {
 
     /// A pseudo-random number for spreading load. Not for secrets.
     pub(super) fn random() -> u64 {
-        // Each `RandomState` has keys of its own.
+        // Each `RandomState` has different keys, so hashing a constant gives a new number.
         RandomState::new().hash_one(())
     }
 
@@ -152,8 +156,8 @@ impl Cluster {
     /// Records a leader change and wakes the calls that wait for one. Older changes are ignored.
     pub(super) fn handle_leader_change(&self, change: LeaderChange) {
         let mut state = self.state.lock();
-        // In the same epoch the known address stays. It may have acknowledged an append, and is
-        // then reachable from here.
+        // Within the same epoch, keep the known address. It may have acknowledged an append, which
+        // proves that this client can reach it; the reported address may not be reachable.
         if change.epoch > state.epoch {
             state.leader = Some(change.address.clone());
             state.epoch = change.epoch;
@@ -183,9 +187,9 @@ impl Cluster {
         }
     }
 
-    /// Handles a failed append to `target`: the route of that append now has the best guess at the
-    /// leader, unless another leader was announced meanwhile.
-    pub(super) fn note_leader_failed(&self, target: &str, route: &Route) {
+    /// Updates the known leader after a request to `target` has failed. The hint in that request's
+    /// route is now the best guess, unless another leader was announced meanwhile.
+    pub(super) fn handle_leader_failure(&self, target: &str, route: &Route) {
         let mut state = self.state.lock();
         if state.leader.as_deref().is_none_or(|leader| leader == target) {
             state.leader = route.leader_hint().map(str::to_owned);
@@ -202,7 +206,8 @@ impl Cluster {
         let mut state = self.state.lock();
         let has_just_switched =
             state.switched_at.get(&target).is_some_and(|at| at.elapsed() < SWITCH_INTERVAL);
-        // Without a hint, the next server of the route may have the same name.
+        // Without a hint, the route may come back to the same DNS name. Drop the connection, so
+        // that the next one goes to another node behind that name.
         if route.leader_hint().is_none()
             && !has_just_switched
             && state.links.contains_key(&target)
@@ -219,7 +224,7 @@ impl Cluster {
     /// after a suspension, and if the program wants to keep waiting.
     ///
     /// # Errors
-    /// The given error, if the deadline comes first.
+    /// Returns `error` if the pause would end after the deadline.
     pub(super) async fn pause(
         &self,
         route: &mut Route,

@@ -8,9 +8,10 @@
 //!      were already returned. Test: `it_goes_on_behind`.
 //!  CLIENT-CURSOR-3. At most `count` records are returned, and none at or after `to`.
 //!      Test: `it_ends_where_it_should`.
-//!  CLIENT-CURSOR-4. A reader never continues in a log without the records it returned: the last
-//!      record is requested again and compared. This does not apply to records that are only
-//!      durable, because those may leave the log. Test: `another_log_is_seen`.
+//!  CLIENT-CURSOR-4. A reader never continues in a log that lacks the records it has returned: the
+//!  last record is requested again and compared. This does not apply to records that are only
+//!  durable, because uncommitted records may legitimately be truncated. Test:
+//!  `another_log_is_seen`.
 //!
 //! Bounds: none; it holds numbers only.
 
@@ -29,8 +30,8 @@ pub(super) struct Cursor {
     is_at_end: bool,
 }
 
-/// Epoch and LSN alone do not identify a record: after an operator continued with one node, that
-/// node may lead in an epoch that the others had too.
+/// Epoch and LSN alone do not identify a record: after an operator forces one node to continue
+/// alone, that node may reuse an epoch that the other nodes have also used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RecordIdentity {
     lsn: Lsn,
@@ -116,8 +117,8 @@ impl Cursor {
         Ok(Some(record))
     }
 
-    /// Handles a server's report that the records end before `lsn`. Returns false if that cannot be
-    /// right.
+    /// Handles a server's report that the records end before `lsn`. Returns false, and changes
+    /// nothing, if the read cannot end there.
     #[must_use]
     pub(super) fn end(&mut self, lsn: Lsn) -> bool {
         // A reader that follows ends only at `to`.

@@ -1,6 +1,6 @@
 //! Errors of the client.
 //!
-//! Owns what an error reports: whether something may have been done, and why the call failed.
+//! An error reports two things: whether the request may have taken effect, and why it failed.
 //! `retry` decides whether a call is retried before its caller sees an error. An error never
 //! reports "nothing was done" if something may have been done. The tests of `window` and of
 //! `handle` check that.
@@ -32,8 +32,8 @@ pub enum ErrorKind {
     /// The next record gets this LSN, not the expected one: see
     /// [`AppendOptions::expected_lsn`](crate::AppendOptions).
     UnexpectedLsn(Lsn),
-    /// The log does not know the producer any more, or where its records are. Start with a new
-    /// producer, or read the log to see what was stored.
+    /// The log no longer remembers the producer, or the LSNs of the retried records. Start with a
+    /// new producer, or read the log to see what was stored.
     UnknownProducer,
     /// Records of the producer are missing before these: the log expects this sequence number.
     /// They were never sent, or were lost because an operator continued the log without a majority.
@@ -41,7 +41,7 @@ pub enum ErrorKind {
     /// The log does not have the record: it was trimmed, or is not there yet. These records can be
     /// read.
     OutOfRange(LsnRange),
-    /// The servers have another log, with this id, than the one that was read before. See
+    /// The servers have a different log from the one that was read before. This is its id. See
     /// [`ReadOptions::log_id`](crate::ReadOptions::log_id).
     AnotherLog(u128),
     /// The request is invalid, for example longer than a limit.
@@ -56,7 +56,7 @@ pub enum ErrorKind {
     ShuttingDown,
     /// No server can be reached.
     Unreachable,
-    /// A stream refused it: see [`ClientError::Stream`].
+    /// A stream rejected the request: see [`ClientError::Stream`].
     Stream,
     /// Something else, for example a broken connection.
     Other,
@@ -73,8 +73,8 @@ pub enum ClientError {
     /// Nothing was done, and the same call would fail again.
     #[error("cannot be done: {}", .0.text)]
     Final(Why),
-    /// It may have been done, or may be done later. Read the log to find out. Idempotent appends
-    /// can simply be retried under the same numbers: see
+    /// The request may have taken effect, or may do so later. Read the log to find out. Idempotent
+    /// appends can simply be retried under the same numbers: see
     /// [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence).
     #[error("outcome unknown, it may have been done: {}", .0.text)]
     Unknown(Why),
@@ -89,8 +89,8 @@ pub enum ClientError {
         /// The servers refuse this client because of its certificates. Trying again does not help.
         is_refused: bool,
     },
-    /// A stream refuses it, for example because it is closed. Nothing was done, and the same call
-    /// would fail again.
+    /// A stream rejected the request, for example because the stream is closed. Nothing was done,
+    /// and the same call would fail again.
     #[error("{0}")]
     Stream(StreamError),
 }

@@ -1,6 +1,6 @@
 //! The client: finds the leader, appends, reads, and asks nodes for their status.
 //!
-//! Owns [`Client`]. The calls themselves are in `append`, `appender` and `reader`.
+//! This file defines [`Client`]. Most of its methods delegate to `append`, `appender` and `reader`.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl Client {
 
         let dial =
             Quic { endpoint: endpoint.for_log(config.log), tls_folder: config.tls_folder.clone() };
-        let client = Client::connect_by(config, Box::new(dial)).await?;
+        let client = Client::connect_with_dialer(config, Box::new(dial)).await?;
         let logs = Some(Arc::new(Logs::new(endpoint, &client.cluster)));
         Ok(Client { logs, ..client })
     }
@@ -82,13 +82,13 @@ impl Client {
         Client { cluster: Arc::new(cluster), logs: None }
     }
 
-    /// Notes which server leads. Requests that wait for an earlier leader go there.
+    /// Records the new leader, and redirects requests that are waiting for an earlier leader.
     pub(crate) fn note_leader(&self, leader: LeaderChange) {
         self.cluster.note_leader(&leader.address, leader.epoch);
         self.cluster.handle_leader_change(leader);
     }
 
-    pub(super) async fn connect_by(
+    pub(super) async fn connect_with_dialer(
         config: ClientConfig,
         dial: Box<dyn Dial>,
     ) -> Result<Client, ClientError> {
@@ -245,6 +245,7 @@ impl Client {
                 // Only a leader accepts this request, so the route ends at the leader.
                 let probe = Request::NextSequence { producer_id: 0, ack: Ack::Local.into() };
                 let search = cluster.request_from_any(&mut route, &probe, decode_sequence);
+                // Ignore the result: without a leader, any node can serve the backup.
                 let _ = runtime.block_on(async {
                     tokio::time::timeout(BACKUP_LEADER_SEARCH_MAX, search).await
                 });

@@ -8,8 +8,9 @@
 //!  LEADER-WATCH-1. An append follows each leader change once.
 //!      Test: `a_new_leader_is_followed_at_once`.
 //!
-//! Bounds: one lane to each server, for clients with several servers. A server that reports no
-//! leader, such as a witness, is tried less and less often, down to once in [`PAUSE_MAX`].
+//! Bounds: one lane (QUIC stream) to each server, for clients with several servers. A server that
+//! reports no leader, such as a witness (which votes but has no log), is retried with exponential
+//! backoff, up to [`PAUSE_MAX`].
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -72,7 +73,7 @@ pub(super) async fn watch_leaders(weak_cluster: Weak<Cluster>, server: String) {
                 let frame = tokio::select! {
                     Ok(()) = lineage_changes.changed() => {
                         let Some(cluster) = weak_cluster.upgrade() else { return };
-                        cluster.pass_on_lineages(&server).await;
+                        cluster.send_lineages(&server).await;
                         continue;
                     }
                     frame = lane.receive() => frame,

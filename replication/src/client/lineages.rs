@@ -1,15 +1,16 @@
 //! What a client knows of the log of each server, and of its lineages.
 //!
-//! The client passes on what it learns: before it uses a server, and when another server reports
-//! something new. So a server stops if its log was continued in another lineage, also when it
-//! cannot reach the nodes of that one.
+//! A *lineage* is one history of a log; a restore or a forced recovery starts a new one. A server
+//! of the old lineage must stop accepting appends, but it may be unable to reach the nodes of the
+//! new one. So clients gossip: a client sends the lineages that it knows before it first uses a
+//! server, and again whenever it learns of a new one.
 //!
 //! Invariants
 //!  CLIENT-LINEAGES-1. A client that knows a later lineage opens no lane to a server that has not
 //!      received it. Test: `a_server_is_told_of_a_later_lineage`.
 //!
 //! Bounds: [`LOGS_MAX`] logs. There is more than one only if a log was replaced, or if the servers
-//! belong to several.
+//! belong to different clusters.
 
 use std::collections::BTreeMap;
 
@@ -64,6 +65,7 @@ impl KnownLogs {
                 merged.note(*lineage, *is_given_up);
             }
         }
+        // A single lineage is the normal case, and not worth passing on.
         let has_learned = *merged != before && merged.known.len() > 1;
 
         // A server ignores lineages that have nothing in common with its log. It counts as knowing
@@ -73,7 +75,8 @@ impl KnownLogs {
         has_learned
     }
 
-    /// A connection has ended. The next process at that address may have another log.
+    /// Forgets what a server has reported. Call this when its connection ends, because the next
+    /// process at that address may have another log.
     pub(super) fn forget(&mut self, server: &str) {
         self.servers.remove(server);
     }

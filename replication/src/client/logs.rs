@@ -1,7 +1,12 @@
 //! The logs of a cluster: finds the log that has a stream, by following the redirects of the logs.
 //!
+//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
+//! which holds the streams under one name prefix. A log responds with a redirect if a stream
+//! belongs to another log. A `Cluster` holds the connections for one log.
+//!
 //! Invariants
-//!  CLIENT-LOGS-1. A request goes to another log only after the last log has refused it for good.
+//!  CLIENT-LOGS-1. A request goes to another log only after the previous log has definitely
+//!  rejected it.
 //!      Test: `a_client_finds_the_log_of_a_stream` in `tests/logs.rs`.
 //!
 //! Bounds: one set of connections for each log, and [`STREAMS_MAX`] names.
@@ -55,7 +60,7 @@ impl Logs {
     fn remember_stream(&self, stream: &str, other_log: Option<u32>) {
         let mut streams = self.streams.lock();
         if streams.len() >= STREAMS_MAX {
-            // Most of these streams may be gone.
+            // This is only a cache, and many entries may be stale, so start over.
             streams.clear();
         }
         streams.remove(stream);
@@ -96,7 +101,8 @@ impl Client {
             let result = request(self.for_log(logs, log)).await;
             let Some(result) = search.follow(result).await else { continue };
 
-            // After an error the log is forgotten: it may be lost, and another log have its prefix.
+            // After an error, drop the cache entry: the log may have been lost, and replaced by
+            // another log for the same prefix.
             let is_in_other_log = result.is_ok() && log != own_log;
             logs.remember_stream(stream, is_in_other_log.then_some(log));
             return result;

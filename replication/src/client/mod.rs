@@ -1,5 +1,8 @@
 //! The client of a cluster.
 //!
+//! A *lane* is a bidirectional QUIC stream between a client and a node. A *lineage* is one history
+//! of a log; a restore or a forced recovery starts a new one.
+//!
 //! The crate root re-exports what programs use; this module's own public names are deprecated.
 //!
 //! | modules | job |

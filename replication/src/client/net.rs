@@ -1,6 +1,8 @@
 //! The client's view of the network: two small traits, so that tests can replace the servers, and a
 //! lane as a pair of queues.
 //!
+//! A *lane* is a bidirectional QUIC stream between a client and a node.
+//!
 //! Two tasks move frames between the queues and QUIC, because a partial send or receive must
 //! not be cancelled. They end with the [`Lane`]. Frames that arrive together are passed on
 //! together, and so are waiting frames.
@@ -19,9 +21,10 @@ use tokio::task::JoinSet;
 
 use crate::transport::{self, ClientConnection};
 
-/// One group of received frames being read and one in flight, so that neither side waits.
+/// Capacity of the queue of received frame groups. With two, the network task can queue a group
+/// while the caller processes another.
 const GROUPS_MAX: usize = 2;
-/// Most frames sent at once.
+/// Maximum number of frames sent in one write.
 const FRAMES_AT_ONCE: usize = 64;
 
 /// A boxed future, for traits used through pointers.
@@ -178,7 +181,7 @@ async fn receive_group(
 ) -> Result<Option<FrameGroup>, transport::TransportError> {
     let Some(first) = receiver.receive().await? else { return Ok(None) };
     let mut frames = VecDeque::from([first]);
-    // An error is returned again by the next call, after the complete frames.
+    // Ignore an error here, to deliver the complete frames first. The next call returns it.
     while let Ok(Some(frame)) = receiver.take_ready() {
         frames.push_back(frame);
     }
@@ -220,8 +223,9 @@ impl Dial for Quic {
     ) -> BoxFuture<'a, Result<Arc<dyn Link>, ConnectError>> {
         Box::pin(async move {
             if let Some(folder) = &self.tls_folder {
-                // The certificates of a long-running client may have been renewed. Incomplete ones
-                // are read next time.
+                // The certificates of a long-running client may have been renewed. If the files are
+                // invalid, for example half written, keep the old certificates and try again on the
+                // next connection.
                 let _renewed = self.endpoint.renew(folder.clone()).await;
             }
             match self.endpoint.connect_server(address).await {

@@ -44,7 +44,8 @@ impl Client {
         };
         match self.stream_info_in_this_log(stream).await {
             Err(redirect @ ClientError::Stream(StreamError::InLog { .. })) => redirect,
-            // The refusal may be wrong, and the producer would give up after it.
+            // The check failed, so the refusal may still be wrong. Return the retryable error,
+            // because the refusal is final and would make the producer give up.
             Err(error) if error.outcome() == Outcome::Retryable => error,
             _ => refusal,
         }

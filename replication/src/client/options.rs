@@ -1,6 +1,6 @@
 //! The settings of a client: [`ClientConfig`], [`AppendOptions`] and [`ReadOptions`].
 //!
-//! Owns the settings and their defaults. All of these types may gain fields and variants.
+//! All of these types may gain fields and variants.
 
 use std::fmt;
 use std::panic::{RefUnwindSafe, UnwindSafe};
@@ -28,14 +28,15 @@ pub struct ClientConfig {
     /// [`Appender`](crate::Appender) fails if no append was acknowledged for this long. The limit
     /// starts again when the process resumes after a suspension, for example of a laptop.
     pub deadline: Duration,
-    /// The longest round trip to a server, from which the time limits of connections follow.
+    /// The longest round trip to a server, from which the connection timeouts are derived.
     /// Default: 20 ms.
     pub round_trip: Duration,
     /// The number of the log, if the cluster has several. Default: 1. Calls that name a stream find
     /// its log themselves, except for appends with the program's own sequence numbers: those are
     /// valid in one log only.
     pub log: u32,
-    /// The most bytes that an [`Appender`](crate::Appender) keeps in flight. Default: 17 MiB.
+    /// The maximum number of bytes that an [`Appender`](crate::Appender) keeps in flight. Default:
+    /// 17 MiB.
     pub in_flight_bytes_max: usize,
     /// The longest pause before the first retry. It doubles with each retry. Default: 20 ms.
     pub backoff_min: Duration,
@@ -82,9 +83,9 @@ impl ClientConfig {
         }
     }
 
-    /// Calls `handler` if a call has tried to connect for 1 s, and keeps trying. It is called once
-    /// in such a call, and must not block. Default: the client is silent until it is connected, or
-    /// until the deadline.
+    /// Calls `handler` if a call has tried to connect for 1 s, and keeps trying. The handler is
+    /// called at most once per call, and must not block. Default: the client is silent until it is
+    /// connected, or until the deadline.
     ///
     /// ```
     /// # use cairnlog_replication::ClientConfig;
@@ -102,7 +103,7 @@ impl ClientConfig {
     }
 
     /// Calls `handler` after each failed attempt of a call, and when its time limit ends. If it
-    /// returns true, the limit starts again. So a program can wait for servers that are away for
+    /// returns true, the limit starts again. So a program can wait for servers that are down for
     /// hours: appends are still stored once, and in order. The handler must not block. Default:
     /// each call ends at its limit.
     #[must_use]
@@ -129,7 +130,7 @@ impl ClientConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Ack {
-    /// The leader has the records in memory. No failure is survived.
+    /// The leader has the records in memory. They are lost if the leader fails.
     Buffered,
     /// The leader has them on disk. They survive a crash of the leader if it comes back before
     /// another node takes over.
@@ -145,14 +146,14 @@ pub enum Ack {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Visibility {
-    /// Committed records, which never leave the log. Any server responds; a follower may lag a
+    /// Committed records, which are never rolled back. Any server responds; a follower may lag a
     /// little.
     #[default]
     Committed,
     /// Committed records, from the leader: includes every record that was acknowledged at
     /// [`Ack::Quorum`] before the read began.
     Linearizable,
-    /// All records that are on the disk of the server that responds. They may leave the log if
+    /// All records that are on the disk of the server that responds. They may be truncated if
     /// another node takes over.
     Durable,
 }
@@ -201,7 +202,7 @@ impl AppendOptions {
 /// the log stores each record once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Numbering {
-    /// The client, in the name of a producer of its own.
+    /// The client, under a producer id that it generates.
     #[default]
     Client,
     /// The caller, who names the producer and the number of the first record.
@@ -221,16 +222,16 @@ pub struct ReadOptions {
     pub to: Option<Lsn>,
     /// Read at most this many records. Default: `None`.
     pub count: Option<u64>,
-    /// Wait until the server has all records before this one: to read what this program has
-    /// just written. Default: `None`.
+    /// Wait until the server has all records before this LSN. Use it to read your own writes.
+    /// Default: `None`.
     pub min_lsn: Option<Lsn>,
     /// Which records to return. Default: [`Visibility::Committed`].
     pub visibility: Visibility,
     /// Wait for more records at the end of the log. Default: false.
     pub follows: bool,
-    /// Read only this log, as [`Reader::log_id`](crate::Reader::log_id) named it. Keep the id
-    /// beside the LSN at which a later reader continues: if the log was emptied and begun again,
-    /// the same LSN is another record. Default: `None`, any log.
+    /// Read only the log with this id, from [`Reader::log_id`](crate::Reader::log_id). Store the id
+    /// with the LSN at which you will resume: if the log is wiped and created again, the same LSN
+    /// refers to a different record. Default: `None`, any log.
     pub log_id: Option<u128>,
 }
 
@@ -265,7 +266,8 @@ impl fmt::Display for Ack {
     }
 }
 
-/// Converts levels to those on the network, which have the same names, and back.
+/// Implements `From` in both directions between a public enum and the wire enum that has the same
+/// variants.
 macro_rules! same_names {
     ($($type:ident { $($name:ident)* })*) => {$(
         impl From<request::$type> for $type {

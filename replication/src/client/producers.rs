@@ -1,12 +1,13 @@
-//! The producers that a client creates for itself.
+//! The producers that a client creates for itself. As in Kafka, a *producer* is an id under which
+//! records get sequence numbers, which makes appends idempotent.
 //!
-//! Keeps idle ones for reuse, so that a client that appends now and then is one producer, and
-//! concurrent appends do not wait for each other. Also changes the producer of an appender when the
-//! servers have forgotten the first one.
+//! Idle producers are pooled. So sequential appends share one producer, while concurrent appends
+//! each get their own and do not wait for each other. This file also switches an appender (a
+//! pipeline of appends) to a new producer when the servers have evicted the old one.
 //!
 //! Invariants
-//!  CLIENT-PRODUCERS-1. A frame that changes its producer equals a frame made for that producer.
-//!      Test: `a_frame_gets_another_name`.
+//!  CLIENT-PRODUCERS-1. A frame that is rewritten for a new producer equals a frame that was
+//!  encoded for that producer. Test: `a_frame_gets_another_name`.
 //!
 //! Bounds: [`IDLE_MAX`] idle producers.
 
@@ -17,9 +18,9 @@ use super::error::ClientError;
 use super::options::{Ack, Numbering};
 use crate::wire::request::Sequence;
 
-/// Number of idle producers kept: 32 bytes each, 128 KiB in total. Every new producer makes the
-/// servers forget an old one, and the first append of a forgotten producer is stored twice if it is
-/// retried.
+/// Number of idle producers kept: 32 bytes each, 128 KiB in total. The pool is large because the
+/// servers remember a limited number of producers: each new one may evict an old one, whose retries
+/// then cannot be deduplicated.
 const IDLE_MAX: usize = 1 << 12;
 /// Length of the producer id in a frame; the number of the first record follows.
 const ID_BYTES: usize = 16;
@@ -59,14 +60,14 @@ impl Producers {
     }
 }
 
-/// The producer under which the frames of an appender are sent. Frames are created for its first
-/// producer.
+/// The producer under which the frames of an appender are sent. Frames are always encoded for the
+/// original producer, and rewritten before sending if that producer was replaced.
 #[derive(Debug)]
 pub(super) struct AppenderProducer {
     /// Offset of the sequence in the frames.
     sequence_offset: usize,
-    /// The current producer, and the number that its first record has in the frames. `None` while
-    /// the appender still uses its first producer.
+    /// The new producer's id, and the original sequence number at which it took over. That number
+    /// is subtracted, so that the new producer starts at 0. `None` until a replacement.
     replacement: Option<Sequence>,
     is_chosen_by_client: bool,
     /// Whether the last append acknowledged for the current producer is committed, so that it
@@ -85,12 +86,13 @@ impl AppenderProducer {
         }
     }
 
-    pub(super) fn note_acknowledged(&mut self, ack: Ack) {
+    pub(super) fn record_ack(&mut self, ack: Ack) {
         self.is_last_append_committed = ack >= Ack::Quorum;
     }
 
-    /// Whether to change the producer if the servers do not know the current one. If acknowledged
-    /// records may be lost, "unknown producer" can also mean that records are missing.
+    /// Whether it is safe to switch to a new producer after an "unknown producer" error. It is not
+    /// if the last append was uncommitted: the error could then mean that a failover has lost that
+    /// append, and continuing would leave a gap.
     pub(super) fn may_be_replaced(&self) -> bool {
         self.is_chosen_by_client && self.is_last_append_committed
     }

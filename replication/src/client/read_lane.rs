@@ -1,4 +1,5 @@
-//! The lane of a reader, of a log or of a stream. After a failure, the next lane leads to another
+//! The connection handling that readers of logs and of streams share. A reader receives its records
+//! on a *lane*, a QUIC stream to one server. After a failure, it opens a new lane to the next
 //! server.
 
 use std::sync::Arc;
@@ -83,7 +84,7 @@ impl ReadLane {
     ) -> Result<Response, ClientError> {
         let lane = &mut self.open.as_mut().expect("the lane is open").lane;
         let frame = match deadline {
-            Some(deadline) => match self.cluster.within(deadline, lane.receive()).await {
+            Some(deadline) => match self.cluster.run_until(deadline, lane.receive()).await {
                 Some(frame) => frame,
                 None => return Err(ClientError::timed_out("no record came in time")),
             },
@@ -97,8 +98,8 @@ impl ReadLane {
     }
 
     /// Resets the backoff after a record was read.
-    pub(super) fn note_success(&mut self) {
-        self.route.note_success();
+    pub(super) fn reset_backoff(&mut self) {
+        self.route.reset_backoff();
     }
 
     /// Closes the lane after a failure, and pauses before the next one.
@@ -116,11 +117,12 @@ impl ReadLane {
             return Err(error);
         }
 
-        // If the lane of a waiting reader worked for long, earlier failures no longer count.
+        // A reader that waits for new records may be idle far beyond its deadline. If its lane has
+        // been up for a while, start over with a new deadline and backoff.
         let backoff_max = self.cluster.config.backoff_max;
         if at_end == AtEnd::Wait && opened_at.is_some_and(|at| at.elapsed() > backoff_max) {
             *deadline = self.cluster.deadline();
-            self.route.note_success();
+            self.route.reset_backoff();
         }
         self.cluster.pause(&mut self.route, error, deadline).await
     }

@@ -1,14 +1,16 @@
 //! Reads records in order, and continues at another server when a lane breaks. `cursor` decides
 //! which records the caller gets.
 //!
+//! A *lane* is a bidirectional QUIC stream between a client and a node.
+//!
 //! Invariants
 //!  CLIENT-READER-1. After a change of server, no record is missing or returned twice.
 //!      Tests: `a_reader_survives_broken_lanes`, `a_follower_goes_on_elsewhere`.
 //!  CLIENT-READER-2. A reader never continues in a log without the records it returned.
 //!      Tests: `a_reader_does_not_go_on_in_another_log`, `a_reader_knows_its_log`.
 //!
-//! [`Reader`] is what programs have. `Fetcher` does the work, for `next_record` and for the
-//! `Stream` alike.
+//! [`Reader`] is the public type. It delegates to `Fetcher`, both in `next_record` and as an async
+//! `Stream`.
 //!
 //! Bounds: the records of one frame, and the frames that wait on a lane.
 
@@ -95,8 +97,8 @@ pub struct Reader {
     has_stream_ended: bool,
 }
 
-/// The wait of the [`Stream`] for the next record. The position of the reader does not change until
-/// the wait ends.
+/// A fetch that the [`Stream`] has started and not finished. The future owns the fetcher, so the
+/// reader's position is copied here. The position does not change until the fetch ends.
 struct PendingFetch {
     /// The mutex is never locked. It makes the reader `Sync`.
     future: Mutex<BoxFuture<'static, (Box<Fetcher>, FetchResult)>>,
@@ -139,7 +141,7 @@ impl Reader {
     pub async fn next_record(&mut self) -> Result<Option<Record>, ClientError> {
         match &mut self.fetcher {
             Some(fetcher) => fetcher.next().await,
-            None => poll_fn(|context| self.poll_waiting(context)).await,
+            None => poll_fn(|context| self.poll_fetch(context)).await,
         }
     }
 
@@ -171,8 +173,8 @@ impl Reader {
         }
     }
 
-    /// Waits for the next record in a future that outlives this call.
-    fn poll_waiting(&mut self, context: &mut Context<'_>) -> Poll<FetchResult> {
+    /// Polls the pending fetch, and starts one if there is none.
+    fn poll_fetch(&mut self, context: &mut Context<'_>) -> Poll<FetchResult> {
         if let Some(mut fetcher) = self.fetcher.take() {
             let next_lsn = fetcher.cursor.next_lsn();
             let log_id = fetcher.log_id;
@@ -206,7 +208,7 @@ impl Stream for Reader {
         };
         let next = match arrived {
             Poll::Ready(next) => next,
-            Poll::Pending => ready!(reader.poll_waiting(context)),
+            Poll::Pending => ready!(reader.poll_fetch(context)),
         };
         reader.has_stream_ended = matches!(next, Ok(None) | Err(ClientError::Final(_)));
         Poll::Ready(next.transpose())
@@ -242,7 +244,7 @@ impl Fetcher {
     /// Implements [`Reader::next_record`].
     async fn next(&mut self) -> FetchResult {
         let mut deadline = self.lane.cluster().deadline();
-        let mut is_renewed = false;
+        let mut is_deadline_extended = false;
         loop {
             let error = match self.step(deadline).await {
                 Ok(Some(record)) => return Ok(Some(record.into())),
@@ -251,11 +253,11 @@ impl Fetcher {
                     return Ok(None);
                 }
                 Ok(None) => {
-                    // The server may have sent the last returned record again. That takes as long
-                    // as the next record, so it does not count against the deadline.
-                    if !self.received.is_empty() && !is_renewed {
+                    // A new server first resends the last returned record, for comparison. That can
+                    // take as long as sending the next record, so restart the deadline once.
+                    if !self.received.is_empty() && !is_deadline_extended {
                         deadline = self.lane.cluster().deadline();
-                        is_renewed = true;
+                        is_deadline_extended = true;
                     }
                     continue;
                 }
@@ -293,11 +295,12 @@ impl Fetcher {
         }
     }
 
-    /// Returns a record that has arrived, or makes progress towards one.
+    /// Returns the next buffered record. If there is none, receives one response and returns
+    /// `None`; the caller then calls again, unless the cursor is done.
     async fn step(&mut self, deadline: Instant) -> Result<Option<WireRecord>, ClientError> {
         while let Some(record) = self.received.pop_front() {
             if let Some(record) = self.cursor.take(record).map_err(mismatch_error)? {
-                self.lane.note_success();
+                self.lane.reset_backoff();
                 self.nodes_without_record = 0;
                 return Ok(Some(record));
             }

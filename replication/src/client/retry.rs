@@ -1,13 +1,14 @@
 //! Decides whether, where and when a failed request is retried. No I/O and no clock; the caller
-//! provides random numbers. A [`Route`] is the path of one call through the servers.
+//! provides random numbers. A [`Route`] is the order in which one call tries the servers. A *hint*
+//! is the address of the presumed leader, which takes precedence over that order.
 //!
 //! Invariants
 //!  RETRY-1. A request that may have been carried out is retried only if it is idempotent. A
-//!      request that failed for good is never retried. Test: `what_is_sent_again`.
-//!  RETRY-2. If a node reports the leader, the leader is tried next, the first time without a
-//!      pause. Test: `hints_are_followed`.
-//!  RETRY-3. Otherwise every server gets its turn. Test: `every_server_has_its_turn`.
-//!  RETRY-4. A leader that is only busy is tried again. Test: `a_busy_leader_is_asked_again`.
+//!  request that failed permanently is never retried. Test: `what_is_sent_again`. RETRY-2. If a
+//!  node reports the leader, the leader is tried next, the first time without a pause. Test:
+//!  `hints_are_followed`. RETRY-3. Otherwise every server gets its turn. Test:
+//!  `every_server_has_its_turn`. RETRY-4. A leader that is only busy is tried again. Test:
+//!  `a_busy_leader_is_asked_again`.
 //!
 //! Bounds: a pause is at most `backoff_max`, with full jitter.
 
@@ -54,6 +55,7 @@ impl Backoff {
             None => self.max,
         };
         let limit_us = u64::try_from(limit.as_micros()).unwrap_or(u64::MAX);
+        // Full jitter: any pause from 0 to the limit, inclusive.
         Duration::from_micros(random % limit_us.saturating_add(1))
     }
 }
@@ -64,8 +66,8 @@ pub(super) struct Route {
     servers: Vec<String>,
     /// Index of the server to try if there is no hint, modulo the number of servers.
     turn: usize,
-    /// The address of the supposed leader, unless it failed since. It may not be one of the
-    /// servers.
+    /// The address of the presumed leader. Cleared when that node fails. It need not be one of
+    /// `servers`.
     hint: Option<String>,
     /// Only a leader can carry out the request.
     needs_leader: bool,
@@ -74,7 +76,7 @@ pub(super) struct Route {
     failures: u32,
     /// Hints followed since the last success.
     hints_followed: u32,
-    /// The last refusal that a node reported.
+    /// The last retryable error that a node itself reported, as opposed to a network failure.
     last_refusal: Option<Why>,
 }
 
@@ -95,7 +97,7 @@ impl Route {
         Route { needs_leader: true, ..self }
     }
 
-    /// The address of the supposed leader, if the route has one.
+    /// The address of the presumed leader, if the route has one.
     pub(super) fn leader_hint(&self) -> Option<&str> {
         self.hint.as_deref()
     }
@@ -109,7 +111,7 @@ impl Route {
     }
 
     /// Makes a server the target.
-    pub(super) fn turn_to(&mut self, server: &str) {
+    pub(super) fn set_target(&mut self, server: &str) {
         if let Some(turn) = self.servers.iter().position(|known| known == server) {
             self.turn = turn;
             self.hint = None;
@@ -139,7 +141,8 @@ impl Route {
             Some(Reason::Busy | Reason::Storage) if was_hint && self.needs_leader => {}
             _ => {
                 self.hint = None;
-                // The server whose turn it was before the hint was already tried.
+                // Move on to the next server. This also applies after a failed hint, because the
+                // current server was already tried before the hint.
                 if !was_hint || self.servers.len() > 1 {
                     self.turn = self.turn.wrapping_add(1);
                 }
@@ -151,7 +154,8 @@ impl Route {
         pause
     }
 
-    /// The error that ends the call. A node's refusal explains more than an unreachable server.
+    /// The error to return when the call gives up. If the last server was unreachable but an
+    /// earlier one reported a reason, that reason is more useful, and comes first.
     pub(super) fn last_error(&self, error: ClientError) -> ClientError {
         match (error, &self.last_refusal) {
             (ClientError::Unreachable { servers, text, is_refused: false }, Some(why)) => {
@@ -164,7 +168,7 @@ impl Route {
     }
 
     /// Resets the failures after a success.
-    pub(super) fn note_success(&mut self) {
+    pub(super) fn reset_backoff(&mut self) {
         self.last_refusal = None;
         self.failures = 0;
         self.hints_followed = 0;
@@ -234,7 +238,7 @@ mod tests {
         assert_eq!(route.target(), "a");
         let _ = route.advance(&leads("a"), 1);
         assert_eq!(route.target(), "b", "who names itself is not asked again at once");
-        route.note_success();
+        route.reset_backoff();
         assert_eq!(route.advance(&leads("a"), 9_999), Duration::ZERO);
     }
 

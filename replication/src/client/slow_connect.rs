@@ -1,4 +1,4 @@
-//! Notifies a program that its client still tries to connect. `cluster` runs the attempts.
+//! Notifies a program that its client is still trying to connect. `cluster` runs the attempts.
 
 use std::fmt;
 use std::pin::pin;

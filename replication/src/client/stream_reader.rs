@@ -1,5 +1,8 @@
 //! Reads the records of one stream in order, and continues at another server when a lane breaks.
 //!
+//! A *stream* is a named sequence of records within a log, and a *consumer* is a named position in
+//! it. A *lane* is a bidirectional QUIC stream between a client and a node.
+//!
 //! Invariants
 //!  STREAM-READER-1. A reader gets every record of its stream once, in order, also after a change
 //!      of server. Test: `a_reader_survives_failover` in `tests/streams.rs`.
@@ -23,8 +26,8 @@ use crate::setters::setters;
 use crate::wire::request::{Response, WireRecord};
 use crate::wire::streams::{StreamRead, StreamReadBegins, StreamRequest, StreamStart};
 
-/// How often a reader follows a redirect to another log. Redirects are rare: a stream moves from
-/// log to log only if it is deleted and created again.
+/// How many times a reader follows a redirect to another log. Redirects are rare: a stream moves
+/// from log to log only if it is deleted and created again.
 const REDIRECTS_MAX: u32 = 12;
 
 impl Client {
@@ -166,7 +169,8 @@ impl StreamReader {
     }
 
     /// Records that were removed before the consumer had processed them, when the read began.
-    /// `None` if it has missed none, and without [`StreamReadOptions::with_consumer`].
+    /// `None` if the consumer has missed no records, or if the read did not use
+    /// [`StreamReadOptions::with_consumer`].
     #[must_use]
     pub fn missing(&self) -> Option<Range<u64>> {
         self.missing.clone()
@@ -174,12 +178,12 @@ impl StreamReader {
 
     /// The next record, or `None` at the end of the stream or of the requested records. With
     /// [`StreamReadOptions::follows`] it waits for new records, as long as it takes, until the
-    /// stream is closed. Cancel safe: if the future is dropped, the next call returns the same
+    /// stream is closed. Cancel-safe: if the future is dropped, the next call returns the same
     /// record.
     ///
     /// # Errors
-    /// [`ClientError::Stream`] if there is no such stream or record. After other errors the next
-    /// call continues at the same record: no server sent it before the deadline.
+    /// [`ClientError::Stream`] if there is no such stream or record. Other errors mean that no
+    /// server sent the record before the deadline; the next call tries the same record again.
     pub async fn next_record(&mut self) -> Result<Option<StreamRecord>, ClientError> {
         let mut deadline = self.lane.cluster().deadline();
         loop {
@@ -187,7 +191,7 @@ impl StreamReader {
                 self.remaining.from = StreamStart::Sequence(next.sequence + 1);
                 self.remaining.count = self.remaining.count.map(|count| count.saturating_sub(1));
                 self.remaining.min_lsn = Some(next.record.lsn.next());
-                self.lane.note_success();
+                self.lane.reset_backoff();
                 return Ok(Some(next));
             }
             if self.has_ended || self.remaining.count == Some(0) {

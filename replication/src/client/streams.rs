@@ -1,5 +1,8 @@
-//! Appends to streams, and describes them. `stream_reader` reads them, and `claims` shares their
-//! records among workers.
+//! Appends to streams, and describes them. `stream_reader` reads them, and `claims` distributes
+//! their records among workers.
+//!
+//! A *stream* is a named sequence of records within a log, and a cluster can have several logs. A
+//! *front end* is an API of a server, such as HTTP, which uses this client to reach the leader.
 //!
 //! Bounds: those of a frame.
 
@@ -131,10 +134,9 @@ impl Client {
     /// consumers.
     ///
     /// Like [`append`](Self::append), this call finds the leader, retries until the deadline, and
-    /// stores everything once. With
-    /// [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence) an append uses one
-    /// sequence number, however many records it has. An append that changes nothing has no LSNs,
-    /// and uses no sequence number.
+    /// is idempotent. With [`AppendOptions::with_sequence`](crate::AppendOptions::with_sequence) an
+    /// append uses one sequence number, however many records it has. An append that changes nothing
+    /// has no LSNs, and uses no sequence number.
     ///
     /// # Errors
     /// [`ClientError::Stream`] if a stream refuses its part. Other errors say whether the append
@@ -282,7 +284,8 @@ impl Client {
             streams.extend(self.list_streams_in_log(log, prefix, after, max).await?);
         }
 
-        // If two logs have a stream with the same name, the stream in the newer log counts.
+        // If two logs have a stream with the same name, keep the one in the newer log: sort it
+        // first, so that `dedup_by` drops the other.
         streams.sort_by(|a, b| a.name.cmp(&b.name).then(b.log.cmp(&a.log)));
         streams.dedup_by(|next, first| next.name == first.name);
         streams.truncate(max);
@@ -403,7 +406,7 @@ mod tests {
     use crate::client::net::Lane;
     use crate::client::options::ClientConfig;
     use crate::client::test_cluster::Fake;
-    use crate::wire::timed::{TIMED_VERSION, requests_time};
+    use crate::wire::timed::{TIMED_VERSION, is_timed};
 
     /// The connection that the client has for an address may have replaced that of the lane.
     #[tokio::test(start_paused = true)]
@@ -412,13 +415,13 @@ mod tests {
         for version in [TIMED_VERSION - 1, TIMED_VERSION] {
             let append = StreamAppend::to("orders").record("a pear");
             let mut frame = encode_appends(Ack::Quorum, None, &[append]).expect("it is valid");
-            request_time(&mut frame);
+            convert_to_timed(&mut frame);
 
             let (lane, mut network) = Lane::pair(version);
             let response = cluster.request_on_lane(lane, "a", frame, cluster.deadline()).await;
             assert!(response.is_err(), "nobody responds");
             let sent = network.requests.try_recv().expect("the request was sent");
-            assert_eq!(requests_time(&sent), version == TIMED_VERSION);
+            assert_eq!(is_timed(&sent), version == TIMED_VERSION);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Notices when the process was suspended: the machine slept, or a virtual machine or the process
+//! Detects when the process was suspended: the machine slept, or a virtual machine or the process
 //! was stopped.
 //!
 //! A task checks the time every [`INTERVAL`]. If the last check is older than [`GAP_MAX`], the
@@ -6,7 +6,7 @@
 //! another attempt.
 //!
 //! Invariants
-//!  SUSPENSION-1. After a suspension, a call has its whole time limit again.
+//!  SUSPENSION-1. After a suspension, the time limit of a call starts over.
 //!      Tests: `a_suspension_counts_for_no_deadline`, `a_request_follows_each_suspension`.
 
 use std::sync::{Arc, Weak};
@@ -34,7 +34,7 @@ struct Checks {
 }
 
 impl Checks {
-    /// Notes that the process runs now, and returns when it last resumed.
+    /// Records that the process is running now, and returns when it last resumed.
     fn check(&mut self) -> Option<Instant> {
         let now = Instant::now();
         if now.duration_since(self.last) > GAP_MAX {

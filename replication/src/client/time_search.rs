@@ -1,14 +1,13 @@
 //! Finds a record by its time, with requests that every version of the server supports.
 //!
-//! The times of records never decrease, so a binary search finds the first one from a time on. Each
-//! step reads one record.
+//! The times of records never decrease, so a binary search finds the first record at or after a
+//! given time. Each step reads one record.
 //!
 //! Invariants
-//!  TIME-SEARCH-1. The result is the first readable record from that time on, among those that the
-//!      server keeps.
-//!      Tests: `a_record_is_found_by_its_time`, `lost_records_do_not_stop_a_search`.
+//!  TIME-SEARCH-1. The result is the first readable record at or after that time, among those that
+//!  the server keeps. Tests: `a_record_is_found_by_its_time`, `lost_records_do_not_stop_a_search`.
 //!  TIME-SEARCH-2. Only committed records count. They are the same on every server, and never
-//!      change. `Search::run` ensures this.
+//!  change. `Search::run` ensures this.
 //!
 //! Bounds: about one request for each doubling of the number of records. Each has the time limit of
 //! a call.
@@ -44,7 +43,8 @@ pub(super) async fn lsn_at_time(cluster: &Cluster, time_ms: u64) -> Result<Lsn, 
             return Err(error);
         }
 
-        // Unreadable records are skipped only after all servers were tried: one may have them.
+        // Unreadable records are skipped only after all servers were tried, because another server
+        // may have an intact copy.
         search.skips_unreadable = failed_reads >= cluster.config.servers.len();
         let error = error.with_outcome(Outcome::Retryable);
         cluster.pause(&mut search.route, error, &mut search.deadline).await?;
@@ -104,9 +104,10 @@ impl Search<'_> {
         let mut found = None;
         let mut step = 0;
         while low < high {
-            // Unreadable records are few: search near them first.
+            // Unreadable ranges are usually short, so gallop: probe at growing distances from
+            // `low`, but never beyond the midpoint.
             let probe = low.plus(step).min(middle_of(low, high));
-            match self.first_kept(probe).await {
+            match self.read_at_or_after(probe).await {
                 Ok(record) => {
                     high = probe;
                     found = record;
@@ -123,7 +124,7 @@ impl Search<'_> {
 
     /// The record at `lsn`, or the oldest one if retention has dropped it. `None` at the end of the
     /// log.
-    async fn first_kept(&mut self, mut lsn: Lsn) -> Result<Option<RecordTime>, ClientError> {
+    async fn read_at_or_after(&mut self, mut lsn: Lsn) -> Result<Option<RecordTime>, ClientError> {
         loop {
             match self.read(Some(lsn), Visibility::Durable).await {
                 Ok(Response::Records(records)) => {

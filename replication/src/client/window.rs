@@ -1,4 +1,8 @@
-//! The appends of an appender that have no result yet.
+//! The appends of an appender (a pipeline of appends) that have no result yet.
+//!
+//! A *lane* is a bidirectional QUIC stream between a client and a node. An append is *in doubt* if
+//! an earlier attempt may have been stored. A *producer* is the id under which appends get sequence
+//! numbers, which make them idempotent.
 //!
 //! Decides which of them are on the lane, and what happens to them if one is refused, the lane
 //! breaks or time runs out. No I/O and no clock: the task in `appender` drives it.
@@ -14,7 +18,8 @@
 //!  WINDOW-4. After a failed append, no more are sent. Test: `nothing_is_sent_behind_a_failure`.
 //!  WINDOW-5. Until a lane has acknowledged something, only one append is on it: the node may not
 //!      lead. Test: `only_the_first_moves`.
-//!  WINDOW-6. An append sent under another producer was never accepted under the first.
+//!  WINDOW-6. An append is resent under a new producer only if it was never accepted under the old
+//!  one.
 //!      Test: `nothing_in_doubt_changes_its_name`.
 //!
 //! Bounds: the appender's budget, whose permits (`G`) an append holds until it has its result.
@@ -33,7 +38,7 @@ pub(super) type AppendResult = Result<Appended, ClientError>;
 
 #[derive(Debug)]
 struct Pending<G> {
-    /// `None` after the last attempt.
+    /// The encoded append. `None` once it has been sent and can never be resent.
     frame: Option<Vec<u8>>,
     deadline: Instant,
     /// An earlier attempt may have been carried out.
@@ -55,8 +60,8 @@ pub(super) struct Window<G> {
     pending: VecDeque<Pending<G>>,
     /// Number of appends on the lane, from the front of `pending`.
     sent: usize,
-    /// The lane has acknowledged an append, so it leads to a leader.
-    is_lane_proven: bool,
+    /// The lane has acknowledged an append, so it is connected to a leader.
+    has_lane_acknowledged: bool,
     idempotence: Idempotence,
     has_failed: bool,
     results: VecDeque<AppendResult>,
@@ -67,7 +72,7 @@ impl<G> Window<G> {
         Window {
             pending: VecDeque::new(),
             sent: 0,
-            is_lane_proven: false,
+            has_lane_acknowledged: false,
             idempotence,
             has_failed: false,
             results: VecDeque::new(),
@@ -90,14 +95,14 @@ impl<G> Window<G> {
 
     /// The next frame to send.
     pub(super) fn next_frame(&mut self) -> Option<Vec<u8>> {
-        if self.has_failed || (self.sent > 0 && !self.is_lane_proven) {
+        if self.has_failed || (self.sent > 0 && !self.has_lane_acknowledged) {
             return None;
         }
-        let may_be_resent = self.is_idempotent() || !self.is_lane_proven;
+        let may_be_resent = self.is_idempotent() || !self.has_lane_acknowledged;
         let next = self.pending.get_mut(self.sent)?;
         self.sent += 1;
         let frame = if may_be_resent { next.frame.clone() } else { next.frame.take() };
-        Some(frame.expect("what was sent for the last time is on the lane"))
+        Some(frame.expect("an append that is waiting to be sent has its frame"))
     }
 
     /// Handles the response to the first append on the lane. Returns whether the lane is still
@@ -109,7 +114,7 @@ impl<G> Window<G> {
         }
         match result {
             Ok(appended) => {
-                self.is_lane_proven = true;
+                self.has_lane_acknowledged = true;
                 self.sent -= 1;
                 self.pending.pop_front();
                 self.results.push_back(Ok(appended));
@@ -120,12 +125,13 @@ impl<G> Window<G> {
     }
 
     fn handle_refusal(&mut self, error: ClientError) -> bool {
-        let is_alone = self.sent == 1 && !self.is_lane_proven;
+        let is_alone = self.sent == 1 && !self.has_lane_acknowledged;
         let keeps_order = self.is_idempotent() || is_alone;
         if !self.has_failed && self.idempotence.allows_retry(&error) && keeps_order {
-            // Unlike the appends after it, the first one has a response, which may rule out doubt.
+            // `reset_lane` marks all sent appends as in doubt. Undo that for the first append,
+            // because its response says whether it may have been stored.
             let was_in_doubt = self.pending[0].is_in_doubt;
-            self.lose_lane();
+            self.reset_lane();
             self.pending[0].is_in_doubt = was_in_doubt || error.outcome() == Outcome::Unknown;
             return false;
         }
@@ -133,19 +139,19 @@ impl<G> Window<G> {
         let head = self.pending.pop_front().expect("the append was sent");
         self.sent -= 1;
         self.results.push_back(head.failure(error));
-        self.end();
+        self.fail_unsent();
         true
     }
 
-    /// Called if the producer of the first append on the lane is unknown. If that append was never
-    /// accepted, the following ones were not either, and all can be sent under another producer on
-    /// a new lane. Then returns the first frame; `None` if the append may have been accepted, or
-    /// the appender has ended.
+    /// Handles the response that the producer of the first append is unknown. If that append was
+    /// never accepted, the later ones were not either, so all of them can be resent under a new
+    /// producer on a new lane. Returns the first frame in that case. Returns `None` if the append
+    /// may have been accepted, or the appender has ended.
     pub(super) fn restart_for_new_producer(&mut self) -> Option<&[u8]> {
         if self.has_failed || self.sent == 0 || self.pending[0].is_in_doubt {
             return None;
         }
-        self.lose_lane();
+        self.reset_lane();
         for pending in &mut self.pending {
             pending.is_in_doubt = false;
         }
@@ -160,14 +166,14 @@ impl<G> Window<G> {
                 self.results.push_back(Err(ClientError::unknown(text)));
             }
             self.sent = 0;
-            self.end();
+            self.fail_unsent();
         }
-        self.lose_lane();
+        self.reset_lane();
     }
 
     /// Fails the first append, whose deadline has passed. `last_error` is why there is no lane.
     pub(super) fn handle_deadline(&mut self, last_error: Option<ClientError>) {
-        self.lose_lane();
+        self.reset_lane();
         let is_in_doubt = self.pending.front().is_some_and(|head| head.is_in_doubt);
         let error = match last_error {
             Some(error) if !is_in_doubt => error,
@@ -178,10 +184,10 @@ impl<G> Window<G> {
 
     /// Fails the first append with this error, which ends the appender.
     pub(super) fn fail_first(&mut self, error: ClientError) {
-        self.lose_lane();
+        self.reset_lane();
         let Some(head) = self.pending.pop_front() else { return };
         self.results.push_back(head.failure(error));
-        self.end();
+        self.fail_unsent();
     }
 
     /// The frame of the first append, if an earlier attempt may have been carried out.
@@ -219,16 +225,16 @@ impl<G> Window<G> {
     }
 
     /// Forgets the lane. The appends that were on it may have been carried out.
-    fn lose_lane(&mut self) {
+    fn reset_lane(&mut self) {
         for pending in self.pending.iter_mut().take(self.sent) {
             pending.is_in_doubt = true;
         }
         self.sent = 0;
-        self.is_lane_proven = false;
+        self.has_lane_acknowledged = false;
     }
 
     /// Ends the appender, and fails all appends that are not on the lane: they follow a failed one.
-    fn end(&mut self) {
+    fn fail_unsent(&mut self) {
         self.has_failed = true;
         for pending in self.pending.drain(self.sent..) {
             self.results.push_back(pending.failure(earlier_append_failed()));

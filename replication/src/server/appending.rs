@@ -1,4 +1,5 @@
-//! Serves a lane for appends. They are admitted in order, and get their responses in order.
+//! Serves a *lane* (a client's QUIC stream) that carries appends. The appends are submitted in
+//! order, and get their responses in order.
 //!
 //! One task receives the appends and submits them to the log, in groups (`group`). A second task
 //! sends the responses, so that many appends can be in flight.
@@ -47,7 +48,7 @@ struct Received {
     budget: RequestBudget,
 }
 
-/// The response that is due to a group or a request.
+/// A response that has yet to be sent.
 enum PendingResponse {
     Refused(Failure),
     Submitted {
@@ -63,7 +64,8 @@ struct QueuedResponse {
     _budget: RequestBudget,
 }
 
-/// Serves a lane for appends, starting with its first request and the memory of that.
+/// Serves a lane for appends, starting with its first request. `budget` is the memory reserved for
+/// that request.
 pub(super) async fn serve(
     log: &Arc<Log>,
     client: &Arc<Client>,
@@ -84,10 +86,10 @@ pub(super) async fn serve(
     while let Some(Received { group, mut budget }) = next.take() {
         let responses = match group {
             Some(mut group) => {
-                budget.keep_records(group.record_count());
+                budget.shrink_to_records(group.record_count());
                 next = extend_group(&mut group, &mut budget, client, limits, &mut receiver)?;
                 let responses = lane.submit(group).await;
-                budget.keep_for_responses();
+                budget.shrink_to_responses();
                 responses
             }
             None => {
@@ -126,7 +128,8 @@ pub(super) async fn serve(
         }
     }
 
-    // This discards the bytes of refused appends, which fill the window of the connection.
+    // Discard unread appends. They would otherwise occupy the connection's flow-control window, and
+    // block its other lanes.
     drop(receiver);
     drop(queue);
     // The task ends after the last response. A panic in it has been reported.
@@ -194,7 +197,7 @@ impl Lane<'_> {
                     let record_counts = group.record_counts;
                     responses.push(PendingResponse::Submitted { response, record_counts });
                 }
-                // The log may have all of these appends, so none may be submitted again.
+                // The group may have been stored, so its appends must not be submitted again.
                 Err(failure) if failure.outcome == Outcome::Unknown => {
                     for _ in 0..append_count {
                         responses.push(self.refuse(failure.clone()));
@@ -241,7 +244,8 @@ fn parse_part(part: &StreamPart) -> Result<StreamAppend<'_>, Failure> {
     Ok(append.records(&part.records))
 }
 
-/// Sends the responses of a lane in order. Those that are ready at the same time go together.
+/// Sends the responses of a lane in order. Responses that are ready at the same time are sent in
+/// one write.
 async fn send_responses(
     client: Arc<Client>,
     format: ResponseFormat,
@@ -270,7 +274,8 @@ async fn send_responses(
                         tokio::select! {
                             biased;
                             received = response => received.ok(),
-                            // The append holds memory that others need, and a quorum may take long.
+                            // Stop if the client is gone: the append holds memory, and may wait
+                            // long for a quorum.
                             disconnected = sender.stopped() => return Err(disconnected),
                         }
                     }
@@ -292,7 +297,8 @@ async fn send_responses(
     }
 }
 
-/// Sends the collected responses. Later appends hold their memory until the client reads these.
+/// Sends the collected responses. While the client does not read them, later appends keep holding
+/// memory, so an idle client may be disconnected.
 async fn flush(
     client: &Client,
     sender: &mut LaneSender,
@@ -301,7 +307,7 @@ async fn flush(
     if frames.is_empty() {
         return Ok(());
     }
-    client.unless_idle(Holds::Appends, sender.send_all(std::mem::take(frames))).await
+    client.transfer_or_evict(Holds::Appends, sender.send_all(std::mem::take(frames))).await
 }
 
 /// Turns the response to a group into one response for each of its appends.

@@ -1,5 +1,9 @@
 //! Changes the logs at the request of an operator: `log add`, `log set`, and `member`.
 //!
+//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
+//! which holds the streams under one name prefix. In the code and in messages, that prefix is also
+//! called the log's *folder*.
+//!
 //! A log is added in two steps. First log 1 lists it, and all members of log 1 create it. Then it
 //! gets its prefix. An operator can retry the request after each failure: it finishes what it has
 //! begun, and creates no other log. `dry_run` describes a change before it is made.
@@ -26,9 +30,9 @@ use crate::transport::{LOG_MAX, LOGS_VERSION};
 use crate::wire::request::{Failure, Outcome, Reason, Response};
 use crate::wire::streams::{LogChange, LogLimits, NewLogs};
 
-/// Most logs of a cluster, log 1 included.
+/// Maximum number of logs in a cluster, including log 1.
 pub(super) const LOGS_MAX: u32 = 12;
-/// New logs are open within this time.
+/// How long to wait for all members to open new logs.
 const OPEN_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -40,10 +44,11 @@ impl Process {
     /// Adds logs for a prefix, or describes what that would do if the request is a dry run.
     pub(super) async fn add_logs(&self, request: &NewLogs) -> Result<LogChange, Failure> {
         let _changing = self.logs.changing.lock().await;
-        let (log, mut list) = self.newest_list().await?;
+        let (log, mut list) = self.current_list().await?;
 
         let next = list.logs.last().map_or(2, |last| last.number + 1);
-        // A retry names a first log that is already in the list.
+        // `confirm` is the number of the first new log. On a retry, that log is already in the
+        // list, so `first` is less than `next`.
         let first = request.confirm.unwrap_or(next);
         if first < 2 {
             return Err(refused(
@@ -151,7 +156,7 @@ impl Process {
     /// Changes the retention limits of a log, unless the request is a dry run.
     pub(super) async fn set_log(&self, request: &LogLimits) -> Result<LogChange, Failure> {
         let _changing = self.logs.changing.lock().await;
-        let (log, mut list) = self.newest_list().await?;
+        let (log, mut list) = self.current_list().await?;
         let Some(entry) = list.logs.iter_mut().find(|entry| entry.number == request.log) else {
             let text = match request.log {
                 1 => "the limits of log 1 are in the configuration of the nodes".to_owned(),
@@ -169,8 +174,9 @@ impl Process {
         Ok(LogChange { logs: vec![request.log], is_done: request.confirm, effects })
     }
 
-    /// Log 1, which this node leads, and its list.
-    async fn newest_list(&self) -> Result<(&Arc<Log>, LogList), Failure> {
+    /// Returns log 1 and its list of logs. Fails unless this node leads log 1 and the list is
+    /// current.
+    async fn current_list(&self) -> Result<(&Arc<Log>, LogList), Failure> {
         if self.node.site.log_number() != 1 {
             return Err(refused("only log 1 has the list of logs"));
         }
@@ -182,6 +188,7 @@ impl Process {
         Ok((log, Arc::unwrap_or_clone(list)))
     }
 
+    /// Appends a new version of the list to log 1, and waits until this node has applied it.
     async fn change_list(&self, log: &Arc<Log>, list: &mut LogList) -> Result<(), Failure> {
         list.version += 1;
         log.set_logs(list).await?;
@@ -191,8 +198,8 @@ impl Process {
         Ok(())
     }
 
-    /// Changes the members of the other logs, and then those of log 1, so that its members have all
-    /// logs. An operator can retry it.
+    /// Changes the members of the other logs, and then those of log 1, so that every member of log
+    /// 1 is also a member of all other logs. An operator can retry the change.
     pub(super) async fn change_member(&self, log: &Log, change: MembershipChange) -> Response {
         // Right after a start, the list may not be known yet.
         let has_others =
@@ -213,7 +220,7 @@ impl Process {
     }
 
     async fn change_member_of_other_logs(&self, change: MembershipChange) -> Result<(), Failure> {
-        let (_, list) = self.newest_list().await?;
+        let (_, list) = self.current_list().await?;
         let mut changes = JoinSet::new();
         for entry in &list.logs {
             let node = self.node_of(entry.number);
@@ -266,6 +273,7 @@ impl Process {
             )));
         }
 
+        // The list does not include log 1.
         let count = 1 + list.logs.len();
         let added = request.count.max(1);
         let replaced = usize::from(request.lost.is_some());
@@ -278,7 +286,8 @@ impl Process {
             )));
         }
 
-        // Each log then has memory for its longest record beside another log that hangs.
+        // One log may hold half of the memory for requests. With twice the minimum, another log can
+        // still accept its longest record while that log hangs.
         let memory_min = 2 * ClientMemory::bytes_min(config.engine.record_bytes_max);
         if config.client_memory_bytes < memory_min {
             return Err(refused(format!(

@@ -1,6 +1,6 @@
 //! Serves clients that copy the log to a backup.
 //!
-//! Bounds: a response takes memory as a long response to a read does; see `memory`.
+//! Bounds: each response reserves memory from the share for responses; see `memory`.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::node::{Log, failure};
 use crate::transport::{LaneSender, TransportError};
 use crate::wire::request::{CopyPart, Outcome, Reason, Response};
 
-/// Memory for a response. Most are 1 MiB long, and one with a long record is read for one client at
-/// a time.
+/// Memory reserved for a response. A response is usually about 1 MiB, and longer only if it
+/// contains a long record.
 const RESPONSE_BYTES: usize = 2 << 20;
 
 /// Sends a part of the log.
@@ -33,5 +33,5 @@ pub(super) async fn serve(
         }
         Err(failure) => Response::Failed(failure),
     };
-    client.unless_idle(budget.holds, send_last_response(sender, &response)).await
+    client.transfer_or_evict(budget.holds, send_last_response(sender, &response)).await
 }

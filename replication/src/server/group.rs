@@ -1,14 +1,14 @@
 //! Groups of appends that are written together.
 //!
-//! A [`Group`] has the appends of one lane that had arrived when the server read the first of them.
-//! It needs one permit, one lock and one ticket, which are most of the cost of a short append. Each
-//! append still gets a response of its own.
+//! A [`Group`] combines appends that arrived together on one *lane* (a client's QUIC stream). Most
+//! of the cost of a short append is fixed: reserving capacity, locking the log, and tracking the
+//! acknowledgement. A group pays that cost once. Each append still gets a response of its own.
 //!
 //! Invariants
 //!  GROUP-1. A group has the same effect as its appends one by one: records and sequence numbers
 //!      follow each other. Test: `only_consecutive_appends_are_grouped`.
-//!  GROUP-2. A refusal concerns one append. If a group is refused, each of its appends is tried
-//!      alone. Test: `grouped_appends_are_answered_one_by_one`.
+//!  GROUP-2. One invalid append must not fail the others. If the log refuses a group, each of its
+//!  appends is retried alone. Test: `grouped_appends_are_answered_one_by_one`.
 //!
 //! Bounds: [`GROUP_BYTES_MAX`], or one longer append.
 
@@ -17,10 +17,10 @@ use cairnlog_engine::{Config, Lsn};
 use crate::wire::request::{Ack, Request, Sequence};
 use crate::wire::streams::StreamPart;
 
-/// Maximum bytes of the records of a group. They fit in the smallest segment. Longer appends gain
-/// nothing from a group.
+/// Maximum bytes of the records of a group. A group of this size fits in the smallest segment.
+/// Longer appends gain nothing from a group.
 const GROUP_BYTES_MAX: usize = 32 << 10;
-/// Maximum overhead of a record, in the log and here.
+/// The per-record overhead that is counted in the size of a group.
 const RECORD_OVERHEAD_BYTES: usize = 8;
 
 /// Consecutive appends to the log, or a single append to streams.
@@ -59,7 +59,7 @@ impl Group {
         }
     }
 
-    /// A single append to the log, which no other may join.
+    /// A group of a single append to the log, with joining disabled.
     fn to_log(
         ack: Ack,
         expected_lsn: Option<Lsn>,
@@ -96,7 +96,7 @@ impl Group {
         self.records.len() + self.parts.iter().map(|part| part.records.len()).sum::<usize>()
     }
 
-    /// Adds the next append, or returns it if it cannot join.
+    /// Adds the next append and returns `None`. If the append cannot join, returns it unchanged.
     #[must_use]
     pub(super) fn join(&mut self, next: Group, limits: &Config) -> Option<Group> {
         let bytes = self.bytes + next.bytes;

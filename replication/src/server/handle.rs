@@ -1,6 +1,7 @@
-//! Starts a server.
+//! [`Server`], and how it starts. The module `shutdown` stops it.
 //!
-//! Owns [`Server`]. `shutdown` ends it.
+//! A server runs one *node* for each log of the cluster. This file starts the node of log 1, and
+//! `logs` starts the others. A *witness* is a node that votes but stores no records.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,7 +23,8 @@ use crate::node::{Host, LocalNode};
 use crate::status::report::{Status, VERSION};
 use crate::transport::Endpoint;
 
-/// Most lanes of all clients together.
+/// Maximum number of lanes (QUIC streams with requests) that are served at once, for all clients
+/// together.
 pub(super) const LANES_MAX: u32 = 1 << 16;
 
 /// A running server. Clones are cheap and refer to the same server.
@@ -47,7 +49,7 @@ impl Server {
         let event = Event::new(EventKind::Starting).text("version", VERSION).node(config.node);
         event_sink.emit(event.text("directory", config.directory.display().to_string()));
 
-        // Before the log is opened, so that an unusable address leaves no directory behind.
+        // Bind before the log is opened, so that an unusable address leaves no directory behind.
         let endpoint = bind(&config)?;
         // Opening the log may take long; no connections are accepted meanwhile.
         endpoint.let_in(false);
@@ -82,7 +84,7 @@ impl Server {
             other_nodes: Box::new(NodeClient::default()),
         };
         let node = LocalNode::new(config, endpoint, Arc::clone(&event_sink), host);
-        let logs = Arc::new(Logs::beside(&node));
+        let logs = Arc::new(Logs::for_first_node(&node));
         let memory = Arc::new(ClientMemory::new(&node.site.config, logs.known.clone()));
         let process = Arc::new(Process { node: Arc::new(node), memory, logs });
 
@@ -92,7 +94,7 @@ impl Server {
         let failing = FailureReporter { sender, event_sink: Some(event_sink) };
         Opening { node, failing, task: Arc::clone(&task), may_begin: true }.begin(storage)?;
 
-        tokio::spawn(logs::follow(Arc::downgrade(&process), process.logs.known.clone()));
+        tokio::spawn(logs::manage_logs(Arc::downgrade(&process), process.logs.known.clone()));
         tokio::spawn(session::accept(Arc::clone(&process)));
         renewal::spawn(&process.node.site);
         Ok(Server { process, local_addr, failed: Arc::new(failed.into()), task })
@@ -138,8 +140,8 @@ impl ServerConfig {
     /// Checks the settings against each other, and the certificates.
     ///
     /// # Errors
-    /// [`ServerError::Config`] or [`ServerError::Transport`] names what is wrong. A server does not
-    /// start with it.
+    /// [`ServerError::Config`] or [`ServerError::Transport`] describes the problem.
+    /// [`Server::start`] would fail with the same error.
     pub fn check(&self) -> Result<(), ServerError> {
         let record_bytes_max = self.engine.record_bytes_max;
         let memory_min = ClientMemory::bytes_min(record_bytes_max);

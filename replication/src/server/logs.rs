@@ -1,8 +1,13 @@
-//! The logs of a process besides log 1. Opens the logs in the list that log 1 has, and applies
-//! their retention limits.
+//! Opens and supervises the logs other than log 1, and applies their retention limits.
 //!
-//! Each log has a node of its own, with its directory `logs/N`, storage, loop, tables and register.
-//! `changing_logs` changes the list.
+//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
+//! which holds the streams under one name prefix. Each log also keeps a copy of the list, from
+//! which it can be recovered. A log is listed without its prefix (`folder`) while it is being
+//! created.
+//!
+//! A server runs one *node* per log, with its own directory `logs/N`, storage, event loop and
+//! *register* (the store that grants epochs). A *witness* is a node that votes but stores no
+//! records. `changing_logs` changes the list.
 //!
 //! Invariants
 //!  SERVER-LOGS-1. A log is created only while log 1 lists it without a prefix. Later it is only
@@ -70,17 +75,19 @@ pub(crate) struct Logs {
     /// The committed list of log 1, as far as this node knows it.
     pub(super) known: watch::Receiver<CommittedLogs>,
     slots: Mutex<Slots>,
-    /// The logs that have not caught up on this node since its start.
+    /// The logs that have not caught up on this node since it started. They keep the node from
+    /// reporting that it is ready.
     late: Mutex<BTreeSet<u32>>,
     /// Locked while the list is changed.
     pub(super) changing: tokio::sync::Mutex<()>,
 }
 
 impl Logs {
-    /// The other logs of the process that has this node of log 1.
-    pub(super) fn beside(first: &LocalNode) -> Logs {
+    /// Creates the empty set of other logs. `first` is the node of log 1.
+    pub(super) fn for_first_node(first: &LocalNode) -> Logs {
         Logs {
-            // The list is known only once log 1 has its streams, so begin with the directories.
+            // The list is unknown until log 1 has loaded its streams, so start with the logs that
+            // have a directory.
             late: Mutex::new(first.site.directories().into_iter().collect()),
             known: first.site.logs.subscribe(),
             slots: Mutex::default(),
@@ -112,7 +119,7 @@ impl Logs {
     }
 
     /// Drops the nodes, so that their logs can close.
-    pub(super) fn forget(&self) {
+    pub(super) fn drop_nodes(&self) {
         self.slots.lock().clear();
     }
 }
@@ -124,7 +131,7 @@ impl Process {
         logs.map(|entry| LogStatus { status: self.node_of(entry.number).status(), entry }).collect()
     }
 
-    /// This process as the clients of `log` see it.
+    /// A view of this process whose `node` is the node of `log`.
     pub(super) fn of_log(self: &Arc<Self>, log: u32) -> Arc<Process> {
         if log == 1 {
             return Arc::clone(self);
@@ -136,8 +143,8 @@ impl Process {
         })
     }
 
-    /// Whether the list in log 1 proves that the log of this process does not exist.
-    pub(super) fn is_unknown(&self) -> bool {
+    /// Whether the list in log 1 proves that the log of `self.node` does not exist.
+    pub(super) fn is_log_nonexistent(&self) -> bool {
         let number = self.node.site.log_number();
         let Some(first) = self.node.site.sibling(1) else { return false };
         let Some(log) = first.log() else { return false };
@@ -153,8 +160,9 @@ impl Process {
         !list.logs.iter().any(|entry| entry.number == number)
     }
 
-    /// The node for a connection from another node. A witness then starts its register of that log.
-    pub(super) fn called_node(&self, log: u32) -> Arc<LocalNode> {
+    /// The node for a connection from another node. A witness has no list of logs, so the first
+    /// connection for a log makes it start the register of that log.
+    pub(super) fn node_for_peer_connection(&self, log: u32) -> Arc<LocalNode> {
         let node = self.node_of(log);
         // The lock keeps two connections from both starting the register.
         let _slots = self.logs.slots.lock();
@@ -183,14 +191,17 @@ impl Process {
     }
 }
 
-/// The process, unless it shuts down.
-fn running(process: &Weak<Process>) -> Option<Arc<Process>> {
+/// Upgrades the reference. `None` if the process is gone or shutting down.
+fn upgrade_if_running(process: &Weak<Process>) -> Option<Arc<Process>> {
     process.upgrade().filter(|process| !process.node.site.is_ending())
 }
 
 /// Opens the logs in the list and spreads their leaders, until the process ends.
-pub(super) async fn follow(weak_process: Weak<Process>, mut known: watch::Receiver<CommittedLogs>) {
-    // Most servers have one log, and wait here.
+pub(super) async fn manage_logs(
+    weak_process: Weak<Process>,
+    mut known: watch::Receiver<CommittedLogs>,
+) {
+    // Most servers have only log 1, and wait here forever.
     let has_others = |known: &CommittedLogs| !known.list.logs.is_empty() || !known.is_newest;
     if known.wait_for(has_others).await.is_err() {
         return;
@@ -198,7 +209,7 @@ pub(super) async fn follow(weak_process: Weak<Process>, mut known: watch::Receiv
 
     let mut opened = BTreeSet::new();
     let mut spreading = BTreeMap::new();
-    while let Some(process) = running(&weak_process) {
+    while let Some(process) = upgrade_if_running(&weak_process) {
         let logs = &process.logs;
         let list = logs.list();
         logs.late.lock().retain(|log| list.logs.iter().any(|entry| entry.number == *log));
@@ -213,7 +224,7 @@ pub(super) async fn follow(weak_process: Weak<Process>, mut known: watch::Receiv
         if !opened.is_empty() {
             for node in logs.nodes().iter().chain([&process.node]) {
                 let log = node.site.log_number();
-                node.spread(spreading.entry(log).or_default());
+                node.rebalance_leader(spreading.entry(log).or_default());
             }
         }
 
@@ -222,7 +233,8 @@ pub(super) async fn follow(weak_process: Weak<Process>, mut known: watch::Receiv
     }
 }
 
-/// Opens a log, and keeps its list and its limits as log 1 has them. Tries again after a failure.
+/// Opens a log, and keeps its copy of the list and its retention limits in sync with log 1. If
+/// opening fails, retries.
 async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: IfMissing) {
     let number = slot.node.site.log_number();
     let log_id = slot.node.site.config.engine.log_id;
@@ -234,7 +246,7 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
             Err(error) => Some(error),
         };
         let Some(error) = failure else { return };
-        let Some(process) = running(&weak_process) else { return };
+        let Some(process) = upgrade_if_running(&weak_process) else { return };
 
         process.logs.late.lock().remove(&number);
         // A log that was open keeps its directory locked, so it cannot be opened again.
@@ -255,7 +267,8 @@ async fn supervise(weak_process: Weak<Process>, mut slot: NodeSlot, if_missing: 
     }
 }
 
-/// The size of the copy of a closed log. A disk that hangs counts as having a copy.
+/// The size of this node's copy of a closed log. If the disk hangs, returns `UNKNOWN_BYTES`, so
+/// that the log is not mistaken for lost.
 async fn measure_copy(directory: PathBuf) -> u64 {
     let measuring = tokio::task::spawn_blocking(move || segment_bytes(&directory));
     match timeout(CHECK_INTERVAL, measuring).await {
@@ -264,7 +277,7 @@ async fn measure_copy(directory: PathBuf) -> u64 {
     }
 }
 
-/// The length of the segments in a directory. A log that does not open keeps them.
+/// The total size of the segment files in a directory. Entries that cannot be read are skipped.
 fn segment_bytes(directory: &Path) -> u64 {
     let files = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let segments = files.filter(|file| file.path().extension().is_some_and(|end| end == "seg"));
@@ -283,7 +296,7 @@ async fn maintain(
         if let Ok(failure) = timeout(CHECK_INTERVAL, failures.recv()).await {
             return failure;
         }
-        let process = running(weak_process)?;
+        let process = upgrade_if_running(weak_process)?;
 
         let status = node.status();
         let is_leaderless = status.leader.is_none() && started.elapsed() > LEADERLESS_MAX;
@@ -327,7 +340,8 @@ async fn open(
 
     let (sender, failed) = mpsc::channel(1);
     let failing = FailureReporter { sender, event_sink: None };
-    // A shutdown waits for this lock, and then closes the log.
+    // Hold this borrow while the node starts. It blocks a shutdown from setting `ending`, so the
+    // shutdown either comes first, or sees the started node and closes its log.
     let ending = node.site.ending.borrow();
     if !*ending {
         let node = Arc::clone(node);
@@ -340,7 +354,8 @@ async fn open(
 /// Whether the age limit of a log may remove records. After a restore, a rollback or a forced
 /// promotion it may not, until an operator resumes expiry.
 async fn may_expire(log: &Arc<Log>) -> bool {
-    // Until the table of streams has a current list, it has not reached the end of a restored log.
+    // Without a current list, the table of streams has not been replayed to the end of a restored
+    // log, so it may not know yet that expiry is paused.
     let has_current_list = {
         let logs = log.site.logs.borrow();
         logs.list.version > 0 && logs.is_newest
@@ -354,7 +369,7 @@ impl Process {
         let mut config = self.node.site.config.clone();
         config.directory = config.directory.join(LOGS_DIRECTORY).join(number.to_string());
         config.engine.log_id = log_id;
-        // Log 1 has the limits.
+        // The retention limits come from the list of logs, not from the configuration.
         config.engine.retain_bytes = None;
         config.engine.retain_seconds = None;
 
@@ -408,8 +423,8 @@ impl Process {
             || self.node.newest_logs().await.is_some_and(|newest| newest.list.logs.contains(entry))
     }
 
-    /// After log 1 was restored, rolled back or promoted, gives it the newest list from the logs
-    /// that have a directory here.
+    /// After a restore, a rollback or a forced promotion, log 1 may have an old list. This finds
+    /// the newest list among the logs that have a directory here, and appends it to log 1.
     async fn recover_list(self: &Arc<Self>, opened: &mut BTreeSet<u32>) {
         let Some(log) = self.node.log().filter(|log| log.leads()) else { return };
         let numbers = self.node.site.directories();
@@ -421,7 +436,7 @@ impl Process {
         }
 
         let mut lists = vec![self.logs.list()];
-        let mut silent = Vec::new();
+        let mut unresponsive = Vec::new();
         for number in numbers {
             let node = self.node_of(number);
             let is_opening = match node.log() {
@@ -435,19 +450,20 @@ impl Process {
             lists.extend(node.log().and_then(|copy| copy.logs()));
             match node.newest_logs().await {
                 Some(newest) => lists.push(newest.list),
-                None => silent.push(number),
+                None => unresponsive.push(number),
             }
         }
         let Some(list) = lists.into_iter().max_by_key(|list| list.version) else { return };
 
-        // A log that does not respond may have a newer list, unless this list has the prefix of
-        // that log, or a log that replaced it.
+        // An unresponsive log may have a newer list. Proceed only if this list already accounts for
+        // each such log: either the log is listed with its prefix, or it is absent and a later log
+        // has replaced it.
         let newest = list.logs.last().map_or(1, |log| log.number);
         let is_settled = |number: u32| match list.logs.iter().find(|log| log.number == number) {
             Some(log) => log.folder.is_some(),
             None => number < newest,
         };
-        if silent.into_iter().all(is_settled) {
+        if unresponsive.into_iter().all(is_settled) {
             // The next round tries again.
             let _ = timeout(APPEND_MAX, log.set_logs(&list)).await;
         }

@@ -1,12 +1,18 @@
 //! Limits the memory of all clients together.
 //!
-//! Owns the limit and its division. Each connection has a part of its own, so that it can always
-//! make progress. The rest is given out in the order of requests. The server neither reads from nor
-//! responds to a client that waits for memory, so the client's lane fills up. Connections to other
-//! nodes do not use this memory.
+//! The limit is divided into *shares*, each a semaphore for one purpose. Every connection also has
+//! a small reserve of its own, so that it can always make progress. The shares are granted first
+//! come, first served. While a client waits for memory, the server neither reads from it nor
+//! responds, so QUIC flow control slows the client down. Connections between nodes do not use this
+//! memory.
 //!
-//! The limit is divided into [`PARTS`] parts. Clients hold all but the last share for as long as
-//! they like. Reading from the disk waits for no client.
+//! A *lane* is a bidirectional QUIC stream between a client and a node. A *window* is the
+//! flow-control limit of a connection, and a *budget* is memory reserved for a request or a
+//! response.
+//!
+//! The limit is divided into [`PARTS`] parts. A slow client can hold memory of the first four
+//! shares for a long time. The last share is held only during a disk read, which never waits for a
+//! client.
 //!
 //! | parts | for |
 //! | --- | --- |
@@ -19,9 +25,9 @@
 //! Invariants
 //!  CLIENT-MEMORY-1. There is no deadlock: a task that waits for a share holds nothing of that
 //!      share. A request takes memory for its frame, then for its records, then the log's capacity
-//!      for appends. The share of its log comes before the common one. Reading and responses are
-//!      independent of these. The callers ensure this.
-//!      Test: `a_storm_stays_below_the_bound` of the command line.
+//!      for appends. It acquires from the share of its log before the share of all logs. The shares
+//!      for disk reads and responses are independent of this order. The callers ensure this. Test:
+//!      `a_storm_stays_below_the_bound` of the command line.
 //!  CLIENT-MEMORY-2. Appends that wait for a quorum do not block reads, and reads do not block
 //!      appends: they have separate shares.
 //!  CLIENT-MEMORY-3. A client is disconnected if it holds memory that others need, and sends or
@@ -57,26 +63,26 @@ const REQUEST_PARTS: usize = 4;
 const RESPONSE_PARTS: usize = 4;
 const READ_PARTS: usize = 7;
 
-/// Memory that each connection has of its own for requests, and as much again for responses.
-const OWN_BYTES: usize = 16 << 10;
+/// Memory reserved per connection for requests. The same amount is reserved for responses.
+const RESERVED_BYTES: usize = 16 << 10;
 /// Memory of an idle lane: its tasks, and the bytes of an incomplete frame.
 const LANE_BYTES: usize = 16 << 10;
-/// Number of lanes for which each connection has memory of its own.
-const LANES_OWN: usize = 2;
-/// Memory of a connection, in windows: one for sent bytes, and two for received ones, whose packets
-/// may be twice as large.
-const WINDOW_SHARES: usize = 3;
+/// Number of lanes for which memory is reserved per connection.
+const RESERVED_LANES: usize = 2;
+/// Memory of a connection, in windows: one for sent bytes, and two for received bytes, because
+/// their packet buffers may be twice as large as their content.
+const WINDOWS_PER_CONNECTION: usize = 3;
 #[expect(clippy::cast_possible_truncation, reason = "16 KiB")]
 const WINDOW_BYTES_MIN: usize = CLIENT_WINDOW_BYTES_MIN as usize;
 /// Memory that each connection always has.
 const CONNECTION_BYTES: usize =
-    WINDOW_SHARES * WINDOW_BYTES_MIN + 2 * OWN_BYTES + LANES_OWN * LANE_BYTES;
+    WINDOWS_PER_CONNECTION * WINDOW_BYTES_MIN + 2 * RESERVED_BYTES + RESERVED_LANES * LANE_BYTES;
 /// The window of a new connection is at most the free window memory divided by this, but never
 /// below the minimum.
 const WINDOWS_DIVISOR: usize = 6;
 /// Memory of an append until its response is sent.
 const PENDING_APPEND_BYTES: usize = 256;
-/// Fewest bytes of a record in a frame.
+/// The minimum encoded size of a record in a frame.
 const RECORD_BYTES_MIN: usize = 8;
 /// Memory of a decoded record besides its content.
 const RECORD_OVERHEAD_BYTES: usize = 48;
@@ -89,7 +95,7 @@ const IDLE_CHECKS_MAX: u32 = 5;
 /// A client that transfers less than this between two checks counts as idle. Frames and responses
 /// are transferred in parts of this size.
 pub(super) const PART_BYTES: usize = 128 << 10;
-/// About as many packets as carry [`PART_BYTES`].
+/// The approximate number of packets needed for [`PART_BYTES`].
 const PART_PIECES: u64 = 100;
 /// Usual size of a long response.
 const RESPONSE_BYTES: usize = 512 << 10;
@@ -101,7 +107,7 @@ const READ_AHEAD_BYTES: usize = 4 * RESPONSE_BYTES + USUAL_BATCH_BYTES;
 struct Share {
     free: Arc<Semaphore>,
     bytes: usize,
-    /// Has a clone for each task that waits.
+    /// Counts waiters: each waiting task holds a clone. Unlike a counter, this is cancel-safe.
     waiting: Arc<()>,
 }
 
@@ -111,6 +117,8 @@ impl Share {
         Share { free: Arc::new(Semaphore::new(bytes)), bytes, waiting: Arc::default() }
     }
 
+    /// The number of permits for `bytes`. It is capped at the whole share, because a larger request
+    /// could never be granted.
     fn permits(&self, bytes: usize) -> u32 {
         u32::try_from(bytes.min(self.bytes)).unwrap_or(u32::MAX)
     }
@@ -142,8 +150,8 @@ fn read_bytes(record_bytes_max: usize) -> usize {
 /// The share for requests.
 struct Requests {
     frames: Share,
-    /// Records outside of their frames. A frame gets this memory when it has arrived, so slow
-    /// clients hold none.
+    /// The overhead of decoded records. It is reserved only after a frame has arrived completely,
+    /// so slow senders hold none of it.
     records: Share,
 }
 
@@ -153,7 +161,7 @@ impl Requests {
     }
 }
 
-/// Releases what each permit has beyond `bytes`.
+/// Shrinks each permit to at most `bytes`, and releases the rest.
 fn shrink_each(permits: &mut [Permit], bytes: usize) {
     for permit in permits {
         drop(permit.split(permit.num_permits().saturating_sub(bytes)));
@@ -198,7 +206,7 @@ impl ClientMemory {
         }
     }
 
-    /// The smallest limit that allows to append and read records of this length.
+    /// The smallest limit that is enough to append and read records of this length.
     pub(super) fn bytes_min(record_bytes_max: usize) -> u64 {
         // The share for reads needs the most. The other shares then hold such a record, too.
         let parts = PARTS as u64;
@@ -241,9 +249,9 @@ impl ClientMemory {
             log: connection.log(),
             connection,
             event_sink: Arc::clone(event_sink),
-            requests: Share::new(OWN_BYTES),
-            responses: Share::new(OWN_BYTES),
-            lanes: Share::new(LANES_OWN * LANE_BYTES),
+            requests: Share::new(RESERVED_BYTES),
+            responses: Share::new(RESERVED_BYTES),
+            lanes: Share::new(RESERVED_LANES * LANE_BYTES),
             receiving: Arc::default(),
             _reservation: reservation,
         }))
@@ -252,11 +260,12 @@ impl ClientMemory {
     fn reserve_connection(&self) -> Option<ConnectionReservation> {
         let base = self.connections.try_take(CONNECTION_BYTES)?;
 
-        // Windows leave one part of their share to lanes.
+        // Windows and lanes both use `extra`. Keep a fifth of it free for lanes.
         let bytes_for_lanes = self.extra.bytes / EXTRA_PARTS;
         let free = self.extra.free.available_permits().saturating_sub(bytes_for_lanes);
         let wanted = self.window_bytes.min(free / WINDOWS_DIVISOR).max(WINDOW_BYTES_MIN);
-        let larger_window = self.extra.try_take(WINDOW_SHARES * (wanted - WINDOW_BYTES_MIN));
+        let larger_window =
+            self.extra.try_take(WINDOWS_PER_CONNECTION * (wanted - WINDOW_BYTES_MIN));
         let window_bytes = if larger_window.is_some() { wanted } else { WINDOW_BYTES_MIN };
         Some(ConnectionReservation { window_bytes, _base: base, _larger_window: larger_window })
     }
@@ -286,7 +295,7 @@ pub(super) struct Client {
     requests: Share,
     responses: Share,
     lanes: Share,
-    /// Has a clone for each incomplete frame that has memory.
+    /// Counts incomplete frames that hold memory: each holds a clone.
     receiving: Arc<()>,
     _reservation: ConnectionReservation,
 }
@@ -310,13 +319,13 @@ impl RequestBudget {
     }
 
     /// Releases the memory for records beyond `count`.
-    pub(super) fn keep_records(&mut self, count: usize) {
+    pub(super) fn shrink_to_records(&mut self, count: usize) {
         shrink_each(&mut self.records, count * RECORD_OVERHEAD_BYTES);
     }
 
-    /// Releases the frames of appends whose records are in the log. Little memory remains until
-    /// their responses are sent.
-    pub(super) fn keep_for_responses(&mut self) {
+    /// Call this when the records are in the log. Releases all but the little memory that the
+    /// pending responses need.
+    pub(super) fn shrink_to_responses(&mut self) {
         self.records.clear();
         shrink_each(&mut self.frames, PENDING_APPEND_BYTES);
     }
@@ -326,13 +335,14 @@ impl RequestBudget {
 #[derive(Debug)]
 pub(super) struct ResponseBudget {
     _permit: Permit,
-    /// Records are added until the response has this size. It has at most twice as many bytes: a
-    /// longer record needs [`Client::long_response_budget`].
+    /// Records are added until the response has this size. The last record may grow it to twice
+    /// this size. A longer record needs [`Client::long_response_budget`].
     pub(super) response_bytes: usize,
     pub(super) holds: Holds,
 }
 
-/// What a client holds while the server waits for it.
+/// Which shared memory a client holds while the server waits for that client. It determines whether
+/// an idle client blocks others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Holds {
     /// Only memory of its connection.
@@ -348,8 +358,9 @@ pub(super) enum Holds {
 }
 
 impl Client {
-    /// Memory for a lane; waits until there is some.
-    pub(super) async fn lane(&self) -> Permit {
+    /// Reserves memory for a lane, preferably from the connection's own reserve. Waits if
+    /// necessary.
+    pub(super) async fn reserve_for_lane(&self) -> Permit {
         tokio::select! {
             biased;
             own = self.lanes.take(LANE_BYTES) => own,
@@ -373,7 +384,7 @@ impl Client {
         self.memory.request_shares(self.log, logs)
     }
 
-    /// Memory for a frame of this length; waits until there is some.
+    /// Reserves memory for a frame of this length. Waits if necessary.
     pub(super) async fn request_budget(&self, length: usize) -> RequestBudget {
         if let Some(budget) = self.try_request_budget(length) {
             return budget;
@@ -391,8 +402,8 @@ impl Client {
         RequestBudget { frames, records: Vec::new() }
     }
 
-    /// Adds memory for the records of a long frame that has arrived; waits until there is some.
-    pub(super) async fn add_records(&self, budget: &mut RequestBudget, length: usize) {
+    /// Adds memory for the records of a long frame that has arrived. Waits if necessary.
+    pub(super) async fn reserve_for_records(&self, budget: &mut RequestBudget, length: usize) {
         if is_short(length) {
             return;
         }
@@ -418,23 +429,27 @@ impl Client {
         Some(RequestBudget { frames, records: Vec::new() })
     }
 
-    /// Memory to read records; waits until there is some.
+    /// Reserves memory for a disk read. Waits if necessary.
     pub(super) async fn read_budget(&self) -> Permit {
         self.memory.reads.take(self.memory.read_bytes).await
     }
 
-    /// Memory for usual responses: long ones with reading ahead, or short ones if many clients
-    /// read.
+    /// Reserves memory for responses to a read. If the common share has enough, responses are large
+    /// and the next one is read ahead. Otherwise they are small and use the connection's reserve.
     pub(super) async fn response_budget(&self) -> ResponseBudget {
         if let Some(permit) = self.memory.responses.try_take(READ_AHEAD_BYTES) {
             let holds = Holds::TwoResponses;
             return ResponseBudget { _permit: permit, response_bytes: RESPONSE_BYTES, holds };
         }
-        let permit = self.responses.take(OWN_BYTES).await;
-        ResponseBudget { _permit: permit, response_bytes: OWN_BYTES / 2, holds: Holds::Nothing }
+        let permit = self.responses.take(RESERVED_BYTES).await;
+        ResponseBudget {
+            _permit: permit,
+            response_bytes: RESERVED_BYTES / 2,
+            holds: Holds::Nothing,
+        }
     }
 
-    /// Memory for a long response; waits until there is some.
+    /// Reserves memory for a long response. Waits if necessary.
     pub(super) async fn long_response_budget(&self, response_bytes: usize) -> ResponseBudget {
         let permit = self.memory.responses.take(response_bytes).await;
         ResponseBudget { _permit: permit, response_bytes, holds: Holds::Response }
@@ -453,7 +468,7 @@ impl Client {
 
     /// Runs a transfer from or to the client. Disconnects the client if it is idle while others
     /// wait for what it holds.
-    pub(super) async fn unless_idle<T>(
+    pub(super) async fn transfer_or_evict<T>(
         &self,
         holds: Holds,
         transfer: impl Future<Output = Result<T, TransportError>>,
@@ -484,116 +499,10 @@ impl Client {
     }
 }
 
-/// Whether a frame of this length fits into the memory that each connection has of its own.
+/// Whether a frame of this length fits into the reserve of a connection.
 fn is_short(length: usize) -> bool {
-    length + PENDING_APPEND_BYTES <= OWN_BYTES
+    length + PENDING_APPEND_BYTES <= RESERVED_BYTES
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const RECORD: usize = 16 << 20;
-
-    fn memory(bytes_max: u64) -> ClientMemory {
-        let mut config = ServerConfig::new("").with_client_memory_bytes(bytes_max);
-        config.engine.record_bytes_max = RECORD;
-        ClientMemory::new(&config, tokio::sync::watch::channel(CommittedLogs::of_single_log()).1)
-    }
-
-    fn used(share: &Share) -> usize {
-        share.used_bytes()
-    }
-
-    #[test]
-    fn the_shares_add_up_to_the_limit() {
-        for bytes_max in [ClientMemory::bytes_min(RECORD), 320 << 20, 1 << 30] {
-            let memory = memory(bytes_max);
-            let ClientMemory { connections, extra, responses, reads, .. } = &memory;
-            let Requests { frames, records } = &memory.requests;
-            let shares = [connections, extra, frames, records, responses, reads];
-            let all: usize = shares.iter().map(|share| share.bytes).sum();
-            assert!(all as u64 <= bytes_max, "{all} of {bytes_max}");
-            assert!(reads.bytes >= memory.read_bytes);
-            assert!(frames.bytes > RECORD + (1 << 19) && responses.bytes > RECORD);
-            assert!(responses.bytes >= READ_AHEAD_BYTES, "one client can read ahead");
-            let shown = memory.counters().map(|(.., value)| value.to_string());
-            assert_eq!(shown, ["0".to_owned(), bytes_max.to_string()]);
-        }
-        let clients = memory(320 << 20).connections.bytes / CONNECTION_BYTES;
-        assert!(clients >= 1024, "as many as the transport takes");
-        assert!(ClientMemory::bytes_min(RECORD) < 156 << 20, "as the reference says");
-    }
-
-    #[test]
-    fn many_clients_get_further_lanes() {
-        let memory = memory(320 << 20);
-        let clients: Vec<_> = (0..200).map_while(|_| memory.reserve_connection()).collect();
-        let lane = |_| memory.extra.try_take(LANE_BYTES);
-        let lanes: Vec<_> = clients.iter().map_while(lane).collect();
-        assert_eq!((clients.len(), lanes.len()), (200, 200));
-    }
-
-    #[test]
-    fn many_long_frames_fit() {
-        let memory = memory(320 << 20);
-        let take = |_| memory.requests.frames.try_take((512 << 10) + PENDING_APPEND_BYTES);
-        assert_eq!((0..50).map_while(take).count(), 50);
-    }
-
-    /// CLIENT-MEMORY-4.
-    #[test]
-    fn one_log_leaves_memory_for_the_others() {
-        let memory = memory(320 << 20);
-        let take_of = |log, logs, bytes| -> Option<Vec<Permit>> {
-            memory.request_shares(log, logs).map(|of| of.frames.try_take(bytes)).collect()
-        };
-        let all = memory.requests.frames.bytes;
-        let half = all / 2;
-        drop(take_of(1, LogCount::One, all).expect("the only log gets everything"));
-        let take = |log, bytes| take_of(log, LogCount::Several, bytes);
-        let budget = take(2, half - 100).expect("half of the memory");
-        assert!(take(2, 200).is_none());
-        let other = take(1, half).expect("the other half");
-        assert!(take(2, 200).is_none() && take(1, 200).is_none());
-        drop((budget, other));
-        assert_eq!(used(&memory.requests.frames), 0);
-    }
-
-    #[tokio::test]
-    async fn pending_appends_keep_little_memory() {
-        let share = Share::new(100_000);
-        let mut budget = RequestBudget::default();
-        for bytes in [10_000, 700, 20_000] {
-            budget
-                .join(RequestBudget { frames: vec![share.take(bytes).await], records: Vec::new() });
-        }
-        budget.records.push(share.take(4000).await);
-        budget.keep_records(10);
-        assert_eq!(used(&share), 30_700 + 10 * RECORD_OVERHEAD_BYTES);
-        budget.keep_for_responses();
-        assert_eq!(used(&share), 3 * PENDING_APPEND_BYTES);
-        drop(budget);
-        assert_eq!(used(&share), 0);
-    }
-
-    #[tokio::test]
-    async fn waiting_tasks_are_noticed() {
-        let share = Share::new(1000);
-        let budget = share.take(80).await;
-        assert!(share.try_take(1000).is_none() && !share.has_waiters());
-        {
-            // A request for more than the share gets all of it.
-            let mut waiting = pin!(share.take(5000));
-            tokio::select! {
-                biased;
-                _ = &mut waiting => panic!("there is not so much"),
-                () = tokio::task::yield_now() => {}
-            }
-            assert!(share.has_waiters());
-            drop(budget);
-            assert_eq!(waiting.await.num_permits(), 1000);
-        }
-        assert!(!share.has_waiters());
-    }
-}
+mod tests;

@@ -1,6 +1,9 @@
 //! The network client of a node. It reaches the leader of the node's log, whichever node that is,
 //! and the other nodes by their addresses.
 //!
+//! A server has one *node* for each of its logs. A *witness* is a node that votes but stores no
+//! records.
+//!
 //! `node` sends its requests through [`OtherNodes`], which this file implements. `server` and
 //! `frontend` use the client itself.
 
@@ -112,7 +115,8 @@ impl LocalNode {
         RunningClient { client, _leader_task: leader_task }
     }
 
-    /// The address at which this node reaches itself, also if it listens on all addresses.
+    /// The address at which this node can connect to itself. A wildcard address is replaced by
+    /// localhost.
     fn own_address(&self) -> String {
         let mut address = self.site.endpoint.local_addr();
         if address.ip().is_unspecified() {
@@ -138,7 +142,8 @@ impl LocalNode {
         }
     }
 
-    /// Checks that some node may have this log open.
+    /// Fails fast if no node can have this log open, so that a request does not retry until its
+    /// deadline.
     ///
     /// # Errors
     /// This is the only node, and its log is closed.

@@ -15,7 +15,8 @@ use crate::node::LocalNode;
 use crate::protocol::node_id::NodeId;
 
 impl Server {
-    /// The status of each other node as JSON, or why there is none within `time_limit`.
+    /// The status of each other node as JSON, or the reason why it could not be fetched within
+    /// `time_limit`.
     #[doc(hidden)]
     pub async fn peer_statuses(
         &self,
@@ -31,12 +32,14 @@ impl Server {
 }
 
 impl LocalNode {
-    /// The other members, the witness, and the learners that are connected.
+    /// The other members, the witness (a node that votes but stores no records), and any connected
+    /// learners.
     fn known_peers(&self) -> BTreeSet<NodeId> {
         let config = &self.site.config;
         let status = self.log().map(|log| log.protocol_status()).unwrap_or_default();
         let mut nodes: BTreeSet<NodeId> = status.members.into_iter().collect();
-        // `peers` may still have nodes that were removed, so it counts only without members.
+        // The configured peers may include removed nodes, so use them only while the members are
+        // unknown.
         if nodes.is_empty() {
             nodes.extend(config.peers.keys());
         }

@@ -1,5 +1,8 @@
 //! Sends records of the log and of streams to clients.
 //!
+//! A read that *follows* waits for new records at the end, like `tail -f`. A *budget* is a
+//! reservation of the memory that all clients share.
+//!
 //! `node::read` decides which records a client may see here, and reads them in threads that may
 //! wait for the disk.
 //!
@@ -18,7 +21,7 @@ use cairnlog_engine::streams::StreamError;
 use cairnlog_engine::{Lsn, RecordRef};
 
 use super::memory::{Client, Holds, PART_BYTES, ResponseBudget};
-use super::session::{send_response, while_connected};
+use super::session::{send_response, until_disconnect};
 use crate::node::error::RequestError;
 use crate::node::read::cursor::{ReadEnd, ReadStep, RecordCursor, Visit};
 use crate::node::read::visibility::{StallDetector, out_of_range};
@@ -31,7 +34,7 @@ use crate::wire::streams::{StreamRead, StreamReadBegins, StreamStart};
 
 /// Maximum number of records in one response.
 const RESPONSE_RECORDS_MAX: usize = 16384;
-/// Most bytes before a record in a response.
+/// An upper bound for the metadata of one record in a response.
 const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// The requested records of the log.
@@ -95,7 +98,8 @@ pub(super) async fn read(
         _ => {}
     }
 
-    // A start after the end is an error, unless this node only lags: then the read waits for it.
+    // A start beyond the end is normally an error. But this node may merely lag, so a read that
+    // follows waits until the node has reached the start. (`None` is less than any LSN.)
     let may_lag = follows && visibility != Visibility::Durable;
     let min_lsn = if may_lag { wanted.min_lsn.max(from) } else { wanted.min_lsn };
     let stop_lsn = to.unwrap_or(Lsn::MAX);
@@ -106,14 +110,15 @@ pub(super) async fn read(
     let mut records_left = count_max;
     let mut stall = StallDetector::new();
     loop {
-        // The progress is read first, so `visible_lsn` covers all that was committed by then.
+        // Read `has_committed` before `visible_lsn`, so that `visible_lsn` includes everything that
+        // was committed when the flag was read.
         let has_committed = log.has_committed();
         let visible_lsn = stall.check(log, visibility, min_lsn)?;
         if let Some(min_lsn) = min_lsn
             && min_lsn > visible_lsn
         {
             log.check_not_lost(from, min_lsn, visibility).await?;
-            wait(log, min_lsn, visibility, sender).await?;
+            wait_until_visible(log, min_lsn, visibility, sender).await?;
             continue;
         }
 
@@ -121,7 +126,8 @@ pub(super) async fn read(
         // Without a start the read begins with the oldest record that is left now.
         let start = next.unwrap_or(range.start);
         if start > range.end && !follows && !has_committed {
-            // Only a leader that has committed a batch knows whether the record exists.
+            // This node's commit point may be stale. Only a leader that has committed in its own
+            // epoch can say that the record does not exist, so redirect the client.
             return Err(log.not_leading().into());
         }
         let is_after_leaders_end = start > engine.end_lsn() && log.leads();
@@ -134,7 +140,7 @@ pub(super) async fn read(
             return Ok(start);
         }
         if start >= end {
-            wait(log, start.next(), visibility, sender).await?;
+            wait_until_visible(log, start.next(), visibility, sender).await?;
             continue;
         }
 
@@ -145,7 +151,8 @@ pub(super) async fn read(
                 let text = "the log was truncated meanwhile";
                 return Err(failure(Outcome::Retryable, Reason::Busy, text).into());
             }
-            // The read wants the oldest record, which was deleted meanwhile: try the new oldest.
+            // The client asked for the oldest record, and retention deleted it before anything was
+            // sent. Retry with the new oldest record.
             Err(ReadError::Stopped(RequestError::Failed(Failure {
                 reason: Reason::OutOfRange(_),
                 ..
@@ -166,7 +173,8 @@ pub(super) async fn read_stream(
     sender: &mut LaneSender,
 ) -> Result<Lsn, ReadError> {
     let follows = wanted.follows;
-    // Without catching up, records that this node merely lacks would count as new or as absent.
+    // Without catching up, records that this node merely lacks would be mistaken for new records,
+    // or be missed.
     if !follows || matches!(wanted.from, StreamStart::End | StreamStart::TimeMs(_)) {
         log.catch_up(None).await?;
     }
@@ -184,7 +192,7 @@ pub(super) async fn read_stream(
         if let Some(min_lsn) = min_lsn
             && min_lsn > visible_lsn
         {
-            wait(log, min_lsn, Visibility::Committed, sender).await?;
+            wait_until_visible(log, min_lsn, Visibility::Committed, sender).await?;
             continue;
         }
         let Some(cursor) = open_cursor.take() else {
@@ -222,7 +230,7 @@ pub(super) async fn read_stream(
             return Ok(visible_lsn);
         }
         let next_lsn = closed_lsn.unwrap_or_else(|| visible_lsn.next());
-        wait(log, next_lsn, Visibility::Committed, sender).await?;
+        wait_until_visible(log, next_lsn, Visibility::Committed, sender).await?;
     }
 }
 
@@ -236,7 +244,8 @@ async fn find_first_record(
         return Err(log.committed_refusal(StreamError::Unknown(stream)).await);
     }
     if from == StreamStart::End && log.leads() {
-        // The last records may not be committed, and others may get their numbers.
+        // The last records may be uncommitted, and after a failover different records could get
+        // their sequence numbers. So ask for the committed end of the stream.
         let info = log.describe_stream(&stream, StreamUse::Look).await?;
         from = StreamStart::Sequence(info.sequences.end);
     }
@@ -244,7 +253,7 @@ async fn find_first_record(
         streams.follow()?;
         let info = streams.info(&stream).0?;
         if id.is_some_and(|id| id != info.id) {
-            // Another stream has the name now.
+            // The stream was deleted and created again.
             return Err(StreamError::Deleted(stream));
         }
         let first_sequence = match from {
@@ -264,14 +273,14 @@ async fn find_first_record(
 }
 
 /// Waits until everything below an LSN is visible, unless the client disconnects.
-async fn wait(
+async fn wait_until_visible(
     log: &Log,
     lsn: Lsn,
     visibility: Visibility,
     sender: &LaneSender,
 ) -> Result<(), ReadError> {
     // The caller checks again what is visible.
-    while_connected(sender, log.wait_until_visible(lsn, visibility)).await?;
+    until_disconnect(sender, log.wait_until_visible(lsn, visibility)).await?;
     Ok(())
 }
 
@@ -284,16 +293,18 @@ async fn send_records(
     records_left: &mut u64,
     sender: &mut LaneSender,
 ) -> Result<(RecordCursor, ReadEnd), ReadError> {
-    let mut budget = while_connected(sender, client.response_budget()).await?;
+    let mut budget = until_disconnect(sender, client.response_budget()).await?;
     let mut read = read_response(log, client, cursor, *records_left, &budget).await?;
     loop {
         let ReadStep { mut cursor, state: content, end: read_end } = read;
         let frame = match content {
             Content::Empty => return Ok((cursor, read_end)),
             Content::TooLong { record_bytes } => {
-                // Released first: a read that waits for memory must not hold any.
+                // Release the old budget first: waiting for memory while holding some could
+                // deadlock.
                 drop(budget);
-                budget = while_connected(sender, client.long_response_budget(record_bytes)).await?;
+                budget =
+                    until_disconnect(sender, client.long_response_budget(record_bytes)).await?;
                 read = read_response(log, client, cursor, *records_left, &budget).await?;
                 continue;
             }
@@ -305,7 +316,8 @@ async fn send_records(
         let is_last = read_end != ReadEnd::Paused || *records_left == 0 || log.site.is_ending();
         let reads_ahead = budget.holds == Holds::TwoResponses;
         if !reads_ahead {
-            // The budget does not cover the cursor's batch, and the client may take long to read.
+            // Free the batch that the cursor has cached: the budget does not cover it, and a slow
+            // client could keep it in memory for a long time.
             cursor.close();
         }
         if is_last || !reads_ahead {
@@ -330,7 +342,7 @@ async fn send_frame(
     let mut rest = Bytes::from(frame);
     while !rest.is_empty() {
         let part = rest.split_to(rest.len().min(PART_BYTES));
-        client.unless_idle(budget.holds, sender.send_part(part)).await?;
+        client.transfer_or_evict(budget.holds, sender.send_part(part)).await?;
     }
     Ok(())
 }
@@ -359,14 +371,15 @@ async fn read_response(
     let read_budget = client.read_budget().await;
 
     let add_record = move |content: &mut Content, _, record: RecordRef<'_>| {
-        // Held until the read ends, even if the client disconnects.
+        // Capture the permit in this closure, so that it is held until the disk read ends, even if
+        // the client disconnects.
         let _read_budget = &read_budget;
         if matches!(content, Content::Empty) {
             if RECORD_OVERHEAD_BYTES + record.len() > bytes_max {
                 *content = Content::TooLong { record_bytes: record.len() };
                 return Visit::Decline;
             }
-            // The last record usually ends a little after the target.
+            // Allocate an eighth more, because the last record usually overshoots the target.
             let capacity = target_bytes + target_bytes / 8;
             *content = Content::Records(RecordsFrame::with_capacity(capacity));
         }

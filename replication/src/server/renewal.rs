@@ -1,10 +1,11 @@
-//! Loads renewed certificates while the server runs, and warns before certificates end.
+//! Loads renewed certificates while the server runs, and warns before certificates expire.
 //!
-//! Owns the task that checks the folder, and its events. Connections end after a time, so that
-//! callers must show a valid certificate again.
+//! A background task rereads the certificate folder periodically. Existing connections are not
+//! affected, but they have a limited lifetime, after which callers must present a valid certificate
+//! again.
 //!
-//! Bounds: new files are loaded within [`CHECK_INTERVAL`]. While the files do not match, the server
-//! uses the old ones.
+//! Bounds: new files are loaded within [`CHECK_INTERVAL`]. While the files are inconsistent, for
+//! example in the middle of a renewal, the server keeps using the old certificates.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -49,7 +50,7 @@ async fn check_until_shutdown(site: Arc<Site>, folder: PathBuf) {
             }
         }
 
-        for event in warnings.due(&site.certificates(), Instant::now()) {
+        for event in warnings.take_due(&site.certificates(), Instant::now()) {
             site.event_sink.emit(event);
         }
         if tokio::time::timeout(CHECK_INTERVAL, ending.wait_for(|ending| *ending)).await.is_ok() {
@@ -58,7 +59,7 @@ async fn check_until_shutdown(site: Arc<Site>, folder: PathBuf) {
     }
 }
 
-/// Limits how often the server warns of certificates that end.
+/// Limits how often the server warns about expiring or invalid certificates.
 #[derive(Default)]
 struct Warnings {
     /// When each kind of warning was last emitted, by the name of the certificate.
@@ -66,8 +67,9 @@ struct Warnings {
 }
 
 impl Warnings {
-    /// The warnings to emit now: each once in [`WARNING_INTERVAL`].
-    fn due(&mut self, certificates: &[CertificateStatus], now: Instant) -> Vec<Event> {
+    /// Returns the warnings to emit now, and records them, so that each is emitted at most once per
+    /// [`WARNING_INTERVAL`].
+    fn take_due(&mut self, certificates: &[CertificateStatus], now: Instant) -> Vec<Event> {
         self.emitted_at.retain(|_, at| now.duration_since(*at) < WARNING_INTERVAL);
 
         let mut events = Vec::new();
@@ -103,7 +105,7 @@ mod tests {
         let mut warnings = Warnings::default();
         let start = Instant::now();
         let told = |warnings: &mut Warnings, hours: u64| {
-            warnings.due(&all, start + Duration::from_secs(hours * 3600)).len()
+            warnings.take_due(&all, start + Duration::from_secs(hours * 3600)).len()
         };
         assert_eq!(
             [0, 1, 23, 24, 25, 48].map(|hours| told(&mut warnings, hours)),

@@ -1,6 +1,10 @@
-//! Serves the lanes of one client.
+//! Accepts connections, and dispatches the requests of clients to their handlers.
 //!
-//! Owns the dispatch of requests. Any bytes from a client lead to a response or to the end of the
+//! A *lane* is a bidirectional QUIC stream between a client and a node. It carries one request, or
+//! a sequence of appends. A *lineage* is one history of a log; a restore or a forced recovery
+//! starts a new one.
+//!
+//! Any bytes from a client lead to a response or to the end of the
 //! connection, never to a panic.
 //!
 //! Bounds: the transport limits the lanes of a connection, the log limits pending appends, and
@@ -29,9 +33,9 @@ use crate::wire::request_codec::{decode_request, encode_response};
 use crate::wire::streams::{Committed, LogChange, StreamRequest};
 use crate::wire::timed::take_response_format;
 
-/// Maximum wait of a new lane for memory. Later lanes of the same connection wait after it.
+/// How long a new lane may wait for memory. Later lanes of the same connection queue behind it.
 const LANE_WAIT: Duration = Duration::from_secs(2);
-/// A connection that receives nothing for this time, or three round trips, makes no progress.
+/// A connection that receives nothing for this time, or three round trips, is considered stalled.
 const STALL_MIN: Duration = Duration::from_millis(200);
 /// The first request must arrive within this time.
 const FIRST_REQUEST_MAX: Duration = Duration::from_secs(10);
@@ -42,9 +46,11 @@ pub(super) async fn accept(process: Arc<Process>) {
     while let Some(accepted) = site.endpoint.accept().await {
         match accepted {
             Accepted::Peer(connection) if connection.peer() != site.config.node => {
-                let peers = Arc::clone(&process.called_node(connection.log()).site.peers);
+                let peers =
+                    Arc::clone(&process.node_for_peer_connection(connection.log()).site.peers);
                 tokio::spawn(async move { peers.serve(connection).await });
             }
+            // The caller has this node's own number.
             Accepted::Peer(connection) => connection.close(),
             Accepted::Client(connection) => {
                 tokio::spawn(serve(Arc::clone(&process), connection));
@@ -88,13 +94,14 @@ async fn serve_lanes(process: &Arc<Process>, client: &Arc<Client>, connection: &
 
         let memory = tokio::select! {
             _ = ending.wait_for(|ending| *ending) => return,
-            memory = timeout(wait, client.lane()) => memory,
+            memory = timeout(wait, client.reserve_for_lane()) => memory,
         };
         let Ok(memory) = memory else {
-            // Lanes that arrived meanwhile have waited as long as this one.
+            // The lanes that are queued behind this one have already waited, so reject them at once
+            // if there is still no memory.
             wait = Duration::ZERO;
             let (mut sender, _) = lane.split();
-            // The client may be gone.
+            // Ignore errors: the client may have disconnected.
             let _ = timeout(LANE_WAIT, send_last_response(&mut sender, &Response::Failed(busy())))
                 .await;
             continue;
@@ -130,8 +137,9 @@ pub(super) enum NextFrame {
 
 /// Waits for the next frame and for its memory.
 ///
-/// The lane must end if there is no memory: its bytes fill the window of the connection, which
-/// another lane may need to complete a frame for which it holds memory.
+/// After [`NextFrame::OutOfMemory`] the caller must end the lane. Its unread bytes occupy the
+/// connection's flow-control window. That could deadlock another lane, which already holds memory
+/// and needs the window to complete its frame.
 pub(super) async fn receive(
     client: &Client,
     receiver: &mut LaneReceiver,
@@ -144,9 +152,9 @@ pub(super) async fn receive(
     let incomplete_frame = client.begin_frame();
     loop {
         let part = receiver.receive_part(PART_BYTES);
-        if let Some(frame) = client.unless_idle(Holds::Frame, part).await? {
+        if let Some(frame) = client.transfer_or_evict(Holds::Frame, part).await? {
             drop(incomplete_frame);
-            client.add_records(&mut budget, frame.len()).await;
+            client.reserve_for_records(&mut budget, frame.len()).await;
             return Ok(NextFrame::Frame { frame, budget });
         }
     }
@@ -170,7 +178,8 @@ async fn wait_for_budget(client: &Client, frame_bytes: usize) -> Option<RequestB
     }
 }
 
-/// The failure is retryable, because another node may have free memory.
+/// The failure for a request that gets no memory. It is retryable, because another node may have
+/// free memory.
 fn busy() -> Failure {
     failure(Outcome::Retryable, Reason::Busy, "too many requests at once: try again")
 }
@@ -197,7 +206,7 @@ async fn serve_lane(
     drop(frame);
 
     let Some(log) = process.node.log() else {
-        return match without_log(process, &request) {
+        return match response_without_log(process, &request) {
             Some(response) => send_last_response(&mut sender, &response).await,
             None => sender.finish().await,
         };
@@ -219,7 +228,7 @@ async fn serve_lane(
         Request::Copy(part) => return copying::serve(log, client, part, &mut sender).await,
         Request::WatchLeader => return watch_leader(log, &mut sender).await,
         Request::NextSequence { producer_id, ack } => {
-            let next = while_connected(&sender, log.next_sequence(producer_id, ack)).await?;
+            let next = until_disconnect(&sender, log.next_sequence(producer_id, ack)).await?;
             next.map_or_else(Response::Failed, Response::NextSequence)
         }
         Request::Status => status(process),
@@ -230,9 +239,10 @@ async fn serve_lane(
     send_last_response(&mut sender, &response).await
 }
 
-/// The response of a node without a log. `None` if the lane ends without a response.
-fn without_log(process: &Process, request: &Request) -> Option<Response> {
-    if process.is_unknown() {
+/// The response of a node that has no open log, such as a witness or a node that is still joining.
+/// `None` if the lane ends without a response.
+fn response_without_log(process: &Process, request: &Request) -> Option<Response> {
+    if process.is_log_nonexistent() {
         let text = format!("there is no log {}", process.node.site.log_number());
         return Some(Response::Failed(failure(Outcome::Final, Reason::Invalid, text)));
     }
@@ -264,7 +274,7 @@ async fn serve_json_request(
     sender: &mut LaneSender,
 ) -> Result<Response, TransportError> {
     if let Ok(PrefixRequest::ScanPrefix(scan)) = serde_json::from_str(request) {
-        let located = while_connected(sender, log.locate(scan, client.read_budget())).await?;
+        let located = until_disconnect(sender, log.locate(scan, client.read_budget())).await?;
         return Ok(located.map_or_else(Response::from, |located| Response::Json(json(&located))));
     }
 
@@ -274,7 +284,7 @@ async fn serve_json_request(
     };
 
     if let Ok(request) = serde_json::from_str::<ClaimRequest>(request) {
-        let result = while_connected(sender, log.respond_about_claims(request)).await?;
+        let result = until_disconnect(sender, log.respond_about_claims(request)).await?;
         return Ok(result.unwrap_or_else(Response::from));
     }
 
@@ -300,7 +310,7 @@ async fn serve_stream_request(
         StreamRequest::AddLogs(logs) => Ok(log_change_response(process.add_logs(&logs).await)),
         StreamRequest::SetLog(limits) => Ok(log_change_response(process.set_log(&limits).await)),
         request => {
-            let result = while_connected(sender, log.respond_about_streams(request)).await?;
+            let result = until_disconnect(sender, log.respond_about_streams(request)).await?;
             Ok(result.unwrap_or_else(Response::from))
         }
     }
@@ -369,8 +379,8 @@ async fn exchange_lineages(log: &Log, lineages: Lineages) -> Response {
     }
 }
 
-/// Waits for a result, unless the client disconnects.
-pub(super) async fn while_connected<T>(
+/// Awaits `work`, but fails as soon as the client disconnects or abandons the lane.
+pub(super) async fn until_disconnect<T>(
     sender: &LaneSender,
     work: impl Future<Output = T>,
 ) -> Result<T, TransportError> {

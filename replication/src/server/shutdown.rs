@@ -1,5 +1,8 @@
-//! Ends a server in order: hands leadership over, finishes the requests in flight, closes the
-//! connections, and syncs and closes the logs.
+//! Shuts a server down gracefully: hands leadership over, finishes the requests in flight, closes
+//! the connections, and syncs and closes the logs.
+//!
+//! A server has one *node* for each of its logs. A *claim* is a worker's lease on records of a
+//! stream, and the *register* of a log is the store that grants its epochs.
 //!
 //! Bounds: every wait for clients or for a disk has a time limit, because either may hang.
 
@@ -34,8 +37,8 @@ struct StoppingNode {
 impl Server {
     /// Hands leadership over if this node leads and the other nodes can continue without it, and
     /// passes the claims of workers to the next leader. Then finishes the requests in flight, which
-    /// takes 3 s at most, syncs the log and closes it. Drop all clones before: the directory can be
-    /// opened again when the last one is gone.
+    /// takes 3 s at most, syncs the log and closes it. Drop all other clones of this `Server`
+    /// first: the directory stays locked until the last clone is gone.
     ///
     /// # Errors
     /// [`ServerError::Storage`] if the last records could not be made durable.
@@ -53,11 +56,12 @@ impl Server {
         for slot in &slots {
             slot.node.site.ending.send_replace(true);
         }
-        // Readers that follow the log, and appends without a quorum, would not end.
+        // Acquiring all permits waits for every request to finish. This needs a timeout, because
+        // readers that follow the log, and appends without a quorum, never finish.
         drop(timeout(GRACE_PERIOD, site.request_permits.acquire_many(LANES_MAX)).await);
 
-        // The loops stop before the connections close: otherwise one of two replicas would try to
-        // continue alone.
+        // Stop the event loops before closing the connections. Otherwise a node of a two-replica
+        // cluster would see its peer disappear, and try to continue alone.
         let mut stopping = Vec::new();
         for slot in &slots {
             stopping.push(stop_event_loop(slot));
@@ -66,7 +70,7 @@ impl Server {
         close_registers(&slots).await;
 
         // A log closes only when nothing refers to it any more.
-        self.process.logs.forget();
+        self.process.logs.drop_nodes();
         drop(slots);
         drop(site);
         drop(self);
@@ -140,7 +144,8 @@ async fn close_logs(nodes: Vec<StoppingNode>) -> Result<Option<Lsn>, ServerError
 
     let deadline = tokio::time::Instant::now() + CLOSE_OTHER_LOGS_MAX;
     for task in tasks {
-        // The disk of another log may hang for longer. Its next start then reads more.
+        // The disk of another log may hang for longer. That log is then not closed cleanly, and its
+        // next start takes longer.
         if let Ok(joined) = timeout_at(deadline, task).await {
             joined.map_err(io::Error::other)??;
         }
@@ -160,6 +165,7 @@ async fn close_after_event_loop(node: StoppingNode) -> Result<Option<Lsn>, Serve
 
 /// Syncs the log, and closes it when no task uses it any more. Returns its end.
 fn close_log(mut storage: Arc<Storage>) -> Result<Lsn, StorageError> {
+    // Leave the leader role, so that no more appends are accepted.
     storage.replica().follow();
     storage.replica().log().sync()?;
     let end_lsn = storage.replica().log().end_lsn();
@@ -171,7 +177,7 @@ fn close_log(mut storage: Arc<Storage>) -> Result<Lsn, StorageError> {
                 storage.close()?;
                 return Ok(end_lsn);
             }
-            // The last task that uses the log closes it.
+            // Stop waiting. The log is synced, and closes when its last user drops it.
             Err(_) if Instant::now() > deadline => return Ok(end_lsn),
             Err(shared) => storage = shared,
         }

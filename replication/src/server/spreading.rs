@@ -1,9 +1,10 @@
 //! Spreads the leaders of several logs over the nodes.
 //!
-//! Log *k* prefers the nodes in the order of their numbers, in a circle that begins with the *k*-th
-//! one. Its leader hands over to the first of them that has had all records for 60 s. If the log
-//! comes back although that node runs, its disk was full or slow: then the next wait is twice as
-//! long, up to [`WAIT_MAX`]. A leader that an operator has chosen waits for [`WAIT_MAX`], too.
+//! Each log ranks the members: log *k* starts with the *k*-th member and wraps around. Its leader
+//! hands over to the best-ranked node ahead of itself that has been caught up for 60 s. If that
+//! node gives the leadership back while it is still running, its disk was full or slow, so the next
+//! wait is twice as long, up to [`WAIT_MAX`]. A leader that an operator has promoted also waits for
+//! [`WAIT_MAX`].
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -24,11 +25,11 @@ const LAG_MS_MAX: u64 = 1000;
 pub(super) struct Spreading {
     /// The epoch in which this node led at the last check.
     led_epoch: Option<Epoch>,
-    /// Since when each follower has had all records.
+    /// Since when each follower has been caught up without interruption.
     caught_up_since: BTreeMap<NodeId, Instant>,
-    /// The node that got the log from this one, as long as it runs.
+    /// The node that this node last handed the leadership to. Reset when that node disconnects.
     handed_to: Option<NodeId>,
-    /// How long a follower must have had all records before it gets the log.
+    /// How long a follower must have been caught up before it gets the leadership.
     wait: Duration,
 }
 
@@ -46,8 +47,8 @@ struct Observation<'a> {
 }
 
 impl LocalNode {
-    /// Hands the log over if another node should lead it.
-    pub(super) fn spread(&self, spreading: &mut Spreading) {
+    /// Hands the leadership of the log over if another node should have it.
+    pub(super) fn rebalance_leader(&self, spreading: &mut Spreading) {
         let Some(log) = self.log() else { return };
         let site = &self.site;
         let led_epoch = log.led();
@@ -74,6 +75,7 @@ impl Spreading {
     fn next_leader(&mut self, observation: &Observation<'_>) -> Option<NodeId> {
         self.track_followers(observation);
         self.update_wait(observation);
+        // Only a leader can hand over.
         observation.led_epoch?;
 
         let next = preferred_nodes(observation).find(|node| {
@@ -125,6 +127,7 @@ fn is_caught_up(follower: &FollowerStatus) -> bool {
 /// The members that the log prefers to this node, the most preferred one first.
 fn preferred_nodes(observation: &Observation<'_>) -> impl Iterator<Item = NodeId> {
     let members = &observation.status.members;
+    // Logs are numbered from 1. `max(1)` avoids a division by zero while no members are known.
     let first = usize::try_from(observation.log - 1).unwrap_or(0) % members.len().max(1);
     let circle = members[first..].iter().chain(&members[..first]);
     circle.copied().take_while(|node| *node != observation.own_node)

@@ -1,6 +1,7 @@
 //! The task of an appender: sends its frames to the leader, and returns the results.
 //!
-//! Owns the lane. `window` decides what to send, to retry or to fail, and `retry` decides where.
+//! An *appender* is a pipeline of appends. Its task owns the *lane*, the QUIC stream to the
+//! presumed leader. `window` decides what to send, to retry or to fail, and `retry` decides where.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -171,6 +172,8 @@ impl AppenderTask {
         })
     }
 
+    /// The id of the producer, if its very first append may already have been stored. Such an
+    /// append may be resent only if the servers still remember the producer.
     fn producer_with_first_append_in_doubt(&self) -> Option<u128> {
         let frame = self.window.frame_in_doubt()?;
         let sequence = self.producer.as_ref()?.sequence(frame);
@@ -192,7 +195,7 @@ impl AppenderTask {
         let is_submitter_dropped = self.submissions.is_none();
         let submission = result_of(self.submissions.as_mut().map(mpsc::UnboundedReceiver::recv));
         let response = result_of(self.lane.as_mut().map(Lane::receive));
-        // An idle appender watches, too: its next append must not go to the old leader.
+        // Watch for leader changes even while idle: its next append must not go to the old leader.
         let leader_change = self.cluster.wait_for_other_leader(self.route.target(), self.epoch);
         let expiry = self.window.deadline().map(|deadline| self.cluster.wait_for_expiry(deadline));
 
@@ -218,7 +221,7 @@ impl AppenderTask {
                 let ack = acknowledged.appended.ack;
                 let is_lane_usable = self.window.handle_response(Ok(acknowledged.appended));
                 if is_lane_usable {
-                    self.note_acknowledged(acknowledged.epoch, ack);
+                    self.record_ack(acknowledged.epoch, ack);
                 } else {
                     let error = ClientError::unknown("the server sent an unexpected response");
                     self.switch_server(error);
@@ -229,7 +232,8 @@ impl AppenderTask {
                 if is_forgotten && self.try_replace_producer() {
                     return;
                 }
-                // If the lane stays usable, the appender has ended and the other responses follow.
+                // If the lane is still usable, the error was final: the appender has ended, but the
+                // lane stays open for the responses to appends already sent.
                 let is_lane_usable = self.window.handle_response(Err(error.clone()));
                 if !is_lane_usable {
                     self.switch_server(error);
@@ -238,13 +242,13 @@ impl AppenderTask {
         }
     }
 
-    fn note_acknowledged(&mut self, epoch: Epoch, ack: Ack) {
+    fn record_ack(&mut self, epoch: Epoch, ack: Ack) {
         self.epoch = self.epoch.max(epoch);
         if let Some(producer) = &mut self.producer {
-            producer.note_acknowledged(ack);
+            producer.record_ack(ack);
         }
         self.window.renew_deadline(self.cluster.deadline());
-        self.route.note_success();
+        self.route.reset_backoff();
         self.cluster.note_leader(self.route.target(), epoch);
         self.last_error = None;
     }
@@ -292,7 +296,7 @@ impl AppenderTask {
 
         let failed_target = self.route.target().to_owned();
         self.pause = self.cluster.advance_route(&mut self.route, &error);
-        self.cluster.note_leader_failed(&failed_target, &self.route);
+        self.cluster.handle_leader_failure(&failed_target, &self.route);
         self.try_extend_deadline(&error);
         self.last_error = Some(error);
     }

@@ -1,8 +1,12 @@
 //! Connects to servers, and opens lanes on the connections.
 //!
-//! A connection is dropped, and made again when needed, if it has failed or accepts no more lanes.
-//! In the second case it stays open for the lanes that it has. Before a lane is opened, the server
-//! gets the lineages that it does not know yet.
+//! A *lane* is a bidirectional QUIC stream between a client and a node. If a connection fails or
+//! has reached its limit of lanes, the client forgets it and connects again when needed. A full
+//! connection stays open for its existing lanes.
+//!
+//! A *lineage* is one history of a log; a restore or a forced recovery starts a new one. Before it
+//! opens a lane, the client sends the server any lineages that the server does not know, so that a
+//! superseded server stops.
 //!
 //! Bounds: an attempt to connect takes at most [`Cluster::connect_timeout`]. There is one
 //! connection for each known address, and more only if more lanes are open than a server accepts on
@@ -38,8 +42,8 @@ const HEAD_START_ROUND_TRIPS: u32 = 4;
 /// another one.
 const OPEN_LANE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Held while a call connects to an address, so that other calls wait for its result. Guards the
-/// last failed attempt.
+/// Held while a call connects to an address, so that other calls wait for its result. The mutex
+/// contains the last failed attempt.
 pub(super) type ConnectLock = tokio::sync::Mutex<Option<FailedConnect>>;
 
 #[derive(Debug)]
@@ -84,7 +88,8 @@ impl Cluster {
                 *last_attempt.lock() = LastAttempt { server: target.clone(), failure: None };
             }
 
-            // An unreachable server must leave time for the others.
+            // Give each attempt half of the remaining time, so that an unreachable server leaves
+            // time for the others.
             let half = deadline.saturating_duration_since(Instant::now()) / 2;
             let until = if servers.len() > 1 { Instant::now() + half } else { deadline };
             let Err(failure) = self.connect_with_fallback(route, until).await else {
@@ -139,7 +144,7 @@ impl Cluster {
             biased;
             result = link_to_target => result.map(drop),
             server = other_server => {
-                route.turn_to(server);
+                route.set_target(server);
                 Ok(())
             }
         }
@@ -222,7 +227,8 @@ impl Cluster {
         link: &Arc<dyn Link>,
         deadline: Instant,
     ) -> Result<(), ClientError> {
-        // The first response identifies the log. The client may then have an update for that log.
+        // Up to two rounds: the first response reveals which log the server has, and the client may
+        // then have an update for that log.
         for _ in 0..2 {
             let Some(update) = self.state.lock().logs.update_for(address) else { return Ok(()) };
             if link.version() < LINEAGES_VERSION {
@@ -260,7 +266,7 @@ impl Cluster {
     }
 
     /// Sends new lineages to a server, if the client is connected to it.
-    pub(in crate::client) async fn pass_on_lineages(&self, address: &str) {
+    pub(in crate::client) async fn send_lineages(&self, address: &str) {
         let link = self.state.lock().links.get(address).cloned();
         if let Some(link) = link {
             // After an error, opening the next lane sends them again.
@@ -278,7 +284,7 @@ impl Cluster {
         address: &str,
         deadline: Instant,
     ) -> Result<Lane, ClientError> {
-        let mut has_broken = false;
+        let mut has_retried = false;
         let text = loop {
             let link = self.link(address, deadline).await;
             let link = link.map_err(|failure| unreachable(address, failure))?;
@@ -291,9 +297,9 @@ impl Cluster {
             }
             match opened {
                 Ok(Ok(lane)) => return Ok(lane),
-                Ok(Err(text)) if has_broken => break text,
-                // An old connection may have broken long ago, which says nothing about the server.
-                Ok(Err(_)) => has_broken = true,
+                Ok(Err(text)) if has_retried => break text,
+                // A cached connection may have broken long ago, so retry once on a new one.
+                Ok(Err(_)) => has_retried = true,
                 Err(_) if until == deadline => break "no lane could be opened in time".to_owned(),
                 // The connection is full, so the next round makes another one.
                 Err(_) => {}

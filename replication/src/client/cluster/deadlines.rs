@@ -39,7 +39,7 @@ impl Cluster {
         keeps_waiting(error).then(|| self.deadline() + pause)
     }
 
-    /// Returns when a deadline has passed while the process ran.
+    /// Sleeps until the deadline, which is extended after each suspension of the process.
     pub(in crate::client) async fn wait_for_expiry(&self, mut deadline: Instant) {
         loop {
             sleep_until(deadline).await;
@@ -52,7 +52,7 @@ impl Cluster {
     }
 
     /// The result of `work`, or `None` if the deadline comes first.
-    pub(in crate::client) async fn within<T>(
+    pub(in crate::client) async fn run_until<T>(
         &self,
         deadline: Instant,
         work: impl Future<Output = T>,

@@ -1,4 +1,7 @@
 //! Sends requests that have one response, with or without retries, and decodes the responses.
+//!
+//! A *lane* is a bidirectional QUIC stream between a client and a node. A *route* is the order in
+//! which one call tries the servers.
 
 use std::sync::Arc;
 
@@ -68,7 +71,7 @@ impl Cluster {
         self.check_version(address, &frame)?;
         lane.send(frame);
 
-        match self.within(deadline, lane.receive()).await {
+        match self.run_until(deadline, lane.receive()).await {
             Some(Ok(frame)) => {
                 decode_and_check(frame).map_err(|error| explain_old_version(address, error))
             }
@@ -107,7 +110,7 @@ impl Cluster {
             };
 
             let paused = self.pause(&mut route, error, &mut deadline).await;
-            self.note_leader_failed(&target, &route);
+            self.handle_leader_failure(&target, &route);
             paused?;
         }
     }
@@ -146,7 +149,7 @@ impl Cluster {
             return Ok(());
         }
 
-        let error = too_old(address, &format!("has no {feature}"));
+        let error = too_old_error(address, &format!("has no {feature}"));
         let is_final =
             self.config.servers.iter().all(|server| self.is_old_or_unreachable(&state, server));
         Err(if is_final { error } else { error.with_outcome(Outcome::Retryable) })
@@ -158,13 +161,15 @@ impl Cluster {
             let Some(lock) = state.connect_locks.get(server) else { return false };
             return lock.try_lock().is_ok_and(|last_failure| last_failure.is_some());
         };
-        // A name with several nodes counts as old after the client has tried two of them.
+        // If a DNS name resolves to several nodes, treat it as old only after the client has
+        // switched to a second node.
         link.version() < STREAMS_VERSION
             && (state.switched_at.contains_key(server) || !self.dial.has_several_servers(server))
     }
 
-    /// Must succeed before the first append of a producer is retried. The servers remember a
-    /// limited number of producers, and would store the records of a forgotten one again.
+    /// Checks that the servers have not evicted a producer. This must succeed before the first
+    /// append of that producer is retried. The servers remember a limited number of producers, and
+    /// would store the records of a forgotten one again.
     ///
     /// # Errors
     /// [`Reason::UnknownProducer`](crate::wire::request::Reason) if the records are stored, but
@@ -175,8 +180,8 @@ impl Cluster {
         producer_id: u128,
         deadline: Instant,
     ) -> Result<(), ClientError> {
-        // The records need not have reached a level: a leader without a quorum remembers the
-        // producer, too.
+        // `Ack::Local` avoids waiting for replication: even a leader without a quorum knows whether
+        // it remembers the producer.
         let request = Request::NextSequence { producer_id, ack: Ack::Local.into() };
         let response = self.request(address, &request, deadline).await;
         response.map(drop).map_err(ClientError::into_not_done)
@@ -193,14 +198,16 @@ pub(super) fn explain_old_version(address: &str, error: ClientError) -> ClientEr
     let unsupported =
         serde_prefixes.iter().find_map(|prefix| text.strip_prefix(prefix)?.split('`').next());
     match unsupported {
-        Some("logs" | "add_logs" | "set_log") => too_old(address, "does not support several logs"),
-        Some(part) => too_old(address, &format!("does not know `{part}`")),
+        Some("logs" | "add_logs" | "set_log") => {
+            too_old_error(address, "does not support several logs")
+        }
+        Some(part) => too_old_error(address, &format!("does not know `{part}`")),
         None => error,
     }
 }
 
-fn too_old(address: &str, lack: &str) -> ClientError {
-    ClientError::permanent(format!("the version of {address} {lack}: upgrade it"))
+fn too_old_error(address: &str, limitation: &str) -> ClientError {
+    ClientError::permanent(format!("the version of {address} {limitation}: upgrade it"))
 }
 
 /// Returns the response, or its error if it is a failure or a refusal.

@@ -15,7 +15,9 @@ use crate::wire::request::{APPENDS_IN_FLIGHT_MAX, Outcome, Reason, WireRecord};
 
 async fn client(fake: &Fake) -> Client {
     let dial = Box::new(fake.clone());
-    Client::connect_by(ClientConfig::new(["a", "b", "c"]), dial).await.expect("nodes are up")
+    Client::connect_with_dialer(ClientConfig::new(["a", "b", "c"]), dial)
+        .await
+        .expect("nodes are up")
 }
 
 fn records(texts: &[&str]) -> Vec<Vec<u8>> {
@@ -166,7 +168,8 @@ async fn every_node_behind_a_name_has_its_turn() {
         world.named = ["c", "a", "b"].map(str::to_owned).to_vec();
     });
     let config = ClientConfig::new([NAME]);
-    let client = Client::connect_by(config, Box::new(fake.clone())).await.expect("they are up");
+    let client =
+        Client::connect_with_dialer(config, Box::new(fake.clone())).await.expect("they are up");
     let began = tokio::time::Instant::now();
     client.append(&records(&["1"]), AppendOptions::default()).await.expect("one of them leads");
     assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
@@ -443,7 +446,8 @@ async fn without_a_leader_the_deadline_ends_it() {
     fake.with(|world| world.up.clear());
     let error = client.status().await.expect_err("no server is there");
     assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
-    let connected = Client::connect_by(client.cluster.config.clone(), Box::new(fake)).await;
+    let connected =
+        Client::connect_with_dialer(client.cluster.config.clone(), Box::new(fake)).await;
     assert!(
         matches!(connected, Err(ClientError::Unreachable { servers, .. }) if servers.len() == 3)
     );
@@ -518,7 +522,8 @@ async fn an_appender_is_bounded_in_bytes_and_time() {
     let fake = Fake::new();
     fake.with(|world| world.faults.push_back(Fault::Silence));
     let config = ClientConfig::new(["b"]).with_in_flight_bytes_max(100);
-    let client = Client::connect_by(config, Box::new(fake.clone())).await.expect("it is up");
+    let client =
+        Client::connect_with_dialer(config, Box::new(fake.clone())).await.expect("it is up");
     let mut appender = client.appender(AppendOptions::default()).await.expect("it is up");
     appender.submit(&[vec![0; 1000]]).await.expect("one may be longer than the room");
     let more = records(&["x"]);
@@ -535,7 +540,8 @@ async fn an_appender_takes_its_time_while_something_goes_on() {
     let fake = Fake::new();
     fake.with(|world| world.takes = Duration::from_secs(12));
     let config = ClientConfig::new(["b"]).with_in_flight_bytes_max(1000);
-    let client = Client::connect_by(config, Box::new(fake.clone())).await.expect("it is up");
+    let client =
+        Client::connect_with_dialer(config, Box::new(fake.clone())).await.expect("it is up");
     let mut appender = client.appender(AppendOptions::default()).await.expect("it is up");
     for bytes in [1, 1, 1, 1000, 1000] {
         appender.submit(&[vec![0; bytes]]).await.expect("there is room in the end");
@@ -627,7 +633,8 @@ async fn a_program_can_wait_longer_than_the_limit() {
     let config = ClientConfig::new(["a", "b", "c"])
         .with_deadline(Duration::from_secs(1))
         .on_failed_attempt(move |_| still_waits.load(Ordering::Relaxed));
-    let client = Client::connect_by(config, Box::new(fake.clone())).await.expect("they are up");
+    let client =
+        Client::connect_with_dialer(config, Box::new(fake.clone())).await.expect("they are up");
     let mut appender = client.appender(AppendOptions::default()).await.expect("they are up");
     let options = AppendOptions::default();
     let one = records(&["one"]);

@@ -6,7 +6,7 @@ use crate::{AppendOptions, Client, ClientConfig};
 
 async fn client(fake: &Fake) -> Client {
     let dial = Box::new(fake.clone());
-    let client = Client::connect_by(ClientConfig::new(["a", "b", "c"]), dial).await;
+    let client = Client::connect_with_dialer(ClientConfig::new(["a", "b", "c"]), dial).await;
     client.expect("nodes are up")
 }
 

@@ -1,5 +1,9 @@
 //! Describes what a change of the logs means for users, before an operator confirms it.
 //!
+//! A cluster can have several logs, numbered from 1. Log 1 stores the list of the others, each of
+//! which holds the streams under one name prefix. A *consumer* is a named position in a stream or
+//! in a whole log.
+//!
 //! Bounds: at most [`STREAMS_COUNTED_MAX`] streams of each log are examined.
 
 use std::collections::BTreeSet;
@@ -17,20 +21,22 @@ use crate::wire::request::Failure;
 use crate::wire::streams::NewLogs;
 
 const STREAMS_COUNTED_MAX: usize = 10_000;
-/// Most consumers that a description names.
+/// Maximum number of consumers that a description lists.
 const CONSUMERS_NAMED_MAX: usize = 20;
 const MB: u64 = 1_000_000;
 
-/// A subject and a sentence about it, as `LogChange::effects` has them.
+/// A subject and a sentence about it, as an entry of `LogChange::effects`.
 fn effect(subject: &str, text: impl Into<String>) -> (String, String) {
     (subject.to_owned(), text.into())
 }
 
-/// What exists below a prefix, in the first [`STREAMS_COUNTED_MAX`] streams of each log.
+/// The streams under a prefix and their consumers, in the first [`STREAMS_COUNTED_MAX`] streams of
+/// each log.
 #[derive(Default)]
 struct PrefixUsage {
     streams: usize,
-    /// The first consumers by name: one more than a description names.
+    /// The alphabetically first consumers. One more than [`CONSUMERS_NAMED_MAX`] is kept, to detect
+    /// that the list is incomplete.
     consumers: BTreeSet<String>,
 }
 
@@ -118,7 +124,8 @@ impl Process {
         Ok(effects)
     }
 
-    /// What exists below a prefix in all logs, and the names of the consumers of the whole log 1.
+    /// Returns the usage of a prefix in all logs, and the comma-separated names of the consumers
+    /// that read all of log 1.
     async fn find_users(
         &self,
         first_log: &Arc<Log>,
